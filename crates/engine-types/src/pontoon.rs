@@ -134,7 +134,7 @@ pub enum EncryptedPath {
     Udp,
     /// The same process sends them as ESP without UDP, to a node with Docker's daemon.
     Esp,
-    /// The kernel encrypts them for a node with Docker's daemon. It counts nothing here.
+    /// The kernel encrypts them for a node with Docker's daemon. Its counters cover the last three keys.
     Kernel,
 }
 

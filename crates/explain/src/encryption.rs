@@ -56,9 +56,6 @@ fn describe(encryption: &Encryption) -> String {
     };
     let age = age(Duration::from_secs(encryption.key_seconds));
     let text = format!("{way}; {to}; key {key} is in use for {age}");
-    if encryption.path == EncryptedPath::Kernel {
-        return text;
-    }
     let dropped = dropped
         .iter()
         .map(|(reason, count)| format!("{count} {reason}"));

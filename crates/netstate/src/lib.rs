@@ -72,4 +72,4 @@ pub use row::{
     MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Route, Row, SecretKey, VethPeer, WireGuard,
     WireGuardPeer, nft,
 };
-pub use xfrm::has_esp;
+pub use xfrm::{EspCounters, esp_counters, has_esp};

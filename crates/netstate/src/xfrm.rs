@@ -176,6 +176,35 @@ fn parse_policy(body: &[u8], ns: &Ns, interface: u32) -> Option<EspPolicy> {
     })
 }
 
+/// Packets that the kernel has encrypted or decrypted with one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EspCounters {
+    pub from: Ipv4Addr,
+    pub to: Ipv4Addr,
+    pub packets: u64,
+    pub bytes: u64,
+    /// Packets with a wrong check value.
+    pub forged: u32,
+}
+
+/// Reads the counters of the keys for links of kind `Xfrm`, in the calling thread's network namespace.
+pub fn esp_counters() -> std::io::Result<Vec<EspCounters>> {
+    let keys = Socket::open(Protocol::Xfrm)?.dump(Msg::new(GET_KEY, 0, &[]));
+    let keys = keys.map_err(|nack| nack.errno)?;
+    let counters = keys.iter().filter_map(|(_, body)| {
+        let number = |at: usize| Some(u64::from_ne_bytes(*body.get(at..)?.first_chunk()?));
+        attr(body.get(KEY..)?, IF_ID)?;
+        Some(EspCounters {
+            from: address(body, 80)?,
+            to: address(body, 56)?,
+            bytes: number(160)?,
+            packets: number(168)?,
+            forged: wire::u32_at(body, 200)?,
+        })
+    });
+    Ok(counters.collect())
+}
+
 /// Whether the kernel has ESP and links of kind `Xfrm`. It is tried out in a network namespace that is gone afterwards.
 pub fn has_esp() -> bool {
     let number = 1;

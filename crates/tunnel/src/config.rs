@@ -93,7 +93,16 @@ pub struct DockerEsp {
     pub counter: PathBuf,
     /// The first encrypts, all decrypt.
     pub keys: Vec<SwarmKey>,
-    pub hosts: BTreeSet<Ipv4Addr>,
+    pub hosts: BTreeMap<Ipv4Addr, SpiHash>,
+}
+
+/// How a version of Docker writes the hosts' addresses when it hashes them into an SPI.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpiHash {
+    #[default]
+    SixteenBytes,
+    /// Docker 25.0.13, 25.0.14, 28.2.2 and 29.0 to 29.2.0.
+    FourBytes,
 }
 
 /// A key that all nodes of a swarm have.
@@ -126,9 +135,18 @@ impl SwarmKey {
         }
     }
 
+    /// Changes the numbers of packets to one of Docker's hosts, so that they differ from those between other hosts: all have the same
+    /// key, and two SPIs can be the same by chance.
+    pub(crate) fn docker_mask(&self, from: Ipv4Addr, to: Ipv4Addr) -> u64 {
+        u64::from(u32::from_be_bytes(self.association(from, to).salt)) << 32
+    }
+
     /// Docker's key for packets from one host to another.
-    pub fn docker_association(&self, from: Ipv4Addr, to: Ipv4Addr) -> Association {
-        let [from, to] = [from, to].map(|address| address.to_ipv6_mapped().octets());
+    pub fn docker_association(&self, from: Ipv4Addr, to: Ipv4Addr, hash: SpiHash) -> Association {
+        let [from, to] = [from, to].map(|address| match hash {
+            SpiHash::SixteenBytes => address.to_ipv6_mapped().octets().to_vec(),
+            SpiHash::FourBytes => address.octets().to_vec(),
+        });
         // FNV-1a.
         let bytes = from.into_iter().chain(self.tag.to_be_bytes()).chain(to);
         let spi = bytes.fold(0x811c_9dc5, |hash: u32, byte| {
@@ -211,4 +229,23 @@ pub struct PeerStatus {
     pub received_bytes: u64,
     /// Packets to or from it that were dropped: `unreachable`, `unknown key`, `forged` or `repeated`.
     pub dropped: BTreeMap<String, u64>,
+}
+
+impl PeerStatus {
+    /// A peer with which nothing has been exchanged.
+    pub fn new(address: Ipv4Addr) -> Self {
+        Self {
+            address,
+            endpoint: None,
+            relayed: false,
+            seen_at: None,
+            last_heard: None,
+            round_trip: None,
+            sent_packets: 0,
+            sent_bytes: 0,
+            received_packets: 0,
+            received_bytes: 0,
+            dropped: BTreeMap::new(),
+        }
+    }
 }

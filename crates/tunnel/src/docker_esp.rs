@@ -14,12 +14,11 @@ use anyhow::{Result, bail};
 
 use crate::config::{self, PeerStatus, Status};
 use crate::counter::Counters;
-use crate::esp;
+use crate::esp::{self, ShortEsp};
 use crate::mesh::{IP_HEADER, put_header_back};
 use crate::offload::Offload;
 use crate::replay::Window;
 use crate::segment::{Checksums, segments};
-use crate::short_esp::ShortEsp;
 use crate::udp::{Outgoing, Udp};
 
 /// How many runs of sequence numbers are remembered for each key.
@@ -54,7 +53,7 @@ fn add(counter: &AtomicU64, count: usize) {
 struct Sender {
     esp: ShortEsp,
     traffic: Arc<Traffic>,
-    /// Changes the numbers of packets, so that they differ from those of other hosts: two SPIs can be the same by chance.
+    /// See [`config::SwarmKey::docker_mask`].
     mask: u64,
 }
 
@@ -81,23 +80,23 @@ impl DockerEsp {
             }
         };
         let (mut senders, mut receivers) = (HashMap::new(), HashMap::new());
-        for host in &config.hosts {
+        for (host, hash) in &config.hosts {
             let known = former.and_then(|former| former.senders.get(host));
             let traffic = known.map_or_else(Arc::default, |sender| sender.traffic.clone());
             let sender = Sender {
                 traffic: traffic.clone(),
-                esp: ShortEsp::new(primary.docker_association(own, *host))?,
-                mask: u64::from(u32::from_be_bytes(primary.association(own, *host).salt)) << 32,
+                esp: ShortEsp::new(&primary.docker_association(own, *host, *hash))?,
+                mask: primary.docker_mask(own, *host),
             };
             senders.insert(*host, sender);
             for key in &config.keys {
-                let association = key.docker_association(*host, own);
+                let association = key.docker_association(*host, own, *hash);
                 let spi = association.spi;
                 let former = former.and_then(|former| former.receivers.get(&spi));
                 let receiver = Receiver {
                     from: *host,
                     traffic: traffic.clone(),
-                    esp: ShortEsp::new(association)?,
+                    esp: ShortEsp::new(&association)?,
                     received: former.map_or_else(Arc::default, |former| former.received.clone()),
                 };
                 receivers.insert(spi, receiver);
@@ -177,12 +176,6 @@ impl DockerEsp {
             let dropped = [("forged", &traffic.forged), ("repeated", &traffic.repeated)];
             let dropped = dropped.map(|(reason, dropped)| (reason.to_owned(), count(dropped)));
             PeerStatus {
-                address: *address,
-                endpoint: None,
-                relayed: false,
-                seen_at: None,
-                last_heard: None,
-                round_trip: None,
                 sent_packets: count(&traffic.sent_packets),
                 sent_bytes: count(&traffic.sent_bytes),
                 received_packets: count(&traffic.received_packets),
@@ -191,6 +184,7 @@ impl DockerEsp {
                     .into_iter()
                     .filter(|(_, count)| *count > 0)
                     .collect(),
+                ..PeerStatus::new(*address)
             }
         });
         Status {

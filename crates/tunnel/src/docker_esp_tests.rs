@@ -1,6 +1,6 @@
 //! Packets that Linux 6.1 sent with the states that Docker sets up.
 
-use crate::config::SwarmKey;
+use crate::config::{SpiHash, SwarmKey};
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn host(own: u8, other: u8, dir: &tempfile::TempDir, former: Option<&DockerEsp>)
         address: address(own),
         counter: dir.path().join("counter"),
         keys: vec![key()],
-        hosts: [address(other)].into(),
+        hosts: [(address(other), SpiHash::SixteenBytes)].into(),
     };
     DockerEsp::new(&config, former).unwrap()
 }
@@ -74,7 +74,8 @@ fn packets_of_the_kernel_are_received_once() {
         assert_eq!(receive(&ours, packet), None);
     }
     // Docker sets up the key again, so that sequence numbers start anew.
-    let esp = ShortEsp::new(key().docker_association(address(11), address(10))).unwrap();
+    let association = key().docker_association(address(11), address(10), SpiHash::SixteenBytes);
+    let esp = ShortEsp::new(&association).unwrap();
     let mut again = vec![0; ShortEsp::sealed_len(0)];
     esp.seal(7 << 32 | 1, &[], 17, &mut again).unwrap();
     let again = [&first[..20], &again].concat();

@@ -10,49 +10,44 @@
 
 use std::ops::Range;
 
-use anyhow::{Result, anyhow};
-use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use anyhow::Result;
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 
+use crate::cipher::{Cipher, Nonce, TAG};
 use crate::config::Association;
 
-pub const HEADER: usize = 16;
-const CHECK_VALUE: usize = 16;
+const HEADER: usize = 16;
 /// Padding, its length and the next header end at a multiple of this.
-pub const ALIGNMENT: usize = 4;
+const ALIGNMENT: usize = 4;
 
 /// Next headers.
 pub const IPV4: u8 = 4;
 /// The packet carries no data for the receiver's IP layer.
 pub const NONE: u8 = 59;
 
-pub fn cipher(association: &Association) -> Result<LessSafeKey> {
-    let algorithm = match association.key.len() {
-        16 => &AES_128_GCM,
-        32 => &AES_256_GCM,
-        len => return Err(anyhow!("a key has {len} bytes instead of 16 or 32")),
-    };
-    let key = UnboundKey::new(algorithm, &association.key);
-    Ok(LessSafeKey::new(key.map_err(|_| anyhow!("unusable key"))?))
-}
+/// Packets between Pontoon's hosts.
+pub type Esp = Key<TAG>;
+/// Packets as Docker's nodes exchange them: with the first half of the check value.
+pub type ShortEsp = Key<8>;
 
-pub fn nonce(salt: [u8; 4], iv: [u8; 8]) -> Nonce {
-    let mut nonce = [0; 12];
-    nonce[..4].copy_from_slice(&salt);
-    nonce[4..].copy_from_slice(&iv);
-    Nonce::assume_unique_for_key(nonce)
-}
-
-/// Encrypts packets for one receiver.
-pub struct Sealer {
-    cipher: LessSafeKey,
+/// Encrypts or decrypts packets in one direction between two hosts.
+pub struct Key<const CHECK_VALUE: usize> {
+    cipher: Cipher,
     spi: u32,
     salt: [u8; 4],
 }
 
-impl Sealer {
+/// The contents of an ESP packet.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Opened {
+    pub next_header: u8,
+    pub data: Range<usize>,
+}
+
+impl<const CHECK_VALUE: usize> Key<CHECK_VALUE> {
     pub fn new(association: &Association) -> Result<Self> {
         Ok(Self {
-            cipher: cipher(association)?,
+            cipher: Cipher::new(&association.key)?,
             spi: association.spi,
             salt: association.salt,
         })
@@ -69,64 +64,51 @@ impl Sealer {
     /// No two packets may have the same number.
     pub fn seal(&self, number: u64, data: &[u8], next_header: u8, packet: &mut [u8]) -> Option<()> {
         let (header, rest) = packet.split_first_chunk_mut::<HEADER>()?;
+        let (text, check_value) = rest.split_last_chunk_mut::<CHECK_VALUE>()?;
         header[..4].copy_from_slice(&self.spi.to_be_bytes());
         header[4..8].copy_from_slice(&(number as u32).to_be_bytes());
         header[8..].copy_from_slice(&number.to_be_bytes());
-        let (text, rest) = rest.split_at_mut_checked(data.len())?;
-        // Padding, its length and the next header.
-        let padding = rest.len().checked_sub(2 + CHECK_VALUE)?;
-        let mut end = [1, 2, 3, 0, 0];
-        let end = end.get_mut(..padding + 2)?;
-        end[padding..].copy_from_slice(&[padding as u8, next_header]);
-        let nonce = nonce(self.salt, number.to_be_bytes());
-        let aad = Aad::from(&header[..8]);
-        let sealed = self
-            .cipher
-            .seal_out_of_place_scatter(nonce, aad, data, text, end, rest);
-        sealed.ok()
-    }
-}
-
-/// Decrypts packets from one sender.
-pub struct Opener {
-    cipher: LessSafeKey,
-    salt: [u8; 4],
-}
-
-/// The contents of an ESP packet.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Opened {
-    pub next_header: u8,
-    pub data: Range<usize>,
-}
-
-impl Opener {
-    pub fn new(association: &Association) -> Result<Self> {
-        Ok(Self {
-            cipher: cipher(association)?,
-            salt: association.salt,
-        })
+        let (copy, rest) = text.split_at_mut_checked(data.len())?;
+        copy.copy_from_slice(data);
+        let (padding, end) = rest.split_last_chunk_mut::<2>()?;
+        for (byte, value) in padding.iter_mut().zip(1..) {
+            *byte = value;
+        }
+        *end = [padding.len() as u8, next_header];
+        let tag = self.cipher.seal(self.nonce(header), &header[..8], text)?;
+        *check_value = *tag.first_chunk()?;
+        Some(())
     }
 
     /// Decrypts a packet in place. Returns `None` if it is not authentic.
     pub fn open(&self, packet: &mut [u8]) -> Option<Opened> {
         let (header, rest) = packet.split_first_chunk_mut::<HEADER>()?;
-        let nonce = nonce(self.salt, *header.last_chunk()?);
-        let aad = Aad::from(&header[..8]);
-        opened(self.cipher.open_in_place(nonce, aad, rest).ok()?)
+        let (nonce, header) = (self.nonce(header), &header[..8]);
+        let text = if CHECK_VALUE == TAG {
+            self.cipher.open(nonce, header, rest)?
+        } else {
+            // The libraries only decrypt packets with a full check value. But decrypting is the same as encrypting again, and
+            // encrypting the result once more computes the check value that the sender has shortened.
+            let (text, check_value) = rest.split_last_chunk_mut::<CHECK_VALUE>()?;
+            self.cipher.seal(nonce, header, text)?;
+            let tag = self.cipher.seal(nonce, header, &mut text.to_vec())?;
+            verify_slices_are_equal(&tag[..CHECK_VALUE], check_value).ok()?;
+            text
+        };
+        let (padded, [padding, next_header]) = text.split_last_chunk()?;
+        let data = padded.len().checked_sub(usize::from(*padding))?;
+        Some(Opened {
+            next_header: *next_header,
+            data: HEADER..HEADER + data,
+        })
     }
-}
 
-/// Finds the data in the decrypted part of a packet.
-pub fn opened(text: &[u8]) -> Option<Opened> {
-    let [.., padding, next_header] = *text else {
-        return None;
-    };
-    let data = text.len().checked_sub(2 + usize::from(padding))?;
-    Some(Opened {
-        next_header,
-        data: HEADER..HEADER + data,
-    })
+    fn nonce(&self, header: &[u8; HEADER]) -> Nonce {
+        let mut nonce = [0; 12];
+        nonce[..4].copy_from_slice(&self.salt);
+        nonce[4..].copy_from_slice(&header[8..]);
+        nonce
+    }
 }
 
 /// The number of a packet, which is authentic only if the packet is.
@@ -148,8 +130,8 @@ mod tests {
     }
 
     fn sealed(association: &Association, data: &[u8], number: u64) -> Vec<u8> {
-        let mut packet = vec![0; Sealer::sealed_len(data.len())];
-        let sealer = Sealer::new(association).unwrap();
+        let mut packet = vec![0; Esp::sealed_len(data.len())];
+        let sealer = Esp::new(association).unwrap();
         sealer.seal(number, data, IPV4, &mut packet).unwrap();
         packet
     }
@@ -163,7 +145,7 @@ mod tests {
             assert_eq!(packet.len() % 4, 0);
             assert_eq!(packet[..8], [0x12, 0x34, 0x56, 0x78, 0, 0, 0, 5]);
             assert_eq!(number(&packet), Some(7 << 32 | 5));
-            let opener = Opener::new(&association).unwrap();
+            let opener = Esp::new(&association).unwrap();
             let mut copy = packet.clone();
             let opened = opener.open(&mut copy).unwrap();
             assert_eq!((&copy[opened.data], opened.next_header), (&data[..], IPV4));
@@ -178,6 +160,6 @@ mod tests {
 
     #[test]
     fn keys_of_a_wrong_length_are_refused() {
-        assert!(Sealer::new(&association(17)).is_err());
+        assert!(Esp::new(&association(17)).is_err());
     }
 }

@@ -9,15 +9,14 @@
 //! The kernel passes packets of up to 64 KiB through the device, and takes and returns as much in one call of the UDP socket.
 //! So there is one system call for dozens of packets, not two for each.
 //!
-//! What limits the speed of encrypted packets, as shares of the process's CPU time with one TCP connection: AES-GCM 39 %, the
-//! kernel's network stack 33 %, copies between kernel and process 17 %, this crate's own code 7 %. Answers take longer because
-//! four times a thread has to wake up.
+//! Each core has a queue of the device, a socket and a thread. `docs/speed.md` says what limits them.
 //!
 //! A [`Supervisor`] sends the process its complete [`Config`] whenever it changes; [`serve`] is the process. The TUN device
 //! with its addresses and routes belongs to the caller, who declares it to `netstate`. It exists without the process, and
 //! packets are dropped then.
 
 mod checksum;
+mod cipher;
 mod config;
 mod counter;
 mod docker_esp;
@@ -35,7 +34,7 @@ mod process;
 mod pump;
 mod replay;
 mod segment;
-mod short_esp;
+mod spi_probe;
 #[cfg(test)]
 mod tests;
 mod tun;
@@ -47,9 +46,10 @@ use std::path::PathBuf;
 
 pub use config::{
     Association, Config, DockerEsp, Framing, KeyStatus, Mesh, Overlay, Peer, PeerStatus, Plain,
-    Status, SwarmKey,
+    SpiHash, Status, SwarmKey,
 };
 pub use process::serve;
+pub use spi_probe::probe_spi_hashes;
 
 /// Keeps the process running. `None` stops it.
 pub type Supervisor = sidecar::Supervisor<Option<Config>, Status>;

@@ -22,7 +22,7 @@ use anyhow::{Result, bail};
 use crate::checksum::Sum;
 use crate::config::{self, KeyStatus, Status};
 use crate::counter::Counters;
-use crate::esp::{self, IPV4, Opener, Sealer};
+use crate::esp::{self, Esp, IPV4};
 use crate::offload::Offload;
 use crate::peer::{Peer, PeerConfig, Reason};
 use crate::segment::{Checksums, segments};
@@ -41,7 +41,7 @@ pub struct Mesh {
     checksums: Checksums,
     peers: HashMap<Ipv4Addr, Arc<Peer>>,
     /// The keys of packets to this host, with their senders.
-    openers: HashMap<u32, (Arc<Peer>, Opener)>,
+    openers: HashMap<u32, (Arc<Peer>, Esp)>,
     /// In an overlay: the tag of the key that encrypts, and since when it does.
     key: Option<(u32, Instant)>,
     waiting: Arc<Waiting>,
@@ -109,7 +109,7 @@ impl Mesh {
             let former = former.map(Arc::as_ref);
             let peer = Arc::new(Peer::new(&config, former, &counters)?);
             for association in &config.receive {
-                let opener = Opener::new(association)?;
+                let opener = Esp::new(association)?;
                 openers.insert(association.spi, (peer.clone(), opener));
             }
             peers.insert(config.address, peer);
@@ -150,7 +150,7 @@ impl Mesh {
             let Some(number) = peer.next_number(&self.counters) else {
                 return;
             };
-            let len = Sealer::sealed_len(data.len());
+            let len = Esp::sealed_len(data.len());
             out.push(socket, path.address, len, |sealed| {
                 peer.sealer.seal(number, data, next_header, sealed)
             });

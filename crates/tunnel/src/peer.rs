@@ -9,7 +9,7 @@ use anyhow::Result;
 
 use crate::config::{Association, PeerStatus};
 use crate::counter::Counters;
-use crate::esp::{self, Opened, Opener, Sealer};
+use crate::esp::{self, Esp, Opened};
 use crate::paths::{Current, Paths};
 use crate::replay::Window;
 use crate::udp::{Outgoing, Udp};
@@ -45,7 +45,7 @@ const REASONS: [&str; 4] = ["unreachable", "unknown key", "forged", "repeated"];
 
 pub struct Peer {
     pub address: Ipv4Addr,
-    pub sealer: Sealer,
+    pub sealer: Esp,
     pub state: Arc<State>,
 }
 
@@ -88,7 +88,7 @@ impl Peer {
         };
         let peer = Self {
             address: config.address,
-            sealer: Sealer::new(&config.send)?,
+            sealer: Esp::new(&config.send)?,
             state: former.map_or_else(new, |former| former.state.clone()),
         };
         peer.paths().configure(config.endpoints.iter().copied());
@@ -103,7 +103,7 @@ impl Peer {
 
     /// Decrypts a packet in place. Returns `None` if it is not authentic. The flag says whether it is certain that it has not been
     /// received before; otherwise only messages between tunnels may be used.
-    pub fn open(&self, opener: &Opener, packet: &mut [u8], now: Instant) -> Option<(Opened, bool)> {
+    pub fn open(&self, opener: &Esp, packet: &mut [u8], now: Instant) -> Option<(Opened, bool)> {
         let number = esp::number(packet)?;
         let mut received = lock(&self.state.received);
         let window = received.window.as_ref();
@@ -199,7 +199,7 @@ impl Peer {
         out: &mut Outgoing,
         socket: &Udp,
     ) {
-        out.push(socket, to, Sealer::sealed_len(message.len()), |packet| {
+        out.push(socket, to, Esp::sealed_len(message.len()), |packet| {
             self.sealer.seal(number, message, esp::NONE, packet)
         });
     }

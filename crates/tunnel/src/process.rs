@@ -20,6 +20,8 @@ use crate::udp::Udp;
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// How long the process waits for another configuration when it has nothing to do.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// There is a queue and a thread for each core, up to this many.
+const MAX_QUEUES: usize = 8;
 
 /// Runs until the daemon has no tunnel for it any more.
 pub fn serve() -> Result<()> {
@@ -51,7 +53,7 @@ pub fn serve() -> Result<()> {
                         info!("no tunnel needs this process any more: stopping");
                         return Ok(());
                     };
-                    tunnel.framing.load().poll(&tunnel.pump.socket);
+                    tunnel.framing.load().poll(tunnel.pumps[0].socket());
                     next_poll = Instant::now() + POLL_EVERY;
                 }
             }
@@ -62,7 +64,8 @@ pub fn serve() -> Result<()> {
 struct Tunnel {
     config: Config,
     framing: Arc<ArcSwap<Framing>>,
-    pump: Pump,
+    /// At least one. The kernel spreads packets over them: those that leave by connection, those that arrive by sending host.
+    pumps: Vec<Pump>,
 }
 
 fn configure(
@@ -96,21 +99,32 @@ impl Tunnel {
         former: Option<&Framing>,
         failed: UnboundedSender<io::Error>,
     ) -> Result<Self> {
-        let open = || Tun::open(&config.device);
-        let tun = match &config.netns {
-            Some(netns) => netstate::run_in_netns(netns, open)?,
-            None => open(),
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let (bind, queues): (fn(_) -> _, _) = match config.framing {
+            // Each raw socket would get a copy of every packet.
+            config::Framing::DockerEsp(_) => (Udp::bind_esp, 1),
+            _ => (Udp::bind, cores.min(MAX_QUEUES)),
         };
-        let tun = tun.with_context(|| format!("cannot open TUN device {}", config.device))?;
-        let bind = match config.framing {
-            config::Framing::DockerEsp(_) => Udp::bind_esp,
-            _ => Udp::bind,
-        };
-        let udp = bind(config.listen)
-            .with_context(|| format!("cannot receive packets at {}", config.listen))?;
         let framing = Arc::new(ArcSwap::from_pointee(Framing::new(&config, former)?));
+        let pumps = (0..queues).map(|_| {
+            let open = || Tun::open(&config.device);
+            let tun = match &config.netns {
+                Some(netns) => netstate::run_in_netns(netns, open)?,
+                None => open(),
+            };
+            let tun = tun.with_context(|| format!("cannot open TUN device {}", config.device))?;
+            let udp = bind(config.listen)
+                .with_context(|| format!("cannot receive packets at {}", config.listen))?;
+            Ok(Pump::start(
+                tun,
+                udp,
+                config.vxlan_port,
+                framing.clone(),
+                failed.clone(),
+            )?)
+        });
         Ok(Self {
-            pump: Pump::start(tun, udp, config.vxlan_port, framing.clone(), failed)?,
+            pumps: pumps.collect::<Result<_>>()?,
             framing,
             config,
         })

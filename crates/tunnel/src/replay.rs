@@ -1,7 +1,8 @@
 //! Recognises packets that somebody has recorded and sends again.
 
-/// How much later than newer ones a packet may arrive.
-const WINDOW: u64 = 4096;
+/// How much later than newer ones a packet may arrive. One of a sender's threads can wait milliseconds for a core with packets that
+/// have their numbers already, while the others go on.
+const WINDOW: u64 = 32_768;
 const BITS: u64 = u64::BITS as u64;
 
 /// The numbers of the packets received last.
@@ -66,7 +67,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_number_is_new_once(steps in prop::collection::vec(-5000i64..6000, 1..400)) {
+        fn each_number_is_new_once(steps in prop::collection::vec(-40_000i64..48_000, 1..400)) {
             let mut window = Window::after(1_000_000);
             let mut seen = BTreeSet::new();
             let mut highest = 1_000_000u64;

@@ -9,7 +9,8 @@ use crate::common::container::{address, can_ping, pid};
 use crate::common::mixed_swarm::Engine::{Docker, Pontoon};
 use crate::common::mixed_swarm::{container_of, create_service, swarm};
 use crate::common::swarm::replicas;
-use crate::common::{Shell as _, wait_until};
+use crate::common::{Shell as _, binary, wait_until};
+use engine_types::pontoon::Explanation;
 use lab::Host;
 
 /// Seconds to wait for anything: enough for an emulated machine.
@@ -50,29 +51,52 @@ fn transfer(from: &Host, client: &str, to: &Host, server: &str, at: &str) {
 }
 
 #[test]
-fn encrypted_networks_reach_docker_nodes() {
-    if !kernel_has_esp() {
-        return;
+fn encrypted_networks_reach_docker_workers() {
+    if kernel_has_esp() {
+        let (lab, [pontoon, docker]) = swarm([Pontoon, Docker]);
+        share_encrypted_network(&pontoon, &pontoon, &docker);
+        lab.assert_clean();
     }
-    let (lab, [h1, h2]) = swarm([Pontoon, Docker]);
+}
+
+#[test]
+fn encrypted_networks_reach_docker_managers() {
+    if kernel_has_esp() {
+        let (lab, [docker, pontoon]) = swarm([Docker, Pontoon]);
+        share_encrypted_network(&docker, &pontoon, &docker);
+        lab.assert_clean();
+    }
+}
+
+fn share_encrypted_network(manager: &Host, pontoon: &Host, docker: &Host) {
     let capture = Background::start(
-        &h2,
+        docker,
         "tcpdump -l -n -X -s 160 -i eth0 not tcp and not port 7946",
     );
     wait_until(TIMEOUT, "tcpdump captures", || {
         capture.output().contains("listening")
     });
-    h1.ok("docker network create -d overlay --opt encrypted --attachable secret");
+    manager.ok("docker network create -d overlay --opt encrypted --attachable secret");
     // Docker gives up attaching a container of its own after 20 seconds, which may be too few for an emulated machine.
-    create_service(&h1, "both", "--network secret --mode global", "sleep 1d");
-    wait_until(TIMEOUT, "both tasks run", || replicas(&h1, "both") == "2/2");
-    let (c1, c2) = (container_of(&h1, "both"), container_of(&h2, "both"));
-    let (at1, at2) = (address(&h1, &c1, "secret"), address(&h2, &c2, "secret"));
+    create_service(
+        manager,
+        "both",
+        "--network secret --mode global",
+        "sleep 1d",
+    );
+    wait_until(TIMEOUT, "both tasks run", || {
+        replicas(manager, "both") == "2/2"
+    });
+    let (c1, c2) = (container_of(pontoon, "both"), container_of(docker, "both"));
+    let (at1, at2) = (
+        address(pontoon, &c1, "secret"),
+        address(docker, &c2, "secret"),
+    );
     wait_until(TIMEOUT, "the containers reach each other", || {
-        can_ping(&h1, &c1, &at2) && can_ping(&h2, &c2, &at1)
+        can_ping(pontoon, &c1, &at2) && can_ping(docker, &c2, &at1)
     });
     // The longest packet, in one piece: the kernel takes 8 bytes less than a process does. The payload is SECRSECR…
-    for (host, container, to, size) in [(&h1, &c1, &at2, 1388), (&h2, &c2, &at1, 1396)] {
+    for (host, container, to, size) in [(pontoon, &c1, &at2, 1388), (docker, &c2, &at1, 1396)] {
         let mtu = host.ok(&format!(
             "docker exec {container} cat /sys/class/net/eth0/mtu"
         ));
@@ -82,22 +106,36 @@ fn encrypted_networks_reach_docker_nodes() {
             "nsenter -t {pid} -n ping -c 2 -W 5 -p 53454352 -s {size} -M do {to}"
         ));
     }
-    transfer(&h1, &c1, &h2, &c2, &at2);
-    transfer(&h2, &c2, &h1, &c1, &at1);
+    transfer(pontoon, &c1, docker, &c2, &at2);
+    transfer(docker, &c2, pontoon, &c1, &at1);
     let seen = capture.output();
-    for (from, to) in [(&h1, &h2), (&h2, &h1)] {
+    for (from, to) in [(pontoon, docker), (docker, pontoon)] {
         let esp = format!("IP {} > {}: ESP(", from.addr, to.addr);
         assert!(seen.contains(&esp), "{seen}");
     }
     // Other networks are not encrypted.
-    let vni = h1.ok("docker network inspect secret -f '{{index .Options \"com.docker.network.driver.overlay.vxlanid_list\"}}'");
+    let vni = manager.ok("docker network inspect secret -f '{{index .Options \"com.docker.network.driver.overlay.vxlanid_list\"}}'");
     for clear in ["SECRSECR", &format!("vni {vni}\n"), "frag"] {
         assert!(!seen.contains(clear), "{clear}: {seen}");
     }
     drop(capture);
-    h1.ok("docker service rm both");
+    let explain = format!("network explain --format json {c1} {at2}");
+    let explanation = pontoon
+        .sh(&format!("{} {explain}", binary().display()))
+        .stdout;
+    let explanation: Explanation = serde_json::from_str(&explanation).unwrap();
+    let counted = explanation.encryption.unwrap();
+    for bytes in [counted.sent_bytes, counted.received_bytes] {
+        assert!((300_000..1_000_000).contains(&bytes), "{counted:?}");
+    }
+    for packets in [counted.sent_packets, counted.received_packets] {
+        assert!((200..2000).contains(&packets), "{counted:?}");
+    }
+    manager.ok("docker service rm both");
     wait_until(TIMEOUT, "the processes end", || {
-        h1.sh("ss -Hlwn | grep -q :50").status != 0
+        pontoon.sh("ss -Hlwn | grep -q :50").status != 0
     });
-    lab.assert_clean();
+    wait_until(TIMEOUT, "the kernel's keys are gone", || {
+        pontoon.ok("ip xfrm state").is_empty()
+    });
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use lab::Host;
 use tunnel::{
-    Association, Config, DockerEsp, Framing, Mesh, Overlay, Peer, PeerStatus, Plain, Status,
-    SwarmKey,
+    Association, Config, DockerEsp, Framing, Mesh, Overlay, Peer, PeerStatus, Plain, SpiHash,
+    Status, SwarmKey,
 };
 
 use crate::common::background::Background;
@@ -323,7 +323,7 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
             secret: vec![tag as u8; 16],
         });
         let (address, counter) = (host.addr, host.dir().join("counter"));
-        let (keys, hosts) = (keys.into(), hosts.iter().map(|host| host.addr).collect());
+        let (keys, hosts) = (keys.into(), hosts.iter().map(|host| host.addr));
         match plain_esp {
             false => config(
                 4500,
@@ -331,7 +331,7 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
                     address,
                     counter,
                     keys,
-                    hosts,
+                    hosts: hosts.collect(),
                     port: 4500,
                 }),
             ),
@@ -341,7 +341,7 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
                     address,
                     counter,
                     keys,
-                    hosts,
+                    hosts: hosts.map(|host| (host, SpiHash::default())).collect(),
                 }),
             ),
         }
@@ -391,5 +391,38 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
         assert!(!seen.contains("ICMP echo"), "{seen}");
     }
     drop((capture, processes));
+    lab.assert_clean();
+}
+
+/// A process takes the place of the kernel on Docker's hosts, which may have no ESP here.
+#[test]
+fn hosts_tell_how_they_compute_spis() {
+    let lab = TestLab::without_daemons(&[4]);
+    let [h1, h2, h3, without_keys] = &lab.hosts();
+    h1.ok("nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; policy drop; }; \
+           add rule ip wall in ct state established accept'");
+    let key = SwarmKey {
+        tag: 5,
+        secret: vec![7; 16],
+    };
+    let hashes = [(h2, SpiHash::SixteenBytes), (h3, SpiHash::FourBytes)];
+    let processes = hashes.map(|(host, hash)| {
+        create_device(host, "10.99.0.1/32", 1400, "10.99.0.0/16");
+        host.ok(&format!("sysctl net.ipv4.conf.{DEVICE}.rp_filter=2"));
+        let framing = Framing::DockerEsp(DockerEsp {
+            address: host.addr,
+            counter: host.dir().join("counter"),
+            keys: vec![key.clone()],
+            hosts: [(h1.addr, hash)].into(),
+        });
+        let mut process = Process::start(host);
+        process.configure(Some(&config(0, framing))).unwrap();
+        process
+    });
+    let (own, others) = (h1.addr, [h2.addr, h3.addr, without_keys.addr].into());
+    let probe = move || tunnel::probe_spi_hashes(own, &key, &others).unwrap();
+    let found = netstate::run_in_netns(&h1.netns(), probe).unwrap();
+    assert_eq!(found, hashes.map(|(host, hash)| (host.addr, hash)).into());
+    drop(processes);
     lab.assert_clean();
 }

@@ -1,22 +1,25 @@
 //! Keeps the processes that encrypt packets between hosts up to date: with the swarm's keys, and the hosts that share encrypted
 //! networks with this one.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+mod spi_hashes;
+mod status;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cnm::{EncryptedTunnel, TunnelDevice};
-use engine_types::pontoon::{EncryptedPath, Encryption};
-use engine_types::{Error, Result};
 use netstate::{EspKey, EspPolicy, Ns, Row, SecretKey};
 use swarm_wire::pb;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::warn;
-use tunnel::{Config, DockerEsp, Framing, Overlay, Status, Supervisor, SwarmKey};
+use tunnel::{Config, DockerEsp, Framing, Overlay, SpiHash, Status, Supervisor, SwarmKey};
 
 use crate::peer_exchange::in_order_of_use;
+use spi_hashes::SpiHashes;
+pub use status::{TunnelStatus, describe};
 
 /// The processes that encrypt packets between nodes.
 #[derive(Clone, Debug)]
@@ -56,15 +59,6 @@ pub fn tunnel_keys(keys: &[pb::EncryptionKey]) -> Vec<SwarmKey> {
     keys.collect()
 }
 
-/// The state of both processes, and the hosts for which the kernel encrypts instead.
-#[derive(Debug, Default)]
-pub struct TunnelStatus {
-    to_pontoon: Status,
-    to_docker: Status,
-    /// Hosts with Docker's daemon for which the kernel encrypts.
-    in_kernel: BTreeSet<Ipv4Addr>,
-}
-
 /// Asks for the state of the tunnels, or for the reason why they do not work.
 pub type StatusRequest = oneshot::Sender<Result<TunnelStatus, String>>;
 
@@ -86,11 +80,21 @@ pub async fn encrypt_tunnels(
         }
     }
     let mut failing = false;
+    let mut hashes = SpiHashes::default();
     let mut asked: Option<StatusRequest> = None;
     loop {
         let wanted = tunnel.borrow_and_update().clone();
         let keys_now = keys.borrow_and_update().clone();
-        let result = apply(&networks, &tunnels, wanted.as_ref(), &keys_now, &counter).await;
+        let docker = hashes.find(wanted.as_ref(), &keys_now).await;
+        let result = apply(
+            &networks,
+            &tunnels,
+            wanted.as_ref(),
+            &docker,
+            &keys_now,
+            &counter,
+        )
+        .await;
         if let Err(error) = &result
             && !failing
         {
@@ -113,6 +117,7 @@ pub async fn encrypt_tunnels(
             changed = tunnel.changed() => changed,
             changed = keys.changed() => changed,
             () = retry => Ok(()),
+            () = hashes.next_probe() => Ok(()),
             Some(request) = requests.recv() => {
                 asked = Some(request);
                 Ok(())
@@ -124,89 +129,40 @@ pub async fn encrypt_tunnels(
     }
 }
 
+/// `docker`: the hosts with Docker's daemon.
 async fn apply(
     networks: &cnm::Controller,
     tunnels: &Tunnels,
     wanted: Option<&EncryptedTunnel>,
+    docker: &BTreeMap<Ipv4Addr, SpiHash>,
     keys: &[SwarmKey],
     counter: &Path,
 ) -> Result<TunnelStatus, String> {
     let (to_pontoon, to_docker) = match wanted {
-        Some(wanted) => configs(wanted, keys, counter),
+        Some(wanted) => configs(wanted, docker, keys, counter),
         None => (None, None),
     };
     let in_kernel = wanted.filter(|wanted| wanted.kernel_esp);
-    let rows = in_kernel.map_or_else(Vec::new, |wanted| esp_rows(wanted, keys));
+    let rows = in_kernel.map_or_else(Vec::new, |wanted| esp_rows(wanted.address, docker, keys));
     let set = networks.set_esp_rows(rows).await;
     let (to_pontoon, to_docker) = tunnels.configure(to_pontoon, to_docker).await?;
     set.map_err(|error| error.message)?;
     Ok(TunnelStatus {
         to_pontoon,
         to_docker,
-        in_kernel: in_kernel.map_or_else(BTreeSet::new, |wanted| wanted.to_docker.hosts.clone()),
-    })
-}
-
-/// Describes for users how encrypted packets get to another host.
-pub fn describe(status: &TunnelStatus, host: IpAddr) -> Result<Encryption> {
-    let find = |status: &Status| {
-        let mut peers = status.peers.iter();
-        let peer = peers.find(|peer| IpAddr::V4(peer.address) == host);
-        peer.cloned()
-    };
-    let in_kernel = status
-        .in_kernel
-        .iter()
-        .any(|known| IpAddr::V4(*known) == host);
-    let found = match (find(&status.to_pontoon), find(&status.to_docker)) {
-        _ if in_kernel => Some((EncryptedPath::Kernel, None)),
-        (_, Some(peer)) => Some((EncryptedPath::Esp, Some(peer))),
-        (Some(peer), _) => Some((EncryptedPath::Udp, Some(peer))),
-        (None, None) => None,
-    };
-    let Some(((path, peer), key)) = found.zip(status.to_pontoon.key.as_ref()) else {
-        return Err(Error::unavailable(match host {
-            IpAddr::V4(_) => "the process that encrypts packets does not know it yet",
-            IpAddr::V6(_) => "encrypted networks need IPv4 addresses of the hosts",
-        }));
-    };
-    let encryption = Encryption {
-        host: host.to_string(),
-        path,
-        // Docker's nodes have no port, and nothing asks them for an answer.
-        endpoint: host.to_string(),
-        key: key.tag,
-        key_seconds: key.age.as_secs(),
-        ..Encryption::default()
-    };
-    let Some(peer) = peer else {
-        return Ok(encryption);
-    };
-    let endpoint = match path {
-        EncryptedPath::Udp => peer.endpoint.map_or_else(String::new, |to| to.to_string()),
-        _ => encryption.endpoint,
-    };
-    Ok(Encryption {
-        endpoint,
-        sent_packets: peer.sent_packets,
-        sent_bytes: peer.sent_bytes,
-        received_packets: peer.received_packets,
-        received_bytes: peer.received_bytes,
-        dropped: peer.dropped,
-        ..encryption
+        in_kernel: in_kernel.is_some(),
     })
 }
 
 /// Keys and policies with which the kernel encrypts packets to Docker's nodes.
-fn esp_rows(tunnel: &EncryptedTunnel, keys: &[SwarmKey]) -> Vec<Row> {
-    let (ns, own) = (Ns::Host, tunnel.address);
+fn esp_rows(own: Ipv4Addr, docker: &BTreeMap<Ipv4Addr, SpiHash>, keys: &[SwarmKey]) -> Vec<Row> {
     let mut rows = Vec::new();
-    for host in &tunnel.to_docker.hosts {
+    for (host, hash) in docker {
         for (from, to) in [(own, *host), (*host, own)] {
             let keys = keys.iter().filter_map(|key| {
-                let association = key.docker_association(from, to);
+                let association = key.docker_association(from, to, *hash);
                 Some(EspKey {
-                    ns: ns.clone(),
+                    ns: Ns::Host,
                     from,
                     to,
                     spi: association.spi,
@@ -216,7 +172,7 @@ fn esp_rows(tunnel: &EncryptedTunnel, keys: &[SwarmKey]) -> Vec<Row> {
             let keys: Vec<_> = keys.collect();
             let primary = keys.first().map(|key| key.spi);
             rows.push(Row::EspPolicy(EspPolicy {
-                ns: ns.clone(),
+                ns: Ns::Host,
                 from,
                 to,
                 spi: primary.filter(|_| from == own),
@@ -230,6 +186,7 @@ fn esp_rows(tunnel: &EncryptedTunnel, keys: &[SwarmKey]) -> Vec<Row> {
 /// The configurations of both processes. There is none for Docker's nodes if there are none, or if the kernel encrypts.
 fn configs(
     tunnel: &EncryptedTunnel,
+    docker: &BTreeMap<Ipv4Addr, SpiHash>,
     keys: &[SwarmKey],
     counter: &Path,
 ) -> (Option<Config>, Option<Config>) {
@@ -256,7 +213,7 @@ fn configs(
             address,
             counter: counter.to_owned(),
             keys: keys.to_vec(),
-            hosts: to_docker.hosts.clone(),
+            hosts: docker.clone(),
         })
     };
     (
