@@ -153,13 +153,15 @@ pub trait SpansHosts {
 }
 
 /// The TUN devices of encrypted networks.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct EncryptingDevices {
     pub ns: Ns,
     /// To and from hosts with Pontoon.
     pub to_pontoon: &'static str,
     /// To and from hosts with Docker's daemon.
     pub to_docker: &'static str,
+    /// Returns the longest packet that fits into an MTU once it is encrypted.
+    pub mtu: fn(u32) -> u32,
 }
 
 /// Properties of all networks of a driver.
@@ -223,6 +225,8 @@ pub struct Host {
     pub socket_balancing: bool,
     /// Whether a task can answer through the node that a packet came from.
     pub egress_chains: bool,
+    /// Whether bridges can pass their packets through the IP firewall (the module `br_netfilter`).
+    pub bridge_netfilter: bool,
     /// Whether packets between hosts may take the [fast path](Row::FastPath), or why not.
     pub fast_path: Result<(), &'static str>,
     /// An offload that is disabled on tunnel devices because network cards break tunnelled packets.

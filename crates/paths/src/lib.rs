@@ -29,4 +29,4 @@ mod tunnels;
 
 pub use offload::follow_offloads;
 pub use path_mtu::follow_path_mtus;
-pub use tunnels::{Ingress, PathChange, Place, Tunnels};
+pub use tunnels::{Ingress, InnerPath, PathChange, Place, Tunnels};

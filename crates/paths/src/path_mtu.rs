@@ -19,7 +19,7 @@ use tokio::net::UdpSocket;
 
 use crate::icmp::{self, Answer};
 use crate::prober::{EchoRequest, Prober};
-use crate::tunnels::{PathChange, Tunnels};
+use crate::tunnels::{InnerPath, PathChange, Tunnels};
 
 /// Interval at which the list of nodes is read, and the pause after a socket error.
 const TICK: Duration = Duration::from_secs(2);
@@ -62,13 +62,20 @@ pub async fn follow_path_mtus(
             }
         }
         while let Some(result) = prober.poll_result() {
+            let mut limited = Vec::new();
             if result.mtu > socket.cached_mtu(result.node).unwrap_or(u32::MAX) {
                 flush_caches(kernel, tunnels, result.node).await;
-                for (node, mtu) in prober.limited_paths() {
-                    socket.set_cached_mtu(node, mtu).await;
-                }
+                limited.extend(prober.limited_paths());
             } else if result.mtu < result.full {
-                socket.set_cached_mtu(result.node, result.mtu).await;
+                limited.push((result.node, result.mtu));
+            }
+            for (node, mtu) in limited {
+                socket.set_cached_mtu(node, mtu).await;
+                if let Some(path) = tunnels.encrypted_path(node, mtu)
+                    && let Err(error) = set_inner_mtu(kernel, path, node).await
+                {
+                    tracing::debug!(%node, mtu, %error, "cannot set the path MTU of encrypted networks");
+                }
             }
             if result.mtu != result.former {
                 log_change(&result);
@@ -106,6 +113,17 @@ pub async fn follow_path_mtus(
             () = timeout => prober.handle_timeout(Instant::now()),
         }
     }
+}
+
+/// No router's report reaches the namespace of encrypted networks. Until it has this one, the host fragments their packets.
+async fn set_inner_mtu(kernel: &dyn KernelNetwork, path: InnerPath, node: IpAddr) -> Result<()> {
+    let InnerPath { ns, own, mtu } = path;
+    let report = move || {
+        let (socket, _) = open(own)?;
+        socket.send_to(&icmp::too_big(own, node, 0, mtu), (own, 0))
+    };
+    let sent = run_in(kernel, &ns, report).await.map_err(Error::system)?;
+    sent.map(drop).map_err(Error::system)
 }
 
 fn log_change(change: &PathChange) {

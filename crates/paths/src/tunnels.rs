@@ -13,8 +13,10 @@ use netstate::{Mac, Ns};
 pub trait Tunnels: Send + Sync {
     /// Nodes that this host's networks send to from the tunnel address `own`, and the longest packet that they want to send.
     fn nodes(&self, own: IpAddr) -> BTreeMap<IpAddr, u32>;
-    /// Namespaces of containers whose kernel may remember the MTU of the path to a node.
+    /// Namespaces other than the host's that may remember the MTU of the path to a node.
     fn namespaces_to(&self, node: IpAddr) -> BTreeSet<Ns>;
+    /// The way of encrypted networks to a node with this path MTU; `None` if it shares none with this host.
+    fn encrypted_path(&self, node: IpAddr, mtu: u32) -> Option<InnerPath>;
     /// The longest packet that reaches a node has changed.
     fn report_path(&self, change: &PathChange);
     /// This node's endpoint on the ingress network, and other nodes'; `None` while it has none.
@@ -38,6 +40,16 @@ pub struct PathChange {
     pub mtu: u32,
     /// `mtu` of the previous measurement; `full` if this is the first.
     pub former: u32,
+}
+
+/// The path that packets take before they are encrypted. It begins in a namespace with a path MTU cache of its own.
+#[derive(Clone, Debug)]
+pub struct InnerPath {
+    pub ns: Ns,
+    /// This host's address in that namespace.
+    pub own: IpAddr,
+    /// The longest packet that still arrives once it is encrypted.
+    pub mtu: u32,
 }
 
 /// Address and MAC address of an endpoint.

@@ -7,10 +7,11 @@ use async_trait::async_trait;
 use engine_types::Result;
 use netstate::Ns;
 use netstate::ethtool::Offload;
-use paths::{Ingress, PathChange, Tunnels};
+use paths::{Ingress, InnerPath, PathChange, Tunnels};
 
 use super::Controller;
 use super::tunnels::change_tunnels;
+use crate::driver::EncryptingDevices;
 use crate::model::Network;
 use crate::state::State;
 
@@ -54,7 +55,19 @@ impl Tunnels for Controller {
         let networks = state.networks_to(node);
         let networks = networks.filter(|n| underlay_mtu(&state, n).is_some());
         let sandboxes = networks.flat_map(|n| state.endpoints_on(&n.id));
-        sandboxes.filter_map(|(sandbox, _)| sandbox.ns()).collect()
+        let sandboxes = sandboxes.filter_map(|(sandbox, _)| sandbox.ns());
+        let encrypted = encrypting_devices(&state, node).map(|devices| devices.ns);
+        sandboxes.chain(encrypted).collect()
+    }
+
+    fn encrypted_path(&self, node: IpAddr, mtu: u32) -> Option<InnerPath> {
+        let state = self.0.state();
+        let devices = encrypting_devices(&state, node)?;
+        Some(InnerPath {
+            ns: devices.ns,
+            own: state.host.vtep?,
+            mtu: (devices.mtu)(mtu),
+        })
     }
 
     fn report_path(&self, change: &PathChange) {
@@ -137,4 +150,9 @@ fn underlay_mtu(state: &State, network: &Network) -> Option<u32> {
 fn tunnel_devices(state: &State, network: &Network) -> Vec<(Ns, String)> {
     let driver = state.tunnel_driver(network);
     driver.map_or(Vec::new(), |driver| driver.tunnel_devices(network))
+}
+
+fn encrypting_devices(state: &State, node: IpAddr) -> Option<EncryptingDevices> {
+    let mut networks = state.networks_to(node);
+    networks.find_map(|network| state.tunnel_driver(network)?.encrypting_devices(network))
 }

@@ -100,6 +100,7 @@ impl SpansHosts for Overlay {
             ns: encryption::namespace(),
             to_pontoon: encryption::DEVICE,
             to_docker: encryption::DOCKER_DEVICE,
+            mtu: mtu::before_encryption,
         })
     }
 

@@ -49,8 +49,12 @@ pub fn validate(network: &Network) -> Result<()> {
 /// It is shorter than packets from Docker's nodes can be. So containers have Docker's MTU, and senders learn the path MTU to
 /// Pontoon's nodes.
 pub fn encrypted_tunnel(network: &Network) -> u32 {
-    let underlay = underlay(network).unwrap_or(DEFAULT_UNDERLAY);
-    underlay.saturating_sub(ESP_IN_UDP) / 4 * 4 - 2 + 20
+    before_encryption(underlay(network).unwrap_or(DEFAULT_UNDERLAY))
+}
+
+/// The longest packet that fits into the MTU between hosts once it is encrypted.
+pub fn before_encryption(underlay: u32) -> u32 {
+    underlay.saturating_sub(ESP_IN_UDP) / 4 * 4 + 20 - 2
 }
 
 fn inner_of(underlay: u32, network: &Network) -> Option<u32> {

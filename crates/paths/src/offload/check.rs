@@ -115,6 +115,9 @@ mod tests {
         fn namespaces_to(&self, _: IpAddr) -> BTreeSet<Ns> {
             BTreeSet::new()
         }
+        fn encrypted_path(&self, _: IpAddr, _: u32) -> Option<crate::InnerPath> {
+            None
+        }
         fn report_path(&self, _: &PathChange) {}
         fn ingress(&self) -> Option<Ingress> {
             None

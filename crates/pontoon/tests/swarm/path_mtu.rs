@@ -123,6 +123,40 @@ fn large_packets_between_containers_are_not_lost() {
     lab.assert_clean();
 }
 
+#[test]
+fn senders_on_encrypted_networks_learn_the_path_mtu() {
+    if is_docker() {
+        return;
+    }
+    let mut lab = TestLab::swarm(&[1, 1]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("docker network create -d overlay --attachable --opt encrypted secret");
+    for host in [&h1, &h2] {
+        run(host, "app", "--network secret");
+        // Many firewalls drop fragments.
+        host.ok("nft 'add table ip wall; add chain ip wall in { type filter hook prerouting priority -450; }; \
+                 add rule ip wall in ip protocol udp ip frag-off & 0x3fff != 0 drop'");
+    }
+    let assert_mtu = |inside: u32| {
+        let ways = [(&h1, &h2), (&h2, &h1)];
+        let ways = ways.map(|(from, to)| (from, pid(from, "app"), address(to, "app", "secret")));
+        for (size, expected) in [
+            (inside + 1, inside.to_string()),
+            (inside, "answered".into()),
+        ] {
+            for (from, pid, to) in &ways {
+                eventually_eq(60, expected.clone(), || echo(from, pid, to, size));
+            }
+        }
+    };
+    assert_mtu(1408);
+    lab.network().narrow(1400).unwrap();
+    assert_mtu(1308);
+    lab.network().heal().unwrap();
+    assert_mtu(1408);
+    lab.assert_clean();
+}
+
 /// The paths from the client to the node and from the node to the task have a small MTU.
 #[test]
 fn large_packets_through_the_routing_mesh_are_not_lost() {
