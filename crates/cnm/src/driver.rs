@@ -3,7 +3,7 @@
 //! All drivers implement [`Driver`]. `bridge` also implements [`PublishesPorts`], and `overlay` [`SpansHosts`].
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use netstate::ethtool::Offload;
@@ -76,6 +76,16 @@ pub trait PublishesPorts {
         to: &Endpoint,
         port: &Mapping,
         bind: &IpNet,
+    ) -> Vec<Row>;
+
+    /// Rows that lead from a service's published port to its tasks on this host, which have one IP family. Each gets one in `total`
+    /// connections; the others go where [`Self::publish_rows`] leads.
+    fn local_task_rows(
+        &self,
+        protocol: &str,
+        port: u16,
+        tasks: &[SocketAddr],
+        total: usize,
     ) -> Vec<Row>;
 
     /// Rows of a legacy link: `from` may reach these protocols and ports of `to`, even if the network isolates containers from

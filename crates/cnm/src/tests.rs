@@ -12,7 +12,7 @@ mod swarm;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -225,6 +225,10 @@ impl PublishesPorts for Noted {
     }
     fn publish_bound_rows(&self, _: &Network, _: &Endpoint, _: &Mapping, _: &IpNet) -> Vec<Row> {
         Vec::new()
+    }
+    fn local_task_rows(&self, _: &str, port: u16, tasks: &[SocketAddr], total: usize) -> Vec<Row> {
+        let share = |task| note(format!("port {port}: 1 of {total} to {task}"));
+        tasks.iter().map(share).collect()
     }
     fn link_rows(&self, _: &Network, _: &Endpoint, _: &Endpoint, _: &[(String, u16)]) -> Vec<Row> {
         Vec::new()

@@ -47,9 +47,13 @@ pub(super) struct TransitionScope<'a> {
 /// fails, it must not have allocated anything.
 pub(super) async fn transition(
     context: &Context,
-    scope: TransitionScope<'_>,
+    mut scope: TransitionScope<'_>,
     change: impl FnOnce(&mut State, Option<Sandbox>) -> Result<Option<Sandbox>>,
 ) -> Result<()> {
+    // The routing mesh reaches a task at the endpoint with its default route, which can change with any of its networks.
+    let ingress = ingress_network_of(&context.state(), scope.container);
+    let ingress = ingress.filter(|id| !scope.networks.contains(id));
+    scope.networks.extend(ingress);
     let _locks = context.lock_networks(&scope.networks).await;
     let (before, old_rows) = {
         let mut state = context.state();
@@ -246,4 +250,10 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
 fn rows(state: &State, sandbox: Option<&Sandbox>) -> Rows {
     let rows = sandbox.map(|sandbox| sandbox_rows(state, sandbox));
     rows.unwrap_or_default()
+}
+
+fn ingress_network_of(state: &State, container: &str) -> Option<String> {
+    let endpoints = state.sandboxes.get(container)?.endpoints.iter();
+    let mut networks = endpoints.filter_map(|endpoint| state.network(&endpoint.network).ok());
+    networks.find(|n| n.ingress).map(|n| n.id.clone())
 }

@@ -2,7 +2,7 @@
 //! and in the tasks' own namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 use netstate::{Ns, Row};
@@ -50,6 +50,18 @@ pub(super) fn ingress_rows(
             port.backends.retain(|task, _| is_reachable(task));
             port.proxied
                 .retain(|task, _| port.backends.contains_key(task));
+            of_service.rows.extend(sandbox.publish_rows(&port));
+            for v6 in [false, true] {
+                let here = sandbox.local_tasks(state, &port, local.of(key), v6);
+                let total = port.backends.keys().filter(|t| t.is_ipv6() == v6).count();
+                let targets: Vec<SocketAddr> = here.values().copied().collect();
+                let rows =
+                    sandbox
+                        .host
+                        .local_task_rows(&port.protocol, port.first, &targets, total);
+                of_service.rows.extend(rows);
+                port.local.extend(here.keys());
+            }
             let rows = driver.ingress_port_rows(network, &port, outside, ns);
             of_service.rows.extend(rows.own);
             for (name, rows) in rows.shared {
@@ -57,7 +69,6 @@ pub(super) fn ingress_rows(
                 let owner = format!("mesh/{}/{name}", network.id);
                 desired.insert(owner, DesiredRows::new(rows));
             }
-            of_service.rows.extend(sandbox.publish_rows(&port));
             // A port that is bound to some addresses remains free at the others.
             if port.bind.is_none() {
                 let range = (port.protocol, port.first, port.last);
@@ -144,5 +155,31 @@ impl<'a> IngressSandbox<'a> {
             Some(bind) => host.publish_bound_rows(bridge, outside, &mappings[0], bind),
             None => host.publish_rows(bridge, outside, &mappings),
         }
+    }
+
+    /// Finds the tasks that the host can reach without the sandbox, like containers with a published port. Returns where each listens
+    /// on `docker_gwbridge`, by its address on the ingress network.
+    fn local_tasks(
+        &self,
+        state: &State,
+        port: &MeshPort,
+        tasks: &[(&Sandbox, &Endpoint)],
+        v6: bool,
+    ) -> BTreeMap<IpAddr, SocketAddr> {
+        let has_options = port.masquerade || port.sticky || port.bind.is_some();
+        if has_options || port.first != port.last || !port.proxied.is_empty() {
+            return BTreeMap::new();
+        }
+        let reached = tasks.iter().filter_map(|(sandbox, endpoint)| {
+            let task = endpoint.address(v6)?.addr();
+            let mut ports = endpoint.service.as_ref()?.ingress_ports.iter();
+            let own = ports.find(|p| p.protocol == port.protocol && p.published == port.first)?;
+            // Its answers take its default route.
+            let (gateway, network) = state.gateway_of(sandbox, v6)?;
+            let target = SocketAddr::new(gateway.address(v6)?.addr(), own.target);
+            let is_reached = network.id == self.bridge.id && port.backends.contains_key(&task);
+            is_reached.then_some((task, target))
+        });
+        reached.collect()
     }
 }

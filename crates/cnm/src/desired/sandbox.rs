@@ -60,6 +60,15 @@ fn endpoint_rows(
         }));
     }
     rows.extend(driver.endpoint_rows(network, endpoint, ns));
+    if sandbox.is_ingress() {
+        // Containers on `docker_gwbridge` are isolated from each other, but may call this node's published ports. With
+        // `br_netfilter`, such packets go from their port of the bridge straight to this one.
+        for row in &mut rows {
+            if let Row::Link(link) = row {
+                link.port.isolated = false;
+            }
+        }
+    }
     if network.ingress {
         rows.extend(ingress_task_rows(state, sandbox, network, endpoint, ns));
     }

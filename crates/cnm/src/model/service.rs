@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -30,6 +30,8 @@ pub struct MeshPort {
     pub last: u16,
     /// Healthy tasks by each of their addresses, and whether they answer a client through the node that it connected to.
     pub backends: BTreeMap<IpAddr, bool>,
+    /// Tasks on this node, to which the host itself leads their share of the connections from outside.
+    pub local: BTreeSet<IpAddr>,
     /// Tasks see the node's address instead of the client's.
     pub masquerade: bool,
     /// All connections of a client reach the same task.

@@ -21,6 +21,10 @@ impl LocalTasks<'_> {
     pub fn has(&self, endpoint: &str) -> bool {
         self.endpoints.contains_key(endpoint)
     }
+
+    pub fn of(&self, key: &ServiceKey) -> &[(&Sandbox, &Endpoint)] {
+        self.tasks.get(key).map_or(&[], |tasks| tasks)
+    }
 }
 
 impl State {
@@ -51,7 +55,7 @@ impl State {
         key: &ServiceKey,
         mut each: impl FnMut(&NameRecord, Prefer),
     ) {
-        for (sandbox, endpoint) in local.tasks.get(key).into_iter().flatten() {
+        for (sandbox, endpoint) in local.of(key) {
             if let Some(record) = self.name_record(sandbox, endpoint) {
                 each(&record, Prefer::Node);
             }
@@ -111,6 +115,7 @@ impl State {
                         sticky: false,
                         bind: port.bind,
                         proxied: BTreeMap::new(),
+                        local: BTreeSet::new(),
                     };
                     (port, Tasks::default())
                 });

@@ -5,7 +5,7 @@ mod links;
 mod published_ports;
 mod settings;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use cnm::driver::{Capability, Driver, Gateway, Host, PublishesPorts};
 use cnm::model::{Endpoint, Mapping, Network, Scope};
@@ -106,6 +106,16 @@ impl PublishesPorts for Bridge {
         bind: &IpNet,
     ) -> Vec<Row> {
         published_ports::rows_within(to, port, bind)
+    }
+
+    fn local_task_rows(
+        &self,
+        protocol: &str,
+        port: u16,
+        tasks: &[SocketAddr],
+        total: usize,
+    ) -> Vec<Row> {
+        firewall::local_tasks::rows(protocol, port, tasks, total)
     }
 
     fn link_rows(

@@ -21,6 +21,7 @@ fn ipv4() {
         sticky: false,
         bind: None,
         proxied: Default::default(),
+        local: Default::default(),
     };
     let relayed = cnm::model::MeshPort {
         proxied: [
@@ -32,6 +33,10 @@ fn ipv4() {
             .map(|n| (IpAddr::from([10, 0, 0, n]), n == 5))
             .into(),
         ..port(8081, 8081)
+    };
+    let with_local_task = cnm::model::MeshPort {
+        local: [ip("10.0.0.5")].into(),
+        ..port(8082, 8082)
     };
     let mut task = endpoint("10.0.0.5/24", None);
     task.service = Some(peers::ServiceBinding {
@@ -56,6 +61,8 @@ fn ipv4() {
             &mapping(8080, 8080, 1),
             &"192.0.2.0/28".parse().unwrap(),
         ),
+        Bridge.local_task_rows("tcp", 8082, &[(ip("172.18.0.3"), 80).into()], 2),
+        all_rows(Overlay.ingress_port_rows(&net, &with_local_task, &outside, &sandbox())),
         all_rows(Overlay.ingress_port_rows(&net, &port(8080, 8080), &outside, &sandbox())),
         all_rows(Overlay.ingress_port_rows(&net, &port(8000, 8010), &outside, &sandbox())),
         all_rows(Overlay.ingress_port_rows(&net, &relayed, &outside, &sandbox())),
@@ -84,6 +91,7 @@ fn sticky_clients_stay_when_another_task_leaves() {
             sticky: true,
             bind: None,
             proxied: Default::default(),
+            local: Default::default(),
         };
         let outside = endpoint("172.18.0.2/16", None);
         let rows = Overlay.ingress_port_rows(&network("overlay", &[]), &port, &outside, &sandbox());
@@ -121,6 +129,7 @@ fn ipv4_and_ipv6() {
     };
     let inside = endpoint("10.0.0.2/24", Some("fd10::2/64"));
     let port = cnm::model::MeshPort {
+        local: Default::default(),
         protocol: "tcp".into(),
         first: 8080,
         last: 8080,

@@ -8,5 +8,6 @@ mod connection_draining;
 mod custom_ingress_network;
 mod ipv6;
 mod load_balancing;
+mod local_tasks;
 mod proxy_protocol;
 mod published_ports;

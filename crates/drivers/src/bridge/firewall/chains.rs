@@ -7,11 +7,11 @@ use ipnet::Ipv6Net;
 use netstate::Row;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
 
-use super::host_input_rules;
 use super::sets::{
     self, BRIDGES, CONCEALED, HAIRPIN, INTERNAL, LINKS, MASQUERADE, PUBLISHED, PUBLISHED_RANGES,
     ROUTED, SAME_BRIDGE, SNAT, TRUSTED, UNPROTECTED,
 };
+use super::{host_input_rules, local_tasks};
 use crate::nftables::{
     ACCEPT, DROP, IpTable, PortMap, RETURN, base, differs, equals, in_set, in_subnet, not_in_set,
     priority,
@@ -24,6 +24,7 @@ const LOOPBACK_INTERFACES: [&str; 2] = ["lo", "loopback0"];
 pub(super) fn rows(table: &IpTable, firewall: &Firewall) -> Vec<Row> {
     let mut rows = vec![Row::NftTable(table.table.clone())];
     rows.extend(sets::definitions(table));
+    rows.extend(local_tasks::maps(table));
     let mut prerouting = Vec::new();
     if firewall.host_policy {
         rows.extend(host_input_rules::rows(table));
@@ -70,7 +71,13 @@ fn translate_published(table: &IpTable) -> Vec<Vec<Statement>> {
         saddr: false,
         not: false,
     };
-    rules.extend(PortMap::ALL.map(|map| vec![to_host.clone(), map.translate(table)]));
+    for map in PortMap::ALL {
+        // This map leads the ports of services to the ingress sandbox.
+        if matches!(map, PortMap::AtAnyAddress) {
+            rules.push([vec![to_host.clone()], local_tasks::translate(table)].concat());
+        }
+        rules.push(vec![to_host.clone(), map.translate(table)]);
+    }
     rules
 }
 

@@ -26,6 +26,7 @@
 
 mod chains;
 mod host_input_rules;
+pub(super) mod local_tasks;
 mod sets;
 
 use std::net::IpAddr;

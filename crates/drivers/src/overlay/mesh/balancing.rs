@@ -9,6 +9,9 @@
 //! ```
 //! A published port is a few map entries, and a change of its tasks changes only these. The chains are shared by all ports with
 //! as many slots, because a new chain is expensive: the kernel then checks all chains that lead to it.
+//!
+//! Tasks on this node have the last slots. The host has already given them their share of the clients from outside, so for these
+//! clients `@remote_ports` names a balancer with fewer slots.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,6 +25,7 @@ use crate::nftables::{IpTable, goto, port_key};
 /// The maps of ports and of their tasks. Port ranges have maps of their own.
 const SINGLE: (&str, &str) = ("ports", "tasks");
 const RANGES: (&str, &str) = ("port_ranges", "range_tasks");
+const REMOTE: &str = "remote_ports";
 const BALANCERS: &str = "choices";
 
 /// Marks the balancers that draw by the client's address.
@@ -37,6 +41,7 @@ pub fn maps(table: &IpTable) -> Vec<Row> {
     let task = || vec![table.address];
     vec![
         table.map(BALANCERS, vec![Type::Mark], vec![Type::Verdict]),
+        table.map(REMOTE, port(), vec![Type::Mark]),
         table.map(SINGLE.0, port(), vec![Type::Mark]),
         table.map(SINGLE.1, slot(), task()),
         table.interval_map(RANGES.0, port(), vec![Type::Mark]),
@@ -44,9 +49,10 @@ pub fn maps(table: &IpTable) -> Vec<Row> {
     ]
 }
 
-/// Statements that lead a packet to its port's chain, for single ports and for ranges. They use the packet mark as a variable.
-pub fn find_chain() -> [Vec<Statement>; 2] {
-    [SINGLE, RANGES].map(|(ports, _)| {
+/// Statements that lead a packet to its port's chain: for remote tasks only, for single ports and for ranges. They use the packet mark
+/// as a variable.
+pub fn find_chain() -> [Vec<Statement>; 3] {
+    [REMOTE, SINGLE.0, RANGES.0].map(|ports| {
         vec![
             Statement::SetMetaMarkFromMap {
                 key: vec![Field::L4Proto, Field::ThDport],
@@ -66,7 +72,9 @@ pub fn find_chain() -> [Vec<Statement>; 2] {
 /// slots to tasks. So all nodes choose the same task for a client, and a task that comes or goes moves only its own clients.
 pub fn slots(port: &MeshPort, tasks: &BTreeSet<IpAddr>) -> Vec<IpAddr> {
     if !port.sticky {
-        return tasks.iter().copied().collect();
+        let mut slots: Vec<IpAddr> = tasks.iter().copied().collect();
+        slots.sort_by_key(|task| port.local.contains(task));
+        return slots;
     }
     let needed = (tasks.len() as u32).saturating_mul(MIN_STICKY_SLOTS_PER_TASK);
     assign_slots(tasks, needed.next_power_of_two().max(STICKY_SLOTS))
@@ -90,6 +98,12 @@ pub fn port_rows(table: &IpTable, port: &MeshPort, slots: &[IpAddr]) -> Vec<Row>
         entry(tasks_map, &[Value::Mark(slot)], task)
     }));
     rows
+}
+
+/// The map entry that leads clients from outside to the first `slots` slots only.
+pub fn remote_row(table: &IpTable, port: &MeshPort, slots: u32) -> Row {
+    let key = port_key(&port.protocol, port.first);
+    table.entry(REMOTE, key, vec![balancer(false, slots)])
 }
 
 /// The chain that draws one of `slots` slots, and a name for it that is unique in the namespace.

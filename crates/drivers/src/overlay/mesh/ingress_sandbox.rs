@@ -7,7 +7,7 @@ use netstate::{Ns, Row};
 
 use super::table::mesh_table;
 use super::{balancing, masquerade, proxy_protocol};
-use crate::nftables::{ACCEPT, DROP, base, equals, priority};
+use crate::nftables::{ACCEPT, DROP, base, equals, not_in_subnet, priority};
 use crate::overlay::mtu;
 use crate::rows::sysctl;
 
@@ -41,8 +41,10 @@ fn family_rows(
     rows.extend(balancing::maps(&table));
 
     let from_outside = equals(Field::IifName, Value::Ifname(outside.ifname.clone()));
-    let [single, range] = balancing::find_chain();
-    let choose_task = [single, range, vec![proxy_protocol::find_chain()]]
+    let [mut remote, single, range] = balancing::find_chain();
+    // Clients on this node come from the host's address on `docker_gwbridge`.
+    remote.insert(0, not_in_subnet(table.saddr, address.trunc()));
+    let choose_task = [remote, single, range, vec![proxy_protocol::find_chain()]]
         .map(|find_chain| [vec![from_outside.clone()], find_chain].concat());
     let incoming = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT);
     rows.extend(table.base_chain("in", incoming, choose_task.into()));

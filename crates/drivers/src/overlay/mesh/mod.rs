@@ -10,6 +10,8 @@
 //! Nobody translates the source, so tasks see the client's address. [`masquerade`] lists the exceptions. Answers go back
 //! through the same ingress sandbox, which undoes its translation: see [`return_path`].
 //!
+//! Tasks on the node that was asked get their share of the connections from the host itself (`bridge/firewall/local_tasks.rs`).
+//!
 //! Tasks that want a PROXY protocol header get their connections from a relay: see [`proxy_protocol`].
 
 mod balancing;

@@ -30,6 +30,12 @@ pub fn rows(port: &MeshPort, outside: &Endpoint, ns: &Ns) -> MeshRows {
             let count = slots.len() as u32;
             let (name, chain) = balancing::chain_rows(&table, port.sticky, count);
             rows.shared.insert(name, chain);
+            let remote = tasks.difference(&port.local).count() as u32;
+            if (1..tasks.len() as u32).contains(&remote) {
+                rows.own.push(balancing::remote_row(&table, port, remote));
+                rows.shared
+                    .extend([balancing::chain_rows(&table, false, remote)]);
+            }
         }
     }
     rows

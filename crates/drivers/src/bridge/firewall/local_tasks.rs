@@ -1,0 +1,65 @@
+//! Leads connections to a service's published port straight to its tasks on this host, past the ingress sandbox.
+//!
+//! ```text
+//!   @services   protocol, port         ─► chain
+//!   one-of-10   a chain that draws one of ten slots: the service has ten tasks, on all nodes together
+//!   @tasks      protocol, port, slot   ─► address and port of a task on this host
+//! ```
+//! The slots of tasks on other nodes have no entry. Their connections go on to the next rule, and so to the ingress sandbox.
+
+use std::net::SocketAddr;
+
+use netstate::Row;
+use netstate::nft::{Distribution, Field, Statement, Type, Value, Verdict};
+
+use super::sets::{BRIDGES, PUBLISHED, host_table};
+use crate::nftables::{IpTable, not_in_set, not_in_subnet, port_key};
+
+const SERVICES: &str = "services";
+const TASKS: &str = "tasks";
+
+pub(super) fn maps(table: &IpTable) -> [Row; 2] {
+    let port = vec![Type::Protocol, Type::Port];
+    let slot = vec![Type::Protocol, Type::Port, Type::Mark];
+    [
+        table.map(SERVICES, port, vec![Type::Verdict]),
+        table.map(TASKS, slot, vec![table.address, Type::Port]),
+    ]
+}
+
+/// Clients in containers and on the loopback address need the sandbox, which replaces their address: otherwise a task could not reach
+/// itself.
+pub(super) fn translate(table: &IpTable) -> Vec<Statement> {
+    vec![
+        not_in_set(&[Field::IifName], BRIDGES),
+        not_in_subnet(table.saddr, table.loopback),
+        Statement::Vmap {
+            key: vec![Field::L4Proto, Field::ThDport],
+            map: SERVICES.into(),
+        },
+    ]
+}
+
+/// `tasks` have one IP family. `total` also counts those on other nodes.
+pub fn rows(protocol: &str, port: u16, tasks: &[SocketAddr], total: usize) -> Vec<Row> {
+    let Some(first) = tasks.first() else {
+        return Vec::new();
+    };
+    let (table, chain) = (host_table(first.is_ipv6()), format!("one-of-{total}"));
+    let draw = Statement::DnatBalanced {
+        key: vec![Field::L4Proto, Field::ThDport],
+        distribution: Distribution::Random,
+        targets: total as u32,
+        map: TASKS.into(),
+    };
+    let mut rows = table.chain(&chain, vec![vec![draw]]);
+    let jump = vec![Value::Verdict(Verdict::Jump(chain))];
+    rows.push(table.entry(SERVICES, port_key(protocol, port), jump));
+    for (slot, task) in (0..).zip(tasks) {
+        let slot = [port_key(protocol, port), vec![Value::Mark(slot)]].concat();
+        let to = vec![Value::Ip(task.ip()), Value::Port(task.port())];
+        let open = [vec![Value::Ip(task.ip())], port_key(protocol, task.port())].concat();
+        rows.extend([table.entry(TASKS, slot, to), table.element(PUBLISHED, open)]);
+    }
+    rows
+}

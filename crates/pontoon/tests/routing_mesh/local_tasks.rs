@@ -1,0 +1,53 @@
+//! A node leads connections to its own tasks past the ingress sandbox.
+
+use super::published_ports::lab_with_service;
+use crate::common::container::{pid, run};
+use crate::common::http_service::send_requests;
+use crate::common::swarm::task_on;
+use crate::common::{Shell as _, is_docker};
+use lab::Host;
+
+#[test]
+fn a_task_on_the_node_gets_its_share_directly() {
+    if is_docker() {
+        return;
+    }
+    let lab = lab_with_service(3);
+    let ([h1, _, _], outside) = (lab.hosts(), lab.outside());
+    let assert_all_answer = |from: &Host, prefix: &str, requests| {
+        let answers = send_requests(from, prefix, &h1.addr.to_string(), 8080, requests);
+        assert_eq!((answers.failed, answers.servers.len()), (0, 3), "{prefix}");
+    };
+    assert_all_answer(&outside, "", 300);
+    // The host translates them to the task's port, and all others to the published port of the sandbox.
+    let direct = format!(
+        "conntrack -L -s {} -p tcp --reply-port-src 80",
+        outside.addr
+    );
+    let direct = h1.ok(&direct).lines().count();
+    assert!((65..135).contains(&direct), "{direct} of 300");
+    let task = task_on(&h1, "web");
+    let inside = format!(
+        "nsenter -n -t {} conntrack -L -s {}",
+        pid(&h1, &task),
+        outside.addr
+    );
+    assert_eq!(
+        h1.ok(&inside).lines().count(),
+        direct,
+        "the sandbox adds none"
+    );
+
+    // The task reaches itself, and so does a neighbour on docker_gwbridge.
+    assert_all_answer(&h1, &format!("docker exec {task}"), 40);
+    h1.ok("docker network create -d overlay --attachable app");
+    run(&h1, "neighbour", "--network app");
+    assert_all_answer(&h1, "docker exec neighbour", 40);
+
+    // With another default route, the task leaves docker_gwbridge.
+    for change in ["connect", "disconnect"] {
+        h1.ok(&format!("docker network {change} bridge {task}"));
+        assert_all_answer(&outside, "", 40);
+    }
+    lab.assert_clean();
+}
