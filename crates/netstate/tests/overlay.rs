@@ -530,6 +530,31 @@ fn packets_that_are_too_long_for_the_fast_path_are_answered() {
     });
 }
 
+/// RFC 6040: the outer header says that the sender understands congestion marks, and a mark there reaches the receiver.
+#[test]
+fn congestion_marks_pass_the_fast_path() {
+    isolated(|| async {
+        let states = fast_cluster().await;
+        // The firewall of host 1 sees all packets then, and can mark them like a router.
+        states[1].remove("fast/ov").await.unwrap();
+        let nft = |hook: &str, rule: &str| {
+            let chain = format!("chain {hook} {{ type filter hook {hook} priority 0; {rule}; }}");
+            format!("sh -c 'echo \"table ip t {{ {chain}; }}\" | nft -f -'")
+        };
+        for (receiver, hook) in [(1, "prerouting"), (0, "postrouting")] {
+            on(1, "nft flush ruleset");
+            on(1, &nft(hook, "ip ecn ect0 ip ecn set ce"));
+            assert!(on_try(receiver, "c", &nft("input", "ip ecn ce counter")));
+            assert!(ping("-Q 2 -c20 -i0.002"));
+            let counted = run(&format!(
+                "nsenter --net=/mnt/d{receiver}/c nft list ruleset"
+            ));
+            assert!(counted.contains("packets 20 "), "{hook}: {counted}");
+        }
+        assert!(through_device(0) < through_device(1));
+    });
+}
+
 #[test]
 fn the_hosts_firewall_and_ipsec_apply_to_the_fast_path() {
     isolated(|| async {
