@@ -33,6 +33,8 @@ pub enum Route {
     /// From the host h1 to a published port of h2: that of a container, or that of the service.
     Published,
     Mesh,
+    /// From the host h2 to the service's port on h1, which has no task.
+    MeshElsewhere,
 }
 
 /// One TCP stream, Gbit/s.
@@ -98,10 +100,12 @@ fn behind(
         Route::Service => (virtual_ip(world)?, PORT, task.as_str()),
         Route::Published => (world.h2.addr.to_string(), PORT, "beside"),
         Route::Mesh => (world.h2.addr.to_string(), MESH, task.as_str()),
+        Route::MeshElsewhere => (world.h1.addr.to_string(), MESH, task.as_str()),
     };
     let client = || match route {
         Route::Task | Route::Service => world.among(&world.h1, "c1"),
         Route::Published | Route::Mesh => Ok(world.h1.command("env")),
+        Route::MeshElsewhere => Ok(world.h2.command("env")),
     };
     take(world.inside(&world.h2, server)?, &client, &to, port)
 }

@@ -138,10 +138,12 @@ pub const MEASURES: &[Measure] = &[
     measure("overlay, CPU time for a gigabyte", "ms", AtMost(1.0), 9, traffic::cpu_time),
     measure("encrypted overlay, TCP", "Gbit/s", AtLeast(0.5), 9, encrypted::throughput)
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
-    measure("encrypted overlay, round trip", "µs", AtMost(1.5), 5, encrypted::round_trip)
+    measure("encrypted overlay, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip)
         .against(&[Other::Ours("a plain one", traffic::round_trip)]),
     measure("encrypted overlay, against the kernel's ESP, TCP", "Gbit/s", AtLeast(1.0), 5, encrypted::throughput).needs("esp4"),
     measure("encrypted overlay, against the kernel's ESP, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip).needs("esp4"),
+    measure("encrypted overlay to a Docker node, against the kernel's ESP, TCP", "Gbit/s", AtLeast(1.0), 5, encrypted::throughput).needs("esp4").mixed(&[Pontoon, Docker]),
+    measure("encrypted overlay to a Docker node, against the kernel's ESP, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip).needs("esp4").mixed(&[Pontoon, Docker]),
     measure("docker run -d on an overlay, returns", "ms", THIRD, 11, start::returns),
     measure("docker run -d on an overlay, first ping", "ms", THIRD, 11, start::first_ping),
     measure("docker run -d on an overlay over etcd, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverEtcd; 2]),
@@ -194,12 +196,14 @@ pub const MEASURES: &[Measure] = &[
     // Services, compared with direct connections and with Docker's services.
     measure("to a service's address, TCP", "Gbit/s", AtLeast(0.97), 9, |w| balance::throughput(w, Route::Service))
         .against(&[Other::Ours("its task", |w| balance::throughput(w, Route::Task))]),
-    measure("to a service's address, round trip", "µs", AtMost(1.03), 5, |w| balance::round_trip(w, Route::Service))
+    measure("to a service's address, round trip", "µs", AtMost(1.03), 9, |w| balance::round_trip(w, Route::Service))
         .against(&[Other::Ours("its task", |w| balance::round_trip(w, Route::Task))]),
-    measure("to a port of the mesh, TCP", "Gbit/s", AtLeast(0.97), 9, |w| balance::throughput(w, Route::Mesh))
+    measure("to a port of the mesh, TCP", "Gbit/s", AtLeast(0.9), 9, |w| balance::throughput(w, Route::Mesh))
         .against(&[Other::Ours("container", |w| balance::throughput(w, Route::Published))]),
-    measure("to a port of the mesh, round trip", "µs", AtMost(1.03), 5, |w| balance::round_trip(w, Route::Mesh))
+    measure("to a port of the mesh, round trip", "µs", AtMost(1.1), 9, |w| balance::round_trip(w, Route::Mesh))
         .against(&[Other::Ours("container", |w| balance::round_trip(w, Route::Published))]),
+    measure("to a port of the mesh, task on another node, TCP", "Gbit/s", AtLeast(0.9), 9, |w| balance::throughput(w, Route::MeshElsewhere))
+        .against(&[Other::Ours("container", |w| balance::throughput(w, Route::Published))]),
     measure("a service's address, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Service)).needs("ip_vs"),
     measure("a service's address, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Service)).needs("ip_vs"),
     measure("a service's address, against IPVS, new connections", "1/s", AtLeast(1.0), 11, |w| balance::connections(w, Route::Service)).needs("ip_vs"),

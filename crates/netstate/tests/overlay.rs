@@ -481,7 +481,11 @@ fn the_fast_path_passes_by_the_vxlan_device() {
             );
             assert!(on_try(host, "c", &format!("sh -c '{commands}'")));
         }
-        assert_eq!(way_of("ping fd00::3"), Way::Fast);
+        // Before Linux 6.3, a program cannot take an IPv6 packet out of an IPv4 packet.
+        let release = run("uname -r");
+        let is_old = release.split('.').flat_map(str::parse::<u32>).lt([6, 3]);
+        let expected = if is_old { Way::Slow } else { Way::Fast };
+        assert_eq!(way_of("ping fd00::3"), expected);
 
         // Packets that the kernel joins and cuts, in both directions.
         let container = named("c");

@@ -48,6 +48,7 @@ pages! {
     plugins "docs/plugins.md"
     registries "docs/registries.md"
     security "docs/security.md"
+    speed "docs/speed.md"
     services "docs/services.md"
     swarm_security "docs/swarm-security.md"
     troubleshooting "docs/troubleshooting.md"
