@@ -16,6 +16,8 @@ use crate::{api, traffic};
 /// Port of the tasks, and published port.
 const PORT: u16 = 5201;
 const MESH: u16 = 5301;
+/// Published port of the container. Other figures need `PORT` on the host itself.
+const PUBLISHED: u16 = 5302;
 const LONG: Duration = Duration::from_secs(2);
 /// Number of clients that connect at the same time.
 const CLIENTS: usize = 4;
@@ -98,7 +100,7 @@ fn behind(
     let (to, port, server) = match route {
         Route::Task => (world.address(&world.h2, &task)?, PORT, task.as_str()),
         Route::Service => (virtual_ip(world)?, PORT, task.as_str()),
-        Route::Published => (world.h2.addr.to_string(), PORT, "beside"),
+        Route::Published => (world.h2.addr.to_string(), PUBLISHED, "beside"),
         Route::Mesh => (world.h2.addr.to_string(), MESH, task.as_str()),
         Route::MeshElsewhere => (world.h1.addr.to_string(), MESH, task.as_str()),
     };
@@ -118,8 +120,9 @@ fn task(world: &World) -> Result<String> {
     }
     create(world, "kept", MESH, Some("node.hostname==h2"))?;
     running(world, 1)?;
-    let run =
-        format!("run -d --name beside --network {NETWORK} -p {PORT}:{PORT} busybox sleep 36000");
+    let run = format!(
+        "run -d --name beside --network {NETWORK} -p {PUBLISHED}:{PORT} busybox sleep 36000"
+    );
     world.engine(&world.h2, &run)?;
     world.engine(&world.h2, of_service)
 }
