@@ -115,6 +115,9 @@ impl KernelNetwork for FakeKernel {
     async fn uses_fast_path(&self, _host: Ipv4Addr) -> Result<[bool; 2], netstate::Error> {
         Ok([true; 2])
     }
+    async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, netstate::Traffic>, netstate::Error> {
+        Ok(BTreeMap::new())
+    }
     fn stats(&self) -> netstate::Stats {
         netstate::Stats::default()
     }

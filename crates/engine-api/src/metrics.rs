@@ -256,35 +256,27 @@ fn networks(page: &mut Page, metrics: cnm::Metrics) {
     }
     type Count = fn(&cnm::Traffic) -> u64;
     let traffic: [(_, _, Count); 4] = [
-        (
-            "pontoon_network_receive_bytes_total",
-            "Bytes that a container received",
-            |t| t.received_bytes,
-        ),
-        (
-            "pontoon_network_receive_packets_total",
-            "Packets that a container received",
-            |t| t.received_packets,
-        ),
-        (
-            "pontoon_network_transmit_bytes_total",
-            "Bytes that a container sent",
-            |t| t.sent_bytes,
-        ),
-        (
-            "pontoon_network_transmit_packets_total",
-            "Packets that a container sent",
-            |t| t.sent_packets,
-        ),
+        ("receive_bytes", "Bytes received", |t| t.received_bytes),
+        ("receive_packets", "Packets received", |t| {
+            t.received_packets
+        }),
+        ("transmit_bytes", "Bytes sent", |t| t.sent_bytes),
+        ("transmit_packets", "Packets sent", |t| t.sent_packets),
     ];
     for (name, help, count) in traffic {
-        page.family(name, Kind::Counter, help);
+        let family = format!("pontoon_network_{name}_total");
+        page.family(&family, Kind::Counter, &format!("{help} by a container"));
         for interface in &metrics.interfaces {
             let labels = [
                 ("container", &interface.container[..]),
                 ("network", &interface.network),
             ];
             page.sample(&labels, count(&interface.traffic));
+        }
+        let family = format!("pontoon_fast_path_{name}_total");
+        page.family(&family, Kind::Counter, &format!("{help} on the fast path"));
+        for (network, traffic) in &metrics.fast_paths {
+            page.sample(&[("network", network)], count(traffic));
         }
     }
 }
@@ -299,26 +291,26 @@ enum Kind {
 #[derive(Default)]
 struct Page {
     text: String,
-    family: &'static str,
+    family: String,
 }
 
 impl Page {
-    fn family(&mut self, name: &'static str, kind: Kind, help: &str) {
+    fn family(&mut self, name: &str, kind: Kind, help: &str) {
         let kind = match kind {
             Kind::Counter => "counter",
             Kind::Gauge => "gauge",
             Kind::Histogram => "histogram",
         };
         let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        self.family = name;
+        self.family = name.to_owned();
     }
 
-    fn gauge(&mut self, name: &'static str, help: &str, value: impl Display) {
+    fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.family(name, Kind::Gauge, help);
         self.sample(&[], value);
     }
 
-    fn counter(&mut self, name: &'static str, help: &str, value: impl Display) {
+    fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.family(name, Kind::Counter, help);
         self.sample(&[], value);
     }

@@ -49,6 +49,9 @@ impl KernelNetwork for FakeKernel {
     async fn uses_fast_path(&self, _: Ipv4Addr) -> Result<[bool; 2], Error> {
         unreachable!()
     }
+    async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, netstate::Traffic>, Error> {
+        unreachable!()
+    }
     fn stats(&self) -> netstate::Stats {
         unreachable!()
     }

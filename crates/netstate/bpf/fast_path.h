@@ -10,14 +10,14 @@
 //
 // # The kernel decides
 //
-// Ten times a second, a packet to or from each host goes through bridge and VXLAN device, and so through routing, firewall and
-// IPsec:
+// The first packet of each flow, and then ten in a second, go through bridge and VXLAN device, and so through routing, firewall
+// and IPsec:
 //
 //   container ─► veth ─► bridge ─► VXLAN device ─► routing, firewall, IPsec ─► note_route▶ uplink
 //   container ◄─ veth ◄─ bridge ◄─ ◀note_sender VXLAN device ◄─ firewall, IPsec ◄───────── uplink
 //
-// `note_route` remembers how that packet left, and for the next tenth of a second the fast path sends others in the same way.
-// If the firewall drops it or IPsec encrypts it, `note_route` does not see it, and all packets go on through the kernel. So
+// `note_route` remembers how that packet left, and for the next tenth of a second the fast path sends its flow in the same way.
+// If the firewall drops it or IPsec encrypts it, `note_route` does not see it, and the flow goes on through the kernel. So
 // neither the daemon nor these programs know any rule, route or neighbour, and changes apply even while the daemon is stopped.
 //
 // The kernel also gets what the maps do not name: broadcasts, ARP, containers that were not announced, hosts with IPv6, and
@@ -27,6 +27,7 @@
 #include <linux/if_packet.h>
 #include <linux/in.h>
 #include <linux/ip.h>
+#include <linux/ipv6.h>
 #include <linux/pkt_cls.h>
 #include <linux/udp.h>
 #include <stdbool.h>
@@ -112,13 +113,42 @@ struct {
 	__type(value, struct route);
 } routes SEC(".maps");
 
-// When the kernel last accepted a packet from another host.
+// One direction of a connection between containers on two hosts. Firewall rules can tell flows apart by any of these fields.
+struct flow {
+	__be32 host; // the other host's VTEP
+	__u8 direction;
+	__u8 protocol;
+	struct frame frame;
+	__u32 vni;
+	__be16 ports[2];
+	__u8 addresses[32];
+};
+enum direction { SENT, RECEIVED };
+
+// When the kernel last let a packet of a flow pass. An entry with only host and direction stands for the latest such flow, and is
+// for the daemon.
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, 1 << 13);
-	__type(key, __be32); // VTEP
+	__uint(max_entries, 1 << 14);
+	__type(key, struct flow);
 	__type(value, __u64);
-} senders SEC(".maps");
+} flows SEC(".maps");
+
+// Frames that a network has exchanged with other hosts on the fast path. CPUs count in separate cache lines.
+#define SLOTS 32
+struct traffic {
+	struct slot {
+		__u64 packets[2], bytes[2]; // by direction
+		__u64 padding[4];
+	} slots[SLOTS];
+};
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1 << 12);
+	__type(key, __u32); // VNI
+	__type(value, struct traffic);
+} traffic SEC(".maps");
 
 // Returns the first bytes of a packet as a struct, or NULL if it is shorter.
 #define HEAD(type, skb) ({                                                                \
@@ -133,9 +163,66 @@ static __always_inline struct place *find(__u32 vni, const struct mac *mac)
 	return bpf_map_lookup_elem(&places, &address);
 }
 
-static __always_inline bool is_valid(__u64 since)
+// Another CPU may have noted a time after `now`.
+static __always_inline bool is_valid(__u64 since, __u64 now)
 {
-	return bpf_ktime_get_ns() - since < VALID;
+	return now < since + VALID;
+}
+
+// Completes a flow from the IP packet at `start`. Returns false if there is none.
+static __always_inline bool read_flow(struct __sk_buff *skb, __u32 start, struct flow *flow)
+{
+	union {
+		struct iphdr v4;
+		struct ipv6hdr v6;
+	} ip;
+
+	if (flow->frame.type == bpf_htons(ETH_P_IP) && !bpf_skb_load_bytes(skb, start, &ip, sizeof(ip.v4))) {
+		flow->protocol = ip.v4.protocol;
+		__builtin_memcpy(flow->addresses, &ip.v4.saddr, 8);
+		// Only the first fragment has ports.
+		if (ip.v4.frag_off & bpf_htons(0x1fff))
+			return true;
+		start += ip.v4.ihl * 4;
+	} else if (flow->frame.type == bpf_htons(ETH_P_IPV6) && !bpf_skb_load_bytes(skb, start, &ip, sizeof(ip.v6))) {
+		flow->protocol = ip.v6.nexthdr;
+		__builtin_memcpy(flow->addresses, &ip.v6.saddr, 32);
+		start += sizeof(ip.v6);
+	} else {
+		return false;
+	}
+	bool has_ports = flow->protocol == IPPROTO_TCP || flow->protocol == IPPROTO_UDP || flow->protocol == IPPROTO_SCTP;
+	return !has_ports || !bpf_skb_load_bytes(skb, start, flow->ports, sizeof(flow->ports));
+}
+
+// Whether the kernel has just let another packet of this flow pass.
+static __always_inline bool is_allowed(const struct flow *flow, __u64 now)
+{
+	__u64 *since = bpf_map_lookup_elem(&flows, flow);
+
+	return since && is_valid(*since, now);
+}
+
+// Notes that the kernel has let a packet of this flow pass.
+static __always_inline void allow(const struct flow *flow, __u64 now)
+{
+	struct flow any = { .host = flow->host, .direction = flow->direction };
+
+	if (!is_allowed(flow, now))
+		bpf_map_update_elem(&flows, flow, &now, BPF_ANY);
+	if (!is_allowed(&any, now))
+		bpf_map_update_elem(&flows, &any, &now, BPF_ANY);
+}
+
+static __always_inline void count(__u32 vni, enum direction direction, __u32 bytes)
+{
+	struct traffic *counters = bpf_map_lookup_elem(&traffic, &vni);
+
+	if (counters) {
+		struct slot *slot = &counters->slots[bpf_get_smp_processor_id() % SLOTS];
+		__sync_fetch_and_add(&slot->packets[direction], 1);
+		__sync_fetch_and_add(&slot->bytes[direction], bytes);
+	}
 }
 
 // Returns the length of the longest IP packet that the kernel or the network card makes of the one at `start`, or 0 if it is

@@ -42,15 +42,13 @@ SEC("classifier") int receive(struct __sk_buff *skb)
 	struct place *to = find(vni, &frame.to), *from = find(vni, &frame.from);
 	if (!to || !to->port || !from || from->port || from->host != tunnel->ip.saddr)
 		return NEXT;
-	__u64 *accepted = bpf_map_lookup_elem(&senders, &from->host);
-	if (!accepted || !is_valid(*accepted))
+	struct flow flow = { .host = from->host, .direction = RECEIVED, .frame = frame, .vni = vni };
+	if (!read_flow(skb, sizeof(struct tunnel), &flow) || !is_allowed(&flow, bpf_ktime_get_ns()))
 		return NEXT;
 
 	__u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO;
 	if (frame.type == bpf_htons(ETH_P_IPV6))
 		flags |= ADJ_ROOM_DECAP_L3_IPV6;
-	else if (frame.type != bpf_htons(ETH_P_IP))
-		return NEXT;
 	__u32 port = to->port, is_router = to->is_router, crossing = network->crossing;
 	// Kernels that do not know the second flag leave long packets marked as tunnelled. That only matters to who sends them on:
 	// a network card might cut them wrongly.
@@ -59,6 +57,7 @@ SEC("classifier") int receive(struct __sk_buff *skb)
 		return NEXT;
 	if (bpf_skb_store_bytes(skb, 0, &frame, sizeof(frame), 0))
 		return DROP;
+	count(vni, RECEIVED, skb->len);
 	skb->mark = port;
 	return bpf_redirect_peer(crossing, 0);
 }
@@ -81,8 +80,14 @@ SEC("classifier") int note_route(struct __sk_buff *skb)
 		return NEXT;
 
 	__be32 to = tunnel->ip.daddr;
+	__u64 now = bpf_ktime_get_ns();
+	struct flow flow = { .host = to, .direction = SENT, .frame = tunnel->frame, .vni = vni };
+	if (!read_flow(skb, sizeof(struct tunnel), &flow))
+		return NEXT;
+	allow(&flow, now);
+
 	struct route new = {
-		.since = bpf_ktime_get_ns(),
+		.since = now,
 		.link = skb->ifindex,
 		.longest = longest_packet(skb, OVERHEAD + ETH_HLEN),
 		.ip = tunnel->ip,
@@ -90,7 +95,7 @@ SEC("classifier") int note_route(struct __sk_buff *skb)
 	};
 	new.ip.tos &= ~3;
 	struct route *old = bpf_map_lookup_elem(&routes, &to);
-	if (old && is_valid(old->since)) {
+	if (old && is_valid(old->since, now)) {
 		if (old->longest >= new.longest)
 			return NEXT;
 		new.since = old->since;

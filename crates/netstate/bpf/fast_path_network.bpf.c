@@ -71,16 +71,16 @@ SEC("classifier") int send(struct __sk_buff *skb)
 	__u32 vni = network->vni;
 	struct network *host = bpf_map_lookup_elem(&networks, &vni);
 	struct route *route = bpf_map_lookup_elem(&routes, &to->host);
-	if (!host || !route || !is_valid(route->since) || bpf_skb_load_bytes(skb, ETH_HLEN + 1, &tos, 1))
+	__u64 now = bpf_ktime_get_ns();
+	if (!host || !route || !is_valid(route->since, now))
+		return NEXT;
+	struct flow flow = { .host = to->host, .direction = SENT, .frame = frame, .vni = vni };
+	if (!read_flow(skb, ETH_HLEN, &flow) || !is_allowed(&flow, now) || bpf_skb_load_bytes(skb, ETH_HLEN + 1, &tos, 1))
 		return NEXT;
 	__u32 longest = longest_packet(skb, ETH_HLEN);
 	if (!longest || longest > route->longest)
 		return NEXT;
-	__u8 ecn = tos & 3;
-	if (frame.type == bpf_htons(ETH_P_IPV6))
-		ecn = tos >> 4 & 3;
-	else if (frame.type != bpf_htons(ETH_P_IP))
-		return NEXT;
+	__u8 ecn = (frame.type == bpf_htons(ETH_P_IPV6) ? tos >> 4 : tos) & 3;
 
 	__u32 len = skb->len + OVERHEAD - ETH_HLEN;
 	struct tunnel tunnel = {
@@ -107,6 +107,7 @@ SEC("classifier") int send(struct __sk_buff *skb)
 		return NEXT;
 	if (bpf_skb_store_bytes(skb, 0, &tunnel, sizeof(tunnel), 0))
 		return DROP;
+	count(vni, SENT, skb->len - OVERHEAD);
 	skb->mark = route->link;
 	return bpf_redirect_peer(network->crossing, 0);
 }
@@ -134,8 +135,9 @@ SEC("classifier") int note_sender(struct __sk_buff *skb)
 	struct place *from = frame && network ? find(network->vni, &frame->from) : NULL;
 
 	if (from && !from->port) {
-		__u64 now = bpf_ktime_get_ns();
-		bpf_map_update_elem(&senders, &from->host, &now, BPF_ANY);
+		struct flow flow = { .host = from->host, .direction = RECEIVED, .frame = *frame, .vni = network->vni };
+		if (read_flow(skb, ETH_HLEN, &flow))
+			allow(&flow, bpf_ktime_get_ns());
 	}
 	return NEXT;
 }

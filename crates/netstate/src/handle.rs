@@ -1,5 +1,6 @@
 //! The public handle. It sends each request to the reconciler's thread and waits for the result.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
-use crate::report::{Comparison, Stats};
+use crate::report::{Comparison, Stats, Traffic};
 use crate::row::{Ns, Row};
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
@@ -205,6 +206,12 @@ impl NetState {
     /// means that a firewall rule or IPsec policy of this host keeps them in the kernel.
     pub async fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error> {
         self.call(move |reconciler| reconciler.uses_fast_path(host))
+            .await?
+    }
+
+    /// Returns what the fast path has carried to and from other hosts, by the network's namespace. VXLAN devices do not count that.
+    pub async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {
+        self.call(|reconciler| reconciler.fast_path_traffic())
             .await?
     }
 

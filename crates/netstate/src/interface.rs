@@ -1,5 +1,6 @@
 //! [`NetState`] as a trait, so that its callers can be tested without root.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::handle::NetState;
-use crate::report::{Comparison, Stats};
+use crate::report::{Comparison, Stats, Traffic};
 use crate::row::Ns;
 
 /// The methods of [`NetState`] that the network controller uses; see there for what they do.
@@ -27,6 +28,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     fn has_egress_chains(&self) -> bool;
     fn has_fast_path(&self) -> bool;
     async fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error>;
+    async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error>;
     fn stats(&self) -> Stats;
     async fn compare(&self) -> Result<Comparison, Error>;
     async fn pause_healing(&self, time: Duration) -> Result<(), Error>;
@@ -67,6 +69,9 @@ impl KernelNetwork for NetState {
     }
     async fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error> {
         Self::uses_fast_path(self, host).await
+    }
+    async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {
+        Self::fast_path_traffic(self).await
     }
     fn stats(&self) -> Stats {
         Self::stats(self)

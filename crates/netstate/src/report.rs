@@ -33,3 +33,12 @@ pub struct Comparison {
     pub paused_for: Duration,
     pub differences: Vec<Difference>,
 }
+
+/// Counters of Ethernet frames. One that the kernel or the network card splits later counts once.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Traffic {
+    pub received_bytes: u64,
+    pub received_packets: u64,
+    pub sent_bytes: u64,
+    pub sent_packets: u64,
+}

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use netstate::Ns;
+use netstate::{Ns, Traffic};
 use paths::Tunnels as _;
 
 use super::Controller;
+use super::paths::tunnel_devices;
 use crate::kernel::run_in;
 use crate::network::inspect;
 
@@ -17,6 +18,8 @@ pub struct Metrics {
     /// Length of the longest IP packet that reaches each node.
     pub path_mtus: BTreeMap<IpAddr, u32>,
     pub interfaces: Vec<Interface>,
+    /// Traffic with other hosts on the fast path, by network.
+    pub fast_paths: BTreeMap<String, Traffic>,
     /// Number of tasks that a service's name leads to, by network and service.
     pub backends: BTreeMap<(String, String), usize>,
 }
@@ -29,15 +32,6 @@ pub struct Interface {
     pub traffic: Traffic,
 }
 
-/// The kernel's counters, as the container sees them.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Traffic {
-    pub received_bytes: u64,
-    pub received_packets: u64,
-    pub sent_bytes: u64,
-    pub sent_packets: u64,
-}
-
 impl Controller {
     pub async fn metrics(&self) -> Metrics {
         let mut metrics = Metrics {
@@ -46,6 +40,7 @@ impl Controller {
             ..Metrics::default()
         };
         let mut links = BTreeMap::<Ns, Vec<_>>::new();
+        let fast_paths = self.0.kernel.fast_path_traffic().await.unwrap_or_default();
         let vtep = self.0.state().host.vtep;
         metrics.path_mtus = vtep.map_or_else(BTreeMap::new, |vtep| self.nodes(vtep));
         {
@@ -57,6 +52,11 @@ impl Controller {
                     .map_or(*mtu, |path| *path.min(mtu));
             }
             for network in state.all_networks() {
+                if let Some((ns, _)) = tunnel_devices(&state, network).first()
+                    && let Some(traffic) = fast_paths.get(ns)
+                {
+                    metrics.fast_paths.insert(network.name.clone(), *traffic);
+                }
                 for (sandbox, endpoint) in state.endpoints_on(&network.id) {
                     let Some(ns) = sandbox.ns() else { continue };
                     let names = (network.name.clone(), sandbox.spec.name().to_owned());

@@ -27,5 +27,6 @@ mod tunnels;
 pub use attach::AttachRequest;
 pub use connect::ConnectRequest;
 pub use handle::Controller;
-pub use metrics::{Interface, Metrics, Traffic};
+pub use metrics::{Interface, Metrics};
+pub use netstate::Traffic;
 pub use sandbox::SandboxInfo;

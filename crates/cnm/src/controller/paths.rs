@@ -147,7 +147,7 @@ fn underlay_mtu(state: &State, network: &Network) -> Option<u32> {
     state.tunnel_driver(network)?.underlay_mtu(network)
 }
 
-fn tunnel_devices(state: &State, network: &Network) -> Vec<(Ns, String)> {
+pub(super) fn tunnel_devices(state: &State, network: &Network) -> Vec<(Ns, String)> {
     let driver = state.tunnel_driver(network);
     driver.map_or(Vec::new(), |driver| driver.tunnel_devices(network))
 }

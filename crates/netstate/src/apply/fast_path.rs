@@ -1,7 +1,7 @@
 //! The fast path of overlay networks. What its maps contain follows from the rows of the network's namespace: containers are
 //! veth links on the VXLAN device's bridge, and forwarding entries lead to the hosts of others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -11,6 +11,7 @@ use crate::desired::{Change, Desired};
 use crate::error::Error;
 use crate::kernel::Kernel;
 use crate::netns::within;
+use crate::report::Traffic;
 use crate::row::key::{Item, Key};
 use crate::row::{Link, LinkKind, Mac, Ns, Row};
 use crate::rtnetlink::{address, link};
@@ -379,6 +380,21 @@ impl Kernel {
         let used = self.fast_path.as_ref().map(|path| path.is_used(host));
         let used = used.unwrap_or(Ok([false; 2]));
         used.map_err(|e| Error::new("cannot read BPF maps", e))
+    }
+
+    /// See [`NetState::fast_path_traffic`](crate::NetState::fast_path_traffic).
+    pub fn fast_path_traffic(&self, desired: &Desired) -> Result<BTreeMap<Ns, Traffic>, Error> {
+        let mut traffic = BTreeMap::new();
+        let Some(fast_path) = &self.fast_path else {
+            return Ok(traffic);
+        };
+        for ns in desired.namespaces() {
+            for path in Path::all_in(desired, &ns) {
+                let added = fast_path.add_traffic(path.vni, traffic.entry(ns.clone()).or_default());
+                added.map_err(|e| Error::new("cannot read BPF maps", e))?;
+            }
+        }
+        Ok(traffic)
     }
 
     pub fn repair_fast_paths(&mut self, ns: &Ns, desired: &Desired) -> Vec<String> {

@@ -11,6 +11,7 @@ use super::link::{Direction, LinkProgram};
 use super::object::{File, Loaded, Program, Source};
 use super::sys::{self, Map, Shape};
 use crate::netns::within_new;
+use crate::report::Traffic;
 use crate::row::Mac;
 use crate::rtnetlink::link::LOOPBACK;
 
@@ -26,6 +27,14 @@ static HOST: &File = &File(*include_bytes!(concat!(
 /// Longer than the programs rely on the kernel's decision about a packet, so that [`FastPath::is_used`] may be called a while
 /// after that packet.
 const RECENT: Duration = Duration::from_secs(1);
+
+/// Sizes of `struct flow`, `struct slot` and `struct traffic`.
+const FLOW: usize = 60;
+const SLOT: usize = 64;
+const TRAFFIC: usize = 32 * SLOT;
+/// `enum direction`
+const SENT: u8 = 0;
+const RECEIVED: u8 = 1;
 
 /// The host where a container is. `port` is the index of its veth in the network's namespace if that is this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +73,8 @@ pub struct FastPath {
     pub send: BTreeMap<u32, LinkProgram>,
     places: Map,
     networks: Map,
-    routes: Map,
-    senders: Map,
+    flows: Map,
+    traffic: Map,
 }
 
 fn program(
@@ -118,8 +127,8 @@ impl FastPath {
             send: BTreeMap::new(),
             places: map("places")?,
             networks: map("networks")?,
-            routes: map("routes")?,
-            senders: map("senders")?,
+            flows: map("flows")?,
+            traffic: map("traffic")?,
         })
     }
 
@@ -141,6 +150,9 @@ impl FastPath {
     /// Starts to use the fast path of a network whose programs are attached.
     pub fn set_network(&self, tunnel: Tunnel) -> io::Result<()> {
         let key = tunnel.vni.to_ne_bytes();
+        if self.traffic.get(&key)?.is_none() {
+            self.traffic.set(&key, &[0; TRAFFIC])?;
+        }
         self.networks.set(&key, &network_value(tunnel))
     }
 
@@ -178,15 +190,29 @@ impl FastPath {
 
     /// Whether the kernel has just sent a VXLAN packet to this host, and accepted one from it, so that others may pass by it.
     pub fn is_used(&self, host: Ipv4Addr) -> io::Result<[bool; 2]> {
-        // Both values begin with the time.
-        let [route, sender] = [&self.routes, &self.senders].map(|map| map.get(&host.octets()));
-        let now = sys::now();
-        let is_recent = |value: Option<Vec<u8>>| {
+        let is_recent = |direction| {
+            let mut any_flow = [0; FLOW];
+            any_flow[..4].copy_from_slice(&host.octets());
+            any_flow[4] = direction;
+            let value = self.flows.get(&any_flow)?;
             let time = value.as_deref().and_then(|v| v.first_chunk::<8>());
             let time = time.map(|t| Duration::from_nanos(u64::from_ne_bytes(*t)));
-            time.is_some_and(|time| now.saturating_sub(time) < RECENT)
+            io::Result::Ok(time.is_some_and(|time| sys::now().saturating_sub(time) < RECENT))
         };
-        Ok([is_recent(route?), is_recent(sender?)])
+        Ok([is_recent(SENT)?, is_recent(RECEIVED)?])
+    }
+
+    /// Adds the frames that a network has exchanged with other hosts to `sum`.
+    pub fn add_traffic(&self, vni: u32, sum: &mut Traffic) -> io::Result<()> {
+        let slots = self.traffic.get(&vni.to_ne_bytes())?.unwrap_or_default();
+        for slot in slots.as_chunks::<SLOT>().0 {
+            let counter = |index: usize| u64::from_ne_bytes(slot.as_chunks().0[index]);
+            sum.sent_packets += counter(0);
+            sum.received_packets += counter(1);
+            sum.sent_bytes += counter(2);
+            sum.received_bytes += counter(3);
+        }
+        Ok(())
     }
 
     /// Removes a network and its containers from the maps.
@@ -212,7 +238,7 @@ impl FastPath {
     /// Removes all entries except those with these keys. Containers come first: packets that no entry names are left to the kernel.
     fn retain_entries(&self, keep: impl Fn(&[u8]) -> bool) -> io::Result<usize> {
         let mut removed = 0;
-        for map in [&self.places, &self.networks] {
+        for map in [&self.places, &self.networks, &self.traffic] {
             for key in map.keys()?.iter().filter(|key| !keep(key)) {
                 map.remove(key)?;
                 removed += 1;

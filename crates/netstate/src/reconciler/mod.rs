@@ -29,7 +29,7 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
-use crate::report::Stats;
+use crate::report::{Stats, Traffic};
 use crate::row::Ns;
 use crate::rtnetlink::link;
 
@@ -288,6 +288,10 @@ impl Reconciler {
 
     pub fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error> {
         self.kernel.uses_fast_path(host)
+    }
+
+    pub fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {
+        self.kernel.fast_path_traffic(&self.desired)
     }
 
     pub fn take_over_link(&mut self, name: &str) -> Result<(), Error> {

@@ -63,7 +63,8 @@ fn stock_cli_uses_the_api_over_mutual_tls() {
     let terminal = h2.ok(&format!(
         "script -qec \"{docker} exec -it c2 tty\" /dev/null"
     ));
-    assert!(terminal.ends_with("/dev/pts/1"), "{terminal}");
+    // At the end of its input, `script` sends a character that the terminal may echo.
+    assert!(terminal.contains("/dev/pts/1"), "{terminal}");
     let attached = h2.ok(&format!(
         "(sleep 0.5; echo 'echo $((6*7)); exit') | script -qec '{docker} attach c2' /dev/null"
     ));

@@ -63,6 +63,15 @@ fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
 
     h1.kill_daemon().unwrap();
     wait_until(3, "there is no rule any more", is_fast);
+    // The counters include the time without a daemon.
+    start_daemon(h1, &["--metrics-addr=127.0.0.1:9323"]);
+    let series = r#"pontoon_fast_path_transmit_packets_total{network="plain"}"#;
+    let sent = h1.ok(&format!(
+        "curl -sf http://127.0.0.1:9323/metrics | grep -F '{series}' | cut -d' ' -f2"
+    ));
+    assert!(sent.parse::<u64>().unwrap() >= 20, "{sent}");
+
+    h1.kill_daemon().unwrap();
     start_daemon(h1, &["--fast-path=off"]);
     wait_until(10, "the fast path ends", || !is_fast());
     let text = why(&there);
