@@ -28,6 +28,8 @@ pub struct Config {
     pub default_binding: IpAddr,
     /// Let packets between hosts take the [fast path](netstate::Row::FastPath) (`--fast-path`).
     pub fast_path: bool,
+    /// Encrypt packets as Docker does also towards hosts with Pontoon (`--esp-format=docker`).
+    pub docker_esp: bool,
     /// Options for new networks by driver (`--default-network-opt`).
     pub network_options: BTreeMap<String, BTreeMap<String, String>>,
     pub labels: Vec<String>,
@@ -52,6 +54,7 @@ impl Default for Config {
             firewall: Firewall::default(),
             default_binding: Ipv4Addr::UNSPECIFIED.into(),
             fast_path: true,
+            docker_esp: false,
             network_options: BTreeMap::new(),
             labels: Vec::new(),
             proxy_relay: None,

@@ -123,7 +123,13 @@ pub trait SpansHosts {
     fn underlay_mtu(&self, network: &Network) -> Option<u32>;
 
     /// Rows that lead to one of a peer's destinations on another host.
-    fn peer_rows(&self, network: &Network, peer: &Peer, destination: &IpNet) -> Vec<Row>;
+    fn peer_rows(
+        &self,
+        network: &Network,
+        peer: &Peer,
+        destination: &IpNet,
+        host: &Host,
+    ) -> Vec<Row>;
 
     /// Rows that lead this host's endpoints to a service's own address.
     fn service_rows(&self, network: &Network, service: &Service, host: &Host) -> Vec<Row>;
@@ -166,9 +172,9 @@ pub trait SpansHosts {
 #[derive(Clone, Debug)]
 pub struct EncryptingDevices {
     pub ns: Ns,
-    /// To and from hosts with Pontoon.
+    /// For packets in Pontoon's format.
     pub to_pontoon: &'static str,
-    /// To and from hosts with Docker's daemon.
+    /// For packets in Docker's format.
     pub to_docker: &'static str,
     /// Returns the longest packet that fits into an MTU once it is encrypted.
     pub mtu: fn(u32) -> u32,
@@ -241,8 +247,10 @@ pub struct Host {
     pub fast_path: Result<(), &'static str>,
     /// An offload that is disabled on tunnel devices because network cards break tunnelled packets.
     pub disabled_offload: Option<Offload>,
-    /// Whether the kernel encrypts packets to hosts with Docker's daemon. Otherwise a process does.
+    /// Whether the kernel encrypts the packets that have Docker's format. Otherwise a process does.
     pub kernel_esp: bool,
+    /// Whether encrypted packets have Docker's format also towards hosts with Pontoon.
+    pub docker_esp: bool,
     /// Host address of ports that are published without one.
     pub default_binding: IpAddr,
     /// Whether a process forwards connections to published ports that the kernel does not translate.
@@ -250,6 +258,11 @@ pub struct Host {
 }
 
 impl Host {
+    /// Whether encrypted packets to and from a peer's host have Docker's format. Both hosts come to the same answer.
+    pub fn uses_docker_esp(&self, peer: &Peer) -> bool {
+        self.docker_esp || peer.docker_esp || peer.runs_docker
+    }
+
     pub(crate) fn has_v6_tunnel(&self) -> bool {
         self.vtep.is_some_and(|vtep| vtep.is_ipv6())
     }

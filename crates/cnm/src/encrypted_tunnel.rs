@@ -12,6 +12,8 @@ pub struct EncryptedTunnel {
     pub address: Ipv4Addr,
     pub to_pontoon: TunnelDevice,
     pub to_docker: TunnelDevice,
+    /// The hosts of `to_docker` that run Docker's daemon. The others run Pontoon and only use Docker's format.
+    pub docker_daemons: BTreeSet<Ipv4Addr>,
     /// The device for Docker's hosts is one with which the kernel encrypts.
     pub kernel_esp: bool,
 }

@@ -260,7 +260,7 @@ impl SpansHosts for Noted {
     fn underlay_mtu(&self, _: &Network) -> Option<u32> {
         None
     }
-    fn peer_rows(&self, network: &Network, peer: &Peer, destination: &IpNet) -> Vec<Row> {
+    fn peer_rows(&self, network: &Network, peer: &Peer, destination: &IpNet, _: &Host) -> Vec<Row> {
         let address = destination.addr();
         vec![note(format!(
             "peer {} {} via {}",

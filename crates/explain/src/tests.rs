@@ -192,6 +192,7 @@ async fn encrypted_packets_need_keys_and_a_host_that_answers() {
         vtep: [192, 0, 2, 7].into(),
         announced: 0,
         runs_docker: false,
+        docker_esp: false,
     };
     let mut networks = FakeNetworks::default().with("a", [1, 2]);
     networks.route = Some(Route {

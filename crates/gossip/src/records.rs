@@ -22,6 +22,9 @@ pub struct PeerRecord {
     /// The host takes packets of encrypted networks as ESP in UDP. Docker's nodes take ESP without UDP.
     #[prost(bool, tag = "1001")]
     pub esp_in_udp: bool,
+    /// The host runs Pontoon, but takes ESP like Docker's nodes.
+    #[prost(bool, tag = "1002")]
+    pub docker_esp: bool,
 }
 
 /// The names of an endpoint and the service it belongs to, in table `endpoint_table`.

@@ -282,6 +282,7 @@ fn networkdb_messages() {
         tunnel_endpoint_ip: "192.168.1.10".into(),
         endpoint_ipv6: String::new(),
         esp_in_udp: false,
+        docker_esp: false,
     };
     let value = record.encode_to_vec();
     assert_eq!(

@@ -64,6 +64,7 @@ impl TestHost {
             address_v6: None,
             mac: Mac([2, 0, 0, 0, 0, 1]),
             tunnelled: true,
+            docker_esp: false,
             record: None,
         };
         let endpoints = self.containers.iter();

@@ -21,7 +21,8 @@ pub fn peer_record(endpoint: &LocalEndpoint, vtep: IpAddr) -> Bytes {
         endpoint_mac: endpoint.mac.to_string(),
         tunnel_endpoint_ip: vtep.to_string(),
         endpoint_ipv6: text(endpoint.address_v6),
-        esp_in_udp: true,
+        esp_in_udp: !endpoint.docker_esp,
+        docker_esp: endpoint.docker_esp,
     };
     record.encode_to_vec().into()
 }
@@ -104,7 +105,8 @@ pub fn read_peer(value: &Bytes) -> Option<Peer> {
         record.tunnel_endpoint_ip.parse().ok()?,
     );
     Some(Peer {
-        runs_docker: !record.esp_in_udp,
+        runs_docker: !record.esp_in_udp && !record.docker_esp,
+        docker_esp: record.docker_esp,
         ..peer
     })
 }
@@ -193,6 +195,7 @@ pub(super) mod tests {
             address_v6: None,
             mac: netstate::Mac([2, 0x42, 10, 0, 1, 5]),
             tunnelled: true,
+            docker_esp: false,
             record: name.map(|name| NameRecord {
                 name: name.into(),
                 address: Some("10.0.1.5".parse().unwrap()),

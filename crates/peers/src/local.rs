@@ -22,6 +22,8 @@ pub struct LocalEndpoint {
     pub mac: Mac,
     /// Other hosts reach the endpoint through this host's tunnel, not over a link that they share with it.
     pub tunnelled: bool,
+    /// This host wants packets of encrypted networks in Docker's format.
+    pub docker_esp: bool,
     /// Names to announce; `None` until the container runs and is healthy, and while it drains.
     pub record: Option<NameRecord>,
 }

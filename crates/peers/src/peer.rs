@@ -21,6 +21,9 @@ pub struct Peer {
     /// The other host runs Docker's daemon.
     #[serde(default)]
     pub runs_docker: bool,
+    /// The other host runs Pontoon, but wants packets of encrypted networks in Docker's format.
+    #[serde(default)]
+    pub docker_esp: bool,
 }
 
 impl Peer {
@@ -33,6 +36,7 @@ impl Peer {
             vtep,
             announced: 0,
             runs_docker: false,
+            docker_esp: false,
         }
     }
 }

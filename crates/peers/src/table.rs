@@ -89,6 +89,7 @@ mod tests {
             vtep: [192, 0, 2, vtep].into(),
             announced: 0,
             runs_docker: false,
+            docker_esp: false,
         })
     }
 

@@ -71,6 +71,7 @@ pub struct Settings {
     pub userland_proxy: bool,
     /// Carry packets between hosts past bridges and VXLAN devices.
     pub fast_path: bool,
+    pub docker_esp: bool,
     /// Default options of new networks, by driver.
     pub network_options: BTreeMap<String, BTreeMap<String, String>>,
     pub labels: Vec<String>,
@@ -150,6 +151,7 @@ impl Settings {
             publish_address: network::publish_address(options)?,
             userland_proxy: options.bool("userland-proxy", true),
             fast_path: network::fast_path(options)?,
+            docker_esp: network::docker_esp(options)?,
             network_options: network::default_network_options(options)?,
             labels,
             generic_resources: cluster::generic_resources(&options.list("node-generic-resources"))?,

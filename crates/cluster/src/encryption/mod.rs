@@ -129,7 +129,7 @@ pub async fn encrypt_tunnels(
     }
 }
 
-/// `docker`: the hosts with Docker's daemon.
+/// `docker`: the hosts that get packets in Docker's format.
 async fn apply(
     networks: &cnm::Controller,
     tunnels: &Tunnels,

@@ -32,7 +32,7 @@ impl Node {
 }
 
 impl SpiHashes {
-    /// Returns the hash of each of Docker's nodes: that of most versions, until it has answered.
+    /// Returns the hash of each node that uses Docker's format: that of Pontoon and most versions, unless it has answered otherwise.
     pub async fn find(
         &mut self,
         tunnel: Option<&EncryptedTunnel>,
@@ -42,7 +42,7 @@ impl SpiHashes {
             self.0.clear();
             return BTreeMap::new();
         };
-        let due = self.take_due(&tunnel.to_docker.hosts, Instant::now());
+        let due = self.take_due(&tunnel.docker_daemons, Instant::now());
         if !due.is_empty() {
             let own = tunnel.address;
             let probe = tokio::task::spawn_blocking(move || probe_spi_hashes(own, &key, &due));
@@ -56,9 +56,10 @@ impl SpiHashes {
                 Err(error) => debug!(%error, "cannot ask Docker's nodes how they compute SPIs"),
             }
         }
-        let hashes = self.0.iter().map(|(host, node)| match node {
-            Node::Answered(hash) => (*host, *hash),
-            Node::Silent { .. } => (*host, SpiHash::default()),
+        let hosts = tunnel.to_docker.hosts.iter();
+        let hashes = hosts.map(|host| match self.0.get(host) {
+            Some(Node::Answered(hash)) => (*host, *hash),
+            _ => (*host, SpiHash::default()),
         });
         hashes.collect()
     }

@@ -56,15 +56,19 @@ fn encrypted_tunnel(context: &Context) -> Option<EncryptedTunnel> {
             address,
             to_pontoon: device(devices.to_pontoon),
             to_docker: device(devices.to_docker),
+            docker_daemons: BTreeSet::new(),
             kernel_esp: state.host.kernel_esp,
         });
         for peer in state.peers_on(&network.id) {
-            let device = match peer.runs_docker {
+            let device = match state.host.uses_docker_esp(peer) {
                 false => &mut tunnel.to_pontoon,
                 true => &mut tunnel.to_docker,
             };
             if let IpAddr::V4(host) = peer.vtep {
                 device.hosts.insert(host);
+                tunnel
+                    .docker_daemons
+                    .extend(peer.runs_docker.then_some(host));
             }
         }
     }

@@ -38,6 +38,7 @@ pub(super) fn load_state(
             },
             disabled_offload: None,
             kernel_esp: false,
+            docker_esp: config.docker_esp,
             default_binding: config.default_binding,
             port_relay: config.port_relay.is_some(),
         },

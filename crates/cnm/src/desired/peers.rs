@@ -29,7 +29,7 @@ fn rows_to(state: &State, id: &str, destination: IpNet) -> Option<Vec<Row>> {
     let network = state.network(id).ok()?;
     let peer = state.peer_for(id, destination)?;
     let tunnels = state.tunnel_driver(network)?;
-    Some(tunnels.peer_rows(network, peer, &destination))
+    Some(tunnels.peer_rows(network, peer, &destination, &state.host))
 }
 
 /// Rows of peers that may change when a sandbox joins or leaves these networks: those of all peers if it is the first or last

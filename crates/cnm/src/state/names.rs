@@ -126,6 +126,7 @@ impl State {
                         address_v6: addresses.next(),
                         mac: endpoint.mac,
                         tunnelled: capability.scope == Scope::Swarm,
+                        docker_esp: self.host.docker_esp,
                         record: self.name_record(sandbox, endpoint),
                     },
                 );

@@ -23,7 +23,7 @@ use crate::rows::link;
 
 /// The TUN device for hosts with Pontoon.
 pub const DEVICE: &str = "tunnel0";
-/// The device for hosts with Docker's daemon: an XFRM interface if the kernel has ESP, otherwise a TUN device.
+/// The device for hosts with Docker's daemon or `--esp-format=docker`: an XFRM interface if the kernel has ESP, otherwise a TUN device.
 pub const DOCKER_DEVICE: &str = "esp0";
 /// Longer than any packet that containers with Docker's MTU send.
 const DOCKER_MTU: u32 = 65_535;
@@ -71,7 +71,7 @@ pub fn rows(network: &Network, host: &Host) -> Vec<Row> {
     rows
 }
 
-/// The way to a host with Docker's daemon.
+/// The way to a host that gets packets in Docker's format.
 pub fn route_to_docker(vtep: IpAddr) -> Row {
     route(vtep.into(), DOCKER_DEVICE)
 }

@@ -134,7 +134,7 @@ pub fn endpoint_rows(network: &Network, endpoint: &Endpoint, sandbox: &Ns) -> Ve
 }
 
 /// Leads packets for a container on another host to that host.
-pub fn peer_rows(network: &Network, peer: &Peer, destination: &IpNet) -> Vec<Row> {
+pub fn peer_rows(network: &Network, peer: &Peer, destination: &IpNet, host: &Host) -> Vec<Row> {
     let address = destination.addr();
     if destination.prefix_len() != destination.max_prefix_len() {
         tracing::debug!(network = %network.id, %destination, "ignoring peer: its destination is a subnet, and overlay networks only support single addresses");
@@ -166,7 +166,7 @@ pub fn peer_rows(network: &Network, peer: &Peer, destination: &IpNet) -> Vec<Row
         },
     ];
     let mut rows: Vec<_> = known.into_iter().chain(flooded).collect();
-    if options::is_encrypted(network) && peer.runs_docker {
+    if options::is_encrypted(network) && host.uses_docker_esp(peer) {
         rows.push(encryption::route_to_docker(peer.vtep));
     }
     rows

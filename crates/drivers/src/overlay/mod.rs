@@ -112,8 +112,14 @@ impl SpansHosts for Overlay {
         mtu::underlay(network).ok()
     }
 
-    fn peer_rows(&self, network: &Network, peer: &Peer, destination: &IpNet) -> Vec<Row> {
-        links::peer_rows(network, peer, destination)
+    fn peer_rows(
+        &self,
+        network: &Network,
+        peer: &Peer,
+        destination: &IpNet,
+        host: &Host,
+    ) -> Vec<Row> {
+        links::peer_rows(network, peer, destination, host)
     }
 
     fn service_rows(&self, network: &Network, service: &Service, host: &Host) -> Vec<Row> {

@@ -71,6 +71,7 @@ fn host() -> Host {
         fast_path: Err("off"),
         disabled_offload: None,
         kernel_esp: false,
+        docker_esp: false,
         bridge_netfilter: false,
         egress_chains: true,
         port_relay: false,

@@ -21,7 +21,7 @@ fn two_subnets() {
     );
     let mut rows = Overlay.network_rows(&net, &host());
     rows.extend(Overlay.endpoint_rows(&net, &endpoint("10.0.1.5/24", None), &sandbox()));
-    rows.extend(Overlay.peer_rows(&net, &peer, &ip("10.0.2.9").into()));
+    rows.extend(Overlay.peer_rows(&net, &peer, &ip("10.0.2.9").into(), &host()));
     insta::assert_snapshot!(show(&rows));
 }
 
@@ -50,7 +50,7 @@ fn ipv4_and_ipv6() {
         &sandbox(),
     ));
     for destination in &peer.destinations {
-        rows.extend(Overlay.peer_rows(&net, &peer, destination));
+        rows.extend(Overlay.peer_rows(&net, &peer, destination, &host()));
     }
     let mut task = endpoint("10.0.1.5/24", Some("fd61::5/64"));
     task.service = Some(peers::ServiceBinding {
@@ -103,7 +103,7 @@ fn ipv6_only() {
     let parts = [
         Overlay.network_rows(&net, &host()),
         Overlay.endpoint_rows(&net, &task, &sandbox()),
-        Overlay.peer_rows(&net, &peer, &ip("fd61::9").into()),
+        Overlay.peer_rows(&net, &peer, &ip("fd61::9").into(), &host()),
         Overlay.service_client_rows(&net, &sandbox()),
         Overlay.service_rows(&net, &service, &host()),
     ];
@@ -138,7 +138,7 @@ fn several_subnets_per_family() {
         &sandbox(),
     ));
     for destination in &peer.destinations {
-        rows.extend(Overlay.peer_rows(&net, &peer, destination));
+        rows.extend(Overlay.peer_rows(&net, &peer, destination, &host()));
     }
     insta::assert_snapshot!(show(&rows));
 }

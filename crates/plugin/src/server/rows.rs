@@ -20,6 +20,7 @@ pub(super) fn host() -> Host {
         fast_path: Err("the networks do not span hosts"),
         disabled_offload: None,
         kernel_esp: false,
+        docker_esp: false,
         bridge_netfilter: false,
         egress_chains: false,
         port_relay: false,

@@ -113,6 +113,7 @@ pub static FLAGS: &[Flag] = &[
     supported("dns", List, "Default DNS server of containers"),
     supported("dns-opt", List, "Default DNS option of containers").key("dns-opts"),
     supported("dns-search", List, "Default DNS search domain of containers"),
+    supported("esp-format", Value, "Packets of a swarm's encrypted networks: \"udp\" on port 4500, or \"docker\" in IP protocol 50, which the kernel encrypts if it can (Pontoon only) [default: udp]"),
     supported("exclude-subnet", List, "Never take addresses for new networks from this subnet (Pontoon only)").key("exclude-subnets"),
     supported("host-gateway-ip", List, "Address that \"host-gateway\" stands for in --add-host [default: that of the default bridge]").key("host-gateway-ips"),
     supported("exec-root", Value, "Directory for run-time state [default: /run/pontoon]"),

@@ -23,6 +23,14 @@ pub fn mtu(options: &Options) -> Result<u32> {
     }
 }
 
+pub fn docker_esp(options: &Options) -> Result<bool> {
+    match options.non_empty("esp-format").as_deref() {
+        None | Some("udp") => Ok(false),
+        Some("docker") => Ok(true),
+        Some(other) => bail!("invalid --esp-format \"{other}\": want udp or docker"),
+    }
+}
+
 pub fn fast_path(options: &Options) -> Result<bool> {
     match options.non_empty("fast-path").as_deref() {
         None | Some("on") => Ok(true),

@@ -9,7 +9,7 @@ use crate::common::container::{address, can_ping, can_ping_without_daemon, pid, 
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, wait_until};
 
 /// Asks a host how its encrypted packets get to another container's host.
-fn encryption(host: &Host, from: &str, to: &str) -> Encryption {
+pub fn encryption(host: &Host, from: &str, to: &str) -> Encryption {
     let pontoon = binary().display().to_string();
     let output = host.sh(&format!(
         "{pontoon} network explain --format json {from} {to}"

@@ -11,6 +11,7 @@ mod encrypted_services;
 mod encryption_failures;
 mod encryption_keys;
 mod error_messages;
+mod esp_format;
 mod expired_certificates;
 mod external_ca;
 mod external_store;

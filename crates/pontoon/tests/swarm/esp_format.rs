@@ -1,0 +1,78 @@
+//! `--esp-format=docker`. `make vm` also runs this on a kernel with ESP.
+
+use engine_types::pontoon::EncryptedPath;
+
+use super::encryption_keys::encryption;
+use crate::common::background::{Background, PingMonitor};
+use crate::common::container::{address, can_ping, pid, run};
+use crate::common::{Shell as _, TestLab, binary, is_docker, start_daemon, wait_until};
+
+/// Seconds to wait for anything: enough for an emulated machine.
+const TIMEOUT: u64 = 90;
+
+#[test]
+fn a_node_changes_to_dockers_esp_format_and_back() {
+    if is_docker() {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = &lab.hosts();
+    h1.ok("docker swarm update --dispatcher-heartbeat 2s");
+    h1.ok("docker network create -d overlay --opt encrypted --attachable secret");
+    run(h1, "c1", "--network secret");
+    run(h2, "c2", "--network secret");
+    let (a1, a2) = (address(h1, "c1", "secret"), address(h2, "c2", "secret"));
+    let both = || [encryption(h1, "c1", &a2), encryption(h2, "c2", &a1)];
+    let wait_for = |path: EncryptedPath| {
+        wait_until(TIMEOUT, &format!("both nodes use {path:?}"), || {
+            can_ping(h1, "c1", &a2) && encryption(h1, "c1", &a2).path == path
+        });
+        assert_eq!(encryption(h2, "c2", &a1).path, path);
+    };
+    wait_for(EncryptedPath::Udp);
+    let capture = Background::start(h1, "tcpdump -l -n -A -i eth0 not tcp and not port 7946");
+    wait_until(TIMEOUT, "tcpdump captures", || {
+        capture.output().contains("listening")
+    });
+    // The payload is SECRSECR…
+    let ping = format!(
+        "nsenter -t {} -n ping -q -i 0.05 -p 53454352 {a1}",
+        pid(h2, "c2")
+    );
+    let ping = Background::start(h2, &ping);
+
+    h2.kill_daemon().unwrap();
+    start_daemon(h2, &["--esp-format=docker"]);
+    wait_for(match netstate::has_esp() {
+        true => EncryptedPath::Kernel,
+        false => EncryptedPath::Esp,
+    });
+
+    // Neither a restart nor a new key costs a packet.
+    let monitor = PingMonitor::start(h1, "c1", &a2);
+    let key = encryption(h1, "c1", &a2).key;
+    h2.kill_daemon().unwrap();
+    start_daemon(h2, &["--esp-format=docker"]);
+    h1.ok(&format!("{} swarm rotate-keys", binary().display()));
+    wait_until(TIMEOUT, "both nodes use a new key", || {
+        both().iter().all(|node| node.key > key + 1)
+    });
+    assert_eq!(monitor.lost(), Vec::<String>::new());
+    for node in both() {
+        assert!(node.dropped.is_empty(), "{node:?}");
+    }
+
+    h2.kill_daemon().unwrap();
+    start_daemon(h2, &[]);
+    wait_for(EncryptedPath::Udp);
+    let seen = capture.output();
+    assert!(seen.contains(&format!("IP {} > {}: ESP(", h2.addr, h1.addr)));
+    assert!(!seen.contains("SECRSECR"));
+    wait_until(TIMEOUT, "the kernel's keys are gone", || {
+        [h1, h2]
+            .iter()
+            .all(|host| host.ok("ip xfrm state").is_empty())
+    });
+    drop((ping, capture));
+    lab.assert_clean();
+}
