@@ -29,7 +29,7 @@ pub(crate) async fn check_path(
                 return Ok(());
             }
             [false, _] => {
-                "this host's firewall rules or IPsec policies change its packets to the other host"
+                "this host's firewall rules or IPsec policies change its packets to the other host, or they go through another tunnel"
             }
             [_, false] => {
                 "this host's firewall rules or IPsec policies stop packets of the other host"

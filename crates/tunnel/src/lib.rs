@@ -39,6 +39,7 @@ mod spi_probe;
 mod tests;
 mod tun;
 mod udp;
+mod vxlan_queue;
 mod waiting;
 
 use std::ffi::OsString;

@@ -9,6 +9,8 @@ const TCP_V6: u8 = 4;
 const UDP_SEGMENTS: u8 = 5;
 const TUNNEL_OVER_V4: u8 = 0x20;
 const TUNNEL_OVER_V6: u8 = 0x40;
+/// The TCP header has the flag CWR, which only the first segment keeps.
+const ECN: u8 = 0x80;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Segments {
@@ -49,7 +51,7 @@ impl Offload {
         let number = |at: usize| u16::from_le_bytes([header[at], header[at + 1]]);
         let kind = header[1];
         let tunnel = kind & (TUNNEL_OVER_V4 | TUNNEL_OVER_V6);
-        let segments = match kind & !tunnel {
+        let segments = match kind & !tunnel & !ECN {
             0 => Segments::None,
             TCP_V4 => Segments::Tcp { v6: false },
             TCP_V6 => Segments::Tcp { v6: true },

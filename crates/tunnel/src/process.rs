@@ -107,7 +107,7 @@ impl Tunnel {
         };
         let framing = Arc::new(ArcSwap::from_pointee(Framing::new(&config, former)?));
         let pumps = (0..queues).map(|_| {
-            let open = || Tun::open(&config.device);
+            let open = || Tun::open(&config.device, config.vxlan_port.is_some());
             let tun = match &config.netns {
                 Some(netns) => netstate::run_in_netns(netns, open)?,
                 None => open(),

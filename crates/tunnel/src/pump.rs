@@ -86,21 +86,26 @@ struct Ends {
 
 fn run(ends: &Ends, merger: Merger) -> io::Result<()> {
     let (mut to_network, mut to_device) = (ToNetwork::new(), ToDevice::new(merger));
-    let mut sources = [
+    let mut sources = vec![
         PollFd::new(&ends.stop, PollFlags::IN),
         PollFd::new(&ends.udp, PollFlags::IN),
         PollFd::new(&ends.tun, PollFlags::IN),
     ];
+    let vxlan_queue = ends.tun.vxlan_queue.as_ref();
+    sources.extend(vxlan_queue.map(|queue| PollFd::new(queue, PollFlags::IN)));
     loop {
         rustix::io::retry_on_intr(|| poll(&mut sources, None))?;
-        let [stop, received, _] = sources.each_ref().map(|fd| !fd.revents().is_empty());
+        let [stop, received] = [0, 1].map(|at| !sources[at].revents().is_empty());
         if stop {
             return Ok(());
         }
         if received {
             to_device.take_turn(ends)?;
         }
-        to_network.take_turn(ends)?;
+        if let Some(queue) = vxlan_queue {
+            to_network.take_turn(ends, |buffer| queue.read(buffer))?;
+        }
+        to_network.take_turn(ends, |buffer| ends.tun.read(buffer))?;
     }
 }
 
@@ -118,10 +123,14 @@ impl ToNetwork {
         }
     }
 
-    fn take_turn(&mut self, ends: &Ends) -> io::Result<()> {
-        let Ends { tun, udp, .. } = ends;
+    fn take_turn(
+        &mut self,
+        ends: &Ends,
+        read: impl Fn(&mut [u8]) -> io::Result<usize>,
+    ) -> io::Result<()> {
+        let udp = &ends.udp;
         for _ in 0..TURN {
-            let len = match tun.read(&mut self.buffer) {
+            let len = match read(&mut self.buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 read => read?,
             };

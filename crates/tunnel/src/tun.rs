@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::merge::MAX_PARTS;
 use crate::offload::{HEADER, Offload};
+use crate::vxlan_queue::VxlanQueue;
 
 const ETHERNET_HEADER: u16 = 14;
 const TUN_F_UDP_TUNNEL_GSO: c_uint = 0x80;
@@ -24,19 +25,24 @@ const OFFLOADS: [c_uint; 2] = [
     libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6,
 ];
 
+/// With this environment variable, the device is used as before Linux 6.17: for tests and benchmarks on newer kernels.
+const AS_ON_OLD_KERNELS: &str = "PONTOON_OLD_TUN";
+
 pub struct Tun {
     file: File,
     /// Whether the kernel takes long packets inside VXLAN packets.
     pub joins_vxlan: bool,
+    /// Gets such packets if the device itself would cut them.
+    pub vxlan_queue: Option<VxlanQueue>,
     /// Added to the position of the outer UDP header in such packets.
     outer_l4_bias: AtomicU16,
 }
 
 impl Tun {
     /// Opens another queue of a device that exists in the calling thread's namespace.
-    pub fn open(device: &str) -> io::Result<Self> {
+    pub fn open(device: &str, carries_vxlan: bool) -> io::Result<Self> {
         // The kernel would create a missing device, which would be gone with this process.
-        rustix::net::netdevice::name_to_index(
+        let index = rustix::net::netdevice::name_to_index(
             rustix::net::socket(
                 rustix::net::AddressFamily::INET,
                 rustix::net::SocketType::DGRAM,
@@ -65,15 +71,29 @@ impl Tun {
             // SAFETY: the kernel reads one integer, which outlives the call.
             check(unsafe { libc::ioctl(file.as_raw_fd(), option, &raw const value) })?;
         }
-        let accepted = OFFLOADS.into_iter().find(|offloads| {
+        let skipped = usize::from(std::env::var_os(AS_ON_OLD_KERNELS).is_some());
+        let accepted = OFFLOADS.into_iter().skip(skipped).find(|offloads| {
             let offloads = c_ulong::from(*offloads);
             // SAFETY: the argument is a number.
             unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETOFFLOAD, offloads) == 0 }
         });
+        let mut joins_vxlan = accepted.is_some_and(|offloads| offloads & TUN_F_UDP_TUNNEL_GSO != 0);
+        let mut vxlan_queue = None;
+        if carries_vxlan && !joins_vxlan {
+            // It stays open if the next step fails: the programs of a former process may be attached.
+            vxlan_queue = Some(VxlanQueue::open(index)?);
+            match netstate::attach_tun_offload(index) {
+                Ok(()) => joins_vxlan = true,
+                Err(error) => {
+                    tracing::info!(device, %error, "cannot attach BPF programs: TCP through the tunnel will be slower")
+                }
+            }
+        }
         Ok(Self {
             file,
+            joins_vxlan,
+            vxlan_queue,
             outer_l4_bias: AtomicU16::new(0),
-            joins_vxlan: accepted.is_some_and(|offloads| offloads & TUN_F_UDP_TUNNEL_GSO != 0),
         })
     }
 
@@ -89,6 +109,9 @@ impl Tun {
         buffer: &[u8],
         parts: &[Range<usize>],
     ) -> io::Result<()> {
+        // This kernel would refuse the tunnel's part of the header. A BPF program makes up for it.
+        let tunnel = offload.tunnel.filter(|_| self.vxlan_queue.is_none());
+        let offload = &Offload { tunnel, ..*offload };
         let bias = self.outer_l4_bias.load(Ordering::Relaxed);
         match self.write_biased(offload, bias, buffer, parts) {
             // The first kernels that know such packets want positions as if there were an Ethernet header, also on devices
@@ -133,7 +156,7 @@ impl AsFd for Tun {
     }
 }
 
-fn check(result: libc::c_int) -> io::Result<()> {
+pub fn check(result: libc::c_int) -> io::Result<()> {
     match result {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),

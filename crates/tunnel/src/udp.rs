@@ -161,14 +161,14 @@ impl AsFd for Udp {
     }
 }
 
-fn enlarge_buffers(socket: &Socket) {
+pub fn enlarge_buffers(socket: &Socket) {
     for option in [libc::SO_RCVBUFFORCE, libc::SO_SNDBUFFORCE] {
         // Without the privilege, the host's default stays.
         let _ = set_option(socket, libc::SOL_SOCKET, option, BUFFER as i32);
     }
 }
 
-fn set_option(socket: &Socket, level: i32, option: i32, value: i32) -> io::Result<()> {
+pub fn set_option(socket: &Socket, level: i32, option: i32, value: i32) -> io::Result<()> {
     let len = mem::size_of_val(&value) as libc::socklen_t;
     // SAFETY: the kernel reads one integer, which outlives the call.
     let result = unsafe {

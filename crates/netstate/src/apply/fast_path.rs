@@ -149,6 +149,10 @@ impl<'a> Path<'a> {
     }
 }
 
+fn both_hooks(link: u32) -> [(u32, Direction); 2] {
+    [(link, Direction::Ingress), (link, Direction::Egress)]
+}
+
 impl Batch<'_> {
     pub(super) fn change_fast_paths(&mut self, changes: &[Change]) {
         let desired = self.desired;
@@ -222,10 +226,11 @@ impl Kernel {
             network.inside.attach(tunnel.inside)?;
             network.vxlan.attach(tunnel.vxlan)
         };
+        let attach_uplink = |link| fast_path.uplink.iter().try_for_each(|p| p.attach(link));
         within(namespace.fd(), attach_inside)
             .flatten()
             .and_then(|()| network.outside.attach(tunnel.outside))
-            .and_then(|()| fast_path.uplink.iter().try_for_each(|p| p.attach(uplink)))
+            .and_then(|()| uplink.into_iter().try_for_each(attach_uplink))
             .and_then(|()| fast_path.set_network(tunnel))
             .map_err(failed)?;
         fast_path.send.insert(path.vni, network.container);
@@ -254,8 +259,9 @@ impl Kernel {
         })
     }
 
-    /// Finds the link of the host that has the VTEP's address.
-    fn uplink(&mut self, path: Path<'_>) -> Result<u32, Error> {
+    /// Finds the link of the host that has the VTEP's address. Returns `None` if that is a tunnel without Ethernet headers, such as
+    /// WireGuard: the programs cannot read its packets.
+    fn uplink(&mut self, path: Path<'_>) -> Result<Option<u32>, Error> {
         let socket = &mut self.namespaces.get(&Ns::Host)?.rtnetlink;
         let replies = socket
             .dump(address::dump())
@@ -266,7 +272,18 @@ impl Kernel {
         let found = addresses.find(|(ip, _)| *ip == path.host);
         let (_, link) =
             found.ok_or_else(|| Error::new(path.host, "no link of this host has the address"))?;
-        Ok(link)
+        Ok(self.ethernet_links()?.contains(&link).then_some(link))
+    }
+
+    fn ethernet_links(&mut self) -> Result<Vec<u32>, Error> {
+        let socket = &mut self.namespaces.get(&Ns::Host)?.rtnetlink;
+        let replies = socket
+            .dump(link::dump())
+            .map_err(|nack| Error::new("cannot read links", nack.errno))?;
+        let links = replies.iter().filter_map(|(_, body)| link::parse(body));
+        Ok(links
+            .filter_map(|link| link.mac.map(|_| link.index))
+            .collect())
     }
 
     /// Loads the programs for all networks, with the maps of a previous run if there was one.
@@ -277,17 +294,7 @@ impl Kernel {
 
     /// Finds our programs on the host's links.
     fn programs_on_host(&mut self) -> Result<Vec<(u32, LinkProgram)>, Error> {
-        let socket = &mut self.namespaces.get(&Ns::Host)?.rtnetlink;
-        let replies = socket
-            .dump(link::dump())
-            .map_err(|nack| Error::new("cannot read links", nack.errno))?;
-        let links = replies.iter().filter_map(|(_, body)| link::parse(body));
-        let hooks = links.flat_map(|link| {
-            [
-                (link.index, Direction::Ingress),
-                (link.index, Direction::Egress),
-            ]
-        });
+        let hooks = self.ethernet_links()?.into_iter().flat_map(both_hooks);
         let programs =
             hooks.filter_map(|(link, hook)| Some((link, LinkProgram::on(link, hook).ok()??)));
         Ok(programs.collect())
@@ -437,11 +444,8 @@ impl Kernel {
 
         let has_program =
             |link: u32, hook| LinkProgram::on(link, hook).is_ok_and(|program| program.is_some());
-        let outside = [
-            (tunnel.outside, Direction::Ingress),
-            (uplink, Direction::Ingress),
-            (uplink, Direction::Egress),
-        ];
+        let mut outside = vec![(tunnel.outside, Direction::Ingress)];
+        outside.extend(uplink.into_iter().flat_map(both_hooks));
         let have_programs = || {
             inside
                 .into_iter()

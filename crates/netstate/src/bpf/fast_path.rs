@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::link::{Direction, LinkProgram};
-use super::object::{File, Loaded, Program, Source};
+use super::object::{File, Loaded, Source};
 use super::sys::{self, Map, Shape};
 use crate::netns::within_new;
 use crate::report::Traffic;
@@ -77,18 +77,6 @@ pub struct FastPath {
     traffic: Map,
 }
 
-fn program(
-    programs: &mut BTreeMap<String, Program>,
-    name: &str,
-    direction: Direction,
-) -> io::Result<LinkProgram> {
-    let found = programs.remove(name).ok_or(io::ErrorKind::NotFound)?;
-    Ok(LinkProgram {
-        direction,
-        fd: found.fd,
-    })
-}
-
 /// Opens the maps that these programs use.
 fn maps_of(programs: &[LinkProgram]) -> io::Result<BTreeMap<String, (Shape, Map)>> {
     let mut maps = BTreeMap::new();
@@ -121,8 +109,8 @@ impl FastPath {
         let mut map = |name| maps.remove(name).ok_or(io::ErrorKind::NotFound);
         Ok(Self {
             uplink: [
-                program(&mut programs, "receive", Direction::Ingress)?,
-                program(&mut programs, "note_route", Direction::Egress)?,
+                LinkProgram::take(&mut programs, "receive", Direction::Ingress)?,
+                LinkProgram::take(&mut programs, "note_route", Direction::Egress)?,
             ],
             send: BTreeMap::new(),
             places: map("places")?,
@@ -138,7 +126,7 @@ impl FastPath {
         let Loaded { mut programs, maps } = Source::read(NETWORK)?.load(shared)?;
         let own = maps.get("own").ok_or(io::ErrorKind::NotFound)?;
         own.set(&[0; 4], &words([tunnel.vni, tunnel.inside]))?;
-        let mut program = |name| program(&mut programs, name, Direction::Ingress);
+        let mut program = |name| LinkProgram::take(&mut programs, name, Direction::Ingress);
         Ok(NetworkPrograms {
             container: program("send")?,
             inside: program("deliver")?,

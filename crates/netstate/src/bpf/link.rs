@@ -2,13 +2,14 @@
 //!
 //! Linux 6.6 has hooks for them. Before, they were filters of traffic control, for which a link needs a special queueing discipline.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::OnceLock;
 
 use rustix::io::Errno;
 
-use super::object::{Hook, kernel_name, own};
+use super::object::{Hook, Program, kernel_name, own};
 use super::sys::{self, Target};
 use crate::netlink::{Nack, Protocol, Socket};
 use crate::rtnetlink::filter;
@@ -42,6 +43,16 @@ fn failed(nack: Nack) -> io::Error {
 
 /// All methods are about links of the calling thread's network namespace.
 impl LinkProgram {
+    /// Takes one of the programs that were loaded together.
+    pub fn take(
+        programs: &mut BTreeMap<String, Program>,
+        name: &str,
+        direction: Direction,
+    ) -> io::Result<Self> {
+        let Program { fd, .. } = programs.remove(name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(Self { direction, fd })
+    }
+
     /// Finds our program on a link.
     pub fn on(link: u32, direction: Direction) -> io::Result<Option<Self>> {
         let all = match has_hooks() {

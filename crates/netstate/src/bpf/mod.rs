@@ -5,13 +5,16 @@
 //! * `link`: attaches programs to links
 //! * `object`: loads the compiled programs and their maps
 //! * `sys`: the system call
+//! * `tun_offload`: long VXLAN packets through TUN devices of older kernels
 
 mod balance;
 mod fast_path;
 mod link;
 mod object;
 mod sys;
+mod tun_offload;
 
 pub use balance::{Balancer, NetnsCookie};
 pub use fast_path::{FastPath, Place, Tunnel};
 pub use link::{Direction, LinkProgram};
+pub use tun_offload::{TUN_OFFLOAD_MARK, attach_tun_offload};

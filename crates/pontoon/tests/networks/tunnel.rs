@@ -28,12 +28,16 @@ struct Process {
 
 impl Process {
     fn start(host: &Host) -> Self {
+        Self::with_environment(host, None)
+    }
+
+    fn with_environment(host: &Host, variable: Option<(&str, &str)>) -> Self {
         let path = host.dir().join("tunnel.sock");
         let _ = std::fs::remove_file(&path);
         let control = UnixListener::bind(&path).unwrap();
         let log = std::fs::File::create(host.dir().join("background-tunnel")).unwrap();
         let mut command = host.command(binary().to_str().unwrap());
-        command.args(["tunnel", "--log-level=debug"]);
+        command.args(["tunnel", "--log-level=debug"]).envs(variable);
         command.stdin(OwnedFd::from(control)).stderr(log);
         let child = command.spawn().unwrap();
         let daemon = Self::connect(host);
@@ -308,6 +312,52 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
     h1.ok(&format!("ping -c 1 -W 2 {}", virtual_address(3)));
     drop(processes);
     lab.network().heal().unwrap();
+    lab.assert_clean();
+}
+
+/// h2 uses its device as on a kernel before 6.17. In `make vm`, both hosts have such a kernel.
+#[test]
+fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
+    let lab = TestLab::without_daemons(&[2]);
+    let hosts @ [h1, h2] = &lab.hosts();
+    let start = |number: usize| {
+        let variable = (number == 2).then_some(("PONTOON_OLD_TUN", "1"));
+        let mut process = Process::with_environment(&hosts[number - 1], variable);
+        process.configure(Some(&mesh(number, hosts, 0))).unwrap();
+        process
+    };
+    for (host, number) in hosts.iter().zip(1..) {
+        let (own, other) = (virtual_address(number), virtual_address(3 - number));
+        create_device(host, &own.to_string(), 1458, "10.99.0.0/16");
+        host.ok(&format!(
+            "ip link add vx mtu 1408 up type vxlan id 7 dstport 4789 local {own} remote {other} &&
+             ip address add 10.7.0.{number}/24 dev vx && ip address add fd07::{number}/64 dev vx nodad"
+        ));
+    }
+    // The process of h2 has replaced another one.
+    let [first, former, second] = [1, 2, 2].map(start);
+    drop(former);
+    wait_until(20, "the hosts reach each other", || {
+        h1.sh("ping -c 1 -W 1 10.7.0.2").status == 0
+    });
+    let packets = |host: &Host, direction: &str| -> u64 {
+        let count = format!("ip -s -j link show {DEVICE} | jq .[0].stats64.{direction}.packets");
+        host.ok(&count).parse().unwrap()
+    };
+    for (from, to, address) in [
+        (h1, h2, "10.7.0.2"),
+        (h1, h2, "fd07::2"),
+        (h2, h1, "10.7.0.1"),
+        (h2, h1, "fd07::1"),
+    ] {
+        let count = || packets(from, "tx") + packets(to, "rx");
+        let before = count();
+        transfer(from, to, address.parse().unwrap());
+        // Each of the devices would count 5,900 segments.
+        let counted = count() - before;
+        assert!(counted < 5000, "{counted} packets to {address}");
+    }
+    drop((first, second));
     lab.assert_clean();
 }
 
