@@ -1,5 +1,6 @@
 //! Compares the contents of a network namespace with the desired rows.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -191,6 +192,28 @@ fn add_peer_drifts(ns: &Ns, desired: &Desired, observed: &Observed, drifts: &mut
     }
 }
 
+/// Whether a route needs ESP keys in this namespace and none is declared. After a restart, the daemon knows them later than the route.
+fn awaits_keys(ns: &Ns, desired: &Desired) -> bool {
+    let encrypts = LinkKind::Xfrm {
+        outside: ns.clone(),
+    };
+    let needs_keys = |row: &Row| {
+        let Row::Route(route) = row else { return false };
+        let link = Key {
+            ns: route.ns.clone(),
+            item: Item::Link(route.link.clone()),
+        };
+        matches!(desired.get(&link), Some(Row::Link(link)) if link.kind == encrypts)
+    };
+    let has_keys = desired
+        .in_ns(ns)
+        .any(|(_, row)| matches!(row, Row::EspKey(_)));
+    !has_keys
+        && desired
+            .from(&Key::first(&Ns::Host))
+            .any(|(_, row)| needs_keys(row))
+}
+
 /// Adds objects that are ours but that nobody has declared. `wanted` are the keys of the declared entries.
 fn add_undeclared(
     ns: &Ns,
@@ -205,20 +228,10 @@ fn add_undeclared(
         drifts.push((format!("{row} was not wanted"), change));
     };
     let own_netns = matches!(ns, Ns::Named(_));
-    // After a restart of the daemon, the link is declared before its keys are known.
-    let awaits_keys = |key: &Key| {
-        let is_link = |row: &Row| matches!(row, Row::Link(link) if link.kind == LinkKind::Xfrm { outside: ns.clone() });
-        let mut rows = desired.from(&Key::first(&Ns::Host));
-        let none_known = !desired
-            .in_ns(ns)
-            .any(|(key, _)| matches!(key.item, Item::EspKey(..)));
-        matches!(key.item, Item::EspKey(..) | Item::EspPolicy(..))
-            && none_known
-            && rows.any(|(_, row)| is_link(row))
-    };
+    let keeps_keys = LazyCell::new(|| awaits_keys(ns, desired));
     for (key, found) in &observed.entries {
         if matches!(key.item, Item::EspKey(..) | Item::EspPolicy(..)) {
-            if !wanted.contains(key) && !awaits_keys(key) {
+            if !wanted.contains(key) && !*keeps_keys {
                 add(found.row.clone());
             }
             continue;
