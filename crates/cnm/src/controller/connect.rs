@@ -54,8 +54,11 @@ impl Controller {
 
     /// Checks endpoint settings before the container runs, as far as this host knows the network.
     pub fn check_settings(&self, network: &str, settings: &EndpointSettings) -> Result<()> {
+        let is_alone = self.0.control_planes().is_empty();
         let state = self.0.state();
         let known = state.resolve(network).ok();
+        // The beginning of an id may be the name of a network that only a control plane knows.
+        let known = known.filter(|n| is_alone || is_exact(network, &n.id, &n.name));
         let known = known.filter(|n| !state.is_shared(n) && !n.config_only);
         let name = known.map_or(network, |n| &n.name);
         let mut faults = faults(known, name, settings);

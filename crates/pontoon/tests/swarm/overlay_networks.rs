@@ -160,7 +160,7 @@ fn network_name_takes_precedence_over_an_id_prefix() {
         let local = host.ok("docker network create lan");
         let name = &local[..2];
         let swarm = h1.ok(&format!(
-            "docker network create -d overlay --attachable {name}"
+            "docker network create -d overlay --attachable --subnet 10.77.0.0/24 {name}"
         ));
         let on = |container: &str| {
             let ids =
@@ -171,7 +171,9 @@ fn network_name_takes_precedence_over_an_id_prefix() {
         assert_eq!(on("started"), swarm, "{}", host.name);
         run(host, "connected", "--network none");
         host.ok("docker network disconnect none connected");
-        host.ok(&format!("docker network connect {name} connected"));
+        host.ok(&format!(
+            "docker network connect --ip 10.77.0.99 {name} connected"
+        ));
         assert_eq!(on("connected"), swarm, "{}", host.name);
         // A longer prefix of the id finds the local network.
         run(host, "local", &format!("--network {}", &local[..11]));
