@@ -44,7 +44,7 @@ vm-bench: build
 	@scripts/setup vm
 	cargo build --quiet --release -p bench
 	# Those among a hundred services are left out: a task of Docker's takes many seconds to start there.
-	MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon --only 'address, against IPVS' --only 'mesh, against IPVS' --only "against the kernel's ESP"
+	MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon --only 'address, against IPVS' --only 'mesh, against IPVS' --only "the kernel's ESP"
 
 bench: build
 	@scripts/setup bench

@@ -8,6 +8,10 @@ use lab::Host;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Engine {
     Pontoon,
+    /// Pontoon with `--fast-path=off`.
+    SlowPath,
+    /// Pontoon with `--esp-format=docker`.
+    KernelEsp,
     /// Pontoon with networks over etcd instead of a swarm. The store runs on h1.
     OverEtcd,
     /// Pontoon in a mesh, which encrypts all packets between hosts.
@@ -24,9 +28,9 @@ impl Engine {
     /// Starts the engine's daemon. `binary` is Pontoon's program.
     pub fn start(self, host: &Host, binary: &Path, flags: &[&str]) -> Result<()> {
         match self {
-            Self::Pontoon | Self::OverEtcd | Self::OverMesh => host.spawn_pontoon(binary, flags),
             Self::Docker => host.spawn_dockerd(flags),
             Self::Podman => bail!("podman has no daemon"),
+            _ => host.spawn_pontoon(binary, flags),
         }
     }
 }

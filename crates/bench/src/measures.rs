@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::balance::{self, Route};
-use crate::engine::Engine::{Docker, OverEtcd, OverMesh, Podman, Pontoon};
+use crate::engine::Engine::{Docker, KernelEsp, OverEtcd, OverMesh, Podman, Pontoon, SlowPath};
 use crate::engine::{Engine, Engines};
 use crate::two_hundred::figures;
 use crate::world::World;
@@ -140,10 +140,16 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip)
         .against(&[Other::Ours("a plain one", traffic::round_trip)]),
-    measure("encrypted overlay, against the kernel's ESP, TCP", "Gbit/s", AtLeast(1.0), 5, encrypted::throughput).needs("esp4"),
-    measure("encrypted overlay, against the kernel's ESP, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip).needs("esp4"),
-    measure("encrypted overlay to a Docker node, against the kernel's ESP, TCP", "Gbit/s", AtLeast(1.0), 5, encrypted::throughput).needs("esp4").mixed(&[Pontoon, Docker]),
-    measure("encrypted overlay to a Docker node, against the kernel's ESP, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip).needs("esp4").mixed(&[Pontoon, Docker]),
+    measure("encrypted overlay, fast path off, TCP", "Gbit/s", AtLeast(0.5), 9, encrypted::throughput).mixed(&[SlowPath; 2])
+        .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
+    measure("encrypted overlay, fast path off, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip).mixed(&[SlowPath; 2])
+        .against(&[Other::Ours("a plain one", traffic::round_trip)]),
+    measure("encrypted overlay, against the kernel's ESP, TCP", "Gbit/s", AtLeast(1.0), 5, encrypted::throughput).needs("esp4")
+        .against(&[Other::Engine(KernelEsp), Other::Engine(Docker)]),
+    measure("encrypted overlay, against the kernel's ESP, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip).needs("esp4")
+        .against(&[Other::Engine(KernelEsp), Other::Engine(Docker)]),
+    measure("encrypted overlay with the kernel's ESP, round trip", "µs", AtMost(1.5), 5, encrypted::round_trip).needs("esp4").mixed(&[KernelEsp; 2])
+        .against(&[Other::Ours("a plain one", traffic::round_trip)]),
     measure("docker run -d on an overlay, returns", "ms", THIRD, 11, start::returns),
     measure("docker run -d on an overlay, first ping", "ms", THIRD, 11, start::first_ping),
     measure("docker run -d on an overlay over etcd, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverEtcd; 2]),

@@ -34,6 +34,8 @@ pub fn prepare(engine: Engine, h1: &Host) -> Result<(Vec<String>, Option<Child>)
             ];
             (flags, None)
         }
+        Engine::SlowPath => (vec!["--fast-path=off".into()], None),
+        Engine::KernelEsp => (vec!["--esp-format=docker".into()], None),
         Engine::Pontoon | Engine::Docker | Engine::Podman => (Vec::new(), None),
     })
 }

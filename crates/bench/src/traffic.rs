@@ -1,7 +1,7 @@
 //! Throughput and latency between containers, by iperf3 and ping.
 
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
@@ -43,12 +43,24 @@ pub fn datagrams(world: &World) -> Result<f64> {
     Ok(gigabits * 1e6 / 8.0 / SHORT.parse::<f64>()?)
 }
 
-/// Milliseconds of CPU time that the whole machine needs for a gigabyte, at a rate that every engine reaches.
+/// Milliseconds of CPU time that the whole machine needs for a gigabyte.
+///
+/// The connection runs at full speed: to keep to a lower rate, iperf3 waits in a busy loop.
 pub fn cpu_time(world: &World) -> Result<f64> {
-    let (before, began) = (busy_time()?, Instant::now());
-    let gigabits = overlay(world, &["-b", "2G"])?;
-    let gigabytes = gigabits * began.elapsed().as_secs_f64() / 8.0;
-    Ok((busy_time()? - before) / gigabytes)
+    let address = world.address(&world.h2, "c2")?;
+    std::thread::scope(|scope| {
+        let transfer = scope.spawn(|| to_c2(world, &address, &[]));
+        // Within the three seconds that iperf3 counts.
+        std::thread::sleep(Duration::from_millis(1200));
+        let (before, began) = (busy_time()?, Instant::now());
+        std::thread::sleep(Duration::from_millis(2700));
+        let per_second = (busy_time()? - before) / began.elapsed().as_secs_f64();
+        let gigabits = transfer
+            .join()
+            .ok()
+            .context("the transfer has panicked")??;
+        Ok(per_second / (gigabits / 8.0))
+    })
 }
 
 /// Milliseconds in which the machine's CPUs were busy since it started.
