@@ -30,6 +30,7 @@ test:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
 	cargo nextest run --workspace --no-fail-fast
+	PONTOON_E2E_FLAGS=--fast-path=off PONTOON_OLD_TUN=1 cargo nextest run --workspace --no-fail-fast --profile other-paths
 
 deb: build
 	@scripts/setup deb
