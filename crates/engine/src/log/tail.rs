@@ -38,6 +38,9 @@ pub(crate) fn tail_range(
             offset,
         };
         let length = complete_length(&mut open.file)?;
+        if length == 0 {
+            continue;
+        }
         let end = *end.get_or_insert(place(length));
         if let Some(offset) = tail.search(&mut open.file, length)? {
             return Ok((place(offset), end));
@@ -121,5 +124,21 @@ impl Tail {
             start = from;
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A reader that stopped only in the new file would pass on the first line that is written there.
+    #[test]
+    fn right_after_a_rotation_the_tail_ends_in_the_former_file() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("log.1"), "t stdout F a\nt stdout F b\n").unwrap();
+        std::fs::write(dir.path().join("log.2"), "").unwrap();
+        let range = tail_range(&LogFiles::new(dir.path().join("log")), 1, (true, true));
+        let at = |offset| Position { file: 1, offset };
+        assert_eq!(range.unwrap(), (at(13), at(26)));
     }
 }
