@@ -272,18 +272,10 @@ impl Kernel {
         let found = addresses.find(|(ip, _)| *ip == path.host);
         let (_, link) =
             found.ok_or_else(|| Error::new(path.host, "no link of this host has the address"))?;
-        Ok(self.ethernet_links()?.contains(&link).then_some(link))
-    }
-
-    fn ethernet_links(&mut self) -> Result<Vec<u32>, Error> {
-        let socket = &mut self.namespaces.get(&Ns::Host)?.rtnetlink;
-        let replies = socket
-            .dump(link::dump())
-            .map_err(|nack| Error::new("cannot read links", nack.errno))?;
-        let links = replies.iter().filter_map(|(_, body)| link::parse(body));
-        Ok(links
-            .filter_map(|link| link.mac.map(|_| link.index))
-            .collect())
+        let reply = socket.request(link::get_by_index(link));
+        let reply = reply.map_err(|nack| Error::new("cannot read links", nack.errno))?;
+        let mac = reply.and_then(|(_, body)| link::parse(&body)?.mac);
+        Ok(mac.map(|_| link))
     }
 
     /// Loads the programs for all networks, with the maps of a previous run if there was one.
@@ -294,7 +286,14 @@ impl Kernel {
 
     /// Finds our programs on the host's links.
     fn programs_on_host(&mut self) -> Result<Vec<(u32, LinkProgram)>, Error> {
-        let hooks = self.ethernet_links()?.into_iter().flat_map(both_hooks);
+        let socket = &mut self.namespaces.get(&Ns::Host)?.rtnetlink;
+        let replies = socket
+            .dump(link::dump())
+            .map_err(|nack| Error::new("cannot read links", nack.errno))?;
+        let links = replies.iter().filter_map(|(_, body)| link::parse(body));
+        // TUN devices have other programs of ours.
+        let ethernet = links.filter(|link| link.mac.is_some());
+        let hooks = ethernet.flat_map(|link| both_hooks(link.index));
         let programs =
             hooks.filter_map(|(link, hook)| Some((link, LinkProgram::on(link, hook).ok()??)));
         Ok(programs.collect())

@@ -80,6 +80,10 @@ pub fn get(name: &str) -> Msg {
     msg
 }
 
+pub fn get_by_index(index: u32) -> Msg {
+    Msg::new(RTM_GETLINK, 0, &header(index, 0, 0))
+}
+
 pub fn dump() -> Msg {
     Msg::new(RTM_GETLINK, 0, &header(0, 0, 0))
 }
