@@ -35,6 +35,7 @@ mod pump;
 mod replay;
 mod segment;
 mod spi_probe;
+mod sys;
 #[cfg(test)]
 mod tests;
 mod tun;

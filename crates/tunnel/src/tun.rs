@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::merge::MAX_PARTS;
 use crate::offload::{HEADER, Offload};
+use crate::sys::check;
 use crate::vxlan_queue::VxlanQueue;
 
 const ETHERNET_HEADER: u16 = 14;
@@ -153,12 +154,5 @@ impl Tun {
 impl AsFd for Tun {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
-    }
-}
-
-pub fn check(result: libc::c_int) -> io::Result<()> {
-    match result {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
     }
 }

@@ -7,11 +7,11 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 
 use socket2::{Domain, MsgHdr, Protocol, SockAddr, Socket, Type};
 
+use crate::sys::{enlarge_buffers, set_option};
+
 /// The kernel accepts this many segments in one call, and this much data.
 const MAX_SEGMENTS: usize = 64;
 const MAX_BATCH: usize = 65_000;
-/// Room for the bursts of several senders.
-const BUFFER: usize = 4 << 20;
 /// A control message with a number of two or four bytes: length, level, type, value and padding.
 const CONTROL: usize = 24;
 
@@ -158,31 +158,6 @@ impl Udp {
 impl AsFd for Udp {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
-    }
-}
-
-pub fn enlarge_buffers(socket: &Socket) {
-    for option in [libc::SO_RCVBUFFORCE, libc::SO_SNDBUFFORCE] {
-        // Without the privilege, the host's default stays.
-        let _ = set_option(socket, libc::SOL_SOCKET, option, BUFFER as i32);
-    }
-}
-
-pub fn set_option(socket: &Socket, level: i32, option: i32, value: i32) -> io::Result<()> {
-    let len = mem::size_of_val(&value) as libc::socklen_t;
-    // SAFETY: the kernel reads one integer, which outlives the call.
-    let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            (&raw const value).cast(),
-            len,
-        )
-    };
-    match result {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
     }
 }
 

@@ -7,8 +7,7 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 use socket2::{Domain, SockFilter, Socket, Type};
 
 use crate::offload::{HEADER, Offload, Segments, Tunnel};
-use crate::tun::check;
-use crate::udp::{enlarge_buffers, set_option};
+use crate::sys::{check, enlarge_buffers, set_option};
 
 /// `struct virtio_net_hdr`, with which the header of a TUN device begins.
 const SHORT_HEADER: usize = 10;
@@ -47,7 +46,7 @@ impl VxlanQueue {
         Ok(Self(socket))
     }
 
-    /// Reads an offload header and a packet, like [`Tun::read`](crate::tun::Tun::read). Returns 0 if there was none to use.
+    /// Reads an offload header and a packet, as from a TUN device. Returns 0 if there was none to use.
     pub fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let parts = buffer.split_first_chunk_mut::<HEADER>();
         let (header, packet) = parts.ok_or(io::ErrorKind::InvalidInput)?;

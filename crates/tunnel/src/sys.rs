@@ -1,0 +1,38 @@
+//! System calls that the libraries lack.
+
+use std::io;
+use std::os::fd::AsRawFd as _;
+
+use socket2::Socket;
+
+/// Room for the bursts of several senders.
+const BUFFER: usize = 4 << 20;
+
+pub fn enlarge_buffers(socket: &Socket) {
+    for option in [libc::SO_RCVBUFFORCE, libc::SO_SNDBUFFORCE] {
+        // Without the privilege, the host's default stays.
+        let _ = set_option(socket, libc::SOL_SOCKET, option, BUFFER as i32);
+    }
+}
+
+pub fn set_option(socket: &Socket, level: i32, option: i32, value: i32) -> io::Result<()> {
+    let len = size_of_val(&value) as libc::socklen_t;
+    // SAFETY: the kernel reads one integer, which outlives the call.
+    let result = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            level,
+            option,
+            (&raw const value).cast(),
+            len,
+        )
+    };
+    check(result)
+}
+
+pub fn check(result: libc::c_int) -> io::Result<()> {
+    match result {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
