@@ -282,6 +282,8 @@ pub struct Firewall {
     pub accept_mark: Option<(u32, u32)>,
     /// The host's own input rules decide who reaches published ports (`--firewall-policy=host`).
     pub host_policy: bool,
+    /// Overlay networks also take VXLAN packets from addresses that no host advertises (`--vxlan-senders=any`).
+    pub any_vxlan_sender: bool,
 }
 
 impl Firewall {
@@ -300,6 +302,7 @@ impl Default for Firewall {
             direct: false,
             accept_mark: None,
             host_policy: false,
+            any_vxlan_sender: false,
         }
     }
 }

@@ -55,8 +55,8 @@ pub(crate) async fn check_reply(
             match outcome.map_err(Error::system)? {
                 Outcome::Answered(_) => (
                     format!("{text}; its host {host} does"),
-                    "check that the tunnel's UDP port (4789 by default) is open between the hosts; if it is, run pontoon network \
-                     explain on the other host"
+                    "check that the tunnel's UDP port (4789 by default) is open between the hosts, and that each sends from the \
+                     address that it advertises (see --vxlan-senders); if so, run pontoon network explain on the other host"
                         .into(),
                 ),
                 _ => (

@@ -43,6 +43,8 @@
 #define VALID 100000000
 // The mark of packets between `leave` and `note_route`, which must not learn from them.
 #define FAST 0x706f6e74
+// `SPOOFED_MAC_MARK` in Rust.
+#define SPOOFED_MAC 0x70000070
 
 // An Ethernet header. Packets are only aligned to two bytes.
 struct mac {

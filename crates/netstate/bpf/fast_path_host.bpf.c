@@ -31,8 +31,7 @@ SEC("classifier") int receive(struct __sk_buff *skb)
 		if (!tunnel)
 			return NEXT;
 	}
-	// The kernel has to copy a congestion mark.
-	if (!is_tunnel(tunnel) || (tunnel->ip.tos & 3) == 3)
+	if (!is_tunnel(tunnel))
 		return NEXT;
 	__u32 vni = bpf_ntohl(tunnel->vni) >> 8;
 	struct network *network = bpf_map_lookup_elem(&networks, &vni);
@@ -40,7 +39,12 @@ SEC("classifier") int receive(struct __sk_buff *skb)
 		return NEXT;
 	struct frame frame = tunnel->frame;
 	struct place *to = find(vni, &frame.to), *from = find(vni, &frame.from);
-	if (!to || !to->port || !from || from->port || from->host != tunnel->ip.saddr)
+	if (from && (from->port || from->host != tunnel->ip.saddr)) {
+		skb->mark = SPOOFED_MAC;
+		return NEXT;
+	}
+	// The kernel has to copy a congestion mark.
+	if (!from || !to || !to->port || (tunnel->ip.tos & 3) == 3)
 		return NEXT;
 	struct flow flow = { .host = from->host, .direction = RECEIVED, .frame = frame, .vni = vni };
 	if (!read_flow(skb, sizeof(struct tunnel), &flow) || !is_allowed(&flow, bpf_ktime_get_ns()))

@@ -62,7 +62,10 @@ SEC("classifier") int send(struct __sk_buff *skb)
 	if (!head || !network)
 		return NEXT;
 	struct frame frame = *head;
-	struct place *to = find(network->vni, &frame.to);
+	struct place *to = find(network->vni, &frame.to), *from = find(network->vni, &frame.from);
+	// The MAC of another container. The bridge would learn it, and lead that container's packets here.
+	if (from && from->port != skb->ifindex)
+		return DROP;
 	if (!to)
 		return NEXT;
 	if (to->port)

@@ -57,7 +57,7 @@ mod tun;
 mod wireguard;
 mod xfrm;
 
-pub use bpf::{TUN_OFFLOAD_MARK, attach_tun_offload};
+pub use bpf::{SPOOFED_MAC_MARK, TUN_OFFLOAD_MARK, attach_tun_offload};
 pub use conntrack::delete::ConntrackFilter;
 pub use conntrack::lookup::ConntrackLookup;
 pub use desired::OwnerRows;

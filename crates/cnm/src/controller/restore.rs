@@ -27,10 +27,14 @@ impl Controller {
         let sandboxes: Vec<Sandbox> = context.state().sandboxes.values().cloned().collect();
         let is_alive = |s: &Sandbox| s.is_ingress() || alive.contains(s.spec.container_id.as_str());
         let (living, dead): (Vec<_>, Vec<_>) = sandboxes.into_iter().partition(is_alive);
+        let mut restored = BTreeSet::new();
         for sandbox in &living {
-            restore_sandbox(context, sandbox).await;
+            let networks = sandbox.endpoints.iter().map(|e| e.network.as_str());
+            let first_on: Vec<_> = networks.filter(|id| restored.insert(*id)).collect();
+            restore_sandbox(context, sandbox, &first_on).await;
         }
         update_links(context, "").await;
+        // The first sandbox on a network may have failed.
         let peers = {
             let state = context.state();
             let networks = state.remote.keys();
@@ -57,7 +61,9 @@ impl Controller {
 }
 
 /// On errors the sandbox stays as it is in the kernel: its packets are still forwarded.
-async fn restore_sandbox(context: &Context, sandbox: &Sandbox) {
+///
+/// The first sandbox on a network brings its peers along: without them, the network's firewall rules would drop their packets.
+async fn restore_sandbox(context: &Context, sandbox: &Sandbox, first_on: &[&str]) {
     let container = &sandbox.spec.container_id;
     let needs_resolver = context.state().needs_resolver(sandbox);
     reserve_again(context, sandbox).await;
@@ -66,9 +72,16 @@ async fn restore_sandbox(context: &Context, sandbox: &Sandbox) {
     {
         tracing::error!(container, %error, "names cannot be resolved in a container");
     }
-    let rows = sandbox_rows(&context.state(), sandbox)
-        .into_iter()
-        .collect();
+    let rows = {
+        let state = context.state();
+        let peers = first_on
+            .iter()
+            .flat_map(|n| peer_rows(&state, n, &state.destinations(n)));
+        sandbox_rows(&state, sandbox)
+            .into_iter()
+            .chain(peers)
+            .collect()
+    };
     if let Err(error) = context.set_rows(rows).await {
         tracing::error!(container, %error, "cannot restore a sandbox in the kernel");
     }

@@ -9,7 +9,7 @@ use netstate::{BridgePort, Link, LinkKind, Mac, Ns, Route, Row};
 use peers::Peer;
 
 use super::segments::{self, namespace};
-use super::{encryption, fast_path, mtu, service_address, untracked_tunnels};
+use super::{encryption, fast_path, firewall, mtu, service_address};
 use crate::options;
 use crate::rows::{addresses, link, skip_address_detection, sysctl, veth};
 
@@ -69,8 +69,8 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
     }
     if options::is_encrypted(network) {
         rows.extend(encryption::rows(network, host));
-    } else if host.firewall.ipv4 {
-        rows.extend(untracked_tunnels::rows(vxlan_port));
+    } else {
+        rows.extend(firewall::network_rows(network, vxlan_port, host));
     }
     if segments::all(network).count() > 1 {
         rows.push(sysctl(&ns, "net/ipv4/ip_forward", "1"));
@@ -166,7 +166,9 @@ pub fn peer_rows(network: &Network, peer: &Peer, destination: &IpNet, host: &Hos
         },
     ];
     let mut rows: Vec<_> = known.into_iter().chain(flooded).collect();
-    if options::is_encrypted(network) && host.uses_docker_esp(peer) {
+    if !options::is_encrypted(network) {
+        rows.extend(firewall::peer_rows(network, peer, host));
+    } else if host.uses_docker_esp(peer) {
         rows.push(encryption::route_to_docker(peer.vtep));
     }
     rows

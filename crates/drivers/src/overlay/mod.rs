@@ -15,12 +15,12 @@
 
 mod encryption;
 mod fast_path;
+mod firewall;
 mod links;
 mod mesh;
 mod mtu;
 mod segments;
 mod service_address;
-mod untracked_tunnels;
 
 use std::net::IpAddr;
 

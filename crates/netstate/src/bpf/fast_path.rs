@@ -24,6 +24,10 @@ static HOST: &File = &File(*include_bytes!(concat!(
     "/fast_path_host.o"
 )));
 
+/// The fast path gives this mark to a VXLAN packet whose source MAC belongs to a container on another host than its sender. Firewall
+/// rules decide what becomes of it.
+pub const SPOOFED_MAC_MARK: u32 = 0x7000_0070;
+
 /// Longer than the programs rely on the kernel's decision about a packet, so that [`FastPath::is_used`] may be called a while
 /// after that packet.
 const RECENT: Duration = Duration::from_secs(1);

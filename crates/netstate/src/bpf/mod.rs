@@ -15,6 +15,6 @@ mod sys;
 mod tun_offload;
 
 pub use balance::{Balancer, NetnsCookie};
-pub use fast_path::{FastPath, Place, Tunnel};
+pub use fast_path::{FastPath, Place, SPOOFED_MAC_MARK, Tunnel};
 pub use link::{Direction, LinkProgram};
 pub use tun_offload::{TUN_OFFLOAD_MARK, attach_tun_offload};

@@ -53,6 +53,9 @@ const LINK_LAYER: u32 = 0;
 const NETWORK: u32 = 1;
 const TRANSPORT: u32 = 2;
 
+/// Offset from the start of the UDP header.
+const VXLAN_VNI: u32 = 12;
+
 const FIB_RESULT_ADDRTYPE: u32 = 3;
 const FIB_SADDR: u32 = 1;
 const FIB_DADDR: u32 = 2;
@@ -382,6 +385,14 @@ impl Writer<'_> {
                 self.load(Field::MetaMark, REG32);
                 self.mask(REG32, &mask.to_ne_bytes());
                 self.cmp(CMP_EQ, REG32, &value.to_ne_bytes());
+            }
+            Statement::MatchVni(vni) => {
+                let field = Location::Payload {
+                    base: TRANSPORT,
+                    offset: VXLAN_VNI,
+                };
+                self.load_from(field, 3, REG32);
+                self.cmp(CMP_EQ, REG32, &vni.to_be_bytes()[1..]);
             }
             Statement::Dup(via) => {
                 self.immediate(REG32, &values::value(&Value::Ip(*via)));

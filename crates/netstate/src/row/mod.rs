@@ -103,7 +103,9 @@ pub enum Row {
     /// hosts of the device's `Fdb` rows. The device needs a local IPv4 address. All other packets still go through it, and some
     /// of these, so that the host's firewall, IPsec policies and routes apply to all.
     ///
-    /// This only makes packets faster. So a failure is logged, and not an error. Needs
+    /// Frames with the MAC of another container are dropped, or [marked](crate::SPOOFED_MAC_MARK) if another host sent them.
+    ///
+    /// The network works without this row. So a failure is logged, and not an error. Needs
     /// [`NetState::has_fast_path`](crate::NetState::has_fast_path).
     FastPath {
         ns: Ns,

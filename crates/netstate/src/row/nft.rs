@@ -201,6 +201,8 @@ pub enum Statement {
         value: u32,
         mask: u32,
     },
+    /// `@th,96,24 vni`: the network of a VXLAN packet (RFC 7348). An earlier statement or rule must match its UDP port.
+    MatchVni(u32),
     /// `notrack`: no connection tracking for this packet. The chain must run before tracking begins (priority raw).
     Notrack,
     Counter,

@@ -259,6 +259,7 @@ impl Display for Statement {
             Statement::MatchMark { value, mask } => {
                 write!(f, "meta mark & {mask:#x} == {value:#x}")
             }
+            Statement::MatchVni(vni) => write!(f, "@th,96,24 {vni}"),
             Statement::Dup(via) => write!(f, "dup to {via}"),
             Statement::Notrack => f.write_str("notrack"),
             Statement::Counter => f.write_str("counter"),

@@ -303,7 +303,7 @@ fn the_fast_path_only_takes_packets_of_known_senders() {
         let server = server.await.unwrap().unwrap();
         let timeout = Duration::from_millis(100);
         server.set_read_timeout(Some(timeout)).unwrap();
-        // The VXLAN device trusts all hosts, as it does without the fast path, but not other networks.
+        // The kernel gets the others. Here it lacks the firewall rules with which the overlay driver drops them.
         let cases = [
             (4097, MACS[1], UNDERLAY[1], Way::Fast),
             (4097, "02:42:0a:0a:00:63", UNDERLAY[1], Way::Slow),

@@ -168,6 +168,7 @@ pub static FLAGS: &[Flag] = &[
     supported("tlsverify", Bool, "Use TLS, and refuse clients without a certificate"),
     supported("userland-proxy", Bool, "Forward published ports with a process where the kernel cannot translate them [default: true]"),
     supported("validate", Bool, "Check the configuration and exit"),
+    supported("vxlan-senders", Value, "any: overlay networks also take packets from addresses that no host advertises, as in Docker (Pontoon only) [default: known]"),
 
     ignored("allow-nondistributable-artifacts", List, NO_FOREIGN_LAYERS),
     ignored("cri-containerd", Bool, NO_CONTAINERD),

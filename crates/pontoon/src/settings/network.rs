@@ -125,6 +125,11 @@ pub fn firewall(options: &Options) -> Result<Firewall> {
             Some("host") => true,
             Some(other) => bail!("invalid --firewall-policy \"{other}\": want always or host"),
         },
+        any_vxlan_sender: match options.value("vxlan-senders").as_deref() {
+            None | Some("known") => false,
+            Some("any") => true,
+            Some(other) => bail!("invalid --vxlan-senders \"{other}\": want known or any"),
+        },
     };
     if !firewall.ipv4 && !options.bool("icc", true) {
         bail!(

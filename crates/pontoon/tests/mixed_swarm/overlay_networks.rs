@@ -28,6 +28,26 @@ fn pontoon_worker_shares_overlay_networks_with_a_docker_manager() {
     assert_overlay_is_shared([Docker, Pontoon]);
 }
 
+#[test]
+fn docker_worker_may_send_from_another_address_than_it_advertises() {
+    let (lab, nodes) = swarm([Pontoon, Docker]);
+    let [ours, dockers] = &nodes;
+    ours.ok("docker network create -d overlay --attachable app");
+    let [a, b, c, _] = dockers.addr.octets();
+    let second = format!("{a}.{b}.{c}.200");
+    dockers.ok(&format!(
+        "ip addr add {second}/24 dev eth0 && iptables -t nat -I POSTROUTING -p udp --dport 4789 -j SNAT --to {second}"
+    ));
+    run(ours, "c1", "--network app");
+    run(dockers, "c2", "--network app");
+    wait_until(TIMEOUT, "c2 reaches c1", || can_ping(dockers, "c2", "c1"));
+    assert_ne!(
+        dockers.ok(&format!("conntrack -L --reply-dst {second}")),
+        ""
+    );
+    lab.assert_clean();
+}
+
 /// The Docker node uses IPv4, and our additional fields for IPv6 do not disturb it.
 #[test]
 fn pontoon_nodes_use_ipv6_beside_a_docker_worker() {

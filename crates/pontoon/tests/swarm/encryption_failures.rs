@@ -8,7 +8,7 @@ use lab::Host;
 use super::encrypted_networks::tunnel_process;
 use crate::common::background::Background;
 use crate::common::container::{address, can_ping, inspect, pid, run};
-use crate::common::{Shell as _, TestLab, binary, wait_until};
+use crate::common::{Shell as _, TestLab, binary, start_daemon, wait_until};
 
 /// Prints packets, once it has started.
 pub fn capture(host: &Host, prefix: &str, arguments: &str) -> Background {
@@ -111,8 +111,25 @@ fn cve_2023_28841_nothing_is_sent_in_the_clear_whatever_fails() {
     lab.assert_clean();
 }
 
-/// A VXLAN packet with a UDP datagram to port 9999.
-fn vxlan_packet(vni: u32, mac: &str, to: Ipv4Addr) -> Vec<u8> {
+/// Sends a UDP datagram. `prefix` can enter a container's namespace.
+pub fn send(from: &Host, prefix: &str, data: &[u8], to: &Host, port: u16) {
+    let file = from.dir().join("packet");
+    std::fs::create_dir_all(from.dir()).unwrap();
+    std::fs::write(&file, data).unwrap();
+    let (file, to) = (file.display(), to.addr);
+    from.ok(&format!(
+        "{prefix} bash -c 'cat {file} > /dev/udp/{to}/{port}'"
+    ));
+}
+
+/// A VXLAN packet with a UDP datagram to port 9999 of a container.
+pub fn vxlan_packet(host: &Host, container: &str, network: &str) -> Vec<u8> {
+    let vni = "{{index .Options \"com.docker.network.driver.overlay.vxlanid_list\"}}";
+    let vni = host.ok(&format!("docker network inspect {network} -f '{vni}'"));
+    let vni: u32 = vni.parse().unwrap();
+    let mac = format!("{{{{.NetworkSettings.Networks.{network}.MacAddress}}}}");
+    let mac = inspect(host, container, &mac);
+    let to: Ipv4Addr = address(host, container, network).parse().unwrap();
     let data = b"FORGED";
     let mut ip = vec![
         0x45,
@@ -165,6 +182,9 @@ fn vxlan_packet(vni: u32, mac: &str, to: Ipv4Addr) -> Vec<u8> {
 fn cve_2023_28840_and_28842_nobody_injects_packets_in_the_clear() {
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = &lab.hosts();
+    // Encrypted networks must not depend on the firewall rules that protect the others.
+    h2.kill_daemon().unwrap();
+    start_daemon(h2, &["--vxlan-senders=any"]);
     // Only the last network has an endpoint on another host, and the first is not encrypted.
     for (network, option) in [
         ("open", ""),
@@ -185,14 +205,10 @@ fn cve_2023_28840_and_28842_nobody_injects_packets_in_the_clear() {
     run(h2, "guest", "");
 
     let stranger = lab.outside();
-    let vxlan = "{{index .Options \"com.docker.network.driver.overlay.vxlanid_list\"}}";
     for network in ["open", "single", "pair"] {
         let inside = format!("nsenter -t {} -n", pid(h2, network));
         let inside = capture(h2, &inside, "-i any udp port 9999");
-        let vni = h1.ok(&format!("docker network inspect {network} -f '{vxlan}'"));
-        let mac = format!("{{{{.NetworkSettings.Networks.{network}.MacAddress}}}}");
-        let to = address(h2, network, network).parse().unwrap();
-        let packet = vxlan_packet(vni.parse().unwrap(), &inspect(h2, network, &mac), to);
+        let packet = vxlan_packet(h2, network, network);
         // A stranger, a node that does not encrypt, and containers on both hosts.
         let guests = [h1, h2].map(|host| format!("nsenter -t {} -n", pid(host, "guest")));
         let senders = [
@@ -202,14 +218,8 @@ fn cve_2023_28840_and_28842_nobody_injects_packets_in_the_clear() {
             (h2, &guests[1]),
         ];
         for (host, prefix) in senders {
-            let file = host.dir().join("packet");
-            std::fs::create_dir_all(host.dir()).unwrap();
-            std::fs::write(&file, &packet).unwrap();
             for port in [4789, 4500] {
-                let (file, to) = (file.display(), h2.addr);
-                host.ok(&format!(
-                    "{prefix} bash -c 'cat {file} > /dev/udp/{to}/{port}'"
-                ));
+                send(host, prefix, &packet, h2, port);
             }
         }
         match network {

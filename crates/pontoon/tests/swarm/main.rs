@@ -34,3 +34,4 @@ mod service_vip;
 mod services;
 mod stacks;
 mod swarm_store;
+mod vxlan_senders;
