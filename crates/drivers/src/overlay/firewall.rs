@@ -2,8 +2,8 @@
 //!
 //! A VXLAN device takes packets from anybody, also from containers of other networks. The chain `senders` decides instead:
 //!
-//! 1. A host is known if it has an endpoint on any of this host's networks. In a swarm, every node has one on the ingress network,
-//!    so the first packets of a container arrive even before it is announced.
+//! 1. A host is known if it has an endpoint on any of this host's unencrypted overlay networks. In a swarm, every node has one on the
+//!    ingress network, so the first packets of a container arrive even before it is announced.
 //! 2. Networks with an endpoint on a Docker node accept any sender: such a node sends from whichever address its route has.
 //! 3. Other packets for our networks are dropped. Those with another VNI belong to other software.
 
