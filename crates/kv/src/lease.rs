@@ -4,11 +4,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::{Error, Result};
+
+/// How long, and how often, revoking a lease is tried while the store cannot be reached.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(10);
+const REVOKE_RETRY: Duration = Duration::from_millis(200);
 
 /// Requests that keep a lease alive.
 #[async_trait]
@@ -46,7 +50,7 @@ impl Lease {
                 }
             };
             if ended.is_err()
-                && let Err(error) = store.revoke(&lease).await
+                && let Err(error) = revoke(&store, &lease, ttl.min(REVOKE_TIMEOUT)).await
             {
                 debug!(%error, "cannot revoke a lease: its keys stay until it expires");
             }
@@ -68,7 +72,7 @@ impl Lease {
         self.expired.cancelled().await;
     }
 
-    /// Removes the lease and its keys, and waits until that is done.
+    /// Removes the lease and its keys, and waits until that is done. Gives up if the store cannot be reached for ten seconds.
     pub async fn revoke(self) {
         drop(self.detach);
         let _ = self.task.await;
@@ -77,6 +81,17 @@ impl Lease {
     /// Stops renewing. The keys stay for the rest of the lease's time.
     pub fn detach(self) {
         let _ = self.detach.send(());
+    }
+}
+
+/// The store may be back for other requests and not yet for this one: with ZooKeeper, each lease has a connection of its own.
+async fn revoke(store: &impl Renew, lease: &str, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match store.revoke(lease).await {
+            Err(Error::Unavailable(_)) if Instant::now() < deadline => sleep(REVOKE_RETRY).await,
+            result => return result,
+        }
     }
 }
 

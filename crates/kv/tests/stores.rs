@@ -135,6 +135,20 @@ async fn zookeeper() {
     check(Backend::Server(Server::start(StoreServer::ZooKeeper))).await;
 }
 
+#[tokio::test]
+async fn a_lease_is_revoked_once_the_store_can_be_reached_again() {
+    let store = Memory::default();
+    let lease = store.lease(Duration::from_secs(600)).await.unwrap();
+    put(&store, "l/key", "", Some(&lease)).await;
+    store.set_down(true);
+    let comes_back = async {
+        sleep(Duration::from_millis(100)).await;
+        store.set_down(false);
+    };
+    tokio::join!(lease.revoke(), comes_back);
+    assert_eq!(keys(&store, "l").await, [""; 0]);
+}
+
 async fn check(mut backend: Backend) {
     let store = backend.open("docker/test");
     wait_for("a first answer", async || store.get("x").await.is_ok()).await;
