@@ -26,7 +26,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Pause before a replica that has failed, as on a full disk, is opened again.
 const RETRY: Duration = Duration::from_secs(1);
 
-type Reply = oneshot::Sender<Result<(), Error>>;
+pub type Reply = oneshot::Sender<Result<(), Error>>;
 
 /// The store's lock, held until a transaction's changes are applied.
 type Transaction = Arc<OwnedMutexGuard<()>>;

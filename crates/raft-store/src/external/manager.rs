@@ -21,7 +21,7 @@ use super::log::{Log, failed};
 use super::member::{Member, leader_dir};
 use crate::error::Error;
 use crate::message::Message;
-use crate::runner::Input;
+use crate::runner::{Input, Reply};
 use crate::settings::limits;
 use crate::status::Status;
 
@@ -151,20 +151,20 @@ impl Manager {
                     }
                     _ => Err(Error::NotLeader),
                 };
-                // Fails if nobody waits any more.
-                let _ = reply.send(written);
+                self.answer(reply, written);
                 drop(transaction);
             }
             Input::Members { id, change, reply } => {
-                let written = self.write(EntryType::EntryConfChange, change.encode(id));
-                let _ = reply.send(written.await);
+                let change = change.encode(id);
+                let written = self.write(EntryType::EntryConfChange, change).await;
+                self.answer(reply, written);
             }
             Input::Read {
                 reply: Some(reply), ..
             } if !reply.is_closed() => {
                 let read = self.log.catch_up().await;
                 self.note(&read);
-                let _ = reply.send(read);
+                self.answer(reply, read);
             }
             Input::Transfer(_) => {
                 if let Some(office) = self.office.take() {
@@ -177,6 +177,13 @@ impl Manager {
             // Nothing comes from Raft: the leader's messages only show whether the other managers can be reached.
             Input::Read { .. } | Input::Message(_) | Input::Report { .. } | Input::Removed => {}
         }
+    }
+
+    /// Publishes the status first: the caller may look at it as soon as it has the answer.
+    fn answer(&mut self, reply: Reply, result: Result<(), Error>) {
+        self.publish_status();
+        // Fails if nobody waits any more.
+        let _ = reply.send(result);
     }
 
     /// Writes an entry as the leader. After a failure its fate is unknown: only a new leader, which reads the log first, can go on.

@@ -3,8 +3,10 @@
 
 mod faults;
 
-use std::sync::Arc;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use kv::{Memory, Store as _};
@@ -145,6 +147,29 @@ async fn leader<'a>(managers: &[&'a Manager]) -> &'a Manager {
     });
     let first = futures_util::future::select_all(leads);
     timeout(LIMIT, first).await.unwrap().0
+}
+
+/// Counts the members at the moment when a waiting caller is woken, as another thread could.
+struct CountMembers(Store, OnceLock<usize>);
+
+impl Wake for CountMembers {
+    fn wake(self: Arc<Self>) {
+        self.1
+            .get_or_init(|| self.0.status().borrow().members.len());
+    }
+}
+
+#[tokio::test]
+async fn status_has_a_new_member_before_the_caller_gets_its_answer() {
+    let first = open(Memory::default(), 1, 7, true).await.unwrap();
+    let count = Arc::new(CountMembers(first.store.clone(), OnceLock::new()));
+    let waker = Waker::from(count.clone());
+    let mut change = pin!(first.store.change_members(MemberChange::Add(member(2))));
+    let started = change.as_mut().poll(&mut Context::from_waker(&waker));
+    assert!(started.is_pending());
+    // Answered after the change.
+    first.store.read().await.unwrap();
+    assert_eq!(count.1.get(), Some(&2));
 }
 
 #[tokio::test]

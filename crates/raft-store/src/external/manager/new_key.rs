@@ -1,19 +1,15 @@
 //! The leader replaces the managers' shared key.
 
 use raft::eraftpb::EntryType;
-use tokio::sync::oneshot;
 
 use super::Manager;
 use crate::error::Error;
 use crate::key::Key;
+use crate::runner::Reply;
 
 impl Manager {
     /// Encrypts with this key from now on, and writes a snapshot. Answers when all before the last snapshot is deleted.
-    pub(super) async fn write_with_key(
-        &mut self,
-        key: &Key,
-        reply: oneshot::Sender<Result<(), Error>>,
-    ) {
+    pub(super) async fn write_with_key(&mut self, key: &Key, reply: Reply) {
         let started = async {
             if self.office.is_none() {
                 return Err(Error::NotLeader);
@@ -23,8 +19,7 @@ impl Manager {
             self.write(EntryType::EntryNormal, Vec::new()).await
         };
         if let Err(error) = started.await {
-            let _ = reply.send(Err(error));
-            return;
+            return self.answer(reply, Err(error));
         }
         let (log, before) = (self.log.clone(), self.snapshot.take());
         let applied = log.applied.lock().clone();
