@@ -153,7 +153,8 @@ fn fluentd_gets_records_and_confirms_them() {
 fn gelf_gets_json_by_tcp() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
-    let listener = Background::start(&h1, "busybox nc -l -p 12201");
+    // At the end of its input, nc would close its half of the connection.
+    let listener = Background::start(&h1, "sh -c 'sleep 60 | busybox nc -l -p 12201'");
     wait_until(5, "the receiver listens", || {
         h1.sh("ss -lnt | grep -q :12201").status == 0
     });

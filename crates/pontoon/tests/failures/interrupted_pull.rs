@@ -29,20 +29,16 @@ fn a_pull_goes_on_after_the_daemon_was_killed() {
             .map(|file| file.len())
             .sum()
     };
-    // On a quick machine, the pull may be over before the daemon is killed.
-    for _ in 0..10 {
-        let mut pull = Background::start(&h2, &format!("docker pull {image}"));
-        wait_until(20, "a part has arrived", || {
-            arrived() > 0 || pull.status().is_some()
-        });
-        h2.kill_daemon().unwrap();
-        if (1..size).contains(&arrived()) {
-            break;
-        }
-        h2.spawn_pontoon(&binary(), &flags).unwrap();
-        h2.sh(&format!("docker rmi {image}"));
-        h2.kill_daemon().unwrap();
-    }
+    // The download stalls after half of the layer, however quick the machine is.
+    h2.ok(&format!(
+        "nft 'add table ip stall; add chain ip stall in {{ type filter hook input priority 0; }}; \
+         add rule ip stall in tcp sport 5000 quota over {} bytes drop'",
+        size / 2
+    ));
+    let _pull = Background::start(&h2, &format!("docker pull {image}"));
+    wait_until(20, "a part has arrived", || arrived() > 0);
+    h2.kill_daemon().unwrap();
+    h2.ok("nft delete table ip stall");
     let before = arrived();
     assert!((1..size).contains(&before), "{before}");
     h2.spawn_pontoon(&binary(), &flags).unwrap();

@@ -10,12 +10,13 @@ use crate::common::{Shell as _, TestLab, swarm_init, wait_until};
 use crate::linearizability::{Action, Operation, is_linearizable};
 use crate::random_kills::Random;
 
-/// Services and networks that the clients create, change and remove.
+/// Services and networks that the clients create, change and remove. No id has a hyphen: the name of a missing object would
+/// otherwise stand for another one whose id begins like it.
 const OBJECTS: [(&str, &str); 4] = [
-    ("service", "s1"),
-    ("service", "s2"),
-    ("network", "n1"),
-    ("network", "n2"),
+    ("service", "s-1"),
+    ("service", "s-2"),
+    ("network", "n-1"),
+    ("network", "n-2"),
 ];
 
 /// Answers that say that nothing was changed.
