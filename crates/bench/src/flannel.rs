@@ -3,10 +3,9 @@
 use std::process::{Child, Command, Stdio};
 
 use anyhow::Result;
-use lab::Host;
 
 use crate::sharing;
-use crate::traffic::iperf;
+use crate::traffic::between;
 use crate::world::World;
 
 /// Ends the process when it is dropped.
@@ -28,11 +27,6 @@ impl Drop for Running {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// From host to host, without any tunnel.
-pub fn underlay(world: &World) -> Result<f64> {
-    between(&world.h1, &world.h2, &world.h2.addr.to_string())
 }
 
 /// Through the backend, from and to addresses of the leased subnets.
@@ -110,12 +104,4 @@ pub fn backend(world: &World, name: &str) -> Result<f64> {
     drop(_etcd);
     std::fs::remove_dir_all(data)?;
     figure
-}
-
-fn between(client: &Host, server: &Host, address: &str) -> Result<f64> {
-    iperf(
-        server.command("env"),
-        &|| Ok(client.command("env")),
-        &["-c", address],
-    )
 }

@@ -122,7 +122,7 @@ impl Measure {
     }
 }
 
-const UNDERLAY: &[Other] = &[Other::Ours("the hosts' network", flannel::underlay)];
+const UNDERLAY: &[Other] = &[Other::Ours("the hosts' network", traffic::underlay)];
 const HALF: Aim = AtMost(0.5);
 const THIRD: Aim = AtMost(1.0 / 3.0);
 const FIFTH: Aim = AtMost(0.2);
@@ -136,6 +136,9 @@ pub const MEASURES: &[Measure] = &[
     measure("overlay round trip", "µs", AtMost(0.75), 9, traffic::round_trip),
     measure("overlay, datagrams of 64 bytes", "thousand/s", AtLeast(1.2), 9, traffic::datagrams),
     measure("overlay, CPU time for a gigabyte", "ms", AtMost(1.0), 9, traffic::cpu_time),
+    measure("overlay against no tunnel, TCP", "Gbit/s", AtLeast(0.75), 9, |w| traffic::overlay(w, &[])).against(UNDERLAY),
+    measure("overlay against no tunnel, packets of 1,500 bytes", "Gbit/s", AtLeast(0.75), 9, traffic::overlay_in_short_packets)
+        .against(&[Other::Ours("the hosts' network", traffic::underlay_in_short_packets)]),
     measure("encrypted overlay, TCP", "Gbit/s", AtLeast(0.5), 9, encrypted::throughput)
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip)

@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use lab::Host;
 use serde_json::Value;
 
 use crate::world::World;
@@ -23,16 +24,41 @@ pub fn to_c2(world: &World, address: &str, options: &[&str]) -> Result<f64> {
     iperf(server, &|| world.inside(&world.h1, "c1"), &arguments)
 }
 
-/// The same with packets that are no longer than the MTU also inside the hosts, as with a network card that cannot split them.
+/// From host to host, without any tunnel.
+pub fn underlay(world: &World) -> Result<f64> {
+    between(&world.h1, &world.h2, &world.h2.addr.to_string())
+}
+
+/// From one host to an address of another.
+pub fn between(client: &Host, server: &Host, address: &str) -> Result<f64> {
+    iperf(
+        server.command("env"),
+        &|| Ok(client.command("env")),
+        &["-c", address],
+    )
+}
+
 pub fn overlay_in_short_packets(world: &World) -> Result<f64> {
+    in_short_packets(&|| world.inside(&world.h1, "c1"), || overlay(world, &[]))
+}
+
+pub fn underlay_in_short_packets(world: &World) -> Result<f64> {
+    in_short_packets(&|| Ok(world.h1.command("env")), || underlay(world))
+}
+
+/// Takes a figure with packets that are no longer than the MTU also inside the hosts, as with a network card that cannot split them.
+fn in_short_packets(
+    sender: &dyn Fn() -> Result<Command>,
+    take: impl FnOnce() -> Result<f64>,
+) -> Result<f64> {
     let set_segments = |count: &str| -> Result<()> {
-        let mut ip = world.inside(&world.h1, "c1")?;
+        let mut ip = sender()?;
         ip.args(["ip", "link", "set", "eth0", "gso_max_segs", count]);
         anyhow::ensure!(ip.status()?.success(), "cannot set gso_max_segs");
         Ok(())
     };
     set_segments("1")?;
-    let figure = overlay(world, &[]);
+    let figure = take();
     set_segments("65535")?;
     figure
 }
