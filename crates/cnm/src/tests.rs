@@ -112,8 +112,11 @@ impl KernelNetwork for FakeKernel {
     fn has_fast_path(&self) -> bool {
         true
     }
-    async fn uses_fast_path(&self, _host: Ipv4Addr) -> Result<[bool; 2], netstate::Error> {
-        Ok([true; 2])
+    async fn fast_path_use(
+        &self,
+        _host: Ipv4Addr,
+    ) -> Result<netstate::FastPathUse, netstate::Error> {
+        Ok(netstate::FastPathUse::BothWays)
     }
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, netstate::Traffic>, netstate::Error> {
         Ok(BTreeMap::new())

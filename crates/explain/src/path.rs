@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use engine_types::{Error, Result};
-use netstate::KernelNetwork;
+use netstate::{FastPathUse, KernelNetwork};
 
 use crate::networks::{Destination, Route};
 use crate::report::Report;
@@ -20,20 +20,21 @@ pub(crate) async fn check_path(
         return Ok(());
     };
     let reason = match (fast_path, peer.vtep) {
-        (Err(reason), _) => reason,
-        (_, IpAddr::V6(_)) => "the other host has an IPv6 address",
-        (_, IpAddr::V4(host)) => match kernel.uses_fast_path(host).await.map_err(Error::system)? {
-            [true, true] => {
+        (Err(reason), _) => reason.into(),
+        (_, IpAddr::V6(_)) => "the other host has an IPv6 address".into(),
+        (_, IpAddr::V4(host)) => match kernel.fast_path_use(host).await.map_err(Error::system)? {
+            FastPathUse::BothWays => {
                 let text = "packets take the fast path, past bridge and VXLAN device";
                 report.ok("path", text);
                 return Ok(());
             }
-            [false, _] => {
-                "this host's firewall rules or IPsec policies change its packets to the other host, or they go through another tunnel"
+            FastPathUse::NotSending => {
+                "this host's firewall rules or IPsec policies change its packets to the other host, or they go through another tunnel".into()
             }
-            [_, false] => {
-                "this host's firewall rules or IPsec policies stop packets of the other host"
+            FastPathUse::NotReceiving => {
+                "this host's firewall rules or IPsec policies stop packets of the other host".into()
             }
+            FastPathUse::Suspended(reason) => reason,
         },
     };
     let text = format!("packets go through bridge and VXLAN device: {reason}");

@@ -46,7 +46,7 @@ impl KernelNetwork for FakeKernel {
     fn has_fast_path(&self) -> bool {
         unreachable!()
     }
-    async fn uses_fast_path(&self, _: Ipv4Addr) -> Result<[bool; 2], Error> {
+    async fn fast_path_use(&self, _: Ipv4Addr) -> Result<netstate::FastPathUse, Error> {
         unreachable!()
     }
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, netstate::Traffic>, Error> {

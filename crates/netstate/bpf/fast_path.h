@@ -18,7 +18,8 @@
 //
 // `note_route` remembers how that packet left, and for the next tenth of a second the fast path sends its flow in the same way.
 // If the firewall drops it or IPsec encrypts it, `note_route` does not see it, and the flow goes on through the kernel. So
-// neither the daemon nor these programs know any rule, route or neighbour, and changes apply even while the daemon is stopped.
+// these programs know no rule, route or neighbour, and changes apply even while the daemon is stopped. Only a rule that treats the
+// packets of one flow differently needs the daemon, which then sets `suspended`.
 //
 // The kernel also gets what the maps do not name: broadcasts, ARP, containers that were not announced, hosts with IPv6, and
 // packets that are longer than one that it has sent to the same host (it tells their sender if they are too long).
@@ -136,6 +137,14 @@ struct {
 	__type(value, __u64);
 } flows SEC(".maps");
 
+// Not 0 while a firewall rule has to see every packet. No flow is allowed then.
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u32);
+} suspended SEC(".maps");
+
 // Frames that a network has exchanged with other hosts on the fast path. CPUs count in separate cache lines.
 #define SLOTS 32
 struct traffic {
@@ -209,7 +218,10 @@ static __always_inline bool is_allowed(const struct flow *flow, __u64 now)
 static __always_inline void allow(const struct flow *flow, __u64 now)
 {
 	struct flow any = { .host = flow->host, .direction = flow->direction };
+	__u32 first = 0, *is_suspended = bpf_map_lookup_elem(&suspended, &first);
 
+	if (!is_suspended || *is_suspended)
+		return;
 	if (!is_allowed(flow, now))
 		bpf_map_update_elem(&flows, flow, &now, BPF_ANY);
 	if (!is_allowed(&any, now))

@@ -17,7 +17,7 @@ use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
-use crate::report::{Comparison, Stats, Traffic};
+use crate::report::{Comparison, FastPathUse, Stats, Traffic};
 use crate::row::{Ns, Row};
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
@@ -202,10 +202,10 @@ impl NetState {
         self.0.has_fast_path
     }
 
-    /// Whether packets to this host, and from it, have just been able to take the fast path. After some traffic with the host, `false`
-    /// means that a firewall rule or IPsec policy of this host keeps them in the kernel.
-    pub async fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error> {
-        self.call(move |reconciler| reconciler.uses_fast_path(host))
+    /// Whether packets to this host, and from it, have just been able to take the fast path. After some traffic with the host, any
+    /// other answer than [`FastPathUse::BothWays`] means that a firewall rule or IPsec policy of this host keeps them in the kernel.
+    pub async fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        self.call(move |reconciler| reconciler.fast_path_use(host))
             .await?
     }
 

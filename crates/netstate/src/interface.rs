@@ -12,7 +12,7 @@ use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::handle::NetState;
-use crate::report::{Comparison, Stats, Traffic};
+use crate::report::{Comparison, FastPathUse, Stats, Traffic};
 use crate::row::Ns;
 
 /// The methods of [`NetState`] that the network controller uses; see there for what they do.
@@ -27,7 +27,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     fn has_socket_balancing(&self) -> bool;
     fn has_egress_chains(&self) -> bool;
     fn has_fast_path(&self) -> bool;
-    async fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error>;
+    async fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error>;
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error>;
     fn stats(&self) -> Stats;
     async fn compare(&self) -> Result<Comparison, Error>;
@@ -67,8 +67,8 @@ impl KernelNetwork for NetState {
     fn has_fast_path(&self) -> bool {
         Self::has_fast_path(self)
     }
-    async fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error> {
-        Self::uses_fast_path(self, host).await
+    async fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        Self::fast_path_use(self, host).await
     }
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {
         Self::fast_path_traffic(self).await

@@ -67,7 +67,7 @@ pub use interface::{KernelNetwork, run_in};
 pub use netns::{move_into, run_in_netns};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
-pub use report::{Comparison, Difference, Stats, Traffic};
+pub use report::{Comparison, Difference, FastPathUse, Stats, Traffic};
 pub use row::{
     BalancePolicy, BridgePort, EspKey, EspPolicy, IpvlanFlag, IpvlanMode, Link, LinkKind, Mac,
     MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Route, Row, SecretKey, VethPeer, WireGuard,

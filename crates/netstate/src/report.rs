@@ -42,3 +42,15 @@ pub struct Traffic {
     pub sent_bytes: u64,
     pub sent_packets: u64,
 }
+
+/// Whether packets between this host and another one take the fast path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FastPathUse {
+    BothWays,
+    /// The kernel has sent no plain VXLAN packet to that host in the last second.
+    NotSending,
+    /// The kernel has accepted none from that host in the last second.
+    NotReceiving,
+    /// All packets between hosts go through the kernel, for this reason.
+    Suspended(String),
+}

@@ -11,18 +11,18 @@ use crate::desired::{Change, Desired};
 use crate::error::Error;
 use crate::kernel::Kernel;
 use crate::netns::within;
-use crate::report::Traffic;
+use crate::report::{FastPathUse, Traffic};
 use crate::row::key::{Item, Key};
 use crate::row::{Link, LinkKind, Mac, Ns, Row};
 use crate::rtnetlink::{address, link};
 
 /// A `FastPath` row together with the row of its VXLAN device.
 #[derive(Clone, Copy)]
-struct Path<'a> {
+pub(super) struct Path<'a> {
     row: &'a Row,
     ns: &'a Ns,
     vni: u32,
-    udp_port: u16,
+    pub udp_port: u16,
     /// The VTEP of this host.
     host: Ipv4Addr,
     vxlan: &'a str,
@@ -48,7 +48,7 @@ const FORWARDING: [&str; 4] = [
 ];
 
 impl<'a> Path<'a> {
-    fn all_in(desired: &'a Desired, ns: &'a Ns) -> impl Iterator<Item = Path<'a>> {
+    pub fn all_in(desired: &'a Desired, ns: &'a Ns) -> impl Iterator<Item = Path<'a>> {
         let first = Key {
             ns: ns.clone(),
             item: Item::FastPath(String::new()),
@@ -217,6 +217,7 @@ impl Kernel {
         if self.fast_path.is_none() {
             self.fast_path = Some(self.load_fast_path()?);
         }
+        self.follow_firewall(desired);
         let Some(fast_path) = &mut self.fast_path else {
             return Ok(());
         };
@@ -381,10 +382,10 @@ impl Kernel {
         differences
     }
 
-    /// See [`NetState::uses_fast_path`](crate::NetState::uses_fast_path).
-    pub fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error> {
-        let used = self.fast_path.as_ref().map(|path| path.is_used(host));
-        let used = used.unwrap_or(Ok([false; 2]));
+    /// See [`NetState::fast_path_use`](crate::NetState::fast_path_use).
+    pub fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        let used = self.fast_path.as_ref().map(|path| path.use_with(host));
+        let used = used.unwrap_or(Ok(FastPathUse::NotSending));
         used.map_err(|e| Error::new("cannot read BPF maps", e))
     }
 

@@ -7,6 +7,7 @@ mod entries;
 mod esp;
 mod existing_links;
 mod fast_path;
+mod fast_path_firewall;
 mod links;
 mod moved_links;
 mod nftables;

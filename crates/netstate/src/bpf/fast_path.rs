@@ -11,7 +11,7 @@ use super::link::{Direction, LinkProgram};
 use super::object::{File, Loaded, Source};
 use super::sys::{self, Map, Shape};
 use crate::netns::within_new;
-use crate::report::Traffic;
+use crate::report::{FastPathUse, Traffic};
 use crate::row::Mac;
 use crate::rtnetlink::link::LOOPBACK;
 
@@ -28,7 +28,7 @@ static HOST: &File = &File(*include_bytes!(concat!(
 /// rules decide what becomes of it.
 pub const SPOOFED_MAC_MARK: u32 = 0x7000_0070;
 
-/// Longer than the programs rely on the kernel's decision about a packet, so that [`FastPath::is_used`] may be called a while
+/// Longer than the programs rely on the kernel's decision about a packet, so that [`FastPath::use_with`] may be called a while
 /// after that packet.
 const RECENT: Duration = Duration::from_secs(1);
 
@@ -79,6 +79,9 @@ pub struct FastPath {
     networks: Map,
     flows: Map,
     traffic: Map,
+    suspended: Map,
+    /// Why the fast path is suspended.
+    suspension: Option<String>,
 }
 
 /// Opens the maps that these programs use.
@@ -121,6 +124,8 @@ impl FastPath {
             networks: map("networks")?,
             flows: map("flows")?,
             traffic: map("traffic")?,
+            suspended: map("suspended")?,
+            suspension: None,
         })
     }
 
@@ -181,7 +186,10 @@ impl FastPath {
     }
 
     /// Whether the kernel has just sent a VXLAN packet to this host, and accepted one from it, so that others may pass by it.
-    pub fn is_used(&self, host: Ipv4Addr) -> io::Result<[bool; 2]> {
+    pub fn use_with(&self, host: Ipv4Addr) -> io::Result<FastPathUse> {
+        if let Some(reason) = &self.suspension {
+            return Ok(FastPathUse::Suspended(reason.clone()));
+        }
         let is_recent = |direction| {
             let mut any_flow = [0; FLOW];
             any_flow[..4].copy_from_slice(&host.octets());
@@ -191,7 +199,23 @@ impl FastPath {
             let time = time.map(|t| Duration::from_nanos(u64::from_ne_bytes(*t)));
             io::Result::Ok(time.is_some_and(|time| sys::now().saturating_sub(time) < RECENT))
         };
-        Ok([is_recent(SENT)?, is_recent(RECEIVED)?])
+        Ok(match (is_recent(SENT)?, is_recent(RECEIVED)?) {
+            (true, true) => FastPathUse::BothWays,
+            (false, _) => FastPathUse::NotSending,
+            (_, false) => FastPathUse::NotReceiving,
+        })
+    }
+
+    pub fn suspension(&self) -> Option<&str> {
+        self.suspension.as_deref()
+    }
+
+    /// With a reason, leaves all packets between hosts to the kernel.
+    pub fn set_suspension(&mut self, reason: Option<String>) -> io::Result<()> {
+        let value = words([reason.is_some().into()]);
+        self.suspended.set(&[0; 4], &value)?;
+        self.suspension = reason;
+        Ok(())
     }
 
     /// Adds the frames that a network has exchanged with other hosts to `sum`.

@@ -9,8 +9,8 @@ use crate::netlink::wire::Msg;
 use crate::row::nft::{Distribution, Family, Field, Rule, Set, Statement, Type, Value, Word};
 
 const NFTA_LIST_ELEM: u16 = 1;
-const NFTA_EXPR_NAME: u16 = 1;
-const NFTA_EXPR_DATA: u16 = 2;
+pub(super) const NFTA_EXPR_NAME: u16 = 1;
+pub(super) const NFTA_EXPR_DATA: u16 = 2;
 
 const REG_VERDICT: u32 = 0;
 /// The first of sixteen 4-byte registers.
@@ -18,7 +18,7 @@ const REG32: u32 = 8;
 /// The first register after the longest key that we use. The rest has room for an address.
 const REG32_HIGH: u32 = REG32 + 8;
 
-const CMP_EQ: u32 = 0;
+pub(super) const CMP_EQ: u32 = 0;
 const CMP_NEQ: u32 = 1;
 
 const META_PROTOCOL: u32 = 1;
@@ -49,12 +49,12 @@ const TCPOPT_MAXSEG: u8 = 2;
 /// Update the internet checksum after changing the payload.
 const NFT_PAYLOAD_CSUM_INET: u32 = 1;
 
-const LINK_LAYER: u32 = 0;
-const NETWORK: u32 = 1;
-const TRANSPORT: u32 = 2;
+pub(super) const LINK_LAYER: u32 = 0;
+pub(super) const NETWORK: u32 = 1;
+pub(super) const TRANSPORT: u32 = 2;
 
 /// Offset from the start of the UDP header.
-const VXLAN_VNI: u32 = 12;
+pub(super) const VXLAN_VNI: u32 = 12;
 
 const FIB_RESULT_ADDRTYPE: u32 = 3;
 const FIB_SADDR: u32 = 1;

@@ -15,7 +15,7 @@ pub(super) const GETCHAIN: u16 = 4;
 const DELCHAIN: u16 = 5;
 pub(super) const NEWRULE: u16 = 6;
 pub(super) const GETRULE: u16 = 7;
-const DELRULE: u16 = 8;
+pub(super) const DELRULE: u16 = 8;
 pub(super) const NEWSET: u16 = 9;
 pub(super) const GETSET: u16 = 10;
 const DELSET: u16 = 11;
@@ -62,7 +62,7 @@ pub(super) const INTERVAL_END: u32 = 1;
 
 pub(super) const RULE_CHAIN: u16 = 2;
 pub(super) const RULE_HANDLE: u16 = 3;
-const RULE_EXPRESSIONS: u16 = 4;
+pub(super) const RULE_EXPRESSIONS: u16 = 4;
 const RULE_POSITION: u16 = 6;
 pub(super) const RULE_USERDATA: u16 = 7;
 /// The type of a comment in the user data of a rule, as `nft` writes it.

@@ -32,12 +32,7 @@ pub struct ObservedTable {
 
 /// Reads a table with everything in it. `None` if it does not exist.
 pub fn table(socket: &mut Socket, table: &Table) -> Result<Option<ObservedTable>, Nack> {
-    let family = table.family.number();
-    let request = |kind: u16| {
-        let mut msg = m::message(kind, 0, family);
-        msg.str(m::TABLE, &table.name);
-        msg
-    };
+    let request = |kind| request(table, kind);
     match socket.request(request(m::GETTABLE)) {
         Err(nack) if nack.errno == Errno::NOENT => return Ok(None),
         other => drop(other?),
@@ -60,9 +55,7 @@ pub fn table(socket: &mut Socket, table: &Table) -> Result<Option<ObservedTable>
         let Some(set) = set(table, body) else {
             continue;
         };
-        let mut request = request(m::GETSETELEM);
-        request.str(m::ELEMENTS_SET, &set.name);
-        for element in elements(&set, &dump(socket, request)?) {
+        for element in elements(&set, &set_elements(socket, table, &set.name)?) {
             add(Row::NftElement(element));
         }
         add(Row::NftSet(set));
@@ -103,7 +96,31 @@ pub fn notification(kind: u16, body: &[u8], ns: &Ns) -> Option<Table> {
     table_of(body, ns)
 }
 
-fn dump(socket: &mut Socket, msg: Msg) -> Result<Vec<Reply>, Nack> {
+pub(super) fn request(table: &Table, kind: u16) -> Msg {
+    let mut msg = m::message(kind, 0, table.family.number());
+    msg.str(m::TABLE, &table.name);
+    msg
+}
+
+pub(super) fn set_elements(
+    socket: &mut Socket,
+    table: &Table,
+    set: &str,
+) -> Result<Vec<Reply>, Nack> {
+    let mut request = request(table, m::GETSETELEM);
+    request.str(m::ELEMENTS_SET, set);
+    dump(socket, request)
+}
+
+/// Returns the attributes of each element in the answer of [`set_elements`].
+pub(super) fn each_element(replies: &[Reply]) -> impl Iterator<Item = &[u8]> {
+    replies
+        .iter()
+        .filter_map(|(_, body)| field(body, m::ELEMENTS))
+        .flat_map(|list| attrs(list).map(|(_, element)| element))
+}
+
+pub(super) fn dump(socket: &mut Socket, msg: Msg) -> Result<Vec<Reply>, Nack> {
     match socket.dump(msg) {
         // It was deleted in the meantime.
         Err(nack) if nack.errno == Errno::NOENT => Ok(Vec::new()),
@@ -111,7 +128,7 @@ fn dump(socket: &mut Socket, msg: Msg) -> Result<Vec<Reply>, Nack> {
     }
 }
 
-fn field(body: &[u8], kind: u16) -> Option<&[u8]> {
+pub(super) fn field(body: &[u8], kind: u16) -> Option<&[u8]> {
     attr(body.get(NFGENMSG..)?, kind)
 }
 
@@ -162,10 +179,7 @@ fn set(table: &Table, body: &[u8]) -> Option<Set> {
 }
 
 fn elements(set: &Set, replies: &[Reply]) -> Vec<Element> {
-    let all = replies
-        .iter()
-        .filter_map(|(_, body)| field(body, m::ELEMENTS))
-        .flat_map(|list| attrs(list).map(|(_, element)| element));
+    let all = each_element(replies);
     if set.interval && set.key.len() == 1 {
         return intervals(set, all);
     }

@@ -7,7 +7,7 @@ use super::{Dirty, Reconciler};
 use crate::desired::Desired;
 use crate::kernel::Kernel;
 use crate::netlink::wire;
-use crate::nftables::read;
+use crate::nftables::{inspection, read};
 use crate::row::Ns;
 use crate::row::key::{Item, Key, NftItem};
 use crate::row::nft::Table;
@@ -38,6 +38,7 @@ impl Reconciler {
                 mark_dirty(kernel, desired, &ns, raw, dirty);
             }
         });
+        let mut firewall_changed = false;
         let nftables = nftables_monitor.drain(|(id, datagram)| {
             let Some(ns) = kernel.namespaces.by_id(id) else {
                 return;
@@ -47,6 +48,8 @@ impl Reconciler {
                     .namespaces
                     .opened(&ns)
                     .is_some_and(|namespace| namespace.is_own_netfilter_port(raw.port));
+                firewall_changed |=
+                    ns == Ns::Host && !own_change && inspection::is_affected_by(raw.kind, raw.body);
                 let table = read::notification(raw.kind, raw.body, &ns).filter(|_| !own_change);
                 let wanted = |t: &Table| desired.get(&Key::nft(t, NftItem::Table)).is_some();
                 if table.is_some_and(|t| wanted(&t)) {
@@ -54,6 +57,9 @@ impl Reconciler {
                 }
             }
         });
+        if firewall_changed || nftables.is_err() {
+            kernel.follow_firewall(desired);
+        }
         if rtnetlink.is_err() || nftables.is_err() {
             tracing::debug!("kernel notifications were lost: comparing all namespaces");
             for ns in self.desired.namespaces() {

@@ -29,7 +29,7 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
-use crate::report::{Stats, Traffic};
+use crate::report::{FastPathUse, Stats, Traffic};
 use crate::row::Ns;
 use crate::rtnetlink::link;
 
@@ -217,6 +217,8 @@ impl Reconciler {
             }
             if now >= next_audit.max(self.paused_until) {
                 self.audit();
+                // Elements of sets may have changed.
+                self.kernel.follow_firewall(&self.desired);
                 next_audit = Instant::now() + AUDIT_INTERVAL;
             }
         }
@@ -286,8 +288,8 @@ impl Reconciler {
         Ok(found.map(|link| link.mtu))
     }
 
-    pub fn uses_fast_path(&self, host: Ipv4Addr) -> Result<[bool; 2], Error> {
-        self.kernel.uses_fast_path(host)
+    pub fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        self.kernel.fast_path_use(host)
     }
 
     pub fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use netstate::VethPeer;
+use netstate::{FastPathUse, VethPeer};
 
 use super::*;
 
@@ -208,7 +208,7 @@ fn the_hosts_firewall_and_ipsec_apply_to_the_fast_path() {
         for ([add, remove], expected) in cases {
             on(0, &add);
             within_a_second(&add, || way() == expected).await;
-            let used = states[0].uses_fast_path([192, 0, 2, 2].into()).await;
+            let used = states[0].fast_path_use([192, 0, 2, 2].into()).await;
             assert!(used.is_ok(), "{used:?}");
             on(0, &remove);
             within_a_second(&remove, || way() == Way::Fast).await;
@@ -232,8 +232,12 @@ fn rules_for_single_flows_apply_to_the_fast_path() {
             socket
         };
         let (client, open, closed) = (bind(0, 0).await, bind(1, 8).await, bind(1, 9).await);
-        // The destination port, after the headers of UDP, VXLAN, Ethernet and IPv4.
-        let rule = format!("udp dport 4789 @th,{},16 9 drop", (8 + 8 + 14 + 20 + 2) * 8);
+        // The destination port, after the headers of UDP, VXLAN, Ethernet and IPv4. A rule that named port 4789 would suspend the
+        // fast path.
+        let rule = format!(
+            "meta l4proto udp @th,{},16 9 drop",
+            (8 + 8 + 14 + 20 + 2) * 8
+        );
         for (host, hook) in [(0, "output"), (1, "input")] {
             on(host, &nft(hook, &rule));
             let before = through_device(1);
@@ -247,6 +251,67 @@ fn rules_for_single_flows_apply_to_the_fast_path() {
             on(host, "nft flush ruleset");
         }
     });
+}
+
+/// Ten packets in a second would stay below a limit, or miss a rule for the data.
+#[test]
+fn rules_that_have_to_see_every_packet_suspend_the_fast_path() {
+    isolated(|| async {
+        let states = fast_cluster().await;
+        let nft = |rule: &str| nft("input", rule);
+        let iptables = |rule: &str| format!("iptables-nft -A INPUT -p udp {rule}");
+        let jump = format!("iptables-nft -N mine; {}", iptables("--dport 4789 -j mine"));
+        let suspend = [
+            nft("udp dport 4789 limit rate over 9000/second drop"),
+            nft("udp dport { 7946, 4789 } quota over 9 mbytes drop"),
+            nft("ip saddr . udp dport { 192.0.2.2 . 4789 } meta length 1 drop"),
+            nft("udp dport 4789 @th,800,32 0x626f6d62 drop"),
+            nft("udp dport 4789 ip ttl 1 drop"),
+            nft("udp sport 1 udp dport 4789 ip dscp set 1"),
+            iptables("--dport 4789 -m limit --limit 5000/s -j ACCEPT"),
+            iptables("-m multiport --dports 7946,4789 -m limit --limit 5000/s -j ACCEPT"),
+            format!("sh -c '{jump}'"),
+        ];
+        let keep = [
+            nft("iifname wire ip saddr 192.0.2.0/24 udp dport 4789 ct state new counter accept"),
+            nft("udp dport { 7946, 4789 } @th,96,24 77 drop"),
+            nft("udp dport { 53, 123 } limit rate over 9/second drop"),
+            nft("udp dport != 4789 limit rate over 9/second drop"),
+            iptables("-s 192.0.2.2 --dport 4789 -m comment --comment vxlan -j ACCEPT"),
+            iptables("-s 192.0.2.9 -m multiport --dports 7946,4789 -j REJECT"),
+        ];
+        let is_suspended = async || {
+            let used = states[0].fast_path_use([192, 0, 2, 2].into()).await;
+            matches!(used.unwrap(), FastPathUse::Suspended(_))
+        };
+        for command in suspend {
+            on(0, &command);
+            within_a_second(&command, || through_one_device() >= 40).await;
+            assert!(is_suspended().await, "{command}");
+            on(0, "nft flush ruleset");
+            within_a_second(&command, || way() == Way::Fast).await;
+        }
+        for command in keep {
+            on(0, &command);
+            within_a_second(&command, || way() == Way::Fast).await;
+            assert!(!is_suspended().await, "{command}");
+            on(0, "nft flush ruleset");
+        }
+
+        // A rule that is there before the network: no packet passes it by.
+        states[0].remove("fast/ov").await.unwrap();
+        on(0, &nft("udp dport 4789 limit rate over 9000/second drop"));
+        states[0].set("fast/ov", fast_path_rows()).await.unwrap();
+        assert!(through_one_device() >= 40);
+        assert_eq!(states[0].audit().await.unwrap(), [""; 0]);
+    });
+}
+
+/// Sends 20 echo requests. Returns how many of them and of their answers the VXLAN device of host 0 has seen.
+fn through_one_device() -> u64 {
+    let before = through_device(0);
+    assert!(ping("-c20 -i0.002"));
+    through_device(0) - before
 }
 
 #[test]

@@ -53,11 +53,20 @@ fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
     wait_until(10, "c1 reaches c2", || can_ping(h1, "c1", &secret));
     let text = why(&secret);
     assert!(text.contains("the network is encrypted"), "{text}");
-    let rule = "OUTPUT -p udp --dport 4789 -j MARK --set-mark 1";
+
+    let limit = "INPUT -p udp --dport 4789 -m limit --limit 5000/s -j ACCEPT";
+    h1.ok(&format!("iptables-nft -A {limit}"));
+    wait_until(3, "a limit sees all packets", || !is_fast());
+    let text = why(&there);
+    assert!(text.contains("rule: ip filter INPUT handle"), "{text}");
+    h1.ok(&format!("iptables-nft -D {limit}"));
+    wait_until(3, "there is no limit any more", is_fast);
+
+    let rule = "OUTPUT -p udp -j MARK --set-mark 1";
     h1.ok(&format!("iptables -t mangle -A {rule}"));
     wait_until(3, "a firewall rule applies", || !is_fast());
     wait_until(3, "the reason is known", || {
-        why(&there).contains("this host's firewall")
+        why(&there).contains("change its packets")
     });
     h1.ok(&format!("iptables -t mangle -D {rule}"));
 

@@ -6,6 +6,8 @@ use crate::common::container::{address, run};
 use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
 use lab::Host;
 
+/// Matches VXLAN packets. A rule that named their port would suspend the fast path, which a real card does not.
+const VXLAN: &str = "udp dport 4788-4790";
 const UDP: u32 = 17;
 const TCP: u32 = 6;
 
@@ -22,7 +24,7 @@ fn break_checksum_offload(host: &Host, protocol: u32, sum_at: u32, sum: u32) {
     // Offsets after the headers of UDP, VXLAN, Ethernet and IPv4.
     let (kind, place) = ((8 + 8 + 14 + 9) * 8, (8 + 8 + 14 + 20 + sum_at) * 8);
     host.ok(&format!(
-        "nft 'add table ip card; add chain ip card out {{ type filter hook output priority 0; }}; add rule ip card out udp dport 4789 @th,{kind},8 {protocol} @th,{place},16 {sum} counter drop'"
+        "nft 'add table ip card; add chain ip card out {{ type filter hook output priority 0; }}; add rule ip card out {VXLAN} @th,{kind},8 {protocol} @th,{place},16 {sum} counter drop'"
     ));
 }
 
@@ -46,6 +48,11 @@ fn offload_states(host: &Host, offload: &str) -> Vec<String> {
     all.lines()
         .map(|l| l.trim().replace(&format!("{offload}: "), ""))
         .collect()
+}
+
+/// Whether any network of the host has the fast path's link, whose packets would leave with the offload.
+fn has_fast_path(host: &Host) -> bool {
+    host.ok("ip -br link").contains("fast-")
 }
 
 /// Network and node in the event of this kind since `began`.
@@ -72,6 +79,7 @@ fn lab_with_offload(offload: &str) -> (TestLab, [Host; 2], String) {
     let peer = address(&h2, "c2", "net");
     wait_until(10, "c1 reaches c2", || gets_refusal(&h1, "c1", &peer));
     assert_eq!(offload_states(&h1, offload), ["on", "on"]);
+    assert!(has_fast_path(&h1));
     (lab, [h1, h2], peer)
 }
 
@@ -106,7 +114,9 @@ fn broken_checksum_offload_is_detected_and_switched_off() {
         pseudo_header_sum(own, peer.parse().unwrap(), TCP, 40),
     );
     assert!(gets_refusal(&h1, "c1", &peer));
+    assert!(!has_fast_path(&h1));
     // Other hosts and the physical device keep their settings.
+    assert!(has_fast_path(&h2));
     assert_eq!(offload_states(&h2, CHECKSUMS), ["on", "on"]);
     assert!(h1.ok("ethtool -k eth0").contains("tx-checksumming: on"));
     // The setting survives a restart of the daemon and applies to new networks.
@@ -118,6 +128,7 @@ fn broken_checksum_offload_is_detected_and_switched_off() {
     wait_until(15, "the new network has the setting", || {
         offload_states(&h1, CHECKSUMS) == ["off", "off", "off"]
     });
+    assert!(!has_fast_path(&h1));
     lab.assert_clean();
 }
 
@@ -130,7 +141,7 @@ fn node_that_drops_udp_does_not_change_checksum_offload() {
     let [h1, h2] = lab.hosts();
     let places = (8 + 8 + 14 + 9) * 8;
     h2.ok(&format!(
-        "nft 'add table ip wall; add chain ip wall in {{ type filter hook prerouting priority -400; }}; add rule ip wall in udp dport 4789 @th,{places},8 {UDP} counter drop'"
+        "nft 'add table ip wall; add chain ip wall in {{ type filter hook prerouting priority -400; }}; add rule ip wall in {VXLAN} @th,{places},8 {UDP} counter drop'"
     ));
     wait_until(40, "h1 has probed twice without an answer", || {
         let dropped = h2.ok("nft list table ip wall");
@@ -152,7 +163,7 @@ fn broken_segmentation_offload_is_detected_and_switched_off() {
 
     let began = h1.ok("date +%s");
     // A NIC that drops packets which it should segment.
-    h1.ok("nft 'add table ip card; add chain ip card out { type filter hook output priority 0; }; add rule ip card out udp dport 4789 meta length > 2000 counter drop'");
+    h1.ok(&format!("nft 'add table ip card; add chain ip card out {{ type filter hook output priority 0; }}; add rule ip card out {VXLAN} meta length > 2000 counter drop'"));
     wait_until(30, "segmentation offload is off for all tunnels", || {
         offload_states(&h1, SEGMENTATION) == ["off", "off"]
     });

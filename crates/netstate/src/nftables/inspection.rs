@@ -1,0 +1,151 @@
+//! Finds rules of other programs that have to see every packet to a UDP port.
+//!
+//! The fast path lets the firewall see ten packets of a flow in a second, and treats the others alike. That is right for a rule that
+//! only looks at who talks to whom. It is wrong for one that limits, logs or changes packets, or reads their data.
+//!
+//! A rule is only found if it names the port, alone or in a set. Rules of `iptables-legacy` are not in nftables.
+
+use super::expressions::{
+    CMP_EQ, LINK_LAYER, NETWORK, NFTA_EXPR_DATA, NFTA_EXPR_NAME, TRANSPORT, VXLAN_VNI,
+};
+use super::read::{self, dump, field};
+use super::{messages as m, values};
+use crate::netlink::wire::{self, attr, attrs};
+use crate::netlink::{Nack, Socket};
+use crate::row::Ns;
+use crate::row::nft::{Family, Table};
+
+// Attributes of expressions, from `nf_tables.h` and `nf_tables_compat.h`.
+const PAYLOAD_DREG: u16 = 1;
+const PAYLOAD_BASE: u16 = 2;
+const PAYLOAD_OFFSET: u16 = 3;
+const PAYLOAD_LEN: u16 = 4;
+const CMP_OP: u16 = 2;
+const CMP_DATA: u16 = 3;
+const LOOKUP_SET: u16 = 1;
+const LOOKUP_DREG: u16 = 3;
+const META_KEY: u16 = 2;
+const IMMEDIATE_DATA: u16 = 2;
+const DATA_VERDICT: u16 = 2;
+const VERDICT_CHAIN: u16 = 2;
+const XT_NAME: u16 = 1;
+const XT_INFO: u16 = 3;
+
+const META_LEN: u32 = 0;
+const META_PRANDOM: u32 = 24;
+
+/// Expressions, and extensions of iptables, that treat all packets of a flow alike.
+#[rustfmt::skip] // One line for each kind.
+const PER_FLOW: &[&str] = &[
+    "bitwise", "byteorder", "cmp", "counter", "ct", "fib", "notrack", "range", "reject",
+    "addrtype", "comment", "conntrack", "iprange", "mac", "mark", "multiport", "set", "state", "udp",
+    "CT", "NOTRACK", "REJECT",
+];
+
+struct Expression<'a> {
+    /// For an extension of iptables, its own name.
+    name: String,
+    data: &'a [u8],
+}
+
+impl Expression<'_> {
+    fn number(&self, kind: u16) -> Option<u32> {
+        wire::be32(attr(self.data, kind)?)
+    }
+
+    /// Returns the header that a `payload` expression reads, and the first and the last byte in it.
+    fn reads(&self) -> Option<(u32, u32, u32)> {
+        attr(self.data, PAYLOAD_DREG).filter(|_| self.name == "payload")?;
+        let first = self.number(PAYLOAD_OFFSET)?;
+        let last = first.checked_add(self.number(PAYLOAD_LEN)?.checked_sub(1)?)?;
+        Some((self.number(PAYLOAD_BASE)?, first, last))
+    }
+
+    fn is_per_flow(&self) -> bool {
+        match self.name.as_str() {
+            // MACs, the protocol, addresses, ports, and the VNI with the reserved byte after it.
+            "payload" => match self.reads() {
+                Some((LINK_LAYER, ..) | (NETWORK, 9, 9) | (NETWORK, 12.., ..20)) => true,
+                Some((TRANSPORT, first, last)) => last < 4 || (first >= VXLAN_VNI && last < 16),
+                _ => false,
+            },
+            "meta" => !matches!(self.number(META_KEY), Some(META_LEN | META_PRANDOM)),
+            // A jump or a verdict map can lead to any rule.
+            "immediate" => attr(self.data, IMMEDIATE_DATA)
+                .and_then(|data| attr(attr(data, DATA_VERDICT)?, VERDICT_CHAIN))
+                .is_none(),
+            "lookup" => attr(self.data, LOOKUP_DREG).is_none(),
+            name => PER_FLOW.contains(&name),
+        }
+    }
+
+    fn reads_port(&self) -> bool {
+        matches!(self.reads(), Some((TRANSPORT, ..=2, 3)))
+            || matches!(self.name.as_str(), "udp" | "multiport")
+    }
+
+    /// Whether the expression compares with the port. `table` has the sets that it may name.
+    fn has_port(&self, socket: &mut Socket, table: &Table, port: u16) -> Result<bool, Nack> {
+        let contains = |bytes: &[u8], port: [u8; 2]| bytes.as_chunks().0.contains(&port);
+        let is_port =
+            |data| values::get_bytes(data).is_some_and(|b| contains(b, port.to_be_bytes()));
+        Ok(match self.name.as_str() {
+            "udp" | "multiport" => {
+                attr(self.data, XT_INFO).is_some_and(|info| contains(info, port.to_ne_bytes()))
+            }
+            "cmp" => {
+                self.number(CMP_OP) == Some(CMP_EQ)
+                    && attr(self.data, CMP_DATA).is_some_and(is_port)
+            }
+            "lookup" => {
+                let set = attr(self.data, LOOKUP_SET).map(wire::text);
+                let replies = read::set_elements(socket, table, &set.unwrap_or_default())?;
+                let mut keys = read::each_element(&replies).filter_map(|e| attr(e, m::ELEM_KEY));
+                keys.any(is_port)
+            }
+            _ => false,
+        })
+    }
+}
+
+/// Returns the expressions from the first that reads a port on, if the rule can treat packets of one flow differently.
+fn port_checks(rule: &[u8]) -> Vec<Expression<'_>> {
+    let list = attrs(field(rule, m::RULE_EXPRESSIONS).unwrap_or_default());
+    let expression = |(_, item)| {
+        let data = attr(item, NFTA_EXPR_DATA).unwrap_or_default();
+        let name = match wire::text(attr(item, NFTA_EXPR_NAME)?) {
+            name if name == "match" || name == "target" => wire::text(attr(data, XT_NAME)?),
+            name => name,
+        };
+        Some(Expression { name, data })
+    };
+    let all: Vec<_> = list.filter_map(expression).collect();
+    match all.iter().all(Expression::is_per_flow) {
+        true => Vec::new(),
+        false => all.into_iter().skip_while(|e| !e.reads_port()).collect(),
+    }
+}
+
+/// Whether a notification may change the answer of [`find`].
+pub fn is_affected_by(kind: u16, body: &[u8]) -> bool {
+    [m::NEWRULE, m::DELRULE].contains(&(kind ^ m::SUBSYSTEM)) && !port_checks(body).is_empty()
+}
+
+/// Returns the first such rule for IPv4 packets, as `ip filter INPUT handle 7`. Skips tables whose names begin with `own`.
+pub fn find(socket: &mut Socket, own: &str, port: u16) -> Result<Option<String>, Nack> {
+    let tables = read::tables(socket, &Ns::Host)?.into_iter();
+    for table in tables.filter(|t| t.family != Family::Ip6 && !t.name.starts_with(own)) {
+        for (_, body) in dump(socket, read::request(&table, m::GETRULE))? {
+            for expression in port_checks(&body) {
+                if expression.has_port(socket, &table, port)?
+                    && let Some((chain, rule)) = read::rule(&body)
+                {
+                    let Table { family, name, .. } = &table;
+                    let handle = rule.handle;
+                    return Ok(Some(format!("{family} {name} {chain} handle {handle}")));
+                }
+            }
+        }
+    }
+    Ok(None)
+}
