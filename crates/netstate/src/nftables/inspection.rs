@@ -108,7 +108,8 @@ impl Expression<'_> {
     }
 }
 
-/// Returns the expressions from the first that reads a port on, if the rule can treat packets of one flow differently.
+/// Returns the expressions that may name a port: the first one that reads the destination port, and all after it. Returns none if
+/// the rule treats all packets of a flow alike.
 fn port_checks(rule: &[u8]) -> Vec<Expression<'_>> {
     let list = attrs(field(rule, m::RULE_EXPRESSIONS).unwrap_or_default());
     let expression = |(_, item)| {
@@ -128,10 +129,12 @@ fn port_checks(rule: &[u8]) -> Vec<Expression<'_>> {
 
 /// Whether a notification may change the answer of [`find`].
 pub fn is_affected_by(kind: u16, body: &[u8]) -> bool {
-    [m::NEWRULE, m::DELRULE].contains(&(kind ^ m::SUBSYSTEM)) && !port_checks(body).is_empty()
+    let is_rule = kind == m::SUBSYSTEM | m::NEWRULE || kind == m::SUBSYSTEM | m::DELRULE;
+    is_rule && !port_checks(body).is_empty()
 }
 
-/// Returns the first such rule for IPv4 packets, as `ip filter INPUT handle 7`. Skips tables whose names begin with `own`.
+/// Finds a rule that has to see every IPv4 packet to `port`, and returns its place, such as `ip filter INPUT handle 7`. Skips tables
+/// whose names begin with `own`.
 pub fn find(socket: &mut Socket, own: &str, port: u16) -> Result<Option<String>, Nack> {
     let tables = read::tables(socket, &Ns::Host)?.into_iter();
     for table in tables.filter(|t| t.family != Family::Ip6 && !t.name.starts_with(own)) {
