@@ -101,9 +101,13 @@ impl State {
             .mode(0o700)
             .create(dir.join("netns"))
             .context("cannot make the lab's directory")?;
-        let new = dir.join("state.json.new");
-        std::fs::write(&new, serde_json::to_vec_pretty(self)?)?;
-        std::fs::rename(&new, dir.join("state.json"))?;
+        let json = serde_json::to_vec_pretty(self)?;
+        store::replace_file(
+            &dir.join("state.json"),
+            &json,
+            0o600,
+            store::Survives::Crash,
+        )?;
         Ok(())
     }
 

@@ -1,9 +1,6 @@
 //! `mesh.json`: this host's id, and what it knows of the others. What other hosts have been told must not be forgotten here, so the
 //! file is on the disk before anybody hears of a change.
 
-use std::fs::{File, OpenOptions};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -35,14 +32,8 @@ pub fn load(dir: &Path) -> Result<Option<(HostId, Records)>> {
 pub fn save(dir: &Path, id: HostId, records: &Records) -> Result<()> {
     let path = dir.join("mesh.json");
     let write = || -> Result<()> {
-        let temporary = dir.join("mesh.json.tmp");
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&temporary)?;
-        file.write_all(&serde_json::to_vec(&Contents { id, records })?)?;
-        file.sync_data()?;
-        std::fs::rename(&temporary, &path)?;
-        File::open(dir)?.sync_all()?;
+        let bytes = serde_json::to_vec(&Contents { id, records })?;
+        store::replace_file(&path, &bytes, 0o600, store::Survives::PowerCut)?;
         Ok(())
     };
     write().with_context(|| format!("cannot write {}", path.display()))

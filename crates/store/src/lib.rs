@@ -1,4 +1,5 @@
-//! Opens the files that hold the daemon's state: embedded redb databases.
+//! Reads and writes what the daemon stores: embedded redb databases, [JSON records](json), and files
+//! that are [replaced as a whole](replace_file).
 //!
 //! Every file carries the number of its format, so that a version that cannot read it refuses it instead of taking it for
 //! empty: the daemon removes everything from the kernel that no record asks for, so a lost record would cut a running container
@@ -10,7 +11,9 @@
 
 mod error;
 mod file;
+mod files;
 mod format;
+pub mod json;
 mod table;
 
 #[cfg(test)]
@@ -27,6 +30,7 @@ use redb::{ReadTransaction, ReadableDatabase, ReadableTable, TableError, WriteTr
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use error::{Error, Problem};
+pub use files::{Survives, create_dirs, remove_file, rename, replace_file, sync_parent};
 pub use format::{Format, rewrite_json};
 pub use table::Table;
 
@@ -219,11 +223,13 @@ fn on_backend(
 }
 
 fn open_private(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
+    let file = OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .mode(0o600)
-        .open(path)
+        .open(path)?;
+    sync_parent(path)?;
+    Ok(file)
 }

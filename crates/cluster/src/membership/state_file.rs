@@ -24,6 +24,10 @@ pub struct StateFile {
     pub join_in_progress: bool,
 }
 
+impl store::json::Record for StateFile {
+    const FORMAT: u32 = 1;
+}
+
 impl StateFile {
     pub fn new(addresses: &Addresses) -> Self {
         Self {
@@ -54,28 +58,18 @@ pub fn path(dir: &Path) -> PathBuf {
 
 pub fn load(dir: &Path) -> Result<Option<StateFile>> {
     let path = path(dir);
-    match std::fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|e| Error::system(format!("{}: {e}", path.display()))),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(Error::system(format!("{}: {e}", path.display()))),
-    }
+    store::json::load(&path).map_err(|e| Error::system(format!("{}: {e}", path.display())))
 }
 
 pub fn save(dir: &Path, state: &StateFile) -> Result<()> {
     let path = path(dir);
-    let write = || -> std::io::Result<()> {
-        let temporary = path.with_extension("tmp");
-        std::fs::write(&temporary, serde_json::to_vec(state)?)?;
-        std::fs::rename(&temporary, &path)
-    };
-    write().map_err(|e| Error::system(format!("cannot write {}: {e}", path.display())))
+    store::json::save(&path, state, store::Survives::PowerCut)
+        .map_err(|e| Error::system(format!("cannot write {}: {e}", path.display())))
 }
 
 /// Removes the directory of this node's swarm state if it exists.
 pub fn remove_dir(dir: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(dir) {
+    match std::fs::remove_dir_all(dir).and_then(|()| store::sync_parent(dir)) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::system(format!(
             "cannot remove the swarm state in {}: {e}",
             dir.display()

@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use engine_types::{Error, Result};
+use store::Survives;
 use swarm::ca::Identity;
 
 use crate::errors;
@@ -17,17 +19,19 @@ pub fn load_identity(dir: &Path) -> Result<Identity> {
 pub fn private_dir(dir: &Path) -> Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     let parent = dir.parent().unwrap_or(dir);
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o711)
-        .create(parent)
+    store::create_dirs(parent, 0o711)
         .and_then(|()| fs::DirBuilder::new().mode(0o700).create(dir))
+        .and_then(|()| store::sync_parent(dir))
         .map_err(|e| Error::system(format!("cannot create {}: {e}", dir.display())))
 }
 
 /// Does nothing if there is no such file.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
-    match fs::copy(from, to) {
+    let copy = || {
+        let mode = fs::metadata(from)?.mode();
+        store::replace_file(to, &fs::read(from)?, mode, Survives::PowerCut)
+    };
+    match copy() {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::system(format!(
             "cannot copy {} to {}: {e}",
             from.display(),
@@ -38,7 +42,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 pub fn rename(from: &Path, to: &Path) -> Result<()> {
-    fs::rename(from, to).map_err(|e| {
+    store::rename(from, to, Survives::PowerCut).map_err(|e| {
         Error::system(format!(
             "cannot rename {} to {}: {e}",
             from.display(),

@@ -36,6 +36,10 @@ pub struct Endpoint {
     pub joined: Option<Joined>,
 }
 
+impl store::json::Record for Endpoint {
+    const FORMAT: u32 = 1;
+}
+
 /// A network plugin's answer to a join.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

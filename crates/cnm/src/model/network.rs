@@ -66,6 +66,10 @@ pub struct Network {
     pub address_space: String,
 }
 
+impl store::json::Record for Network {
+    const FORMAT: u32 = 1;
+}
+
 /// A subnet of a network.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Pool {

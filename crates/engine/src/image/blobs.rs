@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 
@@ -31,18 +32,17 @@ pub(crate) fn known(layers: &Layers, diff_id: &str) -> VecDeque<Blob> {
 }
 
 pub(crate) fn remember(layers: &Layers, diff_id: &str, blob: Blob) {
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _writing = WRITING.lock();
     let mut known = known(layers, diff_id);
     known.retain(|other| other.repository != blob.repository);
     known.push_front(blob);
     known.truncate(LIMIT);
     let path = path(layers, diff_id);
-    let new = path.with_extension(format!("{:?}", std::thread::current().id()));
     let written = serde_json::to_vec(&known)
         .map_err(std::io::Error::from)
-        .and_then(|bytes| std::fs::write(&new, bytes))
-        .and_then(|()| std::fs::rename(&new, &path));
+        .and_then(|bytes| store::replace_file(&path, &bytes, 0o600, store::Survives::Crash));
     if let Err(error) = written {
-        let _ = std::fs::remove_file(&new);
         tracing::debug!(%error, path = %path.display(), "failed to remember a layer's blob");
     }
 }

@@ -204,7 +204,7 @@ impl LogFiles {
 }
 
 /// Creates a file that others cannot read.
-pub(crate) fn create(path: &Path) -> Result<File> {
+fn create(path: &Path) -> Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(0o600).open(path)
 }

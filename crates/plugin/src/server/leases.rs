@@ -40,6 +40,14 @@ struct Pool {
     range: Option<IpNet>,
 }
 
+impl store::json::Record for Pool {
+    const FORMAT: u32 = 1;
+}
+
+impl store::json::Record for Lease {
+    const FORMAT: u32 = 1;
+}
+
 /// A stored address.
 #[derive(Serialize, Deserialize)]
 struct Lease {
@@ -99,8 +107,9 @@ impl Leases {
     /// Loads the leases of the previous run. The default IPv6 prefix is derived from `host`, so that it differs between
     /// hosts.
     pub(super) fn open(data: &Path, host: &str, grace: Duration) -> Result<Self> {
-        let pools = ObjectDir::<Pool>::open(data.join("pools"), true)?;
-        let addresses = ObjectDir::<Lease>::open(data.join("addresses"), true)?;
+        let pools = ObjectDir::<Pool>::open(data.join("pools"), store::Survives::PowerCut)?;
+        let addresses =
+            ObjectDir::<Lease>::open(data.join("addresses"), store::Survives::PowerCut)?;
         let mut claimed = Pools::local();
         claimed.add_default(DefaultPool::unique_local(host));
         let mut states = BTreeMap::new();

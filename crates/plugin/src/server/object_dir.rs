@@ -1,33 +1,26 @@
 //! Stores objects as JSON files in a directory. Each file is written atomically.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::marker::PhantomData;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use engine_types::{Error, Result};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use store::Survives;
+use store::json::{self, Record};
 
 /// A directory with one object per file, named after the object's id. The caller must validate ids.
 pub(super) struct ObjectDir<T> {
     dir: PathBuf,
-    /// Whether files must survive a power failure.
-    synced: bool,
+    survives: Survives,
     object: PhantomData<fn(T)>,
 }
 
-impl<T: Serialize + DeserializeOwned> ObjectDir<T> {
-    pub fn open(dir: PathBuf, synced: bool) -> Result<Self> {
-        let created = fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir);
-        created.map_err(|e| failed("create", &dir, e))?;
+impl<T: Record> ObjectDir<T> {
+    pub fn open(dir: PathBuf, survives: Survives) -> Result<Self> {
+        store::create_dirs(&dir, 0o700).map_err(|e| failed("create", &dir, e))?;
         Ok(Self {
             dir,
-            synced,
+            survives,
             object: PhantomData,
         })
     }
@@ -40,7 +33,7 @@ impl<T: Serialize + DeserializeOwned> ObjectDir<T> {
             if path.extension().is_none_or(|e| e != "json") {
                 continue;
             }
-            let read = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+            let read = fs::read(&path).and_then(|text| Ok(json::decode(&text)?));
             match read {
                 Ok(object) => all.push(object),
                 Err(error) => {
@@ -53,41 +46,16 @@ impl<T: Serialize + DeserializeOwned> ObjectDir<T> {
 
     pub fn write(&self, id: &str, object: &T) -> Result<()> {
         let path = self.path(id);
-        let write = || -> io::Result<()> {
-            let temporary = self.dir.join("next");
-            let mut file = File::options()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&temporary)?;
-            file.write_all(&serde_json::to_vec(object)?)?;
-            if self.synced {
-                file.sync_all()?;
-            }
-            fs::rename(temporary, &path)?;
-            self.sync()
-        };
-        write().map_err(|e| failed("write", &path, e))
+        json::save(&path, object, self.survives).map_err(|e| failed("write", &path, e))
     }
 
     pub fn remove(&self, id: &str) -> Result<()> {
         let path = self.path(id);
-        match fs::remove_file(&path).and_then(|()| self.sync()) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path, e)),
-            _ => Ok(()),
-        }
+        store::remove_file(&path, self.survives).map_err(|e| failed("remove", &path, e))
     }
 
     fn path(&self, id: &str) -> PathBuf {
         self.dir.join(format!("{id}.json"))
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        match self.synced {
-            true => File::open(&self.dir)?.sync_all(),
-            false => Ok(()),
-        }
     }
 }
 

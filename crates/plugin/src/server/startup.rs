@@ -1,11 +1,13 @@
 //! Restores networks and endpoints after a restart.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use cnm::ports::Ports;
 use engine_types::{Error, Result};
 use netstate::NetState;
+use store::Survives;
 use tokio::sync::Mutex;
 
 use super::leases::Leases;
@@ -19,8 +21,8 @@ impl Server {
     pub async fn start(config: Config, kernel: NetState) -> Result<Arc<Self>> {
         let server = Self {
             ports: Ports::new(Arc::new(kernel.clone())),
-            networks: ObjectDir::open(config.data.join("networks"), true)?,
-            endpoints: ObjectDir::open(config.run.join("endpoints"), false)?,
+            networks: ObjectDir::open(config.data.join("networks"), Survives::PowerCut)?,
+            endpoints: ObjectDir::open(config.run.join("endpoints"), Survives::Crash)?,
             state: Mutex::default(),
             leases: Arc::new(Leases::open(
                 &config.data,
@@ -113,11 +115,20 @@ impl Server {
 
 /// Returns the host's id, which is created once and stored.
 fn host_id(data: &Path) -> Result<String> {
-    let file = ObjectDir::<String>::open(data.join("host"), true)?;
-    if let Some(id) = file.all()?.pop() {
-        return Ok(id);
+    let (dir, path) = (data.join("host"), data.join("host/id.json"));
+    let failed = |error| Error::system(format!("{}: {error}", path.display()));
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        read => {
+            return read
+                .and_then(|json| Ok(serde_json::from_slice(&json)?))
+                .map_err(failed);
+        }
     }
     let id = engine_types::id::random()?;
-    file.write("id", &id)?;
+    let json = format!("\"{id}\"");
+    store::create_dirs(&dir, 0o700)
+        .and_then(|()| store::replace_file(&path, json.as_bytes(), 0o600, Survives::PowerCut))
+        .map_err(failed)?;
     Ok(id)
 }

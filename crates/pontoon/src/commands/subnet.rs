@@ -137,8 +137,6 @@ async fn serve(flags: &flags::Flags<'_>) -> Result<()> {
 
 /// Replaces a file at once, so that nobody reads half of it.
 fn write(path: &Path, text: &str) -> Result<()> {
-    let temporary = path.with_extension("new");
-    std::fs::write(&temporary, text)
-        .and_then(|()| std::fs::rename(&temporary, path))
+    store::replace_file(path, text.as_bytes(), 0o644, store::Survives::Crash)
         .with_context(|| format!("cannot write {}", path.display()))
 }

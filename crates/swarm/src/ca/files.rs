@@ -1,8 +1,7 @@
 //! Reads and writes `<dir>/certificates/`, with Docker's file names and modes.
 
 use std::fs;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use super::error::Error;
@@ -46,11 +45,7 @@ pub(super) fn save(
     lock: &Lock,
 ) -> Result<(), Error> {
     let certificates = dir.join("certificates");
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&certificates)
-        .map_err(|error| failed(&certificates, &error))?;
+    store::create_dirs(&certificates, 0o700).map_err(|error| failed(&certificates, &error))?;
     for (name, bytes) in [(ROOT, root), (CERT, cert)] {
         write(&certificates.join(name), bytes, 0o644)?;
     }
@@ -82,24 +77,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
 
 /// Replaces a file atomically.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".tmp");
-    let temporary = path.with_file_name(name);
-    let written = fs::remove_file(&temporary)
-        .or_else(|error| match error.kind() {
-            ErrorKind::NotFound => Ok(()),
-            _ => Err(error),
-        })
-        .and_then(|()| {
-            let mut file = fs::OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .mode(mode)
-                .open(&temporary)?;
-            file.write_all(bytes)?;
-            file.sync_all()
-        })
-        .and_then(|()| fs::rename(&temporary, path));
+    let written = store::replace_file(path, bytes, mode, store::Survives::PowerCut);
     written.map_err(|error| failed(path, &error))
 }
 

@@ -1,6 +1,5 @@
 //! Reads a container's log and sends it to the receiver.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,7 @@ use crate::error::Doing;
 use crate::log::changes::Changes;
 use crate::log::cursor::{Cursor, Position};
 use crate::log::details::Details;
-use crate::log::files::{LogFiles, create};
+use crate::log::files::LogFiles;
 use crate::log::forward::driver::Driver;
 use crate::log::forward::message::{Message, Unfinished};
 use crate::log::forward::receiver::Connection;
@@ -184,9 +183,10 @@ impl Forwarder {
 
 /// Replaces the file as a whole.
 fn write(path: &Path, value: &impl Serialize) -> std::io::Result<()> {
-    let new = path.with_extension("new");
-    // It is left from a crash if it is there.
-    let _ = std::fs::remove_file(&new);
-    create(&new)?.write_all(&serde_json::to_vec(value)?)?;
-    std::fs::rename(new, path)
+    store::replace_file(
+        path,
+        &serde_json::to_vec(value)?,
+        0o600,
+        store::Survives::Crash,
+    )
 }
