@@ -1,0 +1,1 @@
+//! System calls of containers and build steps.

@@ -1,0 +1,1 @@
+//! Files that a container or an image controls.

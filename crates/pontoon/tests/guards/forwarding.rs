@@ -1,0 +1,1 @@
+//! Packets that a host forwards, and its loopback addresses.

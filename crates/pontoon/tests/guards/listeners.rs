@@ -1,0 +1,1 @@
+//! Limits of the ports and sockets that the daemon listens on.

@@ -1,0 +1,13 @@
+//! What containers, images, neighbours, local users and former nodes must not be able to do.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod confinement;
+mod container_files;
+mod data_root;
+mod forwarding;
+mod listeners;
+mod mesh_keys;
+mod removed_manager;

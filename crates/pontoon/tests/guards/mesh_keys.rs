@@ -1,0 +1,1 @@
+//! A mesh's password and packet keys.

@@ -1,0 +1,1 @@
+//! Rights of a manager that was removed.
