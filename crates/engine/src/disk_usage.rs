@@ -1,6 +1,6 @@
 //! `docker system df`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engine_types::{Error, Filters, Result};
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ impl Engine {
         let store = &self.inner.images;
         let mut users: BTreeMap<String, usize> = BTreeMap::new();
         for image in store.all() {
-            for layer in image.parsed()?.rootfs.diff_ids {
+            for layer in BTreeSet::from_iter(image.parsed()?.rootfs.diff_ids) {
                 *users.entry(layer).or_default() += 1;
             }
         }

@@ -100,10 +100,8 @@ impl Inner {
 
     /// The read-only folders below a container's writable one, topmost first: the mount points, then the image's layers.
     pub fn lower_layers(&self, id: &str, record: &Record) -> Vec<PathBuf> {
-        let layers = record.layers.iter().rev();
-        let layers = layers.map(|diff_id| self.images.layers.diff(diff_id));
         std::iter::once(self.data_dir(id).join("init"))
-            .chain(layers)
+            .chain(self.images.layers.stack(&record.layers))
             .collect()
     }
 

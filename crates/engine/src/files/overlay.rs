@@ -24,8 +24,8 @@ pub(crate) fn mount(lower: &[PathBuf], upper: &Path, work: &Path, target: &Path)
 /// Mounts layers (topmost first, at least one) without a writable one.
 pub(crate) fn mount_read_only(lower: &[PathBuf], target: &Path) -> io::Result<()> {
     match lower {
-        // overlayfs wants two.
-        [layer] => Ok(rustix::mount::mount_bind(layer, target)?),
+        // overlayfs wants two, and a bind mount would show whiteouts. The mount point is empty.
+        [layer] => mount_layers(&[layer.clone(), target.to_owned()], &[], target),
         layers => mount_layers(layers, &[], target),
     }
 }

@@ -43,6 +43,15 @@ impl Layers {
         self.folder(diff_id).join("diff")
     }
 
+    /// The folders to mount for an image's layers, topmost first. overlayfs refuses a folder that
+    /// is listed twice, so a repeated layer keeps only its topmost place. The files are the same:
+    /// that copy hides every file, whiteout and opaque folder of the lower ones.
+    pub fn stack(&self, diff_ids: &[String]) -> Vec<PathBuf> {
+        let mut seen = std::collections::BTreeSet::new();
+        let unique = diff_ids.iter().rev().filter(|id| seen.insert(*id));
+        unique.map(|id| self.diff(id)).collect()
+    }
+
     pub fn has(&self, diff_id: &str) -> bool {
         self.folder(diff_id).is_dir()
     }
@@ -100,9 +109,12 @@ impl Layers {
         .doing("sync the layer")?;
         rustix::fs::syncfs(&folder).doing("sync the layer")?;
         let target = self.folder(&diff_id);
-        if !target.exists() {
-            let temporary = temporary.keep();
-            std::fs::rename(&temporary, &target).doing("store the layer")?;
+        match store::rename(temporary.path(), &target, store::Survives::PowerCut) {
+            Ok(()) => drop(temporary.keep()),
+            // The same layer came earlier, or at the same time in another blob.
+            Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => {}
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error).doing("store the layer"),
         }
         Ok(diff_id)
     }

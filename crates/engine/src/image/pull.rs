@@ -207,7 +207,7 @@ impl Pull<'_> {
             let report = Report::new(self.send, &layer.digest);
             if inner.images.layers.has(diff_id) {
                 report.status("Already exists").await;
-            } else if seen.insert(&layer.digest) {
+            } else if seen.insert(diff_id) {
                 report.status("Pulling fs layer").await;
                 missing.push((layer, diff_id, report));
             }

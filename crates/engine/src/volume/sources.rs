@@ -41,9 +41,9 @@ impl Sources {
             let mut source = PathBuf::from(&mounted.point.source);
             if mounted.point.r#type == "image" {
                 let what = format!("mount image {}", mounted.point.name);
-                let lower = mounted.layers.iter().rev().map(|id| layers.diff(id));
+                let lower = layers.stack(&mounted.layers);
                 source = sources.place(FileType::Directory).doing(&what)?;
-                overlay::mount_read_only(&lower.collect::<Vec<_>>(), &source).doing(&what)?;
+                overlay::mount_read_only(&lower, &source).doing(&what)?;
             }
             if !mounted.subpath.is_empty() {
                 let found = Root::open(&source)

@@ -25,6 +25,7 @@ mod packages;
 mod ps_inspect;
 mod registries;
 mod remote_api;
+mod repeated_layers;
 mod run_options;
 mod systemd;
 mod vendor_devices;
