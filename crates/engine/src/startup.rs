@@ -41,18 +41,19 @@ impl Engine {
         let store = Arc::new(store);
         let tmp = data_root.join("tmp");
         remove_dir(&tmp);
-        for dir in [
-            &config.data_root.join("containers"),
-            &config.exec_root,
-            &config.exec_root.join("containers"),
-            &tmp,
+        let exec_root = &config.exec_root;
+        // Other users may pass through the exec root, which may have the API's socket.
+        for (dir, mode) in [
+            (data_root.join("containers"), 0o710),
+            (tmp.clone(), 0o700),
+            (exec_root.join("containers"), 0o700),
+            (exec_root.join("mounts"), 0o700),
+            (exec_root.join("runtime"), 0o700),
         ] {
-            std::fs::create_dir_all(dir).doing(format!("create {}", dir.display()))?;
+            std::fs::create_dir_all(&dir).doing(format!("create {}", dir.display()))?;
+            set_mode(&dir, mode)?;
         }
-        sources::sweep(&config.exec_root);
-        set_mode(&tmp, 0o700)?;
-        set_mode(&config.data_root.join("containers"), 0o710)?;
-        set_mode(&config.exec_root.join("containers"), 0o700)?;
+        sources::sweep(exec_root);
         let images = Images::open(data_root, store.clone(), loaded.images, loaded.references)?;
         let transfers = config.transfers;
         let downloads = Downloads::open(

@@ -80,7 +80,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -> Result<()> {
     let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
     let mut signals = Signals::register()?;
-    create_root(data_root)?;
+    crate::data_root::claim(data_root)?;
     create_root(exec_root)?;
     let _pid_file = PidFile::create(&settings.pidfile)?;
     let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;

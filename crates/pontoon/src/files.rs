@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
-/// Creates a data root or exec root. Other users may pass through it to files they own below, but not list it.
+/// Creates a directory that other users may pass through, to a socket in it for example, but not list.
 pub fn create_root(path: &Path) -> Result<()> {
     std::fs::DirBuilder::new()
         .recursive(true)

@@ -24,6 +24,7 @@
 
 mod commands;
 mod daemon;
+mod data_root;
 mod files;
 mod identity;
 mod instance_lock;
