@@ -116,7 +116,9 @@ impl Settings {
         let text = |key: &str, default: &str| options.value(key).unwrap_or_else(|| default.into());
         let debug = options.bool("debug", false);
         let runtimes = containers::runtimes(options)?;
-        let default_runtime = text("default-runtime", "runc");
+        let default_runtime = options
+            .non_empty("default-runtime")
+            .unwrap_or_else(|| "runc".into());
         if !runtimes.contains_key(&default_runtime) {
             bail!("specified default runtime '{default_runtime}' does not exist");
         }
@@ -143,7 +145,7 @@ impl Settings {
             mtu: network::mtu(options)?,
             address_pools: network::address_pools(options)?,
             excluded_subnets: network::excluded_subnets(options)?,
-            dns: options.list("dns"),
+            dns: options.comma_list("dns"),
             dns_options: options.list("dns-opts"),
             dns_search: options.list("dns-search"),
             host_gateway: network::host_gateway(options)?,
@@ -225,9 +227,11 @@ fn hosts(options: &Options) -> Result<Vec<String>> {
 }
 
 fn log_level(text: &str, debug: bool) -> Result<String> {
-    let level = match text {
-        "info" if debug => "debug",
-        "trace" | "debug" | "info" | "error" => text,
+    let lower = text.to_ascii_lowercase();
+    let level = match lower.as_str() {
+        "" | "info" if debug => "debug",
+        "" => "info",
+        level @ ("trace" | "debug" | "info" | "error") => level,
         "warn" | "warning" => "warn",
         "fatal" | "panic" => "error",
         _ => bail!("invalid logging level: {text}"),

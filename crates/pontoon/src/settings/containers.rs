@@ -76,6 +76,8 @@ fn log(options: &Options) -> Result<LogConfig> {
 pub fn runtimes(options: &Options) -> Result<BTreeMap<String, String>> {
     let known = ["runc", "crun", "youki"];
     let mut runtimes = BTreeMap::from(known.map(|name| (name.to_owned(), name.to_owned())));
+    // Docker's other name for runc.
+    runtimes.insert("io.containerd.runc.v2".to_owned(), "runc".to_owned());
     for text in options.list("runtimes") {
         let Some((name, path)) = text.split_once('=') else {
             bail!("invalid runtime \"{text}\": want name=path")

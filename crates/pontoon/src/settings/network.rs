@@ -153,7 +153,7 @@ fn packet_mark(text: &str) -> Result<(u32, u32)> {
 
 /// Parses the address that ports are published on by default (`--ip`).
 pub fn publish_address(options: &Options) -> Result<IpAddr> {
-    let text = options.value("ip").unwrap_or_else(|| "0.0.0.0".into());
+    let text = options.non_empty("ip").unwrap_or_else(|| "0.0.0.0".into());
     text.parse()
         .with_context(|| format!("invalid --ip \"{text}\""))
 }

@@ -18,6 +18,19 @@ impl Options {
         self.0.get(key).cloned().unwrap_or_default()
     }
 
+    /// A list whose entries may each have several values, separated by commas.
+    pub fn comma_list(&self, key: &str) -> Vec<String> {
+        let entries = self.list(key);
+        let values = entries
+            .iter()
+            .flat_map(|entry| entry.split(','))
+            .map(str::trim);
+        values
+            .filter(|value| !value.is_empty())
+            .map(Into::into)
+            .collect()
+    }
+
     /// A list whose entries are `name=value`.
     pub fn pairs(&self, key: &str) -> Result<BTreeMap<String, String>> {
         let pair = |entry: String| match entry.split_once('=') {
@@ -54,7 +67,7 @@ impl Options {
     }
 
     pub fn path(&self, key: &str, default: &str) -> PathBuf {
-        self.value(key)
+        self.non_empty(key)
             .map_or_else(|| default.into(), PathBuf::from)
     }
 }

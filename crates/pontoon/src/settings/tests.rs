@@ -43,6 +43,22 @@ fn merges_file_and_flags() {
 }
 
 #[test]
+fn takes_values_as_dockerd_does() {
+    let empty = r#"{"log-level":"","ip":"","default-runtime":"","data-root":""}"#;
+    let s = read(&["--dns", "192.0.2.1,192.0.2.2"], Some(empty)).unwrap();
+    assert_eq!([s.log_level, s.default_runtime], ["info", "runc"]);
+    assert_eq!(s.data_root, Path::new("/var/lib/pontoon"));
+    assert!(s.publish_address.is_unspecified());
+    assert_eq!(s.dns, ["192.0.2.1", "192.0.2.2"]);
+    let other = r#"{"log-level":"WARN","default-runtime":"io.containerd.runc.v2"}"#;
+    let s = read(&[], Some(other)).unwrap();
+    assert_eq!(
+        [&s.log_level, &s.runtimes[&s.default_runtime]],
+        ["warn", "runc"]
+    );
+}
+
+#[test]
 fn reports_errors_in_dockers_words() {
     assert!(error(&["--debug"], Some(r#"{"debug":true}"#)).ends_with(
         "the following directives are specified both as a flag and in the configuration file: debug: (from flag: true, from file: true)"
