@@ -46,7 +46,7 @@ mod streams;
 mod volume;
 
 pub use archive::chunks::Chunks;
-pub use build::{BuildOptions, check_build_platform};
+pub use build::{BUILD_STEP_FLAG, BuildOptions, check_build_platform, run_build_step};
 pub use config::{Config, Defaults, Transfers};
 pub use container::commit::CommitOptions;
 pub use container::exec::ClaimedExec;

@@ -13,6 +13,7 @@
 //!   pontoon subnet            lease a subnet for containers and route between hosts, like flanneld    commands::subnet
 //!   pontoon lab               run daemons on virtual hosts, to try things out                         commands::lab
 //!   pontoon relay             internal: the daemon starts it to forward published ports               commands::relay
+//!   pontoon --build-step=…    internal: buildah's OCI runtime, which confines the steps of a build    engine
 //! ```
 //!
 //! Called as `pontoond` or `dockerd`, it runs the daemon, and as `flanneld`, `pontoon subnet`. Start reading at [`daemon`].
@@ -41,6 +42,13 @@ use clap::Command;
 /// Runs the command that the process was started with.
 pub fn run() -> ExitCode {
     let mut args: Vec<String> = std::env::args().collect();
+    if let [_, first, rest @ ..] = args.as_slice()
+        && let Some(file) = first.strip_prefix(engine::BUILD_STEP_FLAG)
+    {
+        let Err(error) = engine::run_build_step(file.as_ref(), rest);
+        eprintln!("pontoon: {error}");
+        return ExitCode::FAILURE;
+    }
     let program = args
         .first()
         .and_then(|path| path.rsplit('/').next())

@@ -4,7 +4,7 @@
 //!  context (tar) ─► unpack ─► which images does the Dockerfile need?        dockerfile
 //!                                │ those that the build cache lacks: docker save ─► buildah pull
 //!                                ▼
-//!                             buildah build ─► RUN in a sandbox             buildah, sandbox
+//!                             buildah build ─► RUN in a sandbox             buildah, sandbox, confinement
 //!                                │         └─► messages for the client      output
 //!                                ▼
 //!                             buildah push ─► docker load, docker tag
@@ -12,6 +12,7 @@
 
 mod buildah;
 mod cache;
+mod confinement;
 mod context;
 mod dockerfile;
 mod images;
@@ -28,6 +29,8 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use self::buildah::Buildah;
+use self::confinement::Confinement;
+pub use self::confinement::{BUILD_STEP_FLAG, run_build_step};
 use self::context::read_context;
 use self::dockerfile::{Outline, outline, with_ids};
 use self::output::Steps;
@@ -215,9 +218,7 @@ impl Build {
             0 => String::new(),
             number => number.to_string(),
         };
-        let runtime = self.engine.inner.runtimes.binary("")?;
         for (option, value) in [
-            ("runtime", runtime.display().to_string()),
             ("file", path("Dockerfile")),
             ("ignorefile", path("ignored")),
             ("iidfile", path("id")),
@@ -241,10 +242,11 @@ impl Build {
         for (option, values) in [("build-arg", &options.args), ("label", &options.labels)] {
             arguments.extend(values.iter().map(|(k, v)| format!("--{option}={k}={v}")));
         }
-        for limit in limits.ulimits.iter().flatten() {
-            let (name, soft, hard) = (&limit.name, limit.soft, limit.hard);
-            arguments.push(format!("--ulimit={name}={soft}:{hard}"));
-        }
+        let runtimes = &self.engine.inner.runtimes;
+        let defaults = &runtimes.config.load().defaults;
+        let confinement =
+            Confinement::new(runtimes.binary("")?, sandbox.netns.clone(), host, defaults)?;
+        arguments.extend(confinement.options(self.dir.path())?);
         arguments.extend(sandbox.options());
         arguments.push(path("context"));
         Ok(arguments)

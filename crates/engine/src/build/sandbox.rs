@@ -16,7 +16,7 @@ pub(super) struct Sandbox {
     engine: Engine,
     id: String,
     /// `None`: the host's network.
-    netns: Option<PathBuf>,
+    pub netns: Option<PathBuf>,
     cgroup: String,
 }
 

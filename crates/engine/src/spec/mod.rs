@@ -3,6 +3,7 @@
 //! [`generate`](generate::generate) is a pure function of a record and [`Facts`](facts::Facts) about the host, so that tests
 //! can compare its result word for word.
 
+mod allowed_calls;
 pub(crate) mod capabilities;
 pub(crate) mod cdi;
 pub(crate) mod devices;

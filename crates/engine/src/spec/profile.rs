@@ -1,19 +1,22 @@
 //! Translates seccomp profiles from Docker's JSON format to that of the OCI runtime. Rules for other architectures,
 //! capabilities and kernels are left out.
 
-use engine_types::{Error, Result};
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use engine_types::{Error, GoJson, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
+/// Keys are read in any case, as Go does.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Profile {
+    default_action: String,
+    default_errno_ret: Option<u32>,
+    flags: Option<Vec<String>>,
+    listener_path: Option<String>,
+    listener_metadata: Option<String>,
     architectures: Option<Vec<String>>,
     arch_map: Option<Vec<Architecture>>,
     syscalls: Option<Vec<Call>>,
-    /// `defaultAction` and other fields that are the same for the runtime.
-    #[serde(flatten)]
-    rest: Map<String, Value>,
 }
 
 #[derive(Deserialize)]
@@ -32,7 +35,16 @@ struct Call {
     action: String,
     #[serde(rename = "errnoRet")]
     errno: Option<u32>,
-    args: Option<Value>,
+    args: Option<Vec<Argument>>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Argument {
+    index: u32,
+    value: u64,
+    value_two: u64,
+    op: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -55,12 +67,15 @@ pub(super) struct Machine<'a> {
 /// Translates a profile. `None` if it filters nothing.
 pub(super) fn translate(text: &str, machine: &Machine<'_>) -> Result<Option<Value>> {
     let invalid = |text: &str| Error::invalid(format!("invalid seccomp profile: {text}"));
-    let profile: Profile =
-        serde_json::from_str(text).map_err(|error| invalid(&error.to_string()))?;
-    let calls = profile.syscalls.unwrap_or_default();
-    if !profile.rest.contains_key("defaultAction") && calls.is_empty() {
+    let text = text.trim_start_matches('\u{feff}');
+    let value: Value = serde_json::from_str(text).map_err(|error| invalid(&error.to_string()))?;
+    // Docker also runs without a filter if it knows none of the keys. Here that is an error.
+    if value == json!({}) {
         return Ok(None);
     }
+    let profile =
+        Profile::deserialize(GoJson(&value)).map_err(|error| invalid(&error.to_string()))?;
+    let calls = profile.syscalls.unwrap_or_default();
     let mut architectures = profile.architectures.unwrap_or_default();
     let map = profile.arch_map.unwrap_or_default();
     if !architectures.is_empty() && !map.is_empty() {
@@ -90,14 +105,25 @@ pub(super) fn translate(text: &str, machine: &Machine<'_>) -> Result<Option<Valu
             rule["errnoRet"] = json!(errno);
         }
         if let Some(arguments) = call.args {
-            rule["args"] = arguments;
+            rule["args"] = json!(arguments);
         }
         rules.push(rule);
     }
-    let mut filter = profile.rest;
-    filter.insert("architectures".to_owned(), json!(architectures));
-    filter.insert("syscalls".to_owned(), json!(rules));
-    Ok(Some(Value::Object(filter)))
+    let filter = [
+        ("defaultAction", json!(profile.default_action)),
+        ("defaultErrnoRet", json!(profile.default_errno_ret)),
+        ("flags", json!(profile.flags)),
+        ("listenerPath", json!(profile.listener_path)),
+        ("listenerMetadata", json!(profile.listener_metadata)),
+        ("architectures", json!(architectures)),
+        ("syscalls", json!(rules)),
+    ];
+    Ok(Some(
+        filter
+            .into_iter()
+            .filter(|(_, value)| !value.is_null())
+            .collect(),
+    ))
 }
 
 impl Condition {
@@ -209,11 +235,29 @@ mod tests {
     }
 
     #[test]
+    fn keys_are_read_in_any_case() {
+        let profile = json!({"DefaultAction": "SCMP_ACT_ERRNO", "DEFAULTERRNORET": 38, "Flags": null,
+        "archmap": [{"Architecture": "SCMP_ARCH_X86_64", "SubArchitectures": ["SCMP_ARCH_X86"]}],
+        "Syscalls": [
+            {"Names": ["a"], "Action": "SCMP_ACT_ALLOW", "Args": [{"Index": 1, "Value": 2, "Op": "SCMP_CMP_EQ"}]},
+            {"Name": "b", "Action": "SCMP_ACT_ALLOW", "Includes": {"Caps": ["CAP_SYS_ADMIN"]}},
+            {"Name": "c", "Action": "SCMP_ACT_ALLOW", "Excludes": {"MinKernel": "4.8"}},
+        ]});
+        let expected = json!({"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": 38,
+            "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"],
+            "syscalls": [{"names": ["a"], "action": "SCMP_ACT_ALLOW",
+                          "args": [{"index": 1, "value": 2, "valueTwo": 0, "op": "SCMP_CMP_EQ"}]}]});
+        assert_eq!(translated(profile, &[]).unwrap(), Some(expected));
+    }
+
+    #[test]
     fn an_empty_profile_filters_nothing_and_a_wrong_one_is_refused() {
         assert!(translated(json!({}), &[]).unwrap().is_none());
         for wrong in [
             json!([1]),
-            json!({"syscalls": [{"name": "a", "names": ["b"], "action": "SCMP_ACT_ALLOW"}]}),
+            json!(null),
+            json!({"spec": {"defaultAction": "SCMP_ACT_ERRNO"}}),
+            json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"name": "a", "names": ["b"], "action": "SCMP_ACT_ALLOW"}]}),
             json!({"defaultAction": "SCMP_ACT_ALLOW", "architectures": ["a"], "archMap": [{"architecture": "b"}]}),
         ] {
             let error = translated(wrong.clone(), &[]).unwrap_err();

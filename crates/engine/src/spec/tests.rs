@@ -156,20 +156,17 @@ fn capabilities_lift_parts_of_the_seccomp_filter() {
         spec["linux"]["seccomp"].to_string()
     };
     let plain = names(HostConfig::default());
-    assert!(
-        plain.contains("\"unshare\"")
-            && plain.contains("\"kexec_load\"")
-            && plain.contains("clone3")
-    );
+    assert!(plain.contains("\"chroot\"") && plain.contains("SCMP_CMP_MASKED_EQ"));
+    assert!(!plain.contains("\"unshare\""));
     let admin = names(HostConfig {
         cap_add: Some(vec!["SYS_ADMIN".to_owned()]),
+        cap_drop: Some(vec!["SYS_CHROOT".to_owned()]),
         ..HostConfig::default()
     });
-    assert!(
-        !admin.contains("\"unshare\"")
-            && admin.contains("\"kexec_load\"")
-            && !admin.contains("clone3")
-    );
+    assert!(admin.contains("\"unshare\""));
+    for gone in ["\"chroot\"", "kexec_load", "SCMP_CMP_MASKED_EQ", "errnoRet"] {
+        assert!(!admin.contains(gone), "{gone}");
+    }
     let off = names(HostConfig {
         security_opt: Some(vec!["seccomp=unconfined".to_owned()]),
         ..HostConfig::default()
