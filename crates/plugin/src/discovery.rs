@@ -116,7 +116,7 @@ pub fn parse_spec(text: &str) -> Result<PluginSpec, String> {
 
 /// Parses a `.json` file.
 pub fn parse_json(text: &str) -> Result<PluginSpec, String> {
-    let json: JsonSpec = serde_json::from_str(text).map_err(|e| e.to_string())?;
+    let json: JsonSpec = engine_types::from_json(text.as_bytes()).map_err(|e| e.to_string())?;
     Ok(PluginSpec {
         address: Address::parse(json.addr.trim())?,
         tls: json.tls,
@@ -144,7 +144,7 @@ mod tests {
         std::fs::write(etc.join("bad.spec"), "nowhere").unwrap();
         std::fs::write(
             etc.join("far/far.json"),
-            r#"{"Name":"x","Addr":"https://far.example:443/plugin","TLSConfig":{"CAFile":"/ca","CertFile":"/c","KeyFile":"/k"}}"#,
+            r#"{"Name":"x","addr":"https://far.example:443/plugin","tlsConfig":{"caFile":"/ca","CertFile":"/c","KeyFile":"/k"}}"#,
         )
         .unwrap();
         let dirs = [run.clone(), etc];

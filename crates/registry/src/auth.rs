@@ -54,8 +54,8 @@ impl Credentials {
         if json.is_empty() {
             return Ok(Self::default());
         }
-        // The error of serde_json does not quote values.
-        let credentials: Self = serde_json::from_slice(&json).map_err(|error| invalid(&error))?;
+        // The error does not quote a password.
+        let credentials: Self = engine_types::from_json(&json).map_err(|error| invalid(&error))?;
         Ok(credentials.complete())
     }
 
@@ -248,6 +248,8 @@ mod tests {
         let auth = STANDARD.encode("me:a:b");
         let me = read(&format!(r#"{{"auth":"{auth}"}}"#), &STANDARD);
         assert_eq!((me.username.as_str(), me.password.as_str()), ("me", "a:b"));
+        let other_case = r#"{"Username":"me","Password":"a:b","serverAddress":null}"#;
+        assert_eq!(read(other_case, &URL_SAFE).password, "a:b");
         assert_eq!(read("{}", &URL_SAFE), Credentials::default());
         assert_eq!(
             Credentials::from_header("").unwrap(),

@@ -202,7 +202,7 @@ impl Http {
                 let body = self.body(answer, ANSWER_LIMIT).await?;
                 let failed =
                     |error| Error::Fatal(format!("unable to decode token response: {error}"));
-                serde_json::from_slice(&body).map_err(failed)
+                engine_types::from_json(&body).map_err(failed)
             }
             // Docker Hub says here that a user's password is wrong.
             false => Err(self.failure(answer).await),

@@ -67,7 +67,7 @@ impl Manifest {
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         let invalid =
             |text: &dyn std::fmt::Display| Error::Fatal(format!("invalid manifest: {text}"));
-        let raw: Raw = serde_json::from_slice(bytes).map_err(|error| invalid(&error))?;
+        let raw: Raw = engine_types::from_json(bytes).map_err(|error| invalid(&error))?;
         let manifest = match raw {
             Raw {
                 schema_version: 1, ..

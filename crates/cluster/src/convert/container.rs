@@ -171,9 +171,11 @@ fn mount_pb(m: container::Mount) -> Result<pb::Mount> {
                 nocopy: v.no_copy,
                 labels: v.labels.unwrap_or_default(),
                 driver_config: match v.driver_config {
-                    Some(d) => driver_pb(serde_json::from_value(d).map_err(|e| {
-                        Error::invalid(format!("invalid volume driver of mount: {e}"))
-                    })?),
+                    Some(d) => driver_pb(
+                        serde::Deserialize::deserialize(engine_types::GoJson(&d)).map_err(|e| {
+                            Error::invalid(format!("invalid volume driver of mount: {e}"))
+                        })?,
+                    ),
                     None => None,
                 },
                 subpath: v.subpath,

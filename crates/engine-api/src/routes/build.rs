@@ -136,7 +136,7 @@ fn json_parameter<T: DeserializeOwned + Default>(params: &Params, name: &str) ->
     let Some(text) = params.optional(name) else {
         return Ok(T::default());
     };
-    serde_json::from_str::<Option<T>>(text)
+    engine_types::from_json::<Option<T>>(text.as_bytes())
         .map(Option::unwrap_or_default)
         .map_err(|error| Error::invalid(format!("invalid value for {name}: {error}")))
 }

@@ -19,12 +19,18 @@ impl Image {
     /// Reads a stored image. Its configuration file must be valid, because it names the layers that the image needs.
     pub fn decode(bytes: &[u8]) -> serde_json::Result<Self> {
         let image: Self = serde_json::from_slice(bytes)?;
-        serde_json::from_str::<ImageFile>(&image.file)?;
+        image.parse()?;
         Ok(image)
     }
 
     pub fn parsed(&self) -> Result<ImageFile> {
-        serde_json::from_str(&self.file).doing(format!("read image {}", self.id))
+        self.parse().doing(format!("read image {}", self.id))
+    }
+
+    /// Reads keys in any case, as Docker does. Earlier versions skipped keys in another case, and
+    /// so may have stored an image with a wrong value under such a key.
+    fn parse(&self) -> serde_json::Result<ImageFile> {
+        engine_types::from_json(self.file.as_bytes()).or_else(|_| serde_json::from_str(&self.file))
     }
 }
 
@@ -83,5 +89,21 @@ pub(crate) fn architecture() -> &'static str {
         "x86" => "386",
         "powerpc64" => "ppc64le",
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_an_images_configuration_are_read_in_any_case() {
+        let user = |file: &str| {
+            let stored = serde_json::json!({"file": file, "tagged": Time::default()});
+            let image = Image::decode(stored.to_string().as_bytes()).unwrap();
+            image.parsed().unwrap().config.unwrap().user
+        };
+        assert_eq!(user(r#"{"Config": {"user": "nobody"}}"#), "nobody");
+        assert_eq!(user(r#"{"config": {"User": "old", "cmd": 5}}"#), "old");
     }
 }

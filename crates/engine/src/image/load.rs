@@ -154,7 +154,7 @@ impl Archive<'_> {
     }
 
     fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
-        serde_json::from_str(&self.text(path)?)
+        engine_types::from_json(self.text(path)?.as_bytes())
             .map_err(|error| Error::invalid(format!("invalid archive: {path}: {error}")))
     }
 
@@ -220,7 +220,7 @@ impl Archive<'_> {
 
     fn image(&self, config: &str, layers: &[String], names: &[String]) -> Result<Found> {
         let file = self.text(config)?;
-        let parsed: ImageFile = serde_json::from_str(&file)
+        let parsed: ImageFile = engine_types::from_json(file.as_bytes())
             .map_err(|error| Error::invalid(format!("invalid archive: {config}: {error}")))?;
         let diff_ids = &parsed.rootfs.diff_ids;
         if diff_ids.len() != layers.len() {

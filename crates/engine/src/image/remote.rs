@@ -76,7 +76,7 @@ impl Engine {
                     .await
                     .map_err(failure)?;
                 let file: ImageFile =
-                    serde_json::from_slice(&file).doing("read the image's configuration")?;
+                    engine_types::from_json(&file).doing("read the image's configuration")?;
                 vec![Platform {
                     architecture: file.architecture,
                     os: file.os,

@@ -161,7 +161,7 @@ pub(crate) fn find(requests: &[Value], dirs: &[PathBuf]) -> Result<Edits> {
     let mut used: Vec<&Path> = Vec::new();
     let mut missing = Vec::new();
     for request in requests {
-        let request = Request::deserialize(request)
+        let request = Request::deserialize(engine_types::GoJson(request))
             .map_err(|error| Error::invalid(format!("invalid device request: {error}")))?;
         for name in request.names(&specs)? {
             let Some((spec, device)) = lookup(&specs, &name)? else {
@@ -244,9 +244,10 @@ fn parse(path: &Path, is_yaml: bool) -> Result<Spec, String> {
         return Err(format!("not a file of at most {MAX_FILE} bytes"));
     }
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    match is_yaml {
-        true => serde_saphyr::from_str(&text).map_err(|error| error.to_string()),
-        false => serde_json::from_str(&text).map_err(|error| error.to_string()),
+    if is_yaml {
+        serde_saphyr::from_str(&text).map_err(|error| error.to_string())
+    } else {
+        engine_types::from_json(text.as_bytes()).map_err(|error| error.message)
     }
 }
 

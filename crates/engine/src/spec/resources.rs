@@ -126,14 +126,19 @@ fn block_io(resources: &Resources) -> Result<Map<String, Value>> {
             .iter()
             .flatten()
             .map(|row| {
-                let path = row["Path"].as_str().unwrap_or_default();
+                // Docker reads keys in any case.
+                let field = |name: &str| {
+                    let mut fields = row.as_object()?.iter();
+                    Some(fields.find(|(key, _)| key.eq_ignore_ascii_case(name))?.1)
+                };
+                let path = field("Path").and_then(Value::as_str).unwrap_or_default();
                 let device = std::fs::metadata(path).map_err(|error| {
                     Error::invalid(format!("invalid block device {path:?}: {error}"))
                 })?;
                 Ok(json!({
                     "major": rustix::fs::major(device.rdev()),
                     "minor": rustix::fs::minor(device.rdev()),
-                    to: row[from],
+                    to: field(from),
                 }))
             })
             .collect::<Result<Vec<_>>>()?;

@@ -172,11 +172,13 @@ impl Volumes {
         }
         let subpath = subpath(&options.subpath).map_err(invalid)?;
         let driver = options.driver_config.unwrap_or_default();
+        let driver: engine_types::swarm::Driver =
+            serde::Deserialize::deserialize(engine_types::GoJson(&driver))
+                .map_err(|error| Error::invalid(format!("invalid options of a volume: {error}")))?;
         let request = CreateRequest {
             name: mount.source.clone(),
-            driver: driver["Name"].as_str().unwrap_or_default().to_owned(),
-            driver_opts: serde_json::from_value(driver["Options"].clone())
-                .map_err(|error| Error::invalid(format!("invalid options of a volume: {error}")))?,
+            driver: driver.name,
+            driver_opts: driver.options,
             labels: options.labels,
         };
         let mut mounted = self.volume(request, target, !mount.read_only, "z")?;
