@@ -103,9 +103,17 @@ fn build_steps_are_confined_like_containers() {
         container.starts_with(REFUSED) && container.ends_with("\nlo"),
         "{container}"
     );
-    let dockerfile = "FROM probe\nRUN --network=host sh /report >/seen\n";
-    std::fs::write(format!("{dir}/Dockerfile"), dockerfile).unwrap();
-    host.ok(&format!("docker build --network none -t built {dir}"));
+    let build = |flag: &str| {
+        let dockerfile = format!("FROM probe\nRUN {flag} sh /report >/seen\n");
+        std::fs::write(format!("{dir}/Dockerfile"), dockerfile).unwrap();
+        host.sh(&format!("docker build --network none -t built {dir}"))
+    };
+    let mut built = build("--network=host");
+    // Old versions of buildah refuse the flag.
+    if built.stderr.contains("RUN only supports the --mount flag") {
+        built = build("");
+    }
+    assert_eq!(built.status, 0, "{}", built.stderr);
     assert_eq!(
         host.ok("docker run --rm --network none built cat /seen"),
         container

@@ -10,11 +10,13 @@ fn other_users_reach_no_volume_and_no_image() {
     let dir = host.dir().display().to_string();
     host.ok("docker run --rm --network none -v db:/db busybox sh -c 'echo rows >/db/table'");
     run(&host, "app", "--user 1000 -v db:/db");
-    let program = host.ok(&format!("ls {dir}/data/layers/*/diff/bin/busybox"));
+    let program = host.ok(&format!(
+        "cd {dir} && chmod 711 . && ls data/layers/*/diff/bin/busybox"
+    ));
     let nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups";
     let reachable = || {
-        let paths = format!("{dir}/data/volumes/db/_data/table {program} {dir}/exec/mounts/.");
-        host.sh(&format!("{nobody} ls -d {paths}"))
+        let paths = format!("data/volumes/db/_data/table {program} exec/mounts/.");
+        host.sh(&format!("cd {dir} && {nobody} ls -d {paths}"))
             .stdout
             .lines()
             .count()
