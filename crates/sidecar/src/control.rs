@@ -1,7 +1,11 @@
 //! The protocol between the daemon and a process: one JSON value per line.
 //!
-//! The process first sends the [`FileId`](crate::FileId) of its executable. The daemon then sends configurations, and the
-//! process answers each with its status or with an error message. A status must not be a string.
+//! The process first sends a [`Greeting`]. The daemon then sends configurations, and the process
+//! answers each with its status or with an error message, also one that it does not understand. A
+//! status must not be a string.
+//!
+//! A daemon configures only processes of its own executable. To those of another release, it sends
+//! nothing but the default configuration, which stops them.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -12,7 +16,34 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::process::program;
+use crate::process::{FileId, program};
+
+/// The version of the protocol.
+pub(crate) const VERSION: u64 = 1;
+
+/// An array: the two numbers that identify the process's executable, then the version of its
+/// protocol unless that is 1. Further elements are ignored.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Greeting(Vec<serde_json::Value>);
+
+impl Greeting {
+    fn own() -> io::Result<Self> {
+        let (device, inode) = program()?;
+        Ok(Self(vec![device.into(), inode.into()]))
+    }
+
+    fn number(&self, position: usize) -> Option<u64> {
+        self.0.get(position)?.as_u64()
+    }
+
+    pub fn program(&self) -> Option<FileId> {
+        self.number(0).zip(self.number(1))
+    }
+
+    pub fn version(&self) -> u64 {
+        self.number(2).unwrap_or(1)
+    }
+}
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
@@ -90,11 +121,15 @@ impl Control {
             tokio::select! {
                 connected = self.listener.accept() => {
                     let mut next = Connection::new(connected?.0);
-                    let sent = next.send(&program()?).await;
+                    let sent = next.send(&Greeting::own()?).await;
                     self.daemon = sent.is_ok().then_some(next);
                 }
                 configuration = request => match configuration {
                     Ok(configuration) => return Ok(configuration),
+                    Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                        let error = format!("the process does not know this message: {error}");
+                        self.answer::<()>(Err(error)).await;
+                    }
                     Err(_) => self.daemon = None,
                 }
             }
@@ -112,5 +147,34 @@ impl Control {
         {
             self.daemon = None;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unknown_message_is_answered_and_the_connection_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("socket");
+        let mut control = Control {
+            listener: UnixListener::bind(&socket).unwrap(),
+            daemon: None,
+        };
+        let daemon = async {
+            let mut process = Connection::new(UnixStream::connect(&socket).await.unwrap());
+            // Daemons that know no versions read exactly two numbers.
+            assert_eq!(
+                process.receive::<FileId>().await.unwrap(),
+                program().unwrap()
+            );
+            process.send(&"drain").await.unwrap();
+            let answer: String = process.receive().await.unwrap();
+            assert!(answer.contains("does not know this message"), "{answer}");
+            process.send(&7).await.unwrap();
+        };
+        let (configuration, ()) = tokio::join!(control.next::<u32>(), daemon);
+        assert_eq!(configuration.unwrap(), 7);
     }
 }

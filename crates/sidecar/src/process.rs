@@ -5,7 +5,18 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use rustix::process::Pid;
 use tokio::process::Command;
+
+/// The environment variable with the id of the process that a new one replaces.
+pub(crate) const PREDECESSOR: &str = "PONTOON_PREDECESSOR";
+
+/// The process that this one replaces in an upgrade. It runs until this one has answered its first
+/// configuration. The daemon repeats that configuration when the predecessor has stopped working.
+pub fn predecessor() -> Option<Pid> {
+    let id = std::env::var(PREDECESSOR).ok()?.parse().ok();
+    Pid::from_raw(id.filter(|id| *id > 0)?)
+}
 
 /// Device and inode number, which identify a file.
 pub type FileId = (u64, u64);

@@ -12,14 +12,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use crate::control::{Answer, Connection};
-use crate::process::{FileId, command, program};
+use crate::control::{Answer, Connection, Greeting, VERSION};
+use crate::process::{PREDECESSOR, command, program};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -49,6 +49,7 @@ where
             arguments,
             configuration: C::default(),
             process: None,
+            outdated: None,
         };
         tokio::spawn(supervision.run(requests));
         Self(sender)
@@ -75,6 +76,8 @@ struct Supervision<C> {
     arguments: Vec<OsString>,
     configuration: C,
     process: Option<Process>,
+    /// A process of another release, which works until its successor does.
+    outdated: Option<Process>,
 }
 
 impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
@@ -117,11 +120,12 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
 
     async fn configure<S: Default + DeserializeOwned>(&mut self, configuration: &C) -> Result<S> {
         let name = self.name;
-        let mut outdated = None;
-        if self.process.is_none() {
+        if self.process.is_none() && self.outdated.is_none() {
             match Process::connect(&self.socket, None).await {
-                Ok(process) if process.program == program()? => self.process = Some(process),
-                Ok(process) => outdated = Some(process),
+                Ok(process) if process.greeting.program() == Some(program()?) => {
+                    self.process = Some(process)
+                }
+                Ok(process) => self.outdated = Some(process),
                 Err(error) => debug!(%error, "cannot connect to a {name} process"),
             }
         }
@@ -140,10 +144,14 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             status = answer.map_err(anyhow::Error::msg)?;
             self.process = Some(process);
         }
-        if let Some(mut outdated) = outdated
-            && let Err(error) = outdated.configure::<S>(&C::default()).await
-        {
-            warn!(%error, "a {name} process from before the upgrade is still running");
+        if let Some(outdated) = self.outdated.take() {
+            if let Err(error) = outdated.stop(&C::default()).await {
+                warn!(%error, "a {name} process from before the upgrade is still running");
+            }
+            if let Some(process) = &mut self.process {
+                let answer = process.configure(configuration).await?;
+                status = answer.map_err(anyhow::Error::msg)?;
+            }
         }
         Ok(status)
     }
@@ -153,7 +161,9 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             // The file may be left over from a process that has ended.
             let _ = std::fs::remove_file(&self.socket);
             let control = OwnedFd::from(UnixListener::bind(&self.socket)?);
+            let predecessor = self.outdated.as_ref().and_then(|process| process.id);
             let child = command(&self.arguments)
+                .envs(predecessor.map(|id| (PREDECESSOR, id.as_raw_nonzero().to_string())))
                 .stdin(control)
                 .stdout(Stdio::null())
                 .spawn()?;
@@ -167,7 +177,7 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
 struct Process {
     connection: Connection,
     id: Option<Pid>,
-    program: FileId,
+    greeting: Greeting,
 }
 
 impl Process {
@@ -181,10 +191,21 @@ impl Process {
         let mut process = Self {
             connection: Connection::new(stream),
             id: id.and_then(Pid::from_raw).filter(|id| *id != getpid()),
-            program: FileId::default(),
+            greeting: Greeting::default(),
         };
-        process.program = process.receive().await?;
+        process.greeting = process.receive().await?;
         Ok(process)
+    }
+
+    /// Stops a process of another release: by its `idle` configuration, or by a signal if it speaks
+    /// a newer protocol.
+    async fn stop(mut self, idle: &impl Serialize) -> io::Result<()> {
+        if self.greeting.version() <= VERSION {
+            let answer = self.configure::<IgnoredAny>(idle).await?;
+            return answer.map(drop).map_err(io::Error::other);
+        }
+        let id = self.id.ok_or(io::ErrorKind::NotFound)?;
+        Ok(kill_process(id, Signal::TERM)?)
     }
 
     /// Kills the process if it does not answer: it would stand in the way of the next one.
@@ -222,6 +243,37 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
 
     use super::*;
+
+    /// A process that is not connected itself, and the test's end of the connection.
+    async fn greeted(greeting: &str) -> (Process, Connection, std::process::Child) {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("socket");
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let child = std::process::Command::new("sleep").arg("20").spawn();
+        let child = child.unwrap();
+        let greet = async {
+            let mut daemon = Connection::new(listener.accept().await.unwrap().0);
+            let greeting: serde_json::Value = greeting.parse().unwrap();
+            daemon.send(&greeting).await.unwrap();
+            daemon
+        };
+        let (process, daemon) = tokio::join!(Process::connect(&socket, Some(child.id())), greet);
+        (process.unwrap(), daemon, child)
+    }
+
+    #[tokio::test]
+    async fn processes_of_older_and_newer_releases_are_stopped() {
+        let (older, mut daemon, mut child) = greeted("[1,2]").await;
+        daemon.send(&["a status of another shape"]).await.unwrap();
+        older.stop(&None::<u8>).await.unwrap();
+        assert_eq!(daemon.receive::<Option<u8>>().await.unwrap(), None);
+        child.kill().unwrap();
+        assert_eq!(child.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
+
+        let (newer, _daemon, mut child) = greeted(r#"[1,2,2,{"more":true}]"#).await;
+        newer.stop(&None::<u8>).await.unwrap();
+        assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_does_not_answer_is_killed() {
