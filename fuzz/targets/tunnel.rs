@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use tunnel::fuzzing::Tunnel;
-use tunnel::{Association, Framing, Mesh, Peer, Plain};
+use tunnel::{Association, Framing, KeyKind, Mesh, PairKey, Peer, Plain};
 
 const VXLAN_PORT: u16 = 6784;
 const OWN: Ipv4Addr = Ipv4Addr::new(240, 67, 0, 1);
@@ -51,10 +51,16 @@ pub fn mesh(data: &[u8]) {
     let config = Framing::Mesh(Mesh {
         address: OWN,
         counter: dir.path().join("counter"),
+        control_port: 6783,
         peers: vec![Peer {
             address: OTHER,
-            send: Association::in_mesh(OWN, OTHER, [8; 36]),
-            receive: keys.clone(),
+            keys: [
+                (KeyKind::Shared, 7),
+                (KeyKind::Session, 9),
+                (KeyKind::Session, 11),
+            ]
+            .map(|(kind, n)| PairKey::new(kind, [OWN, OTHER], [[n + 1; 36], [n; 36]]))
+            .into(),
             endpoints: [from].into(),
         }],
     });

@@ -75,6 +75,8 @@ pub struct MeshHost {
     /// Microseconds until it answers; 0 if that is unknown.
     #[serde(rename = "RoundTripMicroseconds")]
     pub round_trip_us: u64,
+    /// The kind of key that encrypts packets to it: `session`, `password`, or none yet.
+    pub keys: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

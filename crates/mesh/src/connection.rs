@@ -1,23 +1,26 @@
 //! Messages between two hosts over TLS: a length, and JSON.
+//!
+//! Unknown fields and unknown kinds of messages are ignored. [`Hello::protocol`] says which kinds a
+//! host answers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures_util::{SinkExt as _, StreamExt as _};
-use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
+use crate::handshake::{Stream, Tls, explain, export};
 use crate::host_id::HostId;
 use crate::member::Wanted;
 use crate::records::Records;
-use crate::secret::{SERVER_NAME, Tls, is_other_password};
 
+/// The version of the protocol. 2 has the handshake by proofs, and session keys.
+pub const PROTOCOL: u32 = 2;
 /// Longest message. The records of a thousand hosts and networks need a tenth of it.
 const MAX_MESSAGE: usize = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,9 +43,30 @@ pub enum Message {
     Answer { granted: bool, records: Records },
 }
 
+impl Message {
+    const KINDS: [&str; 6] = ["Hello", "Refused", "Records", "Give", "TakeOver", "Answer"];
+
+    /// Returns `None` for a kind of message that only newer releases know.
+    pub fn decode(bytes: &[u8]) -> serde_json::Result<Option<Self>> {
+        serde_json::from_slice(bytes).map(Some).or_else(|error| {
+            let message: serde_json::Value = serde_json::from_slice(bytes)?;
+            let is_kind = |kind: &&str| message == *kind || message.get(kind).is_some();
+            if Self::KINDS.iter().any(is_kind) {
+                return Err(error);
+            }
+            Ok(None)
+        })
+    }
+}
+
 /// How a host introduces itself.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Hello {
+    /// The newest version of the protocol that the sender speaks.
+    #[serde(default = "first_protocol")]
+    pub protocol: u32,
+    /// The connection is only for a new packet key. This is the generation of the sender's last.
+    pub key_generation: Option<u64>,
     pub id: HostId,
     /// See [`crate::records::Host::started`].
     pub started: u64,
@@ -51,36 +75,33 @@ pub struct Hello {
     pub your_address: SocketAddr,
 }
 
+fn first_protocol() -> u32 {
+    1
+}
+
 pub struct Connection {
-    frames: Framed<TlsStream<TcpStream>, LengthDelimitedCodec>,
+    frames: Framed<Stream, LengthDelimitedCodec>,
     /// When the last message arrived.
     heard: Instant,
 }
 
 impl Connection {
-    pub async fn connect(address: SocketAddr, tls: &Tls) -> Result<Self> {
-        let connect = async {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            let name = ServerName::try_from(SERVER_NAME)?;
-            let connector = TlsConnector::from(tls.client.clone());
-            let stream = connector.connect(name, stream).await;
-            Ok(Self::new(stream.map_err(explain)?.into()))
-        };
-        let connected = timeout(CONNECT_TIMEOUT, connect).await;
-        connected.context("no answer")?
+    pub async fn connect(address: SocketAddr, tls: &Tls, allow_protocol_1: bool) -> Result<Self> {
+        let stream = timeout(CONNECT_TIMEOUT, tls.connect(address, allow_protocol_1)).await;
+        Ok(Self::new(stream.context("no answer")??))
     }
 
-    pub async fn accept(stream: TcpStream, tls: &Tls) -> Result<Self> {
-        stream.set_nodelay(true)?;
-        let accept = TlsAcceptor::from(tls.server.clone()).accept(stream);
-        let stream = timeout(CONNECT_TIMEOUT, accept)
-            .await
-            .context("no answer")?;
-        Ok(Self::new(stream.map_err(explain)?.into()))
+    pub async fn accept(stream: TcpStream, tls: &Tls, allow_protocol_1: bool) -> Result<Self> {
+        let stream = timeout(CONNECT_TIMEOUT, tls.accept(stream, allow_protocol_1)).await;
+        Ok(Self::new(stream.context("no answer")??))
     }
 
-    fn new(stream: TlsStream<TcpStream>) -> Self {
+    /// A secret for packet keys, which only the two ends of this connection know.
+    pub fn packet_secret(&self) -> Result<[u8; 32]> {
+        export(self.frames.get_ref(), "packets")
+    }
+
+    fn new(stream: Stream) -> Self {
         let codec = LengthDelimitedCodec::builder()
             .max_frame_length(MAX_MESSAGE)
             .new_codec();
@@ -98,20 +119,41 @@ impl Connection {
 
     /// Can be cancelled without losing a message.
     pub async fn receive(&mut self) -> Result<Message> {
-        let frame = timeout_at(self.heard + SILENCE_TIMEOUT, self.frames.next()).await;
-        let frame = frame.context("the host has stopped answering")?;
-        self.heard = Instant::now();
-        match frame {
-            Some(frame) => Ok(serde_json::from_slice(&frame.map_err(explain)?)?),
-            None => bail!("the host has closed the connection"),
+        loop {
+            let frame = timeout_at(self.heard + SILENCE_TIMEOUT, self.frames.next()).await;
+            let frame = frame.context("the host has stopped answering")?;
+            self.heard = Instant::now();
+            let Some(frame) = frame else {
+                bail!("the host has closed the connection");
+            };
+            if let Some(message) = Message::decode(&frame.map_err(explain)?)? {
+                return Ok(message);
+            }
         }
     }
 }
 
-/// Says it plainly if the passwords differ.
-fn explain(error: std::io::Error) -> anyhow::Error {
-    match is_other_password(&error) {
-        true => anyhow::anyhow!("it has another mesh password"),
-        false => error.into(),
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handshake::tests::{listen, tls};
+
+    #[tokio::test]
+    async fn unknown_messages_and_fields_do_not_end_a_connection() {
+        let ((listener, address), tls) = (listen().await, tls(1));
+        let accept = async { Connection::accept(listener.accept().await?.0, &tls, false).await };
+        let (here, there) = tokio::join!(accept, Connection::connect(address, &tls, false));
+        let (mut here, mut there) = (here.unwrap(), there.unwrap());
+        for message in [
+            r#""Dance""#,
+            r#"{"Sing":{"loud":true}}"#,
+            r#"{"Hello":{"id":7,"started":1,"name":"h","your_address":"192.0.2.1:1","mood":2}}"#,
+            r#"{"Give":"damaged"}"#,
+        ] {
+            there.frames.send(Bytes::from(message)).await.unwrap();
+        }
+        let hello = here.receive().await.unwrap();
+        assert!(matches!(hello, Message::Hello(Hello { protocol: 1, .. })));
+        assert!(here.receive().await.is_err());
     }
 }

@@ -15,11 +15,12 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
+use crate::address::address;
 use crate::connection::Message;
 use crate::links::ask;
 use crate::member::{Denied, Wanted};
 use crate::new_network::new_network;
-use crate::node::{Node, address};
+use crate::node::Node;
 use crate::records::Records;
 use crate::running::Running;
 use crate::underlay::MTU;

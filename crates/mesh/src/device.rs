@@ -8,7 +8,7 @@ use netstate::nft::{
 };
 use netstate::{BridgePort, Link, LinkKind, Ns, Row};
 
-use crate::node::{VXLAN_PORT, subnet};
+use crate::address::{VXLAN_PORT, subnet};
 
 pub const DEVICE: &str = "mesh0";
 const UDP: u8 = 17;

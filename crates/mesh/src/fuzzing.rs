@@ -34,7 +34,10 @@ impl Host {
     /// Handles a message of host 2.
     pub fn handle(&mut self, message: &[u8]) -> Result<()> {
         let peer = HostId(2);
-        match serde_json::from_slice(message)? {
+        let Some(message) = Message::decode(message)? else {
+            return Ok(());
+        };
+        match message {
             Message::Records(news) | Message::Answer { records: news, .. } => {
                 self.known.note(&news);
                 self.member.learn(peer, news, 7)?;

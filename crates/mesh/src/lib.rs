@@ -15,7 +15,9 @@
 //! ```
 //!
 //! * **All hosts know all hosts and networks.** They send each other what the other one lacks (`records`), over connections that
-//!   both sides prove the password for (`secret`).
+//!   both sides prove the password for (`handshake`).
+//! * **Packet keys come from TLS connections** between each two hosts, and are replaced every ten
+//!   minutes (`keyring`, `rekey`).
 //! * **Each host gives out its own addresses only.** A new network's addresses are divided among the hosts that are connected. A
 //!   host that needs more asks others for some of theirs (`ring`, `member`). So no address is given out twice, however the hosts
 //!   are separated.
@@ -30,19 +32,25 @@
 //! This crate does not encrypt or relay packets (`tunnel` does), and does not know containers (`cnm` does).
 #![forbid(unsafe_code)]
 
+mod address;
 mod check;
 mod connection;
 mod control_plane;
 mod device;
+mod extensible;
 pub mod fuzzing;
+mod handshake;
 mod host_id;
+mod keyring;
 mod known;
 mod links;
 mod member;
 mod mesh;
 mod new_network;
 mod node;
+mod password;
 mod records;
+mod rekey;
 mod ring;
 mod running;
 mod secret;
@@ -55,5 +63,5 @@ mod tests;
 mod underlay;
 mod upkeep;
 
+pub use address::PORT;
 pub use mesh::{Config, Mesh};
-pub use node::PORT;

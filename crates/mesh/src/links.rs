@@ -14,11 +14,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{debug, info, warn};
 
+use crate::address::{PORT, address};
 use crate::connection::{Connection, Hello, Message};
 use crate::host_id::HostId;
 use crate::known::Known;
-use crate::node::{Node, PORT, address};
+use crate::node::Node;
 use crate::records::Records;
+use crate::rekey;
 
 const SIGN_OF_LIFE: Duration = Duration::from_secs(4);
 const FIRST_RETRY: Duration = Duration::from_millis(500);
@@ -59,7 +61,8 @@ pub async fn listen(node: Arc<Node>, listener: TcpListener) {
             // The listener sees IPv4 addresses as IPv6 ones.
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             let served = async {
-                let connection = Connection::accept(stream, &node.tls).await?;
+                let has_old_hosts = node.records().has_old_hosts();
+                let connection = Connection::accept(stream, &node.tls, has_old_hosts).await?;
                 serve(&node, connection, from).await
             };
             (from.ip(), served.await)
@@ -75,26 +78,25 @@ async fn serve(node: &Arc<Node>, mut connection: Connection, from: SocketAddr) -
         let reason = "this host has been removed from the mesh".to_owned();
         return connection.send(&Message::Refused(reason)).await;
     }
-    connection.send(&hello(node, from)).await?;
+    let hello = node.hello(from);
+    if let Some(generation) = peer.key_generation {
+        return rekey::answer(node, connection, hello, (peer.id, generation)).await;
+    }
+    connection.send(&Message::Hello(hello)).await?;
     // Behind a NAT, the others know this host by another address than it does itself.
     let _contact = node.add_contact(peer.id, peer.your_address);
     exchange(node, connection, &peer).await
 }
 
-fn hello(node: &Node, your_address: SocketAddr) -> Message {
-    let own = node.own_record();
-    Message::Hello(Hello {
-        id: node.id,
-        started: own.started,
-        name: own.name,
-        your_address,
-    })
-}
-
 /// Connects to a host. Returns what that says, with the address by which it sees this one.
 async fn connect(node: &Node, address: SocketAddr) -> Result<(Connection, Hello)> {
-    let mut connection = Connection::connect(address, &node.tls).await?;
-    connection.send(&hello(node, address)).await?;
+    let records = node.records();
+    // A host that knows no other one yet may be joining a mesh of older hosts.
+    let allow_protocol_1 = records.has_old_hosts() || records.hosts.len() == 1;
+    let mut connection = Connection::connect(address, &node.tls, allow_protocol_1).await?;
+    connection
+        .send(&Message::Hello(node.hello(address)))
+        .await?;
     match connection.receive().await? {
         Message::Hello(mut peer) => {
             peer.your_address.set_port(PORT);
@@ -110,7 +112,7 @@ async fn connect(node: &Node, address: SocketAddr) -> Result<(Connection, Hello)
 
 /// Tells another host what it does not know yet, learns from it and answers it, until the connection fails.
 async fn exchange(node: &Arc<Node>, mut connection: Connection, peer: &Hello) -> Result<()> {
-    debug!(host = peer.name, "connected to a mesh host");
+    debug!(host = peer.name, peer.protocol, "connected to a mesh host");
     let mut records = node.follow_records();
     let mut known = Known::default();
     let mut sign_of_life = interval(SIGN_OF_LIFE);
@@ -217,7 +219,7 @@ pub async fn follow_named(node: Arc<Node>, host: String) {
     }
 }
 
-/// Keeps connections to all other members, through the tunnel. Of two hosts, the one with the lower id connects.
+/// Keeps connections to all other members, through the tunnel, and packet keys with them.
 pub async fn follow_members(node: Arc<Node>) {
     let mut records = node.follow_records();
     let mut tasks = JoinSet::new();
@@ -225,7 +227,7 @@ pub async fn follow_members(node: Arc<Node>) {
     loop {
         let members: BTreeMap<_, _> = {
             let records = records.borrow_and_update();
-            let others = records.members().filter(|(id, _)| *id > node.id);
+            let others = records.members().filter(|(id, _)| *id != node.id);
             others
                 .map(|(id, host)| ((id, host.number), host.name.clone()))
                 .collect()
@@ -238,9 +240,11 @@ pub async fn follow_members(node: Arc<Node>) {
             stays
         });
         for ((id, number), name) in members {
-            followed
-                .entry((id, number))
-                .or_insert_with(|| tasks.spawn(follow_member(node.clone(), id, number, name)));
+            followed.entry((id, number)).or_insert_with(|| {
+                let keys = rekey::keep_fresh(node.clone(), id, number);
+                let connection = follow_member(node.clone(), id, number, name);
+                tasks.spawn(async { tokio::join!(keys, connection) })
+            });
         }
         while tasks.try_join_next().is_some() {}
         if records.changed().await.is_err() {
@@ -250,6 +254,10 @@ pub async fn follow_members(node: Arc<Node>) {
 }
 
 async fn follow_member(node: Arc<Node>, host: HostId, number: u16, name: String) {
+    // Of two hosts, the one with the lower id connects.
+    if host < node.id {
+        return;
+    }
     let mut pause = FIRST_RETRY;
     loop {
         let followed = async {

@@ -160,6 +160,7 @@ impl Member {
             rings: rings.collect(),
             network,
             removed: false,
+            original: None,
         };
         let id = record.network.id.clone();
         self.records.networks.insert(id, record);

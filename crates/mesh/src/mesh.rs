@@ -16,14 +16,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::warn;
+use tunnel::KeyKind;
 
+use crate::address::address;
 use crate::control_plane::MeshControlPlane;
-use crate::host_id::HostId;
-use crate::node::address;
-use crate::records::Records;
+use crate::password;
 use crate::running::{Running, Surroundings, Tasks};
-use crate::secret::Secret;
-use crate::state_file;
+use crate::state_file::{self, Identity};
 
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -32,7 +31,9 @@ pub struct Config {
     pub dir: PathBuf,
     /// Hosts to join the mesh through: names or addresses, with or without a port.
     pub hosts: Vec<String>,
-    pub password: String,
+    pub password_file: PathBuf,
+    /// Keeps the packet keys while the daemon restarts. It belongs on a file system in memory.
+    pub key_file: PathBuf,
     pub host_name: String,
     /// Subnets that new networks must not overlap.
     pub excluded: Vec<IpNet>,
@@ -54,20 +55,25 @@ impl Mesh {
         networks: cnm::Controller,
         kernel: NetState,
     ) -> Result<Self> {
-        std::fs::create_dir_all(&config.dir)
+        store::create_dirs(&config.dir, 0o700)
             .with_context(|| format!("cannot create {}", config.dir.display()))?;
         let known = state_file::load(&config.dir)?;
+        let path = &config.password_file;
+        let secret = password::read(path, known.is_some(), &config.hosts).await;
+        let secret = secret
+            .with_context(|| format!("cannot use --mesh-password-file {}", path.display()))?;
         let around = Surroundings {
             dir: config.dir,
             hosts: config.hosts,
-            secret: Secret::new(&config.password),
+            key_file: config.key_file,
+            secret,
             host_name: config.host_name,
             tunnel: Arc::new(config.tunnel),
             networks,
             kernel,
         };
-        let current = match known.unwrap_or_else(new_identity) {
-            (id, records) if records.is_removed(id) => None,
+        let current = match known.unwrap_or_else(Identity::generate) {
+            identity if identity.records.is_removed(identity.id) => None,
             identity => Some(Running::start(&around, identity).await?),
         };
         let (sender, running) = watch::channel(None);
@@ -98,8 +104,10 @@ impl Mesh {
         let paths = underlay.peers().await;
         let hosts = records.members().map(|(id, host)| {
             let address = address(host.number);
-            let path = paths.get(&address);
-            let endpoint = path.and_then(|path| path.endpoint);
+            let (path, key) = paths.get(&address).map(|(path, key)| (path, *key)).unzip();
+            let key = key.flatten();
+            // Without a key, no container's packet gets there.
+            let endpoint = path.and_then(|path| key.and(path.endpoint));
             MeshHost {
                 id: id.to_string(),
                 name: host.name.clone(),
@@ -113,6 +121,11 @@ impl Mesh {
                 endpoint: endpoint
                     .map(|endpoint| endpoint.to_string())
                     .unwrap_or_default(),
+                keys: match key {
+                    Some(KeyKind::Session) => "session".into(),
+                    Some(KeyKind::Shared) => "password".into(),
+                    Some(KeyKind::Bootstrap) | None => String::new(),
+                },
                 round_trip_us: { path.and_then(|path| path.round_trip) }
                     .map_or(0, |time| time.as_micros() as u64),
             }
@@ -150,10 +163,6 @@ impl Mesh {
     }
 }
 
-fn new_identity() -> (HostId, Records) {
-    (HostId(rand::random()), Records::default())
-}
-
 /// Joins the mesh as a new host whenever this one has lost its identity.
 async fn renew_identity(
     around: Surroundings,
@@ -185,7 +194,7 @@ async fn renew_identity(
             return;
         }
         let next = loop {
-            match Running::start(&around, new_identity()).await {
+            match Running::start(&around, Identity::generate()).await {
                 Ok(next) => break next,
                 Err(error) => {
                     let error = format!("{error:#}");

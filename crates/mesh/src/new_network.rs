@@ -8,7 +8,7 @@ use engine_types::{Error, Result, Time, id};
 use ipam::{DefaultPool, Pools};
 use ipnet::IpNet;
 
-use crate::node::VXLAN_PORT;
+use crate::address::VXLAN_PORT;
 use crate::records::Records;
 
 const MTU: &str = "com.docker.network.driver.mtu";

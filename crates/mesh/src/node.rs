@@ -1,42 +1,34 @@
 //! The state that all parts of a running mesh share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use anyhow::Result;
-use ipnet::{IpNet, Ipv4Net};
 use tokio::sync::{Notify, watch};
 
+use crate::address::{address, is_inside};
+use crate::connection::{Hello, PROTOCOL};
+use crate::handshake::Tls;
 use crate::host_id::HostId;
+use crate::keyring::Keyring;
 use crate::member::Member;
 use crate::records::{Host, Records};
-use crate::secret::{Secret, Tls};
-use crate::state_file;
-
-/// The port of both connections (TCP) and tunnel (UDP), like weave's.
-pub const PORT: u16 = 6783;
-/// The port of containers' packets between hosts, inside the tunnel.
-pub const VXLAN_PORT: u16 = 6784;
-
-/// The hosts' addresses in the mesh, which are never seen outside of the tunnel. The kernel routes them like any others, but
-/// nobody else uses them: RFC 1112 reserved the block.
-pub fn subnet() -> Ipv4Net {
-    Ipv4Net::new_assert(Ipv4Addr::new(240, 67, 0, 0), 16)
-}
-
-/// A host's address in the mesh.
-pub fn address(number: u16) -> Ipv4Addr {
-    Ipv4Addr::from(u32::from(subnet().network()) | u32::from(number))
-}
+use crate::secret::{HostKey, Secret};
+use crate::state_file::{self, Identity};
 
 pub struct Node {
     pub id: HostId,
     pub secret: Secret,
+    pub private_key: HostKey,
     pub tls: Tls,
+    keyring: Mutex<Keyring>,
+    /// There is a new session key.
+    pub new_key: Notify,
     dir: PathBuf,
-    member: tokio::sync::Mutex<Member>,
+    member: Arc<tokio::sync::Mutex<Member>>,
     records: watch::Sender<Arc<Records>>,
     lost_identity: Notify,
     contacts: Mutex<Contacts>,
@@ -50,14 +42,23 @@ struct Contacts {
 }
 
 impl Node {
-    pub fn new(dir: PathBuf, member: Member, secret: &Secret) -> Result<Self> {
+    pub fn new(
+        dir: PathBuf,
+        member: Member,
+        secret: &Secret,
+        private_key: HostKey,
+        keyring: Keyring,
+    ) -> Result<Self> {
         let (records, _) = watch::channel(Arc::new(member.records().clone()));
         Ok(Self {
             id: member.id(),
-            tls: secret.tls()?,
+            tls: Tls::new(secret)?,
+            private_key,
+            keyring: keyring.into(),
+            new_key: Notify::new(),
             secret: secret.clone(),
             dir,
-            member: member.into(),
+            member: Arc::new(member.into()),
             records,
             lost_identity: Notify::new(),
             contacts: Mutex::default(),
@@ -77,6 +78,30 @@ impl Node {
         records.hosts.get(&self.id).cloned().unwrap_or_default()
     }
 
+    /// Introduces this host to one that it reaches at, or sees at, this address.
+    pub fn hello(&self, your_address: SocketAddr) -> Hello {
+        let own = self.own_record();
+        Hello {
+            protocol: PROTOCOL,
+            key_generation: None,
+            id: self.id,
+            started: own.started,
+            name: own.name,
+            your_address,
+        }
+    }
+
+    pub fn keyring(&self) -> MutexGuard<'_, Keyring> {
+        self.keyring.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// See [`Keyring::add`].
+    pub fn add_session(&self, host: HostId, generations: [u64; 2], secret: [u8; 32]) {
+        self.keyring()
+            .add(Instant::now(), host, generations, secret);
+        self.new_key.notify_one();
+    }
+
     /// This host's address in the mesh.
     pub fn own_address(&self) -> Ipv4Addr {
         address(self.own_record().number)
@@ -94,17 +119,25 @@ impl Node {
 
     /// Changes this host's state. Changes of records are on the disk before others hear of them, or do not happen.
     pub async fn change<T>(&self, change: impl FnOnce(&mut Member) -> T) -> Result<T> {
-        let mut member = self.member.lock().await;
+        let mut member = self.member.clone().lock_owned().await;
         let result = change(&mut member);
         if *member.records() != **self.records.borrow() {
-            let records = Arc::new(member.records().clone());
-            let (dir, id, saved) = (self.dir.clone(), self.id, records.clone());
-            let save = move || state_file::save(&dir, id, &saved);
-            if let Err(error) = tokio::task::spawn_blocking(save).await? {
-                member.restore(Records::clone(&self.records.borrow()));
-                return Err(error);
-            }
-            self.records.send_replace(records);
+            let identity = Identity {
+                id: self.id,
+                private_key: self.private_key.clone(),
+                records: member.records().clone(),
+            };
+            let (dir, published) = (self.dir.clone(), self.records.clone());
+            // It keeps the lock and runs to its end, even if the caller is cancelled.
+            let commit = move || {
+                let saved = state_file::save(&dir, &identity);
+                match &saved {
+                    Ok(()) => drop(published.send_replace(Arc::new(identity.records))),
+                    Err(_) => member.restore(Records::clone(&published.borrow())),
+                }
+                saved.map(|()| member)
+            };
+            member = tokio::task::spawn_blocking(commit).await??;
         }
         if member.lost_identity().is_some() {
             self.lost_identity.notify_one();
@@ -151,11 +184,6 @@ impl Node {
             .filter(|address| !is_inside(address.ip()))
             .collect()
     }
-}
-
-/// Whether this is an address in the mesh.
-pub fn is_inside(address: IpAddr) -> bool {
-    IpNet::V4(subnet()).contains(&address)
 }
 
 pub struct Contact {

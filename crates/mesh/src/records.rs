@@ -7,10 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use cnm::SharedNetwork;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::ser::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 
+use crate::extensible::{UnknownFields, readable};
 use crate::host_id::HostId;
 use crate::ring::Ring;
+use crate::secret::PublicKey;
 
 /// Only the host itself changes its record, except that others can remove it. Of two versions, the greater one is right.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,23 +35,71 @@ pub struct Host {
     pub number: u16,
     /// Where its tunnel may be reached.
     pub endpoints: BTreeSet<SocketAddr>,
+    /// Hosts of protocol 1 have none, and drop it from the records that they pass on. New fields go
+    /// last, so that all releases choose the same of two records.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_key: Option<PublicKey>,
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Network {
     pub network: SharedNetwork,
     /// One for each subnet.
     pub rings: Vec<Ring>,
     /// The network has been removed; its record stays, so that no host brings it back.
     pub removed: bool,
+    /// The record as it arrived, if it has fields that this release does not know, at any depth.
+    pub original: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct KnownFields {
+    network: SharedNetwork,
+    rings: Vec<Ring>,
+    removed: bool,
+}
+
+impl Serialize for Network {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let known = KnownFields {
+            network: self.network.clone(),
+            rings: self.rings.clone(),
+            removed: self.removed,
+        };
+        let Some(original) = &self.original else {
+            return known.serialize(serializer);
+        };
+        let known = serde_json::to_vec(&known).map_err(S::Error::custom)?;
+        let all = store::json::keep_unknown::<KnownFields>(known, original.as_bytes());
+        let all: Value = serde_json::from_slice(&all).map_err(S::Error::custom)?;
+        all.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Network {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let all = Value::deserialize(deserializer)?;
+        let known = KnownFields::deserialize(&all).map_err(D::Error::custom)?;
+        let is_known = serde_json::to_value(&known).is_ok_and(|known| known == all);
+        Ok(Self {
+            network: known.network,
+            rings: known.rings,
+            removed: known.removed,
+            original: (!is_known).then(|| all.to_string()),
+        })
+    }
 }
 
 /// Everything that hosts tell each other.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Records {
+    #[serde(deserialize_with = "readable")]
     pub hosts: BTreeMap<HostId, Host>,
     /// By network id.
+    #[serde(deserialize_with = "readable")]
     pub networks: BTreeMap<String, Network>,
 }
 
@@ -62,6 +115,8 @@ impl Records {
                 Some(ours) if !theirs.removed => {
                     let pairs = ours.rings.iter_mut().zip(&theirs.rings);
                     pairs.for_each(|(ours, theirs)| ours.merge(theirs));
+                    // Ours may have come through a host that drops unknown fields.
+                    ours.original = theirs.original.or(ours.original.take());
                 }
                 _ => drop(self.networks.insert(id, theirs)),
             }
@@ -95,6 +150,11 @@ impl Records {
     pub fn members(&self) -> impl Iterator<Item = (HostId, &Host)> {
         let members = self.hosts.iter().filter(|(_, host)| !host.removed);
         members.map(|(id, host)| (*id, host))
+    }
+
+    /// Whether a member speaks only protocol 1, as far as this host knows.
+    pub fn has_old_hosts(&self) -> bool {
+        self.members().any(|(_, host)| host.public_key.is_none())
     }
 
     pub fn is_removed(&self, host: HostId) -> bool {

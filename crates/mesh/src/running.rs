@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
@@ -13,11 +13,12 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use crate::host_id::HostId;
+use crate::address::PORT;
+use crate::keyring::Keyring;
 use crate::member::Member;
-use crate::node::{Node, PORT};
-use crate::records::Records;
+use crate::node::Node;
 use crate::secret::Secret;
+use crate::state_file::Identity;
 use crate::underlay::Underlay;
 use crate::{links, upkeep};
 
@@ -25,6 +26,8 @@ use crate::{links, upkeep};
 pub struct Surroundings {
     /// `<data-root>/mesh`
     pub dir: PathBuf,
+    /// See [`crate::Config::key_file`].
+    pub key_file: PathBuf,
     /// Hosts to join the mesh through, each with its port.
     pub hosts: Vec<String>,
     pub secret: Secret,
@@ -46,14 +49,14 @@ pub struct Running {
 pub type Tasks = JoinSet<()>;
 
 impl Running {
-    pub async fn start(
-        around: &Surroundings,
-        (id, records): (HostId, Records),
-    ) -> Result<(Self, Tasks)> {
+    pub async fn start(around: &Surroundings, identity: Identity) -> Result<(Self, Tasks)> {
         let networks = &around.networks;
-        let mut member = Member::new(id, records);
+        let mut member = Member::new(identity.id, identity.records);
         add_containers(&mut member, networks).await;
-        let node = Arc::new(Node::new(around.dir.clone(), member, &around.secret)?);
+        let (dir, key) = (around.dir.clone(), identity.private_key);
+        let public_key = key.public()?;
+        let keyring = Keyring::new(public_key, load_keys(&around.key_file));
+        let node = Arc::new(Node::new(dir, member, &around.secret, key, keyring)?);
         let random = rand::random();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let introduce = |own: &mut Member| {
@@ -61,6 +64,7 @@ impl Running {
             own.describe(|host| {
                 host.name.clone_from(&around.host_name);
                 host.started = now.as_nanos() as u64;
+                host.public_key = Some(public_key);
                 if host.number == 0 {
                     host.number = free;
                 }
@@ -74,6 +78,7 @@ impl Running {
             around.kernel.clone(),
             around.tunnel.clone(),
             around.dir.join("packets"),
+            around.key_file.clone(),
         );
         let underlay = Arc::new(underlay);
         underlay.update().await?;
@@ -107,6 +112,15 @@ impl Running {
             warn!(error, "cannot stop the tunnel to other hosts of the mesh");
         }
     }
+}
+
+/// Without the keys, packets only wait until the hosts have made new ones.
+fn load_keys(path: &Path) -> Option<Keyring> {
+    store::json::load(path).unwrap_or_else(|error| {
+        warn!(file = %path.display(), %error, "cannot read the mesh's packet keys: making new ones");
+        let _ = std::fs::remove_file(path);
+        None
+    })
 }
 
 async fn listen() -> Result<TcpListener> {

@@ -4,18 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use netstate::NetState;
 use peer_gossip::{GOSSIP_PORT, PeerGossip};
+use store::Survives;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::warn;
-use tunnel::{Association, Framing, PeerStatus};
+use tunnel::{Framing, KeyKind, PairKey, PeerStatus};
 
+use crate::address::{PORT, VXLAN_PORT, address, is_inside};
 use crate::device;
-use crate::node::{Node, PORT, VXLAN_PORT, address, is_inside};
+use crate::host_id::HostId;
+use crate::node::Node;
 use crate::records::Records;
 
 /// Longest packet in the tunnel. With all headers around it, it fits into 1460 bytes, the smallest MTU of the large clouds.
@@ -31,6 +34,7 @@ pub struct Underlay {
     tunnel: Arc<tunnel::Supervisor>,
     /// Says which packet numbers have been used.
     counter: PathBuf,
+    key_file: PathBuf,
     pub gossip: Arc<Mutex<Option<PeerGossip>>>,
     current: Mutex<Current>,
 }
@@ -38,8 +42,13 @@ pub struct Underlay {
 #[derive(Default)]
 struct Current {
     own: Option<Ipv4Addr>,
-    peers: BTreeMap<Ipv4Addr, PeerStatus>,
+    peers: Peers,
+    /// The keys in the key file.
+    saved_keys: BTreeMap<HostId, Vec<PairKey>>,
 }
+
+/// How each other host is reached, and with which kind of key, by its address in the mesh.
+pub type Peers = BTreeMap<Ipv4Addr, (PeerStatus, Option<KeyKind>)>;
 
 impl Underlay {
     pub fn new(
@@ -48,6 +57,7 @@ impl Underlay {
         kernel: NetState,
         tunnel: Arc<tunnel::Supervisor>,
         counter: PathBuf,
+        key_file: PathBuf,
     ) -> Self {
         Self {
             node,
@@ -55,13 +65,13 @@ impl Underlay {
             kernel,
             tunnel,
             counter,
+            key_file,
             gossip: Arc::default(),
             current: Mutex::default(),
         }
     }
 
-    /// How each other host is reached, by its address in the mesh.
-    pub async fn peers(&self) -> BTreeMap<Ipv4Addr, PeerStatus> {
+    pub async fn peers(&self) -> Peers {
         self.current.lock().await.peers.clone()
     }
 
@@ -82,6 +92,7 @@ impl Underlay {
             last_error = error;
             tokio::select! {
                 changed = records.changed() => if changed.is_err() { return },
+                () = self.node.new_key.notified() => {}
                 () = sleep(INTERVAL) => {}
             }
         }
@@ -100,13 +111,7 @@ impl Underlay {
             self.kernel.set("mesh", device::rows(own, MTU)).await?;
             self.networks.set_vtep(Some(own.into())).await;
         }
-        let status = self
-            .tunnel
-            .configure(Some(self.tunnel_config(own, &records)))
-            .await?;
-        current.peers = { status.peers.into_iter() }
-            .map(|peer| (peer.address, peer))
-            .collect();
+        self.configure_tunnel(&mut current, own, &records).await?;
         let mut gossip = self.gossip.lock().await;
         if current.own != Some(own) || gossip.is_none() {
             // It listens at the former address.
@@ -126,23 +131,52 @@ impl Underlay {
         Ok(())
     }
 
-    fn tunnel_config(&self, own: Ipv4Addr, records: &Records) -> tunnel::Config {
-        let others = records.members().filter(|(id, _)| *id != self.node.id);
-        let peers = others.map(|(id, host)| {
-            let association = |from, to, addresses: (Ipv4Addr, Ipv4Addr)| {
-                let key = self
-                    .node
-                    .secret
-                    .key(&format!("packets from {from} to {to}"));
-                Association::in_mesh(addresses.0, addresses.1, key)
-            };
-            let address = address(host.number);
-            tunnel::Peer {
-                address,
-                send: association(self.node.id, id, (own, address)),
-                receive: association(id, self.node.id, (address, own)),
+    async fn configure_tunnel(
+        &self,
+        current: &mut Current,
+        own: Ipv4Addr,
+        records: &Records,
+    ) -> Result<()> {
+        let node = &self.node;
+        let identity = (node.id, &node.private_key);
+        let keys = node.keyring().configure(identity, &node.secret, records);
+        // Other hosts use a key as soon as the tunnel has it, so the next daemon has to know it.
+        if keys != current.saved_keys {
+            let (path, keyring) = (self.key_file.clone(), node.keyring().clone());
+            let save = move || store::json::save(&path, &keyring, Survives::Crash);
+            let saved = tokio::task::spawn_blocking(save).await?;
+            saved.with_context(|| format!("cannot write {}", self.key_file.display()))?;
+            current.saved_keys = keys;
+        }
+        let keys = &current.saved_keys;
+        let config = self.tunnel_config(own, records, keys);
+        let status = self.tunnel.configure(Some(config)).await?;
+        let members = records.members().filter(|(id, _)| *id != node.id);
+        let ids: BTreeMap<_, _> = members
+            .map(|(id, host)| (address(host.number), id))
+            .collect();
+        let peers = status.peers.into_iter().filter_map(|peer| {
+            let id = ids.get(&peer.address)?;
+            node.keyring().observe(Instant::now(), *id, &peer);
+            let key = peer.key.and_then(|key| keys.get(id)?.get(key.position));
+            Some((peer.address, (peer, key.map(|key| key.kind))))
+        });
+        current.peers = peers.collect();
+        Ok(())
+    }
+
+    fn tunnel_config(
+        &self,
+        own: Ipv4Addr,
+        records: &Records,
+        keys: &BTreeMap<HostId, Vec<PairKey>>,
+    ) -> tunnel::Config {
+        let peers = records.members().filter_map(|(id, host)| {
+            Some(tunnel::Peer {
+                address: address(host.number),
+                keys: keys.get(&id)?.clone(),
                 endpoints: host.endpoints.clone(),
-            }
+            })
         });
         tunnel::Config {
             device: device::DEVICE.into(),
@@ -152,15 +186,19 @@ impl Underlay {
             framing: Framing::Mesh(tunnel::Mesh {
                 address: own,
                 counter: self.counter.clone(),
+                control_port: PORT,
                 peers: peers.collect(),
             }),
         }
     }
 
     /// Where other hosts may reach this one: at the addresses from which it sends to them, and at those by which they see it.
-    fn own_endpoints(&self, peers: &BTreeMap<Ipv4Addr, PeerStatus>) -> BTreeSet<SocketAddr> {
+    fn own_endpoints(&self, peers: &Peers) -> BTreeSet<SocketAddr> {
         // A NAT can show each host another port, so there may be many.
-        let direct = peers.values().filter(|peer| !peer.relayed);
+        let direct = peers
+            .values()
+            .map(|(peer, _)| peer)
+            .filter(|peer| !peer.relayed);
         let seen: BTreeSet<SocketAddr> = direct.filter_map(|peer| peer.seen_at).collect();
         let seen = seen.into_iter().take(MAX_SEEN);
         let seen = seen.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));

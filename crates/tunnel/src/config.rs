@@ -55,6 +55,8 @@ pub struct Mesh {
     /// A file that says which packet numbers have been used, so that none is used twice under a key. It has to survive a reboot
     /// as long as the keys do.
     pub counter: PathBuf,
+    /// TCP port of the TLS connections between the daemons. See [`KeyKind::Bootstrap`].
+    pub control_port: u16,
     pub peers: Vec<Peer>,
 }
 
@@ -63,12 +65,41 @@ pub struct Mesh {
 pub struct Peer {
     /// Its virtual address.
     pub address: Ipv4Addr,
-    /// Encrypts packets to it.
-    pub send: Association,
-    /// Decrypts packets from it.
-    pub receive: Association,
+    /// All decrypt. The first one under which the peer answers encrypts.
+    pub keys: Vec<PairKey>,
     /// Where it might be reached. Others are learned from its packets; without any, it has to send the first one.
     pub endpoints: BTreeSet<SocketAddr>,
+}
+
+/// The keys for both directions between two hosts of a mesh.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PairKey {
+    pub kind: KeyKind,
+    pub send: Association,
+    pub receive: Association,
+}
+
+impl PairKey {
+    /// `send` and `receive` are the secrets of one direction each.
+    pub fn new(kind: KeyKind, [own, peer]: [Ipv4Addr; 2], [send, receive]: [[u8; 36]; 2]) -> Self {
+        Self {
+            kind,
+            send: Association::in_mesh(own, peer, send),
+            receive: Association::in_mesh(peer, own, receive),
+        }
+    }
+}
+
+/// The kind of a key, which also decides the format of packets. Each packet has its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyKind {
+    /// Derived from a secret that all hosts share. Packets have format 1.
+    Shared = 0,
+    /// A lasting key of two hosts. It carries only the TLS connections that yield session keys.
+    /// Packets have format 2.
+    Bootstrap = 1,
+    /// Exported from a TLS connection between two hosts. Packets have format 2.
+    Session = 2,
 }
 
 /// Encrypted packets between the hosts of a swarm: as in a mesh, but the packets have the hosts' own addresses, all hosts reach
@@ -210,6 +241,15 @@ pub struct KeyStatus {
     pub age: Duration,
 }
 
+/// The key that encrypts data for a peer of a mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyUse {
+    /// Position in [`Peer::keys`].
+    pub position: usize,
+    /// The peer has answered under this key in the last seconds.
+    pub is_answered: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeerStatus {
     /// Its virtual address.
@@ -218,6 +258,7 @@ pub struct PeerStatus {
     pub endpoint: Option<SocketAddr>,
     /// The endpoint is another host's, which passes the packets on.
     pub relayed: bool,
+    pub key: Option<KeyUse>,
     /// Where it sees packets of this host come from: the outer address, if there is a NAT between them.
     pub seen_at: Option<SocketAddr>,
     /// Since the last authentic packet from it.
@@ -238,6 +279,7 @@ impl PeerStatus {
             address,
             endpoint: None,
             relayed: false,
+            key: None,
             seen_at: None,
             last_heard: None,
             round_trip: None,

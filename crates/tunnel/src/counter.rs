@@ -6,9 +6,13 @@
 //!
 //! A copy of a host reads the same file. So each start leaves out a random part of the numbers: until one of the two hosts gives way,
 //! they use different ones.
+//!
+//! The first line of the file is the number. A later format has `format N` as its second line, and
+//! is refused. Other lines are kept.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
@@ -18,6 +22,8 @@ use rustix::fs::{FlockOperation, flock};
 
 /// How far ahead numbers are reserved. They are reserved again when half of it has passed.
 const RESERVED: Duration = Duration::from_secs(600);
+const FORMAT: u32 = 1;
+const MAX_FILE: u64 = 4096;
 
 #[derive(Debug)]
 pub struct Counters {
@@ -35,7 +41,9 @@ impl Counters {
             .write(true)
             .create(true)
             .truncate(false)
-            .open(path);
+            .mode(0o600)
+            .open(path)
+            .and_then(|file| store::sync_parent(path).map(|()| file));
         let file = options.with_context(|| format!("cannot open {}", path.display()))?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let mut random = [0; 8];
@@ -92,8 +100,18 @@ impl Counters {
         let mut file = &self.file;
         let mut text = String::new();
         file.rewind()?;
-        file.take(32).read_to_string(&mut text)?;
-        let used = match text.trim_end() {
+        file.take(MAX_FILE).read_to_string(&mut text)?;
+        let mut lines = text.lines();
+        let (number, second) = (lines.next(), lines.next());
+        if let Some(format) = second.and_then(|line| line.strip_prefix("format "))
+            && !format.parse().is_ok_and(|format: u32| format <= FORMAT)
+        {
+            bail!(
+                "it has format {format}, but this version of Pontoon reads formats up to {FORMAT}: \
+                 upgrade to the version that wrote it"
+            );
+        }
+        let used = match number.unwrap_or_default().trim_end() {
             "" => 0,
             text => match text.parse() {
                 Ok(used) => used,
@@ -135,6 +153,25 @@ mod tests {
         first.reserve().unwrap();
         let third = Counters::open(&path).unwrap();
         assert!(third.now() >= second.end.load(Ordering::Relaxed));
+    }
+
+    #[test]
+    fn unknown_lines_are_kept_and_a_newer_format_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let with = |rest: &str| {
+            std::fs::write(file.path(), format!("{:020}\n{rest}", 1u64 << 61)).unwrap();
+            let opened = Counters::open(file.path());
+            assert!(
+                std::fs::read_to_string(file.path())
+                    .unwrap()
+                    .ends_with(rest)
+            );
+            opened
+        };
+        assert!(with("").unwrap().now() >= 1 << 61);
+        assert!(with("format 1\nboots 7\n").unwrap().now() >= 1 << 61);
+        let error = with("format 2\n").unwrap_err();
+        assert!(format!("{error:#}").contains("it has format 2"));
     }
 
     #[test]

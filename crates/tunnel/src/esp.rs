@@ -7,6 +7,11 @@
 //!
 //! The IV is the packet's number (see `counter`), and the sequence number its lower half. So a receiver that knows this has
 //! numbers of 64 bits to recognise repeated packets by, and any other sees an ordinary ESP packet.
+//!
+//! That is format 1. The two highest bits of the IV are the [`KeyKind`]; they are 0 in format 1, and
+//! 3 is left for a later format. Format 2 has random bits in place of the sequence number, which
+//! are XORed into the salt. A virtual machine that is restored with its memory repeats its packet
+//! numbers under the same key, but draws other bits and so has other nonces.
 
 use std::ops::Range;
 
@@ -14,11 +19,13 @@ use anyhow::Result;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 
 use crate::cipher::{Cipher, Nonce, TAG};
-use crate::config::Association;
+use crate::config::{Association, KeyKind};
 
 const HEADER: usize = 16;
 /// Padding, its length and the next header end at a multiple of this.
 const ALIGNMENT: usize = 4;
+/// Bits of the IV below the kind of the key. Numbers that count nanoseconds fit until 2116.
+const NUMBER_BITS: u32 = 62;
 
 /// Next headers.
 pub const IPV4: u8 = 4;
@@ -33,6 +40,7 @@ pub type ShortEsp = Key<8>;
 /// Encrypts or decrypts packets in one direction between two hosts.
 pub struct Key<const CHECK_VALUE: usize> {
     cipher: Cipher,
+    kind: KeyKind,
     spi: u32,
     salt: [u8; 4],
 }
@@ -46,11 +54,20 @@ pub struct Opened {
 
 impl<const CHECK_VALUE: usize> Key<CHECK_VALUE> {
     pub fn new(association: &Association) -> Result<Self> {
+        Self::of_kind(association, KeyKind::Shared)
+    }
+
+    pub fn of_kind(association: &Association, kind: KeyKind) -> Result<Self> {
         Ok(Self {
+            kind,
             cipher: Cipher::new(&association.key)?,
             spi: association.spi,
             salt: association.salt,
         })
+    }
+
+    pub fn kind(&self) -> KeyKind {
+        self.kind
     }
 
     /// The length of the ESP packet for this much data.
@@ -63,11 +80,27 @@ impl<const CHECK_VALUE: usize> Key<CHECK_VALUE> {
     ///
     /// No two packets may have the same number.
     pub fn seal(&self, number: u64, data: &[u8], next_header: u8, packet: &mut [u8]) -> Option<()> {
+        self.seal_salted((number, 0), data, next_header, packet)
+    }
+
+    /// Like [`Self::seal`], with the random bits of format 2.
+    pub fn seal_salted(
+        &self,
+        (number, random): (u64, u32),
+        data: &[u8],
+        next_header: u8,
+        packet: &mut [u8],
+    ) -> Option<()> {
+        let (sequence, iv) = match self.kind {
+            KeyKind::Shared => (number as u32, number),
+            _ if number >> NUMBER_BITS != 0 => return None,
+            kind => (random, (kind as u64) << NUMBER_BITS | number),
+        };
         let (header, rest) = packet.split_first_chunk_mut::<HEADER>()?;
         let (text, check_value) = rest.split_last_chunk_mut::<CHECK_VALUE>()?;
         header[..4].copy_from_slice(&self.spi.to_be_bytes());
-        header[4..8].copy_from_slice(&(number as u32).to_be_bytes());
-        header[8..].copy_from_slice(&number.to_be_bytes());
+        header[4..8].copy_from_slice(&sequence.to_be_bytes());
+        header[8..].copy_from_slice(&iv.to_be_bytes());
         let (copy, rest) = text.split_at_mut_checked(data.len())?;
         copy.copy_from_slice(data);
         let (padding, end) = rest.split_last_chunk_mut::<2>()?;
@@ -107,6 +140,11 @@ impl<const CHECK_VALUE: usize> Key<CHECK_VALUE> {
         let mut nonce = [0; 12];
         nonce[..4].copy_from_slice(&self.salt);
         nonce[4..].copy_from_slice(&header[8..]);
+        if self.kind != KeyKind::Shared {
+            for (salt, random) in nonce.iter_mut().zip(&header[4..8]) {
+                *salt ^= random;
+            }
+        }
         nonce
     }
 }
@@ -115,6 +153,14 @@ impl<const CHECK_VALUE: usize> Key<CHECK_VALUE> {
 pub fn number(packet: &[u8]) -> Option<u64> {
     let iv = packet.get(HEADER - 8..)?.first_chunk()?;
     Some(u64::from_be_bytes(*iv))
+}
+
+/// The kind of key and the number of a packet between Pontoon's hosts. `None` for a later format.
+pub fn kind_and_number(packet: &[u8]) -> Option<(KeyKind, u64)> {
+    let iv = number(packet)?;
+    let kinds = [KeyKind::Shared, KeyKind::Bootstrap, KeyKind::Session];
+    let kind = kinds.get((iv >> NUMBER_BITS) as usize)?;
+    Some((*kind, iv & ((1 << NUMBER_BITS) - 1)))
 }
 
 #[cfg(test)]

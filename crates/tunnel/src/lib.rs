@@ -23,6 +23,8 @@ mod docker_esp;
 mod esp;
 mod framing;
 pub mod fuzzing;
+mod handover;
+mod keys;
 mod layout;
 mod merge;
 mod mesh;
@@ -47,8 +49,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 pub use config::{
-    Association, Config, DockerEsp, Framing, KeyStatus, Mesh, Overlay, Peer, PeerStatus, Plain,
-    SpiHash, Status, SwarmKey,
+    Association, Config, DockerEsp, Framing, KeyKind, KeyStatus, KeyUse, Mesh, Overlay, PairKey,
+    Peer, PeerStatus, Plain, SpiHash, Status, SwarmKey,
 };
 pub use process::serve;
 pub use spi_probe::probe_spi_hashes;

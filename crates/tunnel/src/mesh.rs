@@ -14,38 +14,49 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Instant;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
 use crate::checksum::Sum;
-use crate::config::{self, KeyStatus, Status};
+use crate::config::{self, KeyKind, KeyStatus, Status};
 use crate::counter::Counters;
-use crate::esp::{self, Esp, IPV4};
+use crate::esp::{self, Esp, IPV4, Opened};
 use crate::offload::Offload;
-use crate::peer::{Peer, PeerConfig, Reason};
+use crate::peer::{Message, Next, Peer, PeerConfig, Reason};
 use crate::segment::{Checksums, segments};
+use crate::sys::fresh_random;
 use crate::udp::{Outgoing, Udp};
-use crate::waiting::{Packet, Waiting};
+use crate::waiting::{Origin, Packet, Waiting};
 
 pub const IP_HEADER: usize = 20;
 const DONT_FRAGMENT: u8 = 0x40;
 const TTL: u8 = 64;
+const TCP: u8 = 6;
+/// How long a process that replaces another one may take to hear from its peers.
+pub const HANDOVER: Duration = Duration::from_secs(3);
 
 pub struct Mesh {
     address: Ipv4Addr,
     /// Whether packets between other hosts are passed on.
     relay: bool,
+    /// See [`config::Mesh::control_port`].
+    control_port: Option<u16>,
     counters: Arc<Counters>,
     checksums: Checksums,
     peers: HashMap<Ipv4Addr, Arc<Peer>>,
     /// The keys of packets to this host, with their senders.
-    openers: HashMap<u32, (Arc<Peer>, Esp)>,
+    openers: HashMap<u32, (Arc<Peer>, Vec<Opener>)>,
     /// In an overlay: the tag of the key that encrypts, and since when it does.
     key: Option<(u32, Instant)>,
     waiting: Arc<Waiting>,
+    /// When the handover from a former process ends.
+    handover: OnceLock<Instant>,
 }
+
+/// A key that decrypts, and the position among the peer's keys of the one that answers.
+type Opener = (Esp, usize);
 
 impl Mesh {
     /// `former` is the mesh before a change of the configuration.
@@ -54,15 +65,21 @@ impl Mesh {
         vxlan_port: Option<u16>,
         former: Option<&Self>,
     ) -> Result<Self> {
-        let peers = config.peers.iter().map(|peer| PeerConfig {
-            address: peer.address,
-            send: peer.send.clone(),
-            receive: vec![peer.receive.clone()],
-            endpoints: peer.endpoints.iter().copied().collect(),
+        let peers = config.peers.iter().map(|peer| {
+            let keys = || peer.keys.iter();
+            let receive = keys().zip(0..);
+            let receive = receive.map(|(key, at)| (key.kind, key.receive.clone(), at));
+            PeerConfig {
+                address: peer.address,
+                send: keys().map(|key| (key.kind, key.send.clone())).collect(),
+                receive: receive.collect(),
+                endpoints: peer.endpoints.iter().copied().collect(),
+            }
         });
         let mesh = Self::build(config.address, &config.counter, peers, vxlan_port, former)?;
         Ok(Self {
             relay: true,
+            control_port: Some(config.control_port),
             ..mesh
         })
     }
@@ -80,8 +97,11 @@ impl Mesh {
         let peers = config.hosts.iter().filter(|host| **host != own);
         let peers = peers.map(|host| PeerConfig {
             address: *host,
-            send: primary.association(own, *host),
-            receive: keys.iter().map(|key| key.association(*host, own)).collect(),
+            send: vec![(KeyKind::Shared, primary.association(own, *host))],
+            receive: keys
+                .iter()
+                .map(|key| (KeyKind::Shared, key.association(*host, own), 0))
+                .collect(),
             endpoints: vec![(*host, config.port).into()],
         });
         let former_key = former.and_then(|former| former.key);
@@ -108,22 +128,35 @@ impl Mesh {
             let former = former.and_then(|former| former.peers.get(&config.address));
             let former = former.map(Arc::as_ref);
             let peer = Arc::new(Peer::new(&config, former, &counters)?);
-            for association in &config.receive {
-                let opener = Esp::new(association)?;
-                openers.insert(association.spi, (peer.clone(), opener));
+            for (kind, association, position) in &config.receive {
+                let entry = openers.entry(association.spi);
+                let (_, keys) = entry.or_insert_with(|| (peer.clone(), Vec::new()));
+                keys.push((Esp::of_kind(association, *kind)?, *position));
             }
             peers.insert(config.address, peer);
         }
         Ok(Self {
             address,
             relay: false,
+            control_port: None,
             checksums: Checksums::Unfinished { vxlan_port },
             counters,
             peers,
             openers,
             key: None,
             waiting: former.map_or_else(Arc::default, |former| former.waiting.clone()),
+            handover: former.map_or_else(OnceLock::new, |former| former.handover.clone()),
         })
+    }
+
+    /// Continues the work of a process that has just stopped: until the peers have answered,
+    /// their packets are accepted, and those to pass on wait.
+    pub fn begin_handover(&self, now: Instant) {
+        self.handover.get_or_init(|| now + HANDOVER);
+    }
+
+    fn is_in_handover(&self, now: Instant) -> bool {
+        self.handover.get().is_some_and(|end| now < *end)
     }
 
     pub fn send(&self, packet: &mut [u8], offload: &Offload, out: &mut Outgoing, socket: &Udp) {
@@ -132,14 +165,24 @@ impl Mesh {
             return;
         };
         let to = Ipv4Addr::from(*destination);
+        let is_control = self.is_control_packet(packet);
         let peer = self.peers.get(&to);
-        let Some((peer, path)) = peer.and_then(|peer| Some((peer, peer.current()?))) else {
+        let route = peer.and_then(|peer| Some((peer, peer.route(is_control)?)));
+        let Some((peer, (address, key))) = route else {
             return self.hold(Packet {
                 to,
-                offload: *offload,
+                origin: Origin::Device(*offload),
                 data: packet.to_vec(),
                 since: Instant::now(),
             });
+        };
+        // Drawn after the packet was read: a snapshot that has these bits has the packet, too.
+        let random = match key.kind() {
+            KeyKind::Shared => Some(0),
+            _ => fresh_random(),
+        };
+        let Some(mut random) = random else {
+            return;
         };
         peer.count_sent(packet.len());
         segments(packet, offload, self.checksums, |packet| {
@@ -150,45 +193,61 @@ impl Mesh {
             let Some(number) = peer.next_number(&self.counters) else {
                 return;
             };
-            let len = Esp::sealed_len(data.len());
-            out.push(socket, path.address, len, |sealed| {
-                peer.sealer.seal(number, data, next_header, sealed)
+            random = random.wrapping_add(1);
+            out.push(socket, address, Esp::sealed_len(data.len()), |sealed| {
+                key.seal_salted((number, random), data, next_header, sealed)
             });
         });
     }
 
     /// Keeps a packet until its receiver can be reached.
     fn hold(&self, packet: Packet) {
-        let dropped = match packet.is_too_old() {
-            true => Some(packet),
-            false => self.waiting.push(packet),
+        let dropped = if packet.is_too_old() {
+            vec![packet]
+        } else {
+            self.waiting.push(packet)
         };
-        if let Some(peer) = dropped.and_then(|packet| self.peers.get(&packet.to)) {
+        for peer in dropped
+            .iter()
+            .filter_map(|packet| self.peers.get(&packet.to))
+        {
             peer.count_dropped(Reason::Unreachable);
         }
     }
 
     /// Sends the packets whose receivers can be reached by now.
-    fn send_waiting(&self, socket: &Udp) {
-        let packets = self.waiting.take();
-        if packets.is_empty() {
-            return;
-        }
-        let mut out = Outgoing::new();
-        for mut packet in packets {
+    fn send_waiting(&self, out: &mut Outgoing, socket: &Udp) {
+        for mut packet in self.waiting.take() {
             let peer = self.peers.get(&packet.to);
-            match peer.and_then(|peer| peer.current()) {
-                Some(_) => self.send(&mut packet.data, &packet.offload, &mut out, socket),
-                None => self.hold(packet),
+            let is_control = self.is_control_packet(&packet.data);
+            match packet.origin {
+                Origin::Host(from) => self.pass_on(&packet.data, from, (out, socket)),
+                Origin::Device(offload) if peer.is_some_and(|p| p.route(is_control).is_some()) => {
+                    self.send(&mut packet.data, &offload, out, socket);
+                }
+                Origin::Device(_) => self.hold(packet),
             }
         }
-        out.flush(socket);
+    }
+
+    fn is_control_packet(&self, packet: &[u8]) -> bool {
+        self.is_ordinary(packet) && self.is_control(packet[9], &packet[IP_HEADER..])
+    }
+
+    /// Whether the payload of an IP packet belongs to a TLS connection between the daemons.
+    fn is_control(&self, protocol: u8, payload: &[u8]) -> bool {
+        let mut ports = payload.chunks_exact(2).take(2);
+        let is_used = |port: u16| ports.any(|used| used == port.to_be_bytes());
+        protocol == TCP && self.control_port.is_some_and(is_used)
     }
 
     /// Whether the receiver can write this packet's IP header itself.
     fn is_ordinary(&self, packet: &[u8]) -> bool {
-        let fragment = packet[6] & !DONT_FRAGMENT != 0 || packet[7] != 0;
-        packet[0] == 0x45 && !fragment && packet[12..16] == self.address.octets()
+        let Some(header) = packet.first_chunk::<IP_HEADER>() else {
+            return false;
+        };
+        let fragment = header[6] & !DONT_FRAGMENT != 0 || header[7] != 0;
+        header[0] == 0x45 && !fragment && header[12..16] == self.address.octets()
     }
 
     pub fn receive(
@@ -201,25 +260,40 @@ impl Mesh {
     ) -> Option<Range<usize>> {
         let packet = buffer.get_mut(datagram.clone())?;
         let spi = u32::from_be_bytes(*packet.first_chunk()?);
-        let Some((peer, opener)) = self.openers.get(&spi) else {
+        let Some((peer, openers)) = self.openers.get(&spi) else {
             if let IpAddr::V4(host) = from.ip()
                 && let Some(peer) = self.peers.get(&host)
             {
                 peer.count_dropped(Reason::UnknownKey);
             }
-            return self.pass_on(packet, spi, from, (out, socket));
-        };
-        let number = esp::number(packet)?;
-        let Some((opened, is_new)) = peer.open(opener, packet, now) else {
-            peer.count_dropped(Reason::Forged);
+            self.pass_on(packet, from, (out, socket));
             return None;
         };
+        let Some((kind, number)) = esp::kind_and_number(packet) else {
+            peer.count_dropped(Reason::UnknownKey);
+            return None;
+        };
+        let opened = open(openers, kind, packet);
+        let (opened, key) = opened.map_err(|reason| peer.count_dropped(reason)).ok()?;
+        let is_new = peer.accept(number, &opened, now, self.is_in_handover(now));
+        let payload = &packet[opened.data.clone()];
         if opened.next_header == esp::NONE {
-            let from = (from, self.is_relay(peer.address, from));
-            let message = &packet[opened.data];
-            if peer.handle_message(message, number, from, &self.counters, (out, socket)) {
-                peer.poll(&[], &self.counters, socket);
+            let message = Message {
+                bytes: payload,
+                number,
+                key,
+                from,
+                is_relayed: self.is_relay(peer.address, from),
+            };
+            match peer.handle_message(&message, &self.counters, (out, socket)) {
+                Next::Nothing => {}
+                Next::Poll => peer.poll(&[], &self.counters, socket),
+                Next::SendWaiting => self.send_waiting(out, socket),
             }
+            return None;
+        }
+        if kind == KeyKind::Bootstrap && !self.is_control(opened.next_header, payload) {
+            peer.count_dropped(Reason::Forged);
             return None;
         }
         if !is_new {
@@ -236,28 +310,30 @@ impl Mesh {
     }
 
     /// Passes on a packet between two peers. Only directly to the receiver, so that no packet goes in circles.
-    fn pass_on(
-        &self,
-        packet: &[u8],
-        spi: u32,
-        from: SocketAddr,
-        (out, socket): (&mut Outgoing, &Udp),
-    ) -> Option<Range<usize>> {
-        let peer = |number: u32| {
-            let network = self.address.to_bits() & 0xffff_0000;
-            self.peers
-                .get(&Ipv4Addr::from(network | number))
-                .filter(|_| self.relay)
+    fn pass_on(&self, packet: &[u8], from: SocketAddr, (out, socket): (&mut Outgoing, &Udp)) {
+        let peer = |at: usize| {
+            let [a, b, ..] = self.address.octets();
+            let [c, d] = *packet.get(at..)?.first_chunk()?;
+            self.peers.get(&[a, b, c, d].into()).filter(|_| self.relay)
         };
-        let (receiver, sender) = (peer(spi >> 16)?, peer(spi & 0xffff)?);
-        let path = receiver.current()?;
-        if !path.relayed && sender.paths().is_alive(Instant::now(), from) {
+        let (Some(receiver), Some(sender)) = (peer(0), peer(2)) else {
+            return;
+        };
+        let now = Instant::now();
+        let path = receiver.current().filter(|path| !path.relayed);
+        if let Some(path) = path.filter(|_| sender.paths().is_alive(now, from)) {
             out.push(socket, path.address, packet.len(), |copy| {
                 copy.copy_from_slice(packet);
                 Some(())
             });
+        } else if self.is_in_handover(now) {
+            self.hold(Packet {
+                to: receiver.address,
+                origin: Origin::Host(from),
+                data: packet.to_vec(),
+                since: now,
+            });
         }
-        None
     }
 
     /// Whether an address from which a peer's packet came is another host's.
@@ -272,7 +348,12 @@ impl Mesh {
     /// Checks all paths. Must be called about once a second.
     pub fn poll(&self, socket: &Udp) {
         self.counters.keep_reserved();
-        self.send_waiting(socket);
+        let mut out = Outgoing::new();
+        self.send_waiting(&mut out, socket);
+        out.flush(socket);
+        if !self.is_in_handover(Instant::now()) {
+            self.peers.values().for_each(|peer| peer.end_handover());
+        }
         let paths = self.peers.values().filter_map(|peer| peer.current());
         let mut relays: Vec<_> = paths.filter(|path| self.relay && !path.relayed).collect();
         relays.sort_by_key(|path| path.round_trip);
@@ -291,6 +372,24 @@ impl Mesh {
         });
         Status { key, peers }
     }
+}
+
+/// Decrypts a packet in place, with one of the keys of its kind.
+fn open(openers: &[Opener], kind: KeyKind, packet: &mut [u8]) -> Result<(Opened, usize), Reason> {
+    let keys = openers.iter().filter(|(key, _)| key.kind() == kind);
+    let (mut keys, mut reason) = (keys.peekable(), Reason::UnknownKey);
+    while let Some((key, position)) = keys.next() {
+        // A wrong key destroys the packet. There are several only while a key is being replaced.
+        let copy = keys.peek().map(|_| packet.to_vec());
+        if let Some(opened) = key.open(packet) {
+            return Ok((opened, *position));
+        }
+        if let Some(copy) = copy {
+            packet.copy_from_slice(&copy);
+        }
+        reason = Reason::Forged;
+    }
+    Err(reason)
 }
 
 /// Writes the IP header that was left out before `data`. Returns the place of the packet.

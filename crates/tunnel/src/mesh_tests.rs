@@ -1,6 +1,9 @@
 //! Two hosts on loopback.
 
-use crate::config::{Association, SwarmKey};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use crate::config::{PairKey, SwarmKey};
 use crate::pump::HEADROOM;
 use crate::waiting;
 
@@ -10,8 +13,16 @@ use super::*;
 struct Host {
     mesh: Mesh,
     socket: Udp,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
+
+const CONTROL_PORT: u16 = 6783;
+/// Keys: a kind, and a number from which the secrets follow.
+type Key = (KeyKind, u8);
+const PASSWORD: Key = (KeyKind::Shared, 0);
+const BOOTSTRAP: Key = (KeyKind::Bootstrap, 10);
+const FIRST: Key = (KeyKind::Session, 20);
+const SECOND: Key = (KeyKind::Session, 30);
 
 fn address(host: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, host)
@@ -24,27 +35,75 @@ fn hosts() -> [Host; 2] {
     [Host::new(1, a, at_b), Host::new(2, b, at_a)]
 }
 
+fn config(own: u8, keys: &[Key], endpoint: SocketAddr, dir: &Path) -> config::Mesh {
+    let hosts = [own, 3 - own];
+    let key = |(kind, base): &Key| {
+        PairKey::new(
+            *kind,
+            hosts.map(address),
+            hosts.map(|from| [base + from; 36]),
+        )
+    };
+    config::Mesh {
+        address: address(own),
+        counter: dir.join("counter"),
+        control_port: CONTROL_PORT,
+        peers: vec![config::Peer {
+            address: address(3 - own),
+            keys: keys.iter().map(key).collect(),
+            endpoints: [endpoint].into(),
+        }],
+    }
+}
+
+/// Lets the hosts ping each other, and returns the packets that arrive at each meanwhile.
+fn exchange(a: &Host, b: &Host) -> [Vec<Vec<u8>>; 2] {
+    a.mesh.poll(&a.socket);
+    b.mesh.poll(&b.socket);
+    let mut arrived = [Vec::new(), Vec::new()];
+    for _ in 0..4 {
+        arrived[0].extend(a.handle(&a.datagrams()));
+        arrived[1].extend(b.handle(&b.datagrams()));
+    }
+    arrived
+}
+
+/// Two hosts that have found each other with these keys.
+fn connected(keys: &[Key]) -> [Host; 2] {
+    let [mut a, mut b] = hosts();
+    a.set_keys(keys, &b);
+    b.set_keys(keys, &a);
+    exchange(&a, &b);
+    [a, b]
+}
+
 impl Host {
     fn new(own: u8, socket: Udp, endpoint: SocketAddr) -> Self {
-        let association =
-            |from: u8, to: u8| Association::in_mesh(address(from), address(to), [from; 36]);
-        let other = 3 - own;
         let dir = tempfile::tempdir().unwrap();
-        let config = config::Mesh {
-            address: address(own),
-            counter: dir.path().join("counter"),
-            peers: vec![config::Peer {
-                address: address(other),
-                send: association(own, other),
-                receive: association(other, own),
-                endpoints: [endpoint].into(),
-            }],
-        };
+        let config = config(own, &[PASSWORD], endpoint, dir.path());
         Self {
             mesh: Mesh::new(&config, None, None).unwrap(),
             socket,
-            _dir: dir,
+            dir,
         }
+    }
+
+    fn config(&self, keys: &[Key], other: &Self) -> config::Mesh {
+        let endpoint = other.socket.address().unwrap();
+        config(
+            self.mesh.address.octets()[3],
+            keys,
+            endpoint,
+            self.dir.path(),
+        )
+    }
+
+    fn set_keys(&mut self, keys: &[Key], other: &Self) {
+        self.mesh = Mesh::new(&self.config(keys, other), None, Some(&self.mesh)).unwrap();
+    }
+
+    fn peer(&self) -> &Peer {
+        self.mesh.peers.values().next().unwrap()
     }
 
     fn send(&self, packet: &[u8]) {
@@ -166,11 +225,123 @@ fn first_packets_wait_until_the_peer_answers() {
     assert_eq!(status.dropped, [("unreachable".to_owned(), 1)].into());
 
     b.handle(&only_ping);
-    a.handle(&a.datagrams());
-    b.handle(&b.datagrams());
-    a.mesh.poll(&a.socket);
-    let received = b.handle(&b.datagrams());
+    let [_, received] = exchange(&a, &b);
     assert_eq!(received, vec![sent; waiting::MOST]);
+}
+
+#[test]
+fn session_keys_replace_the_password_and_each_other_without_losing_a_packet() {
+    let [mut a, mut b] = connected(&[PASSWORD]);
+    let steps: [(&[Key], usize); 5] = [
+        (&[BOOTSTRAP, PASSWORD], 1),
+        (&[FIRST, BOOTSTRAP, PASSWORD], 0),
+        (&[FIRST, BOOTSTRAP], 0),
+        (&[SECOND, FIRST, BOOTSTRAP], 0),
+        (&[SECOND, BOOTSTRAP], 0),
+    ];
+    let (there, back) = (packet(1, 2, b"there"), packet(2, 1, b"back"));
+    let mut recorded = Vec::new();
+    for (keys, in_use) in steps {
+        // Packets are on their way while the keys change, first on one host and then on the other.
+        for first in [true, false] {
+            a.send(&there);
+            b.send(&back);
+            if first {
+                a.set_keys(keys, &b);
+            } else {
+                b.set_keys(keys, &a);
+            }
+            a.send(&there);
+            b.send(&back);
+            let expected = [vec![back.clone(); 2], vec![there.clone(); 2]];
+            assert_eq!(exchange(&a, &b), expected, "{keys:?} {first}");
+        }
+        for host in [&a, &b] {
+            assert_eq!(host.peer().status().key.unwrap().position, in_use);
+        }
+        a.send(&there);
+        recorded.push(b.datagrams());
+    }
+    // Packets that were held back on their way count only as long as their key does.
+    let accepted = recorded.iter().map(|datagrams| b.handle(datagrams).len());
+    assert_eq!(accepted.collect::<Vec<_>>(), [0, 0, 0, 1, 1]);
+}
+
+#[test]
+fn bootstrap_key_carries_nothing_but_connections_between_daemons() {
+    let [mut a, mut b] = connected(&[BOOTSTRAP]);
+    let data = packet(1, 2, b"data");
+    let mut control = packet(1, 2, &[[0x80, 0], CONTROL_PORT.to_be_bytes()].concat());
+    control[9] = TCP;
+    a.send(&data);
+    a.send(&control);
+    let [_, arrived] = exchange(&a, &b);
+    assert_eq!(arrived.len(), 1);
+    assert_eq!(arrived[0][IP_HEADER..], control[IP_HEADER..]);
+
+    let mut sealed = vec![0; Esp::sealed_len(4)];
+    let number = a.peer().next_number(&a.mesh.counters).unwrap();
+    let key = a.peer().keys.get(0).unwrap();
+    key.seal(number, b"data", 1, &mut sealed).unwrap();
+    assert!(
+        b.handle(&[(sealed, a.socket.address().unwrap())])
+            .is_empty()
+    );
+
+    a.set_keys(&[FIRST, BOOTSTRAP], &b);
+    b.set_keys(&[FIRST, BOOTSTRAP], &a);
+    assert_eq!(exchange(&a, &b)[1], [data]);
+}
+
+#[test]
+fn host_that_is_restored_with_its_memory_repeats_no_nonce_and_is_heard_again() {
+    let [a, b] = connected(&[FIRST, BOOTSTRAP]);
+    let data = packet(1, 2, &[0; 32]);
+    let send = || {
+        (0..50).for_each(|_| a.send(&data));
+        b.datagrams()
+    };
+    let snapshot = a.peer().state.next.load(Ordering::Relaxed);
+    let before = send();
+    assert_eq!(b.handle(&before).len(), 50);
+    a.peer().state.next.store(snapshot, Ordering::Relaxed);
+    let after = send();
+    assert_eq!(esp::number(&before[0].0), esp::number(&after[0].0));
+    // The text is zeros, so this is the key stream. It repeats if the nonce does.
+    let streams = before.iter().chain(&after).map(|(sent, _)| &sent[16..48]);
+    assert_eq!(streams.collect::<BTreeSet<_>>().len(), 100);
+
+    a.peer().state.next.store(snapshot, Ordering::Relaxed);
+    a.peer().paths().check_current();
+    exchange(&a, &b);
+    assert_eq!(b.handle(&send()).len(), 50);
+}
+
+#[test]
+fn successor_accepts_the_packets_on_their_way_and_no_older_ones_afterwards() {
+    let [a, mut b] = connected(&[FIRST, BOOTSTRAP]);
+    let (there, back) = (packet(1, 2, b"there"), packet(2, 1, b"back"));
+    a.send(&there);
+    let recorded = b.datagrams();
+    assert_eq!(b.handle(&recorded).len(), 1);
+    a.send(&there);
+    b.mesh = Mesh::new(&b.config(&[FIRST, BOOTSTRAP], &a), None, None).unwrap();
+    b.mesh.begin_handover(Instant::now());
+    b.send(&back);
+    assert_eq!(exchange(&a, &b), [[back], [there]]);
+    b.mesh.handover = OnceLock::new();
+    b.mesh.poll(&b.socket);
+    assert!(b.handle(&recorded).is_empty());
+}
+
+#[test]
+fn packet_of_a_later_format_is_dropped() {
+    let [a, b] = connected(&[FIRST]);
+    a.send(&packet(1, 2, b"data"));
+    let mut datagrams = b.datagrams();
+    datagrams[0].0[8] |= 0xc0;
+    assert!(b.handle(&datagrams).is_empty());
+    assert_eq!(b.peer().status().dropped["unknown key"], 1);
 }
 
 /// The keys of a swarm's nodes after some rotations, in order of use.
@@ -203,16 +374,8 @@ fn keys_rotate_without_losing_a_packet_and_old_ones_are_refused() {
     let [mut a, mut b] = [(1, a), (2, b)].map(|(own, socket)| Host {
         mesh: overlay(own, port, 0, None, dir.path()),
         socket,
-        _dir: tempfile::tempdir().unwrap(),
+        dir: tempfile::tempdir().unwrap(),
     });
-    let exchange = |a: &Host, b: &Host| {
-        a.mesh.poll(&a.socket);
-        b.mesh.poll(&b.socket);
-        for _ in 0..3 {
-            a.handle(&a.datagrams());
-            b.handle(&b.datagrams());
-        }
-    };
     exchange(&a, &b);
     let data = |from: u8, to: u8| {
         let mut packet = packet(from, to, b"data");

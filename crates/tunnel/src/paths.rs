@@ -15,7 +15,7 @@ const PING_EVERY: Duration = Duration::from_secs(3);
 /// An answer that takes longer is taken for lost.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// Without an answer for so long, an address is given up even if there is no other.
-const DEAD_AFTER: Duration = Duration::from_secs(10);
+pub const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Addresses that were learned from packets, and hosts that could pass packets on.
 const MAX_LEARNED: usize = 8;
 const MAX_UNANSWERED: usize = 4;
@@ -120,13 +120,16 @@ impl Paths {
             Origin::Learned
         };
         self.paths.entry(from).or_default().origin = origin;
-        if let Some(current) = self
-            .current
-            .and_then(|address| self.paths.get_mut(&address))
-        {
+        self.check_current();
+        true
+    }
+
+    /// Has the next [`Self::poll`] ping the current address.
+    pub fn check_current(&mut self) {
+        let current = self.current.and_then(|at| self.paths.get_mut(&at));
+        if let Some(current) = current {
             current.pinged = None;
         }
-        true
     }
 
     /// Whether the peer has answered at this address lately.

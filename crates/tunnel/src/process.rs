@@ -6,18 +6,26 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use arc_swap::ArcSwap;
+use rustix::process::Pid;
 use sidecar::Control;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::config::{self, Config, Status};
 use crate::framing::Framing;
+use crate::handover::inherit;
+use crate::mesh::HANDOVER;
 use crate::pump::Pump;
 use crate::tun::Tun;
 use crate::udp::Udp;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
+/// In a handover, packets wait until the paths to their receivers are found again.
+const POLL_IN_HANDOVER: Duration = Duration::from_millis(20);
+/// The daemon repeats the configuration when the former process has stopped. If the daemon has
+/// ended before that, this process starts after so long.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the process waits for another configuration when it has nothing to do.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// There is a queue and a thread for each core, up to this many.
@@ -31,6 +39,7 @@ pub fn serve() -> Result<()> {
         let mut control = Control::from_stdin()?;
         rustix::thread::set_name(c"pontoon-tunnel")?;
         let mut tunnel: Option<Tunnel> = None;
+        let mut predecessor = sidecar::predecessor();
         let mut next_poll = Instant::now();
         let (failed, mut failures) = mpsc::unbounded_channel();
         loop {
@@ -40,8 +49,11 @@ pub fn serve() -> Result<()> {
             };
             tokio::select! {
                 config = control.next::<Option<Config>>() => {
-                    let result = configure(&mut tunnel, config?, &failed);
+                    let result = configure(&mut tunnel, config?, predecessor.take(), &failed);
                     next_poll = Instant::now();
+                    if tunnel.as_ref().is_some_and(|tunnel| tunnel.pumps.is_empty()) {
+                        next_poll += PREDECESSOR_TIMEOUT;
+                    }
                     control.answer(result.map_err(|error| format!("{error:#}"))).await;
                 }
                 // The daemon starts another process.
@@ -49,12 +61,12 @@ pub fn serve() -> Result<()> {
                     return Err(error).context("the tunnel has stopped moving packets");
                 }
                 () = tokio::time::sleep_until(wake_at) => {
-                    let Some(tunnel) = &tunnel else {
+                    let Some(tunnel) = &mut tunnel else {
                         info!("no tunnel needs this process any more: stopping");
                         return Ok(());
                     };
-                    tunnel.framing.load().poll(tunnel.pumps[0].socket());
-                    next_poll = Instant::now() + POLL_EVERY;
+                    tunnel.start_pumps(&failed)?;
+                    next_poll = Instant::now() + tunnel.poll();
                 }
             }
         }
@@ -64,13 +76,20 @@ pub fn serve() -> Result<()> {
 struct Tunnel {
     config: Config,
     framing: Arc<ArcSwap<Framing>>,
-    /// At least one. The kernel spreads packets over them: those that leave by connection, those that arrive by sending host.
+    /// The kernel spreads packets over them: those that leave by connection, those that arrive by sending host.
     pumps: Vec<Pump>,
+    /// The queues and sockets of pumps that have not been started.
+    ends: Vec<(Tun, Udp)>,
+    /// This process replaces another one.
+    is_successor: bool,
+    /// When the pumps were started.
+    started: Instant,
 }
 
 fn configure(
     tunnel: &mut Option<Tunnel>,
     config: Option<Config>,
+    predecessor: Option<Pid>,
     failed: &UnboundedSender<io::Error>,
 ) -> Result<Status> {
     let Some(config) = config else {
@@ -86,19 +105,24 @@ fn configure(
                 running.framing.store(Arc::new(framing));
                 running.config = config;
             }
+            running.start_pumps(failed)?;
         }
-        _ => *tunnel = Some(Tunnel::start(config, former, failed.clone())?),
+        _ => {
+            let mut next = Tunnel::open(config, former, predecessor)?;
+            // Peers would take the packets of the former process for replays once they have one
+            // of this process, whose numbers are far ahead.
+            if !next.is_successor {
+                next.start_pumps(failed)?;
+            }
+            *tunnel = Some(next);
+        }
     }
     let status = tunnel.as_ref().map(|tunnel| tunnel.framing.load().status());
     Ok(status.unwrap_or_default())
 }
 
 impl Tunnel {
-    fn start(
-        config: Config,
-        former: Option<&Framing>,
-        failed: UnboundedSender<io::Error>,
-    ) -> Result<Self> {
+    fn open(config: Config, former: Option<&Framing>, predecessor: Option<Pid>) -> Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let (bind, queues): (fn(_) -> _, _) = match config.framing {
             // Each raw socket would get a copy of every packet.
@@ -106,28 +130,72 @@ impl Tunnel {
             _ => (Udp::bind, cores.min(MAX_QUEUES)),
         };
         let framing = Arc::new(ArcSwap::from_pointee(Framing::new(&config, former)?));
-        let pumps = (0..queues).map(|_| {
-            let open = || Tun::open(&config.device, config.vxlan_port.is_some());
+        let predecessor =
+            predecessor.filter(|_| matches!(config.framing, config::Framing::Mesh(_)));
+        let inherited = match predecessor.map(|process| inherit(process, &config)) {
+            Some(Ok(ends)) => ends,
+            Some(Err(error)) => {
+                warn!(%error, "cannot take over from the former tunnel process: some packets may be lost");
+                Vec::new()
+            }
+            None => Vec::new(),
+        };
+        let queues = if inherited.is_empty() {
+            queues
+        } else {
+            inherited.len()
+        };
+        let mut inherited = inherited.into_iter();
+        let ends = (0..queues).map(|_| {
+            let (queue, socket) = inherited.next().unzip();
+            let open = || Tun::open(&config.device, config.vxlan_port.is_some(), queue);
             let tun = match &config.netns {
                 Some(netns) => netstate::run_in_netns(netns, open)?,
                 None => open(),
             };
             let tun = tun.with_context(|| format!("cannot open TUN device {}", config.device))?;
-            let udp = bind(config.listen)
-                .with_context(|| format!("cannot receive packets at {}", config.listen))?;
-            Ok(Pump::start(
-                tun,
-                udp,
-                config.vxlan_port,
-                framing.clone(),
-                failed.clone(),
-            )?)
+            let udp = socket.map_or_else(|| bind(config.listen), Udp::inherit);
+            let udp =
+                udp.with_context(|| format!("cannot receive packets at {}", config.listen))?;
+            Ok((tun, udp))
         });
         Ok(Self {
-            pumps: pumps.collect::<Result<_>>()?,
+            ends: ends.collect::<Result<_>>()?,
+            pumps: Vec::new(),
+            is_successor: predecessor.is_some(),
+            started: Instant::now(),
             framing,
             config,
         })
+    }
+
+    /// Does nothing if they run already.
+    fn start_pumps(&mut self, failed: &UnboundedSender<io::Error>) -> Result<()> {
+        if self.ends.is_empty() {
+            return Ok(());
+        }
+        self.started = Instant::now();
+        if let (true, Framing::Mesh(mesh)) = (self.is_successor, &**self.framing.load()) {
+            mesh.begin_handover(self.started.into_std());
+        }
+        for (tun, udp) in self.ends.drain(..) {
+            let (port, framing) = (self.config.vxlan_port, self.framing.clone());
+            self.pumps
+                .push(Pump::start(tun, udp, port, framing, failed.clone())?);
+        }
+        Ok(())
+    }
+
+    /// Returns how soon to call it again.
+    fn poll(&self) -> Duration {
+        if let Some(pump) = self.pumps.first() {
+            self.framing.load().poll(pump.socket());
+        }
+        if self.is_successor && self.started.elapsed() < HANDOVER {
+            POLL_IN_HANDOVER
+        } else {
+            POLL_EVERY
+        }
     }
 
     /// Whether device and socket can stay as they are.

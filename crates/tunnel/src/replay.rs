@@ -3,6 +3,8 @@
 /// How much later than newer ones a packet may arrive. One of a sender's threads can wait milliseconds for a core with packets that
 /// have their numbers already, while the others go on.
 const WINDOW: u64 = 32_768;
+/// More packets than arrive while an answer is on its way.
+pub const FAR_AHEAD: u64 = 1 << 25;
 const BITS: u64 = u64::BITS as u64;
 
 /// The numbers of the packets received last.
@@ -23,6 +25,18 @@ impl Window {
         }
     }
 
+    pub fn highest(&self) -> u64 {
+        self.highest
+    }
+
+    /// Accepts no number up to `last` any more.
+    pub fn refuse_up_to(&mut self, last: u64) {
+        let oldest = self.highest.saturating_sub(WINDOW - 1);
+        for number in oldest..=last.min(self.highest) {
+            self.insert(number);
+        }
+    }
+
     /// Whether a packet with this number is new.
     pub fn is_new(&self, number: u64) -> bool {
         number > self.highest
@@ -32,8 +46,7 @@ impl Window {
     /// Whether a fresh packet with this number shows that the sender has started again with lower numbers. That happens if its
     /// clock and its file of used numbers are both wrong, and after a copy of it has used its keys.
     pub fn is_far_ahead_of(&self, number: u64) -> bool {
-        // More packets than arrive while an answer is on its way.
-        self.highest.saturating_sub(number) > 1 << 25
+        self.highest.saturating_sub(number) > FAR_AHEAD
     }
 
     /// Notes that a packet has arrived whose number has been authenticated.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::AsRawFd as _;
+use std::time::SystemTime;
 
 use socket2::Socket;
 
@@ -28,6 +29,17 @@ pub fn set_option(socket: &Socket, level: i32, option: i32, value: i32) -> io::R
         )
     };
     check(result)
+}
+
+/// Random bits that differ after a virtual machine's snapshot is restored, unlike those of a
+/// generator in this process: the kernel reseeds when the VM generation id changes. The clock is
+/// mixed in for hypervisors without that id.
+pub fn fresh_random() -> Option<u32> {
+    let mut bytes = [0u8; 4];
+    // SAFETY: the kernel writes at most this many bytes to the array, which outlives the call.
+    let written = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    (written == 4).then(|| u32::from_ne_bytes(bytes) ^ now.as_nanos() as u32)
 }
 
 pub fn check(result: libc::c_int) -> io::Result<()> {

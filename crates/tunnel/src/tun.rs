@@ -4,7 +4,7 @@ use std::ffi::{c_short, c_uint, c_ulong};
 use std::fs::File;
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -40,8 +40,9 @@ pub struct Tun {
 }
 
 impl Tun {
-    /// Opens another queue of a device that exists in the calling thread's namespace.
-    pub fn open(device: &str, carries_vxlan: bool) -> io::Result<Self> {
+    /// Opens another queue of a device that exists in the calling thread's namespace, or uses
+    /// the one that is `inherited` from another process.
+    pub fn open(device: &str, carries_vxlan: bool, inherited: Option<OwnedFd>) -> io::Result<Self> {
         // The kernel would create a missing device, which would be gone with this process.
         let index = rustix::net::netdevice::name_to_index(
             rustix::net::socket(
@@ -51,20 +52,7 @@ impl Tun {
             )?,
             device,
         )?;
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .custom_flags(libc::O_NONBLOCK)
-            .open("/dev/net/tun")?;
-        // SAFETY: all fields are plain data, for which zero is valid.
-        let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-        for (target, byte) in request.ifr_name.iter_mut().zip(device.bytes()) {
-            *target = byte as libc::c_char;
-        }
-        let flags = libc::IFF_TUN | libc::IFF_NO_PI | libc::IFF_VNET_HDR | libc::IFF_MULTI_QUEUE;
-        request.ifr_ifru.ifru_flags = flags as c_short;
-        // SAFETY: the kernel reads and writes one `ifreq`, which outlives the call.
-        check(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
+        let file = inherited.map_or_else(|| open_queue(device), |queue| Ok(queue.into()))?;
         for (option, value) in [
             (libc::TUNSETVNETHDRSZ, HEADER as i32),
             (libc::TUNSETVNETLE, 1),
@@ -149,6 +137,24 @@ impl Tun {
         let used = slices.len().min(1 + parts.len());
         (&self.file).write_vectored(&slices[..used]).map(drop)
     }
+}
+
+fn open_queue(device: &str) -> io::Result<File> {
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open("/dev/net/tun")?;
+    // SAFETY: all fields are plain data, for which zero is valid.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    for (target, byte) in request.ifr_name.iter_mut().zip(device.bytes()) {
+        *target = byte as libc::c_char;
+    }
+    let flags = libc::IFF_TUN | libc::IFF_NO_PI | libc::IFF_VNET_HDR | libc::IFF_MULTI_QUEUE;
+    request.ifr_ifru.ifru_flags = flags as c_short;
+    // SAFETY: the kernel reads and writes one `ifreq`, which outlives the call.
+    check(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
+    Ok(file)
 }
 
 impl AsFd for Tun {

@@ -53,6 +53,15 @@ impl Udp {
         })
     }
 
+    /// Uses a socket that another process has bound with [`Self::bind`].
+    pub fn inherit(socket: Socket) -> io::Result<Self> {
+        Ok(Self {
+            v6: socket.local_addr()?.is_ipv6(),
+            socket,
+            batches: true,
+        })
+    }
+
     /// Sends and receives ESP packets without UDP.
     pub fn bind_esp(address: SocketAddr) -> io::Result<Self> {
         let protocol = Protocol::from(libc::IPPROTO_ESP);

@@ -4,21 +4,28 @@
 //! them wait a moment.
 
 use std::collections::VecDeque;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::offload::Offload;
 
 /// How many packets wait, for all hosts together.
-pub const MOST: usize = 32;
+pub const MOST: usize = 512;
+const MOST_BYTES: usize = 2 << 20;
 const LONGEST: Duration = Duration::from_secs(5);
 
 pub struct Packet {
     pub to: Ipv4Addr,
-    pub offload: Offload,
+    pub origin: Origin,
     pub data: Vec<u8>,
     pub since: Instant,
+}
+
+pub enum Origin {
+    Device(Offload),
+    /// Another host has sent it, for this one to pass it on.
+    Host(SocketAddr),
 }
 
 impl Packet {
@@ -28,20 +35,31 @@ impl Packet {
 }
 
 #[derive(Default)]
-pub struct Waiting(Mutex<VecDeque<Packet>>);
+pub struct Waiting(Mutex<Queue>);
+
+#[derive(Default)]
+struct Queue {
+    packets: VecDeque<Packet>,
+    bytes: usize,
+}
 
 impl Waiting {
-    /// Returns the oldest packet if it has to make room.
-    pub fn push(&self, packet: Packet) -> Option<Packet> {
-        let mut packets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        packets.push_back(packet);
-        match packets.len() > MOST {
-            true => packets.pop_front(),
-            false => None,
+    /// Returns the oldest packets if they have to make room.
+    pub fn push(&self, packet: Packet) -> Vec<Packet> {
+        let mut queue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        queue.bytes += packet.data.len();
+        queue.packets.push_back(packet);
+        let mut dropped = Vec::new();
+        while (queue.packets.len() > MOST || queue.bytes > MOST_BYTES)
+            && let Some(oldest) = queue.packets.pop_front()
+        {
+            queue.bytes -= oldest.data.len();
+            dropped.push(oldest);
         }
+        dropped
     }
 
     pub fn take(&self) -> VecDeque<Packet> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)).packets
     }
 }

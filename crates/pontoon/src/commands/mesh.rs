@@ -53,7 +53,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 
 fn table(hosts: &[MeshHost]) -> String {
     let mut text = format!(
-        "{:<16}  {:<20}  {:<15}  {:<11}  {:<22}  ROUND TRIP\n",
+        "{:<16}  {:<20}  {:<15}  {:<11}  {:<22}  ROUND TRIP  KEYS\n",
         "ID", "NAME", "ADDRESS", "STATE", "ENDPOINT"
     );
     for host in hosts {
@@ -68,8 +68,8 @@ fn table(hosts: &[MeshHost]) -> String {
             us => format!("{:.1} ms", us as f64 / 1000.0),
         };
         let line = format!(
-            "{:<16}  {:<20}  {:<15}  {state:<11}  {:<22}  {round_trip}",
-            host.id, host.name, host.address, host.endpoint
+            "{:<16}  {:<20}  {:<15}  {state:<11}  {:<22}  {round_trip:<10}  {}",
+            host.id, host.name, host.address, host.endpoint, host.keys
         );
         text += line.trim_end();
         text.push('\n');
@@ -90,6 +90,7 @@ mod tests {
             state,
             endpoint: endpoint.into(),
             round_trip_us,
+            keys: if endpoint.is_empty() { "" } else { "session" }.into(),
         };
         let hosts = [
             host("h1", MeshHostState::Own, "", 0),
@@ -97,9 +98,9 @@ mod tests {
         ];
         assert_eq!(
             table(&hosts),
-            "ID                NAME                  ADDRESS          STATE        ENDPOINT                ROUND TRIP\n\
+            "ID                NAME                  ADDRESS          STATE        ENDPOINT                ROUND TRIP  KEYS\n\
              00c0ffee00c0ffee  h1                    240.67.1.2       this host\n\
-             00c0ffee00c0ffee  h2                    240.67.1.2       relayed      192.0.2.7:6783          1.2 ms\n"
+             00c0ffee00c0ffee  h2                    240.67.1.2       relayed      192.0.2.7:6783          1.2 ms      session\n"
         );
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lab::Host;
 use tunnel::{
-    Association, Config, DockerEsp, Framing, Mesh, Overlay, Peer, PeerStatus, Plain, SpiHash,
+    Config, DockerEsp, Framing, KeyKind, Mesh, Overlay, PairKey, Peer, PeerStatus, Plain, SpiHash,
     Status, SwarmKey,
 };
 
@@ -176,20 +176,20 @@ fn virtual_address(host: usize) -> Ipv4Addr {
 
 /// The configuration of a host of a mesh in which only h3's address is known to the others.
 fn mesh(own: usize, hosts: &[Host], secret: u8) -> Config {
-    let association = |from: usize, to: usize| {
-        let secret = [secret ^ (from * 16 + to) as u8; 36];
-        Association::in_mesh(virtual_address(from), virtual_address(to), secret)
+    let key = |other: usize| {
+        let secrets = [own * 16 + other, other * 16 + own].map(|way| [secret ^ way as u8; 36]);
+        PairKey::new(KeyKind::Session, [own, other].map(virtual_address), secrets)
     };
     let others = (1..=hosts.len()).filter(|other| *other != own);
     let peers = others.map(|other| Peer {
         address: virtual_address(other),
-        send: association(own, other),
-        receive: association(other, own),
+        keys: vec![key(other)],
         endpoints: [(hosts[other - 1].addr, 4500).into()].into(),
     });
     let mesh = Mesh {
         address: virtual_address(own),
         counter: hosts[own - 1].dir().join("counter"),
+        control_port: 4500,
         peers: peers.collect(),
     };
     config(4500, Framing::Mesh(mesh))

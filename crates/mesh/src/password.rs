@@ -1,0 +1,101 @@
+//! Reads the password, and refuses one that is easy to get.
+//!
+//! A host or a mesh that works with such a password already goes on, with a warning.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use anyhow::{Result, bail, ensure};
+use futures_util::future::join_all;
+use tokio::net::lookup_host;
+use tracing::warn;
+
+use crate::connection::Connection;
+use crate::handshake::Tls;
+use crate::secret::Secret;
+
+const MIN_CHARACTERS: usize = 12;
+const ADVICE: &str = "make one with `openssl rand -base64 32`";
+
+/// `has_joined`: this host has been in the mesh before. `hosts` are those to join it through.
+pub async fn read(path: &Path, has_joined: bool, hosts: &[String]) -> Result<Secret> {
+    let mut file = File::open(path)?;
+    let metadata = file.metadata()?;
+    let others = if metadata.gid() == 0 { 0o006 } else { 0o066 };
+    if metadata.mode() & others != 0 {
+        let problem = "other users of this host can read or change the mesh's password: chmod 600";
+        ensure!(has_joined, problem);
+        warn!(file = %path.display(), "{problem}");
+    }
+    let mut text = String::new();
+    file.read_to_string(&mut text)?;
+    let password = text.trim();
+    ensure!(!password.is_empty(), "it is empty");
+    let secret = Secret::new(password);
+    if password.chars().count() < MIN_CHARACTERS {
+        if !has_joined && !is_in_use(&secret, hosts).await? {
+            bail!(
+                "the password of a new mesh needs at least {MIN_CHARACTERS} characters, and no \
+                 host of --mesh answers with this one: {ADVICE}"
+            );
+        }
+        warn!(
+            file = %path.display(),
+            "the mesh's password has fewer than {MIN_CHARACTERS} characters and can be guessed: \
+             {ADVICE}, and change it on all hosts"
+        );
+    }
+    Ok(secret)
+}
+
+/// Whether one of the hosts is in a mesh with this password.
+async fn is_in_use(secret: &Secret, hosts: &[String]) -> Result<bool> {
+    let tls = Tls::new(secret)?;
+    let mut addresses = Vec::new();
+    for host in hosts {
+        addresses.extend(lookup_host(host).await.into_iter().flatten());
+    }
+    let connect = |address| Connection::connect(address, &tls, true);
+    let attempts = join_all(addresses.into_iter().map(connect)).await;
+    Ok(attempts.iter().any(Result::is_ok))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+    use crate::handshake::tests::listen;
+
+    async fn error(password: &str, mode: u32, has_joined: bool, hosts: &[String]) -> String {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, password).unwrap();
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
+        let read = read(file.path(), has_joined, hosts).await;
+        read.err().map(|e| e.to_string()).unwrap_or_default()
+    }
+
+    #[tokio::test]
+    async fn weak_password_is_refused_unless_a_mesh_has_it_already() {
+        assert_eq!(error("twelve chars\n", 0o600, false, &[]).await, "");
+        let short = error("eleven char\n", 0o600, false, &[]).await;
+        assert!(short.contains("at least 12 characters"), "{short}");
+        let readable = error("twelve chars", 0o644, false, &[]).await;
+        assert!(readable.contains("chmod 600"), "{readable}");
+        assert_eq!(error("a", 0o644, true, &[]).await, "");
+        assert_eq!(error(" \n", 0o600, true, &[]).await, "it is empty");
+
+        let (listener, address) = listen().await;
+        let tls = Tls::new(&Secret::new("a")).unwrap();
+        tokio::spawn(async move {
+            for _ in 0..2 {
+                let _ = tls.accept(listener.accept().await.unwrap().0, false).await;
+            }
+        });
+        let hosts = [address.to_string()];
+        assert_eq!(error("a", 0o600, false, &hosts).await, "");
+        assert_eq!(error("b", 0o600, false, &hosts).await, short);
+    }
+}
