@@ -206,3 +206,23 @@ proptest! {
         prop_assert_eq!(replayed, model_of(&new));
     }
 }
+
+/// Enough objects for a tree of several levels, of which the two states share all but one path.
+#[test]
+fn diff_finds_one_change_among_many_objects() {
+    let now = std::time::SystemTime::UNIX_EPOCH;
+    let mut tx = raft_store::Tx::new(State::default(), now);
+    for id in (0..=u8::MAX).filter(|id| id % 8 != 0) {
+        change(&mut tx, Action::Create, id, 0).unwrap();
+    }
+    let old = State::default().commit(tx).unwrap();
+    for id in 0..=u8::MAX {
+        for action in [Action::Create, Action::Update, Action::Remove] {
+            let mut tx = raft_store::Tx::new(old.clone(), now);
+            if change(&mut tx, action, id, 1).is_ok() {
+                let commit = old.apply(old.version + 1, tx.into_actions()).unwrap();
+                assert_eq!(old.diff(&commit.state), commit.changes, "{action:?} t{id}");
+            }
+        }
+    }
+}

@@ -81,6 +81,7 @@ impl Attachments {
             found.is_some()
         });
         found.unwrap_or_else(|| {
+            tracing::warn!(task, waited = ?ATTACH_TIMEOUT, "the managers have not assigned a network attachment to this node in time: its container cannot join the network");
             Err(Error::system("attaching to network failed, make sure your network options are correct and check manager logs: context deadline exceeded"))
         })
     }

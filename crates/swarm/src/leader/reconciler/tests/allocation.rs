@@ -163,14 +163,9 @@ fn task_waits_with_a_reason_until_a_full_network_has_a_free_address() {
     assert_eq!(sim.state.tasks[&waiting].status.as_ref().unwrap().err, "");
 }
 
-#[test]
-fn attachment_gets_the_requested_address() {
-    let mut sim = Simulation::new(2);
-    sim.network("att", |spec| {
-        spec.attachable = true;
-        subnet(spec, "10.99.7.0/24");
-    });
-    let attach = |id: &str, address: &str| pb::Task {
+/// The task that attaches a container on n2 to the network `att`.
+fn attach(id: &str, address: &str) -> pb::Task {
+    pb::Task {
         id: id.into(),
         node_id: "n2".into(),
         spec: Some(pb::TaskSpec {
@@ -192,7 +187,34 @@ fn attachment_gets_the_requested_address() {
         status: Some(pb::TaskStatus::default()),
         desired_state: TaskState::Running.into(),
         ..Default::default()
-    };
+    }
+}
+
+/// The scheduler learns from a diff of two states that the allocator is done with a task. Each id
+/// falls between the earlier ones, so some come first in a node of the store's tree that they split.
+#[test]
+fn each_of_many_attachments_is_assigned_at_once() {
+    for order in [[0, 1], [1, 0]] {
+        let mut sim = Simulation::new(2);
+        sim.network("att", |spec| subnet(spec, "10.99.0.0/16"));
+        for n in 0..40 {
+            for side in order {
+                let id = format!("t{}", [100 + n, 999 - n][side]);
+                sim.tx(|tx| tx.create(attach(&id, "")));
+                sim.settle();
+                assert_eq!(sim.state.tasks[&id].observed(), TaskState::Assigned, "{id}");
+            }
+        }
+    }
+}
+
+#[test]
+fn attachment_gets_the_requested_address() {
+    let mut sim = Simulation::new(2);
+    sim.network("att", |spec| {
+        spec.attachable = true;
+        subnet(spec, "10.99.7.0/24");
+    });
     // Standalone containers can be attached on a drained node, too.
     sim.set_availability("n2", Availability::Drain);
     for (id, address) in [
