@@ -1,9 +1,10 @@
 //! What all operations share: the state, the kernel, the store, and locks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use engine_types::{Error, Result};
+use ipnet::IpNet;
 use netstate::{KernelNetwork, Ns, OwnerRows, Row};
 use peers::LocalEndpoints;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
@@ -13,11 +14,12 @@ use crate::control_plane::ControlPlane;
 use crate::encrypted_tunnel::EncryptedTunnel;
 use crate::events::Events;
 use crate::kernel::run_in;
+use crate::locks::{NetworkLock, NetworkLocks, PerId, lock};
 use crate::model::{Network, Scope};
 use crate::relay::RelayedPort;
 use crate::resolv_conf::Overrides;
 use crate::state::State;
-use crate::store::{NETWORKS, Store};
+use crate::store::{SANDBOXES, Store};
 
 pub(crate) struct Context {
     pub config: Config,
@@ -33,9 +35,17 @@ pub(crate) struct Context {
     /// The tunnel of the encrypted networks.
     pub encrypted_tunnel: watch::Sender<Option<EncryptedTunnel>>,
     /// Per-container locks: changes to one sandbox run one at a time.
-    sandbox_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// Held while this host creates `docker_gwbridge`, or creates or forgets a shared network.
-    pub implicit_networks: tokio::sync::Mutex<()>,
+    sandbox_locks: PerId<tokio::sync::Mutex<()>>,
+    pub network_locks: NetworkLocks,
+    /// Held while this host creates `docker_gwbridge`.
+    pub creating_gateway_bridge: tokio::sync::Mutex<()>,
+    /// Held from the check of a new network against the others until it is one of them.
+    pub installing: tokio::sync::Mutex<()>,
+    /// Held while this node joins or leaves the routing mesh.
+    pub changing_ingress: Arc<tokio::sync::Mutex<()>>,
+    /// Networks for which the kernel has refused rows, with the destinations of refused peers.
+    pub refused: Mutex<BTreeMap<String, BTreeSet<IpNet>>>,
+    pub rows_refused: Arc<Notify>,
     /// Networks whose names have changed. Their zones are rebuilt together.
     pub changed_names: Mutex<BTreeSet<String>>,
     pub names_changed: Arc<Notify>,
@@ -45,7 +55,7 @@ pub(crate) struct Context {
     pub link_rows: tokio::sync::Mutex<Vec<Row>>,
     /// The ports that the port relay serves. `None` until it has been told. Locked while they change.
     pub relayed_ports: tokio::sync::Mutex<Option<BTreeSet<RelayedPort>>>,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 impl Drop for Context {
@@ -53,6 +63,7 @@ impl Drop for Context {
     fn drop(&mut self) {
         self.names_changed.notify_one();
         self.nodes_changed.notify_one();
+        self.rows_refused.notify_one();
     }
 }
 
@@ -75,14 +86,19 @@ impl Context {
             control_planes: Mutex::default(),
             local_endpoints,
             encrypted_tunnel: watch::Sender::new(None),
-            sandbox_locks: Mutex::default(),
-            implicit_networks: tokio::sync::Mutex::default(),
+            sandbox_locks: PerId::default(),
+            network_locks: NetworkLocks::default(),
+            creating_gateway_bridge: tokio::sync::Mutex::default(),
+            installing: tokio::sync::Mutex::default(),
+            changing_ingress: Arc::default(),
+            refused: Mutex::default(),
+            rows_refused: Arc::default(),
             changed_names: Mutex::default(),
             names_changed: Arc::default(),
             nodes_changed: Arc::default(),
             link_rows: tokio::sync::Mutex::default(),
             relayed_ports: tokio::sync::Mutex::default(),
-            state: Mutex::new(state),
+            state: Arc::new(Mutex::new(state)),
         }
     }
 
@@ -110,16 +126,12 @@ impl Context {
 
     /// Locks a container's sandbox until the guard is dropped.
     pub async fn lock_sandbox(&self, container: &str) -> OwnedMutexGuard<()> {
-        let own = {
-            let mut locks = lock(&self.sandbox_locks);
-            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-            locks.entry(container.to_owned()).or_default().clone()
-        };
-        own.lock_owned().await
+        self.sandbox_locks.get(container).lock_owned().await
     }
 
-    /// Locks the on-demand networks among these, in the order of their ids, so that two sandboxes never wait for each other.
-    pub async fn lock_networks(&self, networks: &[String]) -> Vec<OwnedMutexGuard<()>> {
+    /// Locks the rows of the on-demand networks among these, in the order of their ids, so that two
+    /// sandboxes never wait for each other.
+    pub async fn lock_network_rows(&self, networks: &[String]) -> Vec<OwnedMutexGuard<()>> {
         let ids: BTreeSet<_> = networks.iter().collect();
         let locks: Vec<_> = {
             let state = self.state();
@@ -142,11 +154,39 @@ impl Context {
         }
     }
 
-    /// Writes a network to the store, or deletes it. This waits for the disk.
-    pub async fn store_network(&self, id: &str, network: Option<&Network>) -> Result<()> {
-        let (store, id, network) = (self.store.clone(), id.to_owned(), network.cloned());
-        let write = tokio::task::spawn_blocking(move || store.set(NETWORKS, &id, network.as_ref()));
-        write.await.map_err(Error::system)?
+    /// Has the rows of a network's services, and of the peers with these destinations, tried again.
+    pub fn retry_later(&self, network: &str, destinations: &[IpNet]) {
+        let mut refused = lock(&self.refused);
+        let waiting = refused.entry(network.to_owned()).or_default();
+        waiting.extend(destinations);
+        self.rows_refused.notify_one();
+    }
+
+    /// Adds, replaces or removes a network on the disk and in memory, or in neither.
+    ///
+    /// Both are one job of another thread, which ends even if the caller is dropped, and keeps the
+    /// lock until then.
+    pub async fn commit_network(
+        &self,
+        network_lock: &NetworkLock,
+        network: Option<Network>,
+    ) -> Result<()> {
+        let (store, state) = (self.store.clone(), self.state.clone());
+        let network_lock = network_lock.clone();
+        let commit = tokio::task::spawn_blocking(move || {
+            let stored = store.set_network(&network_lock, network)?;
+            let mut state = lock(&state);
+            state.networks.apply(stored);
+            state.refresh_zone(network_lock.id());
+            Ok(())
+        });
+        commit.await.map_err(Error::system)?
+    }
+
+    /// Stores a container's sandbox as it is in memory now. The caller holds the sandbox's lock.
+    pub fn store_sandbox(&self, container: &str) -> Result<()> {
+        let sandbox = self.state().sandboxes.get(container).cloned();
+        self.store.set(SANDBOXES, container, sandbox.as_ref())
     }
 
     /// Runs `f` inside a network namespace and returns its result.
@@ -157,9 +197,4 @@ impl Context {
     ) -> Result<T> {
         run_in(self.kernel.as_ref(), ns, f).await
     }
-}
-
-/// Locks a mutex whose data is valid even after a panic.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

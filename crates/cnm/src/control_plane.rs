@@ -46,6 +46,11 @@ pub trait ControlPlane: Send + Sync + 'static {
         Err(Error::unavailable("only swarms encrypt networks"))
     }
 
+    /// The id of the network with this name, if a network can lose its name to another one.
+    fn id_if_renamable(&self, _name: &str) -> Option<String> {
+        None
+    }
+
     /// Why this host cannot be in a swarm as well; `None` if it can.
     fn excludes_swarm(&self) -> Option<&'static str> {
         None

@@ -34,6 +34,8 @@
 //!
 //! * The lock of the state is held only for look-ups and allocation, never while something waits.
 //! * Changes of one sandbox run one at a time; those of different sandboxes run in parallel.
+//! * A network changes on the disk and in memory in one step, under its lock (`Context::commit_network`). The compiler checks
+//!   it: see `store::StoredNetwork`. It does not change while a sandbox on it does.
 //! * A failed change leaves nothing behind. What a crash leaves in the kernel is removed by [`Controller::restore`].
 //! * A slow plugin delays only its own networks.
 //!
@@ -53,6 +55,7 @@ mod endpoint_settings;
 mod events;
 pub mod fuzzing;
 mod kernel;
+mod locks;
 pub mod model;
 mod network;
 mod plugin;
@@ -72,6 +75,7 @@ pub use controller::{
 };
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;
+pub use locks::NetworkHold;
 pub use network::host_subnets::routes;
 pub use relay::{HEADER_BITS, PortRelay, ProxyRelay, RelayedPort, mark, mark_for, proxy_port};
 

@@ -8,6 +8,7 @@
 //! containers' interfaces, as no record asks for them. The one exception: a `live.redb` that a power cut has damaged is
 //! replaced, because nothing that it described survives a reboot.
 
+use std::marker::PhantomData;
 use std::path::Path;
 
 use engine_types::{Error, Result};
@@ -15,7 +16,11 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use store::{Database, Entries, Format, Options, Problem, Table};
 
-pub(crate) const NETWORKS: Table = Table::new("networks");
+use crate::locks::NetworkLock;
+use crate::model::Network;
+
+/// Id to network. Private, so that all writes go through [`Store::set_network`].
+const NETWORKS: Table = Table::new("networks");
 /// Container id to sandbox.
 pub(crate) const SANDBOXES: Table = Table::new("sandboxes");
 /// `<network>/<endpoint>` to a peer.
@@ -48,6 +53,21 @@ pub(crate) struct Store {
     live: Database,
 }
 
+/// A network, or its absence, as it is on the disk. The networks in memory change by nothing else.
+///
+/// It is not `Send`, so it cannot be kept across an `await` or leave the thread that has written it.
+pub(crate) struct StoredNetwork(String, Option<Network>, PhantomData<*const ()>);
+
+impl StoredNetwork {
+    pub fn network(&self) -> Option<&Network> {
+        self.1.as_ref()
+    }
+
+    pub fn into_parts(self) -> (String, Option<Network>) {
+        (self.0, self.1)
+    }
+}
+
 impl Store {
     pub fn open(dir: &Path) -> Result<Self> {
         let failed = |e: std::io::Error| Error::system(format!("create {}: {e}", dir.display()));
@@ -76,10 +96,42 @@ impl Store {
         }
     }
 
-    /// `None` deletes.
-    pub fn set<T: Serialize>(&self, table: Table, key: &str, value: Option<&T>) -> Result<()> {
-        let set = self.database(table).set_json(table, key, value);
-        set.map_err(Error::system)
+    /// `None` deletes. Fields of the former entry that this version does not know are kept.
+    pub fn set<T: Serialize + DeserializeOwned>(
+        &self,
+        table: Table,
+        key: &str,
+        value: Option<&T>,
+    ) -> Result<()> {
+        let json = value.map(serde_json::to_vec).transpose();
+        let json = json.map_err(|e| Error::system(format!("encode the record {key}: {e}")))?;
+        let written = self.database(table).write(|transaction| {
+            let mut rows = transaction.open_table(table.definition())?;
+            let former = rows.remove(key)?.map(|former| former.value().to_vec());
+            let json = match (json, former) {
+                (Some(json), Some(former)) => store::json::keep_unknown::<T>(json, &former),
+                (Some(json), None) => json,
+                (None, _) => return Ok(()),
+            };
+            rows.insert(key, json.as_slice())?;
+            Ok(())
+        });
+        written.map_err(Error::system)
+    }
+
+    /// Writes or deletes a network, and waits for the disk.
+    pub fn set_network(
+        &self,
+        lock: &NetworkLock,
+        network: Option<Network>,
+    ) -> Result<StoredNetwork> {
+        self.set(NETWORKS, lock.id(), network.as_ref())?;
+        Ok(StoredNetwork(lock.id().to_owned(), network, PhantomData))
+    }
+
+    pub fn networks(&self) -> Result<Vec<StoredNetwork>> {
+        let stored = |(id, network)| StoredNetwork(id, Some(network), PhantomData);
+        Ok(self.all(NETWORKS)?.into_iter().map(stored).collect())
     }
 
     pub fn all<T: DeserializeOwned>(&self, table: Table) -> Result<Vec<(String, T)>> {

@@ -2,16 +2,18 @@
 
 mod attached_interfaces;
 mod bridge;
+mod concurrent_changes;
 mod crashes;
 mod networks;
 mod proxy_relay;
 mod random_changes;
+mod refused_rows;
 mod service_rows;
 mod store;
 mod swarm;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -38,6 +40,10 @@ pub struct FakeKernel {
     pub owners: Mutex<BTreeMap<String, Vec<Row>>>,
     /// Number of the next batch that fails; 0 for none.
     pub fail_in: AtomicUsize,
+    /// Batches fail if one of their rows contains this text.
+    pub refuses: Mutex<Option<&'static str>>,
+    /// Milliseconds that batches take, in turn.
+    pub latencies: Mutex<VecDeque<u64>>,
     /// Number of the next step at which the daemon dies, before or after a change; 0 for none.
     pub die_in: AtomicUsize,
     pub died: tokio::sync::Notify,
@@ -53,8 +59,21 @@ pub struct FakeKernel {
 impl KernelNetwork for FakeKernel {
     async fn set_many(&self, owners: Vec<OwnerRows>) -> Result<(), netstate::Error> {
         tokio::task::yield_now().await;
+        let latency = {
+            let mut latencies = self.latencies.lock().unwrap();
+            let next = latencies.pop_front();
+            latencies.extend(next);
+            next
+        };
+        if let Some(latency) = latency {
+            tokio::time::sleep(std::time::Duration::from_millis(latency)).await;
+        }
         self.step().await;
         self.batches.fetch_add(1, Ordering::SeqCst);
+        let refused = *self.refuses.lock().unwrap();
+        if refused.is_some_and(|text| format!("{owners:?}").contains(text)) {
+            return Err(netstate::Error("the kernel said no".into()));
+        }
         let left = self.fail_in.load(Ordering::SeqCst);
         if left > 0 {
             self.fail_in.store(left - 1, Ordering::SeqCst);
@@ -374,9 +393,12 @@ impl World {
 
     /// Simulates a killed and restarted daemon: a new controller above a new, empty kernel interface.
     pub async fn restart(self, alive: &[String]) -> Self {
+        self.restart_above(Arc::default(), alive).await
+    }
+
+    pub async fn restart_above(self, kernel: Arc<FakeKernel>, alive: &[String]) -> Self {
         let config = self.controller.0.config.clone();
         let dir = self.kill().await;
-        let kernel = Arc::new(FakeKernel::default());
         let (controller, events) = start(&dir, kernel.clone(), config).await;
         controller.restore(alive).await.unwrap();
         Self {

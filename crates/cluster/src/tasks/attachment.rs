@@ -72,6 +72,8 @@ impl TaskController for AttachmentTask {
         }
         let network = attachment.network.clone();
         let made = self.context.networks.add_shared_network(network).await;
+        // The container takes a hold of its own when it joins.
+        let made = made.map(drop);
         let failed = made.clone().map_err(|e| TaskError::Fatal(e.message));
         attachments.insert(&self.task.id, made.map(|()| attachment), claimed);
         failed

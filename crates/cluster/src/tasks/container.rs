@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use cnm::NetworkHold;
 use engine::WaitCondition;
 use engine_types::container::{InspectResponse, State};
 use engine_types::{Error, ErrorKind, Result};
@@ -24,6 +25,8 @@ pub struct ContainerTask {
     secrets: SecretFiles,
     /// The container's name.
     name: String,
+    /// Locked while the engine starts the container.
+    starting: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ContainerTask {
@@ -39,6 +42,7 @@ impl ContainerTask {
             dependencies,
             context,
             secrets: SecretFiles::new(secrets),
+            starting: Arc::default(),
         }
     }
 
@@ -67,14 +71,34 @@ impl ContainerTask {
         Ok(())
     }
 
-    /// Creates the task's swarm networks on this node. Another task that is being removed may have taken them along as their
-    /// last user, so this is done again before the start.
-    async fn create_networks(&self) -> Result<()> {
+    /// Creates the task's swarm networks on this node. Without the holds, another task that is being
+    /// removed may take them along as their last user.
+    async fn create_networks(&self) -> Result<Vec<NetworkHold>> {
+        let mut holds = Vec::new();
         for (_, network) in request::swarm_networks(&self.task) {
             let network = convert::swarm_network(network, self.context.vxlan_port())?;
-            self.context.networks.add_shared_network(network).await?;
+            holds.push(self.context.networks.add_shared_network(network).await?);
         }
-        Ok(())
+        Ok(holds)
+    }
+
+    /// Starts the container on its networks. The agent drops this call if the task has to stop, but
+    /// the engine goes on: otherwise half a sandbox would be left.
+    async fn start_container(&self) -> Result<()> {
+        let holds = self.create_networks().await?;
+        let starting = self.starting.clone().lock_owned().await;
+        let (engine, name) = (self.context.engine.clone(), self.name.clone());
+        let start = tokio::spawn(async move {
+            let started = engine.start_container(&name).await;
+            drop((holds, starting));
+            started
+        });
+        match start.await.map_err(Error::system)? {
+            Err(e) if e.kind != ErrorKind::NotModified => {
+                Err(e.context("starting container failed"))
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn inspect(&self) -> Result<InspectResponse> {
@@ -177,13 +201,7 @@ impl TaskController for ContainerTask {
             // The container exited while the daemon was down. It must not run again; `wait` reports its exit code.
             return Ok(());
         }
-        self.create_networks().await.map_err(fatal)?;
-        match self.context.engine.start_container(&self.name).await {
-            Err(e) if e.kind != ErrorKind::NotModified => {
-                return Err(fatal(e.context("starting container failed")));
-            }
-            _ => {}
-        }
+        self.start_container().await.map_err(fatal)?;
         self.wait_until_healthy().await?;
         self.context
             .networks
@@ -220,6 +238,7 @@ impl TaskController for ContainerTask {
     }
 
     async fn shutdown(&mut self) -> Result<(), TaskError> {
+        drop(self.starting.lock().await);
         let Ok(id) = self.context.engine.resolve(&self.name) else {
             return Ok(());
         };

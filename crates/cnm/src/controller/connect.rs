@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::control_plane::ControlPlane;
 use crate::driver::Gateway;
 use crate::endpoint_settings::{fail_if_any, faults, static_addresses, with_addresses};
+use crate::locks::NetworkHold;
 use crate::model::{GATEWAY_BRIDGE, Network, Sandbox, Scope, is_predefined};
 use crate::network::inspect;
 use crate::plugin::addresses::{release_addresses, request_addresses};
@@ -34,12 +35,15 @@ pub struct ConnectRequest {
 }
 
 impl Controller {
-    pub async fn connect(&self, container_id: &str, mut request: ConnectRequest) -> Result<()> {
+    /// Returns the id of the network that the container has joined.
+    pub async fn connect(&self, container_id: &str, mut request: ConnectRequest) -> Result<String> {
         let context = &self.0;
         let _lock = context.lock_sandbox(container_id).await;
         context.state().sandbox(container_id)?;
-        let (network, attached) = find_or_attach(context, container_id, &mut request).await?;
+        let (network, hold) = find_or_attach(context, container_id, &mut request).await?;
+        let attached = hold.is_some();
         let joined = join(context, container_id, &network, request, attached).await;
+        drop(hold);
         match &joined {
             Ok(()) => {
                 announce_address(context, container_id, &network).await;
@@ -49,7 +53,7 @@ impl Controller {
             Err(_) if attached => detach(context, &network, container_id).await,
             Err(_) => {}
         }
-        joined
+        joined.map(|()| network.id)
     }
 
     /// Checks endpoint settings before the container runs, as far as this host knows the network.
@@ -117,15 +121,15 @@ impl Controller {
 }
 
 /// Finds the network of a request. For a shared network, asks its control plane to allocate addresses, which are added to the
-/// request, and returns true.
+/// request, and returns a hold on it.
 async fn find_or_attach(
     context: &Context,
     container: &str,
     request: &mut ConnectRequest,
-) -> Result<(Network, bool)> {
+) -> Result<(Network, Option<NetworkHold>)> {
     let known = context.state().resolve(&request.network).cloned();
     if request.preallocated {
-        return Ok((known?, false));
+        return Ok((known?, None));
     }
     // Errors of the control plane repeat the name that the user gave.
     let mut target = request.network.clone();
@@ -150,10 +154,10 @@ async fn find_or_attach(
                     network.name
                 )));
             }
-            None if is_exact(&target, &network.id, &network.name) => return Ok((network, false)),
+            None if is_exact(&target, &network.id, &network.name) => return Ok((network, None)),
             // The beginning of an id may be the name of a network that only a control plane knows.
             None => match context.control_planes() {
-                planes if planes.is_empty() => return Ok((network, false)),
+                planes if planes.is_empty() => return Ok((network, None)),
                 planes => planes,
             },
         },
@@ -176,11 +180,12 @@ async fn find_or_attach(
                     request.settings.ipam_config = Some(with_addresses(allocated));
                 }
                 let added = add_shared(context, network, scope).await;
-                let known = added.and_then(|()| context.state().network(&id).cloned());
+                let known =
+                    added.and_then(|hold| Ok((context.state().network(&id)?.clone(), Some(hold))));
                 if known.is_err() {
                     detach_from(plane.as_ref(), &id, container).await;
                 }
-                return known.map(|network| (network, true));
+                return known;
             }
             Err(error) if error.kind == ErrorKind::NotFound => last_error = error,
             Err(error) => return Err(error),

@@ -3,19 +3,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use peers::{NameRecord, Peer};
 
 use super::Controller;
 use super::create_network::create_local;
 use super::remove_network::remove_local;
-use crate::context::{Context, lock};
+use crate::context::Context;
 use crate::control_plane::{ControlPlane, SharedNetwork};
-use crate::model::Scope;
+use crate::locks::{NetworkHold, lock};
+use crate::model::{Network, Scope};
 use crate::network::settings::add_defaults;
 use crate::network::shared::{managed_network, per_node_options};
 use crate::plugin::lookup::find_driver;
-use crate::state::NetworkEntry;
+use crate::state::State;
 use crate::store::{NAMES, PEERS};
 
 impl Controller {
@@ -35,21 +36,43 @@ impl Controller {
         reason.map_or(Ok(()), |reason| Err(Error::system(reason)))
     }
 
-    /// Makes a swarm's network known on this host, so that containers can be connected to it.
-    pub async fn add_shared_network(&self, network: SharedNetwork) -> Result<()> {
+    /// The id of the network with this name, if it can lose the name to another network.
+    pub fn id_if_renamable(&self, name: &str) -> Option<String> {
+        let is_other = |n: &Network| n.name == name && n.scope != Scope::Global;
+        if self.0.state().all_networks().any(is_other) {
+            return None;
+        }
+        self.0.control_plane(Scope::Global)?.id_if_renamable(name)
+    }
+
+    /// The id of the global network that this host has used under this name.
+    pub fn used_global_network(&self, name: &str) -> Option<String> {
+        let state = self.0.state();
+        let network = state.resolve(name).ok().filter(|n| n.name == name)?;
+        let is_global = network.scope == Scope::Global && state.is_managed(network);
+        is_global.then(|| network.id.clone())
+    }
+
+    /// Makes a swarm's network known on this host, so that containers can be connected to it. It
+    /// is not forgotten as long as the caller keeps the hold.
+    pub async fn add_shared_network(&self, network: SharedNetwork) -> Result<NetworkHold> {
         add_shared(&self.0, network, Scope::Swarm).await
     }
 
-    /// Forgets a shared network and its endpoints on other hosts. Fails while this host has an endpoint on it.
+    /// Forgets a shared network and its endpoints on other hosts. Fails while this host has an
+    /// endpoint or a hold on it.
     pub async fn forget_shared_network(&self, id: &str) -> Result<()> {
         let context = &self.0;
-        let _lock = context.implicit_networks.lock().await;
-        let network = context.state().network(id).cloned();
-        let Ok(network) = network else {
-            return Ok(());
+        let _lock = match remove_local(context, id).await {
+            Err(error)
+                if error.kind == ErrorKind::NotFound && context.state().network(id).is_err() =>
+            {
+                return Ok(());
+            }
+            removed => removed?,
         };
-        remove_local(context, &network).await?;
-        let remote = context.state().remote.remove(id).unwrap_or_default();
+        let mut state = context.state();
+        let remote = state.remote.remove(id).unwrap_or_default();
         for endpoint in remote.ids() {
             let key = format!("{id}/{endpoint}");
             context.store.set::<Peer>(PEERS, &key, None)?;
@@ -82,41 +105,50 @@ pub(super) async fn add_shared(
     context: &Context,
     shared: SharedNetwork,
     scope: Scope,
-) -> Result<()> {
+) -> Result<NetworkHold> {
+    let locks = &context.network_locks;
+    let hold = locks.hold(&shared.id);
     find_driver(context, &shared.driver).await?;
     let capability = context.state().drivers.get(&shared.driver)?.capability();
-    if capability.scope == Scope::Local {
-        return create_per_node(context, shared).await;
+    let managed = (capability.scope != Scope::Local).then(|| {
+        let tunnel_v6 = context.state().host.has_v6_tunnel();
+        managed_network(shared.clone(), scope, tunnel_v6)
+    });
+    let is_current = || is_current(&context.state(), &shared.id, managed.as_ref());
+    // A removal that began before the hold has to end first.
+    let unchanging = locks.shared([shared.id.clone()].into()).await;
+    if is_current()? {
+        return Ok(hold);
     }
-    let network = {
-        let mut state = context.state();
-        let network = managed_network(shared, scope, state.host.has_v6_tunnel());
-        state.driver(&network)?.validate(&network, &[])?;
-        let known = state.network(&network.id).ok();
-        if known == Some(&network) {
-            return Ok(());
-        }
-        if known.is_some() && state.is_in_use(&network.id) {
-            return Err(Error::forbidden(format!(
-                "network {} cannot change while it has endpoints here",
-                network.name
-            )));
-        }
-        let entry = NetworkEntry::new(network.clone());
-        state.networks.insert(network.id.clone(), entry);
-        state.refresh_zone(&network.id);
-        network
-    };
-    context.store_network(&network.id, Some(&network)).await
+    drop(unchanging);
+    let lock = locks.exclusive(&shared.id).await;
+    if is_current()? {
+        return Ok(hold);
+    }
+    if managed.is_some() {
+        context.commit_network(&lock, managed).await?;
+    } else {
+        let name = shared.name.clone();
+        let mut options = per_node_options(shared);
+        add_defaults(&context.config.network_options, &mut options)?;
+        create_local(context, &lock, &name, options).await?;
+    }
+    Ok(hold)
 }
 
-async fn create_per_node(context: &Context, shared: SharedNetwork) -> Result<()> {
-    let _lock = context.implicit_networks.lock().await;
-    if context.state().network(&shared.id).is_ok() {
-        return Ok(());
+/// Whether this host has a shared network already, and a `managed` one as described. Fails if it
+/// cannot have it.
+fn is_current(state: &State, id: &str, managed: Option<&Network>) -> Result<bool> {
+    let known = state.network(id).ok();
+    let Some(network) = managed else {
+        return Ok(known.is_some());
+    };
+    state.driver(network)?.validate(network, &[])?;
+    if known.is_some_and(|known| known != network) && state.is_in_use(id) {
+        return Err(Error::forbidden(format!(
+            "network {} cannot change while it has endpoints here",
+            network.name
+        )));
     }
-    let (id, name) = (shared.id.clone(), shared.name.clone());
-    let mut options = per_node_options(shared);
-    add_defaults(&context.config.network_options, &mut options)?;
-    create_local(context, id, &name, options).await.map(drop)
+    Ok(known == managed)
 }

@@ -4,6 +4,7 @@ use ipnet::IpNet;
 
 use super::Controller;
 use crate::context::Context;
+use crate::locks::NetworkLock;
 use crate::model::{Network, Scope, is_predefined};
 use crate::network::host_subnets::reserved_subnets;
 use crate::network::install::install;
@@ -91,7 +92,7 @@ impl Controller {
                 id
             }
             None => {
-                let network = create_local(context, id::random()?, name, options).await?;
+                let network = create_new(context, name, options).await?;
                 context.events.emit("create", &network, None);
                 network.id
             }
@@ -121,11 +122,21 @@ pub(super) fn emit_shared(
     context.events.emit(action, &network, None);
 }
 
+/// Creates a network on this host under a new id.
+pub(super) async fn create_new(
+    context: &Context,
+    name: &str,
+    options: CreateOptions,
+) -> Result<Network> {
+    let lock = context.network_locks.exclusive(&id::random()?).await;
+    create_local(context, &lock, name, options).await
+}
+
 /// Creates a network on this host: allocates its subnets, tells its plugins, and adds it to the kernel and the store. On failure
 /// nothing is left.
 pub(super) async fn create_local(
     context: &Context,
-    id: String,
+    lock: &NetworkLock,
     name: &str,
     mut options: CreateOptions,
 ) -> Result<Network> {
@@ -136,7 +147,7 @@ pub(super) async fn create_local(
         let config_from = copy_config(&state, &mut options)?;
         let mut network = Network {
             config_from,
-            ..new_network(id, name, options)
+            ..new_network(lock.id().to_owned(), name, options)
         };
         let driver_scope = state.capability(&network).map(|c| c.scope);
         let is_global = driver_scope == Some(Scope::Global) && !network.config_only;
@@ -151,7 +162,7 @@ pub(super) async fn create_local(
         created = plugin.create_network(&network).await;
     }
     if created.is_ok() {
-        created = install(context, &network).await;
+        created = install(context, lock, &network).await;
         if created.is_err()
             && let Err(error) = delete_network(context, &network).await
         {

@@ -1,8 +1,8 @@
 //! This node's sandbox in the routing mesh. It is like a container's, but without a container: it has an endpoint with the node's
 //! address on the ingress network, and one on `docker_gwbridge`, to which the host forwards published ports.
 
-use engine_types::Result;
 use engine_types::network::EndpointSettings;
+use engine_types::{Error, Result};
 use ipnet::IpNet;
 
 use super::Controller;
@@ -14,6 +14,18 @@ use crate::model::{INGRESS_SANDBOX, SandboxSpec};
 impl Controller {
     /// Joins the routing mesh with the addresses that the managers gave this node on the ingress network. `None` leaves it.
     pub async fn set_ingress(&self, ingress: Option<(SharedNetwork, Vec<IpNet>)>) -> Result<()> {
+        // The caller is dropped when its session with a manager ends, which must not leave half a
+        // sandbox.
+        let lock = self.0.changing_ingress.clone().lock_owned().await;
+        let controller = self.clone();
+        let change = tokio::spawn(async move {
+            let _lock = lock;
+            controller.change_ingress(ingress).await
+        });
+        change.await.map_err(Error::system)?
+    }
+
+    async fn change_ingress(&self, ingress: Option<(SharedNetwork, Vec<IpNet>)>) -> Result<()> {
         let context = &self.0;
         let wanted = ingress.as_ref().map(|(n, own)| (n.id.clone(), own.clone()));
         let present = context.state().ingress_sandbox().and_then(|sandbox| {
@@ -30,7 +42,7 @@ impl Controller {
         }
         if let Some((network, own)) = ingress {
             let id = network.id.clone();
-            self.add_shared_network(network).await?;
+            let _hold = self.add_shared_network(network).await?;
             if wanted != present {
                 self.create_ingress_sandbox(id, own).await?;
             }
@@ -58,7 +70,7 @@ impl Controller {
         if joined.is_err() {
             self.remove_ingress_sandbox().await;
         }
-        joined
+        joined.map(drop)
     }
 
     async fn remove_ingress_sandbox(&self) {

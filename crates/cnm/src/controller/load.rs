@@ -12,8 +12,8 @@ use crate::config::Config;
 use crate::driver::Host;
 use crate::model::{Network, Sandbox};
 use crate::ports::Ports;
-use crate::state::{Drivers, MeshPorts, NetworkEntry, State};
-use crate::store::{HOST_ID, NAMES, NETWORKS, PEERS, SANDBOXES, Store, VTEP};
+use crate::state::{Drivers, MeshPorts, Networks, State};
+use crate::store::{HOST_ID, NAMES, PEERS, SANDBOXES, Store, VTEP};
 
 pub(super) fn load_state(
     config: &Config,
@@ -43,7 +43,7 @@ pub(super) fn load_state(
             port_relay: config.port_relay.is_some(),
         },
         zone: config.zone().to_owned(),
-        networks: BTreeMap::new(),
+        networks: Networks::default(),
         sandboxes: BTreeMap::new(),
         nodes: BTreeSet::new(),
         path_mtus: BTreeMap::new(),
@@ -55,16 +55,19 @@ pub(super) fn load_state(
         caches: Caches::default(),
         host_gateway: config.host_gateway.clone(),
     };
-    for (id, network) in store.all::<Network>(NETWORKS)? {
+    for stored in store.networks()? {
+        let Some(network) = stored.network() else {
+            continue;
+        };
         state
             .drivers
             .add_plugin_driver(&network.driver, network.scope);
-        for subnet in state.claimed_pools(&network) {
+        for subnet in state.claimed_pools(network) {
             if let Err(error) = state.pools.claim(subnet) {
                 tracing::warn!(network = %network.name, %subnet, %error, "cannot reserve the subnet of a stored network");
             }
         }
-        state.networks.insert(id, NetworkEntry::new(network));
+        state.networks.apply(stored);
     }
     for (container, sandbox) in store.all::<Sandbox>(SANDBOXES)? {
         if is_lost(&state, &sandbox, kernel) {

@@ -19,6 +19,7 @@ mod peers;
 mod queries;
 mod remove_network;
 mod restore;
+mod retry;
 mod sandbox;
 mod start;
 mod transition;

@@ -5,7 +5,8 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 use super::Controller;
-use crate::context::{Context, lock};
+use crate::context::Context;
+use crate::locks::lock;
 use crate::service::update::update_services;
 
 impl Controller {

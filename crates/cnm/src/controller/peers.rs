@@ -9,6 +9,7 @@ use peers::{NameRecord, Peer};
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
 use super::names::update_names_soon;
+use crate::context::Context;
 use crate::desired::peer_rows;
 use crate::service::mesh::end_connections_to;
 use crate::store::{NAMES, PEERS};
@@ -17,8 +18,9 @@ impl Controller {
     /// Sets the peer through which an endpoint on another host is reached; `None` if the endpoint is gone.
     pub async fn set_peer(&self, network: &str, endpoint: &str, peer: Option<Peer>) {
         let context = &self.0;
-        let _locks = context.lock_networks(&[network.to_owned()]).await;
-        let (changes, gone) = {
+        let _locks = context.lock_network_rows(&[network.to_owned()]).await;
+        let key = format!("{network}/{endpoint}");
+        let (changed, gone) = {
             let mut state = context.state();
             let remote = state.remote.entry(network.to_owned()).or_default();
             if remote.peers.get(endpoint) == peer.as_ref() {
@@ -29,19 +31,14 @@ impl Controller {
             let is_gone = |to: &&IpNet| remote.peers.claims(**to).next().is_none();
             let gone = changed.iter().filter(is_gone);
             let gone: Vec<IpAddr> = gone.map(IpNet::addr).collect();
-            let changes = match state.is_in_use(network) {
-                true => peer_rows(&state, network, &changed),
-                false => Vec::new(),
-            };
-            (changes, gone)
+            if let Err(error) = context.store.set(PEERS, &key, peer.as_ref()) {
+                tracing::warn!(network, endpoint, %error, "cannot store a peer: after a restart of the daemon it is unknown until its host announces it again");
+            }
+            (state.is_in_use(network).then_some(changed), gone)
         };
-        let key = format!("{network}/{endpoint}");
-        if let Err(error) = context.store.set(PEERS, &key, peer.as_ref()) {
-            tracing::warn!(network, endpoint, %error, "cannot store a peer: after a restart of the daemon it is unknown until its host announces it again");
-        }
         update_encrypted_tunnel(context);
-        if let Err(error) = context.set_rows(changes).await {
-            tracing::error!(network, endpoint, %error, "cannot change the forwarding entries of a peer");
+        if let Some(changed) = changed {
+            apply_peers(context, network, &changed).await;
         }
         if !gone.is_empty() {
             end_connections_to(context, network, &gone).await;
@@ -51,14 +48,15 @@ impl Controller {
     /// Sets the names of an endpoint on another host; `None` if it has none. Resolvers and services follow in a moment.
     pub async fn set_names(&self, network: &str, endpoint: &str, record: Option<NameRecord>) {
         let context = &self.0;
-        let changed = context.state().set_names(network, endpoint, record.clone());
-        if !changed {
+        let mut state = context.state();
+        if !state.set_names(network, endpoint, record.clone()) {
             return;
         }
         let key = format!("{network}/{endpoint}");
         if let Err(error) = context.store.set(NAMES, &key, record.as_ref()) {
             tracing::warn!(network, endpoint, %error, "cannot store a name: after a restart of the daemon it is unknown until its host announces it again");
         }
+        drop(state);
         update_names_soon(context, network);
     }
 
@@ -86,5 +84,25 @@ impl Controller {
             false => state.nodes.remove(&address),
         };
         self.0.nodes_changed.notify_one();
+    }
+}
+
+/// Applies the rows of the peers with these destinations. Those that the kernel refuses do not hold
+/// up the others, and are tried again later. The caller holds the lock of the network's rows.
+pub(super) async fn apply_peers(context: &Context, network: &str, destinations: &[IpNet]) {
+    let rows = peer_rows(&context.state(), network, destinations);
+    if rows.len() > 1 && context.set_rows(rows.clone()).await.is_ok() {
+        return;
+    }
+    let (mut refused, mut last_error) = (Vec::new(), None);
+    for (destination, rows) in destinations.iter().zip(rows) {
+        if let Err(error) = context.set_rows(vec![rows]).await {
+            refused.push(*destination);
+            last_error = Some(error);
+        }
+    }
+    if let (Some(error), Some(destination)) = (last_error, refused.last()) {
+        tracing::error!(network, %destination, refused = refused.len(), %error, "cannot change the forwarding entries of a peer: trying again");
+        context.retry_later(network, &refused);
     }
 }

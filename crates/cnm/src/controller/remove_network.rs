@@ -6,10 +6,11 @@ use engine_types::{Error, Filters, Result};
 use super::Controller;
 use super::create_network::{emit_shared, release_subnets};
 use crate::context::Context;
+use crate::locks::NetworkLock;
 use crate::model::{Network, Scope};
 use crate::network::filter::PruneFilter;
 use crate::network::inspect;
-use crate::network::install::{remove_from_kernel, take_unused};
+use crate::network::install::{remove_from_kernel, restore_in_kernel};
 use crate::plugin::lookup::delete_network;
 
 impl Controller {
@@ -36,7 +37,7 @@ impl Controller {
                 network.name
             )));
         }
-        let removed = remove_local(context, &network).await;
+        let removed = remove_local(context, &network.id).await;
         removed.map_err(|e| e.context("error while removing network"))?;
         context.events.emit("destroy", &network, None);
         Ok(())
@@ -75,19 +76,46 @@ impl Controller {
     }
 }
 
-/// Removes a network from this host, unless it is in use.
-pub(super) async fn remove_local(context: &Context, network: &Network) -> Result<()> {
-    let entry = take_unused(&mut context.state(), network)?;
-    let mut removed = remove_from_kernel(context, &network.id).await;
+/// Removes a network from this host, unless it is in use. Returns the lock, for those who have
+/// more to remove.
+pub(super) async fn remove_local(context: &Context, id: &str) -> Result<NetworkLock> {
+    // Waiting for the lock would delay the containers of a network that is in use.
+    unused(context, id)?;
+    let lock = context.network_locks.exclusive(id).await;
+    let network = unused(context, id)?;
+    remove_from_kernel(context, id).await?;
+    let mut removed = delete_network(context, &network).await;
     if removed.is_ok() {
-        removed = delete_network(context, network).await;
+        removed = context.commit_network(&lock, None).await;
     }
-    if removed.is_err() {
-        // If the plugin refused, no rows have to be restored: networks of plugins have none of their own.
-        let mut state = context.state();
-        state.networks.insert(network.id.clone(), entry);
-        return removed;
+    match removed {
+        Ok(()) => release_subnets(context, &network).await,
+        Err(_) => restore_in_kernel(context, &network).await,
     }
-    release_subnets(context, network).await;
-    context.store_network(&network.id, None).await
+    removed.map(|()| lock)
+}
+
+/// Returns a network if nothing uses it.
+fn unused(context: &Context, id: &str) -> Result<Network> {
+    // The hold comes first: it ends only when its container has an endpoint.
+    let is_held = context.network_locks.is_held(id);
+    let state = context.state();
+    let network = state.network(id)?;
+    let users = state.endpoints_on(id).map(|(sandbox, endpoint)| {
+        let (name, id) = (sandbox.spec.name(), &endpoint.id);
+        format!("name:\"{name}\" id:\"{id:.12}\"")
+    });
+    let users: Vec<_> = users.collect();
+    let name = &network.name;
+    let depends = |n: &Network| n.config_from == *name;
+    let why = if !users.is_empty() {
+        format!("network {name} has active endpoints ({})", users.join(", "))
+    } else if is_held {
+        format!("a container is about to join network {name}")
+    } else if network.config_only && state.all_networks().any(depends) {
+        format!("configuration network {name:?} is in use")
+    } else {
+        return Ok(network.clone());
+    };
+    Err(Error::forbidden(why))
 }

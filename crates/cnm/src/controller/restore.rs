@@ -4,6 +4,7 @@ use engine_types::{Error, Result};
 
 use super::Controller;
 use super::peer_exchange::announce_endpoints;
+use super::peers::apply_peers;
 use crate::context::Context;
 use crate::desired::{peer_rows, sandbox_rows};
 use crate::model::Sandbox;
@@ -34,15 +35,15 @@ impl Controller {
             restore_sandbox(context, sandbox, &first_on).await;
         }
         update_links(context, "").await;
-        // The first sandbox on a network may have failed.
-        let peers = {
-            let state = context.state();
-            let networks = state.remote.keys();
-            let rows = networks.flat_map(|n| peer_rows(&state, n, &state.destinations(n)));
-            rows.collect()
-        };
-        context.set_rows(peers).await?;
         let networks: Vec<String> = context.state().networks.keys().cloned().collect();
+        // The first sandbox on a network may have failed, or come without the peers.
+        for network in &networks {
+            let _locks = context
+                .lock_network_rows(std::slice::from_ref(network))
+                .await;
+            let destinations = context.state().destinations(network);
+            apply_peers(context, network, &destinations).await;
+        }
         update_services(context, &networks).await;
         for sandbox in dead {
             let container = &sandbox.spec.container_id;
@@ -72,17 +73,22 @@ async fn restore_sandbox(context: &Context, sandbox: &Sandbox, first_on: &[&str]
     {
         tracing::error!(container, %error, "names cannot be resolved in a container");
     }
-    let rows = {
+    let (own, peers) = {
         let state = context.state();
         let peers = first_on
             .iter()
             .flat_map(|n| peer_rows(&state, n, &state.destinations(n)));
-        sandbox_rows(&state, sandbox)
-            .into_iter()
-            .chain(peers)
-            .collect()
+        (
+            Vec::from_iter(sandbox_rows(&state, sandbox)),
+            Vec::from_iter(peers),
+        )
     };
-    if let Err(error) = context.set_rows(rows).await {
+    let mut restored = context.set_rows([&own[..], &peers].concat()).await;
+    if restored.is_err() && !peers.is_empty() {
+        // The kernel may have refused only a peer.
+        restored = context.set_rows(own).await;
+    }
+    if let Err(error) = restored {
         tracing::error!(container, %error, "cannot restore a sandbox in the kernel");
     }
     update_resolver(context, container);

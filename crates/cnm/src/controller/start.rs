@@ -1,15 +1,16 @@
 use std::sync::Arc;
 
+use engine_types::Result;
 use engine_types::network::CreateOptions;
-use engine_types::{Result, id};
 use netstate::{KernelNetwork, NetState};
 use tokio::sync::mpsc;
 
 use super::Controller;
-use super::create_network::create_local;
+use super::create_network::create_new;
 use super::load::load_state;
 use super::names::follow_names;
 use super::remove_network::remove_local;
+use super::retry::retry_refused;
 use super::tunnels::{kernel_esp, tunnel_source};
 use crate::config::Config;
 use crate::context::Context;
@@ -60,6 +61,8 @@ impl Controller {
         let (names, nodes) = (context.names_changed.clone(), context.nodes_changed.clone());
         tokio::spawn(follow_names(Arc::downgrade(&context), names));
         tokio::spawn(follow_nodes(Arc::downgrade(&context), nodes));
+        let refused = context.rows_refused.clone();
+        tokio::spawn(retry_refused(Arc::downgrade(&context), refused));
         tokio::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
         add_networks_to_kernel(&context).await;
         create_predefined(&context).await?;
@@ -91,7 +94,7 @@ async fn create_predefined(context: &Context) -> Result<()> {
     let stored = context.state().resolve("bridge").ok().cloned();
     if let Some(stored) = stored {
         let is_current = bridge.as_ref().is_some_and(|b| has_options(&stored, b));
-        if !is_current && let Err(error) = remove_local(context, &stored).await {
+        if !is_current && let Err(error) = remove_local(context, &stored.id).await {
             tracing::warn!(%error, "the default bridge keeps its former settings");
         }
     }
@@ -111,7 +114,7 @@ async fn create_predefined(context: &Context) -> Result<()> {
             !exists && state.drivers.get(&options.driver).is_ok()
         };
         if is_missing {
-            create_local(context, id::random()?, name, options).await?;
+            create_new(context, name, options).await?;
         }
     }
     Ok(())

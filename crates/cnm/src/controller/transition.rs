@@ -1,7 +1,7 @@
 //! Changes a sandbox, with everything that follows from it. Each connect, disconnect, creation and removal is such a transition.
 //!
 //! ```text
-//!   lock the on-demand networks that are affected
+//!   lock      the sandbox's networks against removal, and the rows of the affected on-demand ones
 //!   state     replace the sandbox; new endpoints take their addresses
 //!   plugins   create and join endpoints
 //!   host      reserve ports, start the resolver, write files
@@ -11,6 +11,7 @@
 //! ```
 //! If a step fails, the former ones are undone.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use engine_types::Result;
@@ -22,7 +23,7 @@ use crate::context::Context;
 use crate::desired::{
     ChangedServices, Rows, changed_peer_rows, difference, ended_connections, sandbox_rows,
 };
-use crate::model::Sandbox;
+use crate::model::{GATEWAY_BRIDGE, Sandbox};
 use crate::plugin::addresses::release_difference;
 use crate::plugin::endpoints::{change_gateway, join_new, leave_removed, needs_gateway_bridge};
 use crate::sandbox::endpoint::settle_gateway_endpoint;
@@ -33,7 +34,6 @@ use crate::sandbox::resolver::start_resolver;
 use crate::sandbox::resolver::update_resolver;
 use crate::service::mesh::{end_connections_to, update_mesh};
 use crate::state::State;
-use crate::store::SANDBOXES;
 
 pub(super) struct TransitionScope<'a> {
     pub container: &'a str,
@@ -54,7 +54,9 @@ pub(super) async fn transition(
     let ingress = ingress_network_of(&context.state(), scope.container);
     let ingress = ingress.filter(|id| !scope.networks.contains(id));
     scope.networks.extend(ingress);
-    let _locks = context.lock_networks(&scope.networks).await;
+    let touched = touched_networks(&context.state(), &scope);
+    let _unchanging = context.network_locks.shared(touched).await;
+    let _locks = context.lock_network_rows(&scope.networks).await;
     let (before, old_rows) = {
         let mut state = context.state();
         let before = state.sandboxes.get(scope.container).cloned();
@@ -69,7 +71,10 @@ pub(super) async fn transition(
         state.set_sandbox(scope.container, after);
         (before, old_rows)
     };
-    let applied = apply(context, &scope, before.as_ref(), old_rows).await;
+    let mut applied = apply(context, &scope, before.as_ref(), old_rows).await;
+    if applied.is_ok() || scope.force {
+        applied = applied.and(context.store_sandbox(scope.container));
+    }
     if applied.is_err() && !scope.force {
         roll_back(context, &scope, before).await;
         return applied;
@@ -107,12 +112,7 @@ async fn apply(
     let new_ports = services.commit(&mut context.state());
     update_mesh(context, &scope.networks, new_ports).await;
     applied = applied.and(change_gateway(context, container, before).await);
-    applied = applied.and(update_port_relay(context).await);
-    if applied.is_err() && !scope.force {
-        return applied;
-    }
-    let after = context.state().sandboxes.get(container).cloned();
-    applied.and(context.store.set(SANDBOXES, container, after.as_ref()))
+    applied.and(update_port_relay(context).await)
 }
 
 /// After a plugin has answered, the sandbox may need `docker_gwbridge` for its default route, or no longer need it.
@@ -223,6 +223,10 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
         changes.extend(services.take_rows());
         (failed, changes, services)
     };
+    // The failed sandbox is in the store if a plugin was asked.
+    if let Err(error) = context.store_sandbox(container) {
+        tracing::warn!(container, %error, "cannot store a sandbox again after a failed change");
+    }
     // If the kernel has refused the rows, this changes nothing. If a later step has failed, it removes them.
     if let Err(error) = context.set_rows(changes).await {
         tracing::error!(container, %error, "cannot undo a failed change of a sandbox in the kernel");
@@ -250,6 +254,15 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
 fn rows(state: &State, sandbox: Option<&Sandbox>) -> Rows {
     let rows = sandbox.map(|sandbox| sandbox_rows(state, sandbox));
     rows.unwrap_or_default()
+}
+
+/// Networks on which the sandbox has an endpoint before or after the change, or may have one.
+fn touched_networks(state: &State, scope: &TransitionScope<'_>) -> BTreeSet<String> {
+    let sandbox = state.sandboxes.get(scope.container).into_iter();
+    let present = sandbox.flat_map(|s| &s.endpoints).map(|e| &e.network);
+    let bridge = state.resolve(GATEWAY_BRIDGE).ok().map(|n| &n.id);
+    let all = present.chain(&scope.networks).chain(bridge);
+    all.cloned().collect()
 }
 
 fn ingress_network_of(state: &State, container: &str) -> Option<String> {

@@ -91,14 +91,14 @@ pub(super) async fn change_tunnels(
         let on_demand = state.all_networks().filter(|n| state.is_on_demand(n));
         on_demand.map(|n| n.id.clone()).collect()
     };
-    let locks = context.lock_networks(&networks).await;
+    let locks = context.lock_network_rows(&networks).await;
     let rows: BTreeMap<_, _> = {
         let mut state = context.state();
         change(&mut state);
         let mut rows: Vec<_> = Vec::new();
         for id in &networks {
-            if let Some(entry) = state.networks.get_mut(id) {
-                entry.services.mark_all();
+            if let Some(services) = state.networks.services_mut(id) {
+                services.mark_all();
             }
             let sandboxes = state.endpoints_on(id).map(|(sandbox, _)| sandbox);
             rows.extend(sandboxes.flat_map(|s| sandbox_rows(&state, s)));

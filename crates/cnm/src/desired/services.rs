@@ -14,7 +14,7 @@ impl ChangedServices {
     /// Works out the rows of services that are out of date on these networks.
     pub fn find(state: &mut State, networks: &[String]) -> Self {
         let changes = networks.iter().filter_map(|id| {
-            let out_of_date = state.networks.get_mut(id)?.services.take_out_of_date();
+            let out_of_date = state.networks.services_mut(id)?.take_out_of_date();
             let entry = state.networks.get(id)?;
             let desired = service_rows(state, &entry.network, &out_of_date);
             Some((id.clone(), entry.services.changes(out_of_date, desired)))
@@ -31,8 +31,8 @@ impl ChangedServices {
     pub fn commit(self, state: &mut State) -> Vec<PortRange> {
         let mut added = Vec::new();
         for (id, changes) in self.0 {
-            if let Some(entry) = state.networks.get_mut(&id) {
-                added.extend(entry.services.commit(changes, &mut state.mesh_ports));
+            if let Some(services) = state.networks.services_mut(&id) {
+                added.extend(services.commit(changes, &mut state.mesh_ports));
             }
         }
         added
@@ -41,8 +41,8 @@ impl ChangedServices {
     /// The kernel has refused the rows.
     pub fn revert(self, state: &mut State) {
         for (id, changes) in self.0 {
-            if let Some(entry) = state.networks.get_mut(&id) {
-                entry.services.revert(changes);
+            if let Some(services) = state.networks.services_mut(&id) {
+                services.revert(changes);
             }
         }
     }

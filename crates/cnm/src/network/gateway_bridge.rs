@@ -5,7 +5,7 @@ use engine_types::network::CreateOptions;
 use ipnet::IpNet;
 
 use crate::model::{GATEWAY_BRIDGE, Network};
-use crate::state::{NetworkEntry, State, choose_gateways};
+use crate::state::{State, choose_gateways};
 
 const OPTIONS: [(&str, &str); 3] = [
     ("com.docker.network.bridge.name", GATEWAY_BRIDGE),
@@ -22,8 +22,9 @@ pub(crate) fn options() -> CreateOptions {
     }
 }
 
-/// Adds an IPv6 subnet to the bridge if it has none and we have created it. Returns the network before and after.
-pub(crate) fn add_ipv6(state: &mut State, avoid: &[IpNet]) -> Result<Option<(Network, Network)>> {
+/// Takes an IPv6 subnet for the bridge if it has none and we have created it. Returns the network
+/// without and with that subnet.
+pub(crate) fn take_ipv6(state: &mut State, avoid: &[IpNet]) -> Result<Option<(Network, Network)>> {
     let before = state.resolve(GATEWAY_BRIDGE)?.clone();
     if before.enable_ipv6 {
         return Ok(None);
@@ -44,25 +45,16 @@ pub(crate) fn add_ipv6(state: &mut State, avoid: &[IpNet]) -> Result<Option<(Net
     };
     state.take_pools(&mut ipv6, avoid)?;
     choose_gateways(&mut ipv6, (false, false))?;
-    let spaces = NetworkEntry::new(ipv6.clone()).addresses;
     let after = Network {
         enable_ipv6: true,
         pools: before.pools.iter().cloned().chain(ipv6.pools).collect(),
         ..before.clone()
     };
-    if let Some(entry) = state.networks.get_mut(&after.id) {
-        entry.network = after.clone();
-        entry.addresses.extend(spaces);
-    }
     Ok(Some((before, after)))
 }
 
-/// Undoes [`add_ipv6`].
-pub(crate) fn remove_ipv6(state: &mut State, before: Network, after: &Network) {
+/// Undoes [`take_ipv6`].
+pub(crate) fn release_ipv6(state: &mut State, before: &Network, after: &Network) {
     let added = after.pools.iter().skip(before.pools.len());
     added.for_each(|pool| state.pools.release(&pool.subnet));
-    if let Some(entry) = state.networks.get_mut(&before.id) {
-        entry.addresses.truncate(before.pools.len());
-        entry.network = before;
-    }
 }

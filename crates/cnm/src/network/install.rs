@@ -1,34 +1,34 @@
-//! Adds a network to the state, the kernel and the store, or to none of them.
+//! Adds a network to the kernel, the store and the state, or to none of them.
 
 use engine_types::{Error, Result};
 
 use super::settings::check_name;
+use super::subnets::validate;
 use crate::context::Context;
 use crate::desired::{network_owner, network_rows};
+use crate::locks::NetworkLock;
 use crate::model::Network;
-use crate::state::{NetworkEntry, State};
 
-pub(crate) async fn install(context: &Context, network: &Network) -> Result<()> {
+/// Containers can join the network only once it is in the kernel and on the disk.
+pub(crate) async fn install(
+    context: &Context,
+    lock: &NetworkLock,
+    network: &Network,
+) -> Result<()> {
+    let _one_at_a_time = context.installing.lock().await;
     {
-        let mut state = context.state();
+        let state = context.state();
         check_name(&state, &network.name)?;
-        let entry = NetworkEntry::new(network.clone());
-        state.networks.insert(network.id.clone(), entry);
-        state.refresh_zone(&network.id);
+        validate(&state, network)?;
     }
-    let mut installed = add_to_kernel(context, network).await;
-    if installed.is_ok() {
-        installed = context.store_network(&network.id, Some(network)).await;
-        if installed.is_err()
-            && let Err(error) = remove_from_kernel(context, &network.id).await
-        {
-            tracing::error!(network = %network.id, %error, "cannot remove a network from the kernel that could not be stored");
-        }
+    add_to_kernel(context, network).await?;
+    let stored = context.commit_network(lock, Some(network.clone())).await;
+    if stored.is_err()
+        && let Err(error) = remove_from_kernel(context, &network.id).await
+    {
+        tracing::error!(network = %network.id, %error, "cannot remove a network from the kernel that could not be stored");
     }
-    if installed.is_err() {
-        context.state().networks.remove(&network.id);
-    }
-    installed
+    stored
 }
 
 async fn add_to_kernel(context: &Context, network: &Network) -> Result<()> {
@@ -55,27 +55,10 @@ pub(crate) async fn remove_from_kernel(context: &Context, id: &str) -> Result<()
         .await
 }
 
-/// Takes a network out of the state, unless it is in use.
-pub(crate) fn take_unused(state: &mut State, network: &Network) -> Result<NetworkEntry> {
-    let users = state.endpoints_on(&network.id).map(|(sandbox, endpoint)| {
-        let (name, id) = (sandbox.spec.name(), &endpoint.id);
-        format!("name:\"{name}\" id:\"{id:.12}\"")
-    });
-    let users: Vec<_> = users.collect();
-    if !users.is_empty() {
-        return Err(Error::forbidden(format!(
-            "network {} has active endpoints ({})",
-            network.name,
-            users.join(", ")
-        )));
+/// Gives a network its rows back after a change has failed.
+pub(crate) async fn restore_in_kernel(context: &Context, network: &Network) {
+    let rows = network_rows(&context.state(), network);
+    if let Err(error) = context.set_rows(vec![rows]).await {
+        tracing::error!(network = %network.id, %error, "cannot undo a failed change of a network in the kernel");
     }
-    let depends = |n: &Network| n.config_from == network.name;
-    if network.config_only && state.all_networks().any(depends) {
-        return Err(Error::forbidden(format!(
-            "configuration network {:?} is in use",
-            network.name
-        )));
-    }
-    let gone = || Error::not_found(format!("network {} not found", network.name));
-    state.networks.remove(&network.id).ok_or_else(gone)
 }

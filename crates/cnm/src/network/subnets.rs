@@ -37,6 +37,14 @@ pub(crate) fn allocate_subnets(
         let skip = (skip(skip_gateway.0, false), skip(skip_gateway.1, true));
         choose_gateways(network, skip)?;
     }
+    validate(state, network)
+}
+
+/// Lets the driver check a network, also against its other ones.
+pub(crate) fn validate(state: &State, network: &Network) -> Result<()> {
+    if network.config_only {
+        return Ok(());
+    }
     let is_same_kind =
         |n: &&Network| n.driver == network.driver && !n.config_only && n.id != network.id;
     let others: Vec<_> = state.all_networks().filter(is_same_kind).collect();

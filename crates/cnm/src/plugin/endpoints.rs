@@ -36,7 +36,7 @@ pub(crate) async fn join_new(
         return Ok(false);
     };
     // After a crash from here on, the next run knows which endpoints it may have to take back.
-    context.store.set(SANDBOXES, container, Some(&sandbox))?;
+    context.store_sandbox(container)?;
     for (endpoint, network) in new {
         if let Some(plugin) = network_plugin(context, &network).await? {
             join(context, &sandbox, endpoint, plugin).await?;

@@ -9,15 +9,23 @@ use ipnet::IpNet;
 use crate::model::{Endpoint, Network};
 use crate::state::State;
 
-/// The container's endpoint settings by network name.
+/// The container's endpoint settings by network name. After two meshes have merged, two of its
+/// networks may have one name on this host: the second gets the beginning of its id behind it.
 pub(crate) fn endpoints(state: &State, container: &str) -> BTreeMap<String, EndpointSettings> {
     let sandbox = state.sandboxes.get(container).into_iter();
     let endpoints = sandbox.flat_map(|sandbox| &sandbox.endpoints);
-    let endpoints = endpoints.filter(|e| !e.is_gateway);
-    endpoints
-        .filter_map(|e| Some((state.network(&e.network).ok()?, e)))
-        .map(|(network, e)| (network.name.clone(), settings(state, network, e)))
-        .collect()
+    let mut by_name = BTreeMap::new();
+    for endpoint in endpoints.filter(|e| !e.is_gateway) {
+        let Ok(network) = state.network(&endpoint.network) else {
+            continue;
+        };
+        let mut name = network.name.clone();
+        if by_name.contains_key(&name) {
+            name = format!("{name}-{:.8}", network.id);
+        }
+        by_name.insert(name, settings(state, network, endpoint));
+    }
+    by_name
 }
 
 /// The host ports by container port (`80/tcp`).

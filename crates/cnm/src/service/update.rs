@@ -2,9 +2,10 @@ use super::mesh::{keep_proxy, update_mesh};
 use crate::context::Context;
 use crate::desired::ChangedServices;
 
-/// Applies the rows of services that are out of date on these networks. Returns false on failure; the next call tries again.
+/// Applies the rows of services that are out of date on these networks. Returns false on failure; they
+/// are tried again later.
 pub(crate) async fn update_services(context: &Context, networks: &[String]) -> bool {
-    let _locks = context.lock_networks(networks).await;
+    let _locks = context.lock_network_rows(networks).await;
     let mut changes = ChangedServices::find(&mut context.state(), networks);
     let rows = changes.take_rows();
     if !rows.is_empty() {
@@ -16,6 +17,9 @@ pub(crate) async fn update_services(context: &Context, networks: &[String]) -> b
         if let Err(error) = context.set_rows(rows).await {
             tracing::error!(%error, "cannot update load balancing of services");
             changes.revert(&mut context.state());
+            for network in networks {
+                context.retry_later(network, &[]);
+            }
             return false;
         }
     }

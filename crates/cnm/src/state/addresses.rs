@@ -34,10 +34,9 @@ impl State {
     fn allocate_one(&mut self, id: &str, v6: bool, want: Option<IpAddr>) -> Result<Option<IpNet>> {
         let unknown = || Error::not_found(format!("network {id} not found"));
         let managed = self.network(id).is_ok_and(|n| self.is_managed(n));
-        let entry = self.networks.get_mut(id).ok_or_else(unknown)?;
-        let network = &entry.network;
-        let spaces = entry.addresses.iter_mut();
+        let (network, spaces) = self.networks.addresses_mut(id).ok_or_else(unknown)?;
         let mut spaces = spaces
+            .iter_mut()
             .filter(|space| space.subnet().addr().is_ipv6() == v6)
             .peekable();
         if spaces.peek().is_none() || (want.is_none() && managed) {
@@ -107,7 +106,7 @@ impl State {
     }
 
     fn address_space(&mut self, network: &str, address: IpNet) -> Option<&mut Addresses> {
-        let mut spaces = self.networks.get_mut(network)?.addresses.iter_mut();
+        let mut spaces = self.networks.addresses_mut(network)?.1.iter_mut();
         spaces.find(|space| space.subnet().contains(&address.addr()))
     }
 }

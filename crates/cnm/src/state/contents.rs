@@ -7,7 +7,7 @@ use ipam::Pools;
 
 use super::drivers::Drivers;
 use super::mesh_ports::MeshPorts;
-use super::network_entry::NetworkEntry;
+use super::networks::Networks;
 use super::remote_endpoints::RemoteEndpoints;
 use super::resolver::RunningResolver;
 use crate::driver::Host;
@@ -20,7 +20,7 @@ pub(crate) struct State {
     pub host: Host,
     /// The engine label `zone`; empty for none.
     pub zone: String,
-    pub networks: BTreeMap<String, NetworkEntry>,
+    pub networks: Networks,
     /// By container.
     pub sandboxes: BTreeMap<String, Sandbox>,
     /// Other nodes of the swarm.

@@ -2,7 +2,6 @@
 //!
 //! [`State`] is defined in `contents.rs`; the queries are its methods, in modules by subject.
 
-mod address_spaces;
 mod addresses;
 mod contents;
 mod drivers;
@@ -11,7 +10,7 @@ mod links;
 mod lookup;
 mod mesh_ports;
 mod names;
-mod network_entry;
+mod networks;
 mod peers;
 mod pools;
 mod publish_paths;
@@ -27,7 +26,9 @@ pub(crate) use links::parse_links;
 pub(crate) use lookup::unresolved;
 pub(crate) use mesh_ports::{MeshPorts, PortRange};
 pub(crate) use names::dns_names;
-pub(crate) use network_entry::NetworkEntry;
+#[cfg(test)]
+pub(crate) use networks::NetworkEntry;
+pub(crate) use networks::Networks;
 pub(crate) use pools::choose_gateways;
 pub(crate) use resolver::RunningResolver;
 pub(crate) use service_tracker::{DesiredRows, OutOfDate, ServiceChanges, ServiceKey};

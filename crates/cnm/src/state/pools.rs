@@ -7,7 +7,7 @@ use engine_types::{Error, Result};
 use ipnet::IpNet;
 
 use super::State;
-use super::address_spaces::address_spaces;
+use super::networks::address_space;
 use crate::model::{Network, Pool};
 
 impl State {
@@ -86,7 +86,7 @@ fn chosen_pool(config: &IPAMConfig, subnet: IpNet) -> Pool {
 
 /// Gives each pool without a gateway its first free address. `skip` says for IPv4 and IPv6 whether none is needed.
 pub(crate) fn choose_gateways(network: &mut Network, skip: (bool, bool)) -> Result<()> {
-    let spaces = address_spaces(network);
+    let spaces = Vec::from_iter(network.pools.iter().map(address_space));
     for (pool, mut space) in network.pools.iter_mut().zip(spaces) {
         let skip = match pool.subnet {
             IpNet::V4(_) => skip.0,

@@ -23,13 +23,13 @@ impl State {
                 let is_other = |(s, _): (&Sandbox, _)| s.spec.container_id != container;
                 let alone = !self.endpoints_on(network).any(is_other);
                 let is_ingress = one.as_ref().is_some_and(Sandbox::is_ingress);
-                if let Some(entry) = self.networks.get_mut(network) {
+                if let Some(services) = self.networks.services_mut(network) {
                     // Services have rows on this host as long as it has an endpoint on the network.
                     if is_ingress || (alone && !stays) {
-                        entry.services.mark_all();
+                        services.mark_all();
                     }
                     let service = endpoint.service.iter();
-                    entry.services.mark(service.flat_map(ServiceKey::all));
+                    services.mark(service.flat_map(ServiceKey::all));
                 }
             }
         }
@@ -41,8 +41,8 @@ impl State {
         let Some(changed) = remote.set_names(endpoint, record) else {
             return false;
         };
-        if let Some(entry) = self.networks.get_mut(network) {
-            entry.services.mark(changed);
+        if let Some(services) = self.networks.services_mut(network) {
+            services.mark(changed);
         }
         true
     }

@@ -499,7 +499,7 @@ async fn published_ports_are_reserved_and_released() {
     let run = |spec: SandboxSpec| async move {
         let id = spec.container_id.clone();
         c.sandbox_create(spec).await?;
-        c.connect(&id, to("bridge")).await.map(|()| id)
+        c.connect(&id, to("bridge")).await.map(|_| id)
     };
     let a = run(publish("a", "")).await.unwrap();
     let port = c.ports(&a)["80/tcp"].as_ref().unwrap()[0].host_port.clone();

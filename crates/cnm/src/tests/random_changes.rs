@@ -35,7 +35,7 @@ enum Step {
     CrashAtStart(usize),
 }
 
-fn action() -> impl Strategy<Value = Action> {
+pub fn action() -> impl Strategy<Value = Action> {
     let (n, c) = (0..4u8, 0..4u8);
     prop_oneof![
         2 => n.clone().prop_map(Action::Create),
@@ -144,7 +144,10 @@ pub async fn carry_out(world: &World, action: Action) -> Result<()> {
             let errors = c.sandbox_remove(&container_id(&name(n))).await;
             errors.into_iter().next().map_or(Ok(()), Err)
         }
-        Action::Connect(n, m) => c.connect(&container_id(&name(n)), to(&net(m))).await,
+        Action::Connect(n, m) => {
+            let container = container_id(&name(n));
+            c.connect(&container, to(&net(m))).await.map(drop)
+        }
         Action::Disconnect(n, m) => c.disconnect(&container_id(&name(n)), &net(m), false).await,
     }
 }
@@ -243,19 +246,29 @@ pub fn check(world: &World, model: &Model) {
         ..model.clone()
     };
     assert_eq!(found(world), expected);
+    check_resources(world);
+}
+
+/// Checks that subnets, addresses, ports and rows belong to what exists, and to nothing else.
+pub fn check_resources(world: &World) {
     let state = world.controller.0.state();
     let mut owners = BTreeSet::new();
     let mut pools = state.pools.clone();
     for entry in state.networks.values() {
-        owners.insert(format!("network/{}", entry.network.id));
+        let is_managed = state.is_managed(&entry.network);
+        if !is_managed {
+            owners.insert(format!("network/{}", entry.network.id));
+        } else if state.is_in_use(&entry.network.id) {
+            let peers = state.destinations(&entry.network.id).into_iter();
+            owners.extend(peers.map(|to| format!("peer/{}/{}", entry.network.id, to.addr())));
+        }
         let fresh = NetworkEntry::new(entry.network.clone()).addresses;
         for ((pool, space), fresh) in entry.network.pools.iter().zip(&entry.addresses).zip(fresh) {
-            assert_eq!(
-                pools.overlapping(&pool.subnet),
-                Some(pool.subnet),
-                "a subnet is not held"
-            );
-            pools.release(&pool.subnet);
+            if !is_managed {
+                let held = pools.overlapping(&pool.subnet);
+                assert_eq!(held, Some(pool.subnet), "a subnet is not held");
+                pools.release(&pool.subnet);
+            }
             let endpoints = state.endpoints_on(&entry.network.id).map(|(_, e)| e);
             let taken: Vec<_> = endpoints
                 .flat_map(|e| e.addresses().collect::<Vec<_>>())

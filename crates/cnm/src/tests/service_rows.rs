@@ -118,7 +118,7 @@ async fn a_change_only_updates_the_rows_of_its_service() {
         // Working out all rows again gives the same ones.
         let before = world.kernel.owners.lock().unwrap().clone();
         let state = || c.0.state();
-        state().networks.get_mut("o").unwrap().services.mark_all();
+        state().networks.services_mut("o").unwrap().mark_all();
         let again = ChangedServices::find(&mut state(), &["o".into()]).take_rows();
         let unused = |(owner, rows): &OwnerRows| owner == ONE && rows.is_empty();
         assert!(again.iter().all(unused), "{again:?}");

@@ -196,3 +196,22 @@ async fn torn_file_is_refused_until_the_host_has_rebooted() {
     assert!(controller.0.state().sandboxes.is_empty());
     assert!(controller.0.state().resolve("lan").is_ok());
 }
+
+#[tokio::test]
+async fn fields_of_a_later_version_are_kept() {
+    let (dir, live) = killed().await;
+    let file = open(&live, 2);
+    let (container, mut record) = entries(&file, "sandboxes").remove(0);
+    record["later"] = json!(1);
+    record["endpoints"][0]["later"] = json!(2);
+    file.set_json(SANDBOXES, &container, Some(&record)).unwrap();
+    drop(file);
+
+    let controller = start(&dir).await.unwrap();
+    controller.rename(&container, "/b").await.unwrap();
+    drop(controller);
+    let (_, record) = entries(&open(&live, 2), "sandboxes").remove(0);
+    assert_eq!(record["spec"]["container_name"], "/b");
+    assert_eq!(record["later"], 1);
+    assert_eq!(record["endpoints"][0]["later"], 2);
+}

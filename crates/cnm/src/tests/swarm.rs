@@ -14,7 +14,7 @@ use crate::{ControlPlane, SharedNetwork, Subnet};
 
 struct Managers;
 
-fn overlay(id: &str, internal: bool) -> SharedNetwork {
+pub fn overlay(id: &str, internal: bool) -> SharedNetwork {
     SharedNetwork {
         id: id.into(),
         name: format!("net-{id}"),
@@ -32,7 +32,7 @@ fn overlay(id: &str, internal: bool) -> SharedNetwork {
 }
 
 /// A network that each node creates itself.
-fn own(id: &str, driver: &str, config_from: &str) -> SharedNetwork {
+pub fn own(id: &str, driver: &str, config_from: &str) -> SharedNetwork {
     SharedNetwork {
         driver: driver.into(),
         subnets: Vec::new(),
@@ -96,13 +96,13 @@ impl ControlPlane for Managers {
     }
 }
 
-fn peer(ip: &str, vtep: &str) -> Option<Peer> {
+pub fn peer(ip: &str, vtep: &str) -> Option<Peer> {
     let address: ipnet::IpNet = format!("{ip}/24").parse().unwrap();
     let mac = Mac([2, 0x42, 10, 0, 9, 7]);
     Some(Peer::container([address], mac, vtep.parse().unwrap()))
 }
 
-fn task(ip: &str, service: &str) -> ConnectRequest {
+pub fn task(ip: &str, service: &str) -> ConnectRequest {
     ConnectRequest {
         preallocated: true,
         service: Some(ServiceBinding {

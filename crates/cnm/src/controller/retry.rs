@@ -1,0 +1,40 @@
+//! Tries rows of peers and services again that the kernel has refused. Nobody else would: other
+//! hosts announce a change only once, and `netstate` keeps nothing of a failed batch.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::peers::apply_peers;
+use crate::context::Context;
+use crate::locks::lock;
+use crate::service::update::update_services;
+
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+
+/// Runs until the context is dropped. The pause doubles as long as the kernel refuses something.
+pub(super) async fn retry_refused(context: Weak<Context>, refused: Arc<Notify>) {
+    let mut pause = FIRST_PAUSE;
+    loop {
+        refused.notified().await;
+        tokio::time::sleep(pause).await;
+        let Some(context) = context.upgrade() else {
+            return;
+        };
+        let networks = std::mem::take(&mut *lock(&context.refused));
+        for (network, destinations) in networks {
+            let network = [network];
+            let locks = context.lock_network_rows(&network).await;
+            apply_peers(&context, &network[0], &Vec::from_iter(destinations)).await;
+            drop(locks);
+            update_services(&context, &network).await;
+        }
+        pause = if lock(&context.refused).is_empty() {
+            FIRST_PAUSE
+        } else {
+            LONGEST_PAUSE.min(pause * 2)
+        };
+    }
+}
