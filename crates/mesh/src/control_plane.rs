@@ -80,6 +80,12 @@ impl ControlPlane for MeshControlPlane {
         Some("this host is in a mesh, which excludes swarm mode: start the daemon without --mesh")
     }
 
+    fn id_if_renamable(&self, name: &str) -> Option<String> {
+        let records = self.node().ok()?.records();
+        let id = &records.find_network(name)?.network.id;
+        (records.network_name(id) == name).then(|| id.clone())
+    }
+
     async fn list(&self) -> Result<Vec<Inspect>> {
         let Ok(node) = self.node() else {
             return Ok(Vec::new());

@@ -297,12 +297,15 @@ impl Engine {
             _ => self.network_name(&record.host_config.network_mode).await,
         };
         let mut networks = BTreeMap::new();
+        // The user's word for each network, by name.
+        let mut given = BTreeMap::from([(main.clone(), record.host_config.network_mode.clone())]);
         for (name_or_id, settings) in endpoints {
             // Clients write `default` for the network of `NetworkMode`.
             let name = match name_or_id.as_str() {
                 "default" => main.clone(),
                 other => self.network_name(other).await,
             };
+            given.entry(name.clone()).or_insert(name_or_id.clone());
             if networks.insert(name, settings).is_some() {
                 return Err(Error::invalid(format!(
                     "network {name_or_id} is listed twice: by its name and by its id"
@@ -342,15 +345,17 @@ impl Engine {
             }
             None => {}
         }
-        let request = |(network, settings): (String, _)| {
+        let mut requests = BTreeMap::new();
+        for (name, settings) in networks {
+            let given = given.get(&name).unwrap_or(&name);
             let request = ConnectRequest {
-                network: network.clone(),
+                network: self.inner.first_reference(given, &name).await,
                 settings,
                 ..ConnectRequest::default()
             };
-            (network, request)
-        };
-        Ok(networks.into_iter().map(request).collect())
+            requests.insert(name, request);
+        }
+        Ok(requests)
     }
 }
 

@@ -1,10 +1,13 @@
 //! Containers after a restart of the daemon: running ones are taken over, exits are recorded, half-created ones removed.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cnm::ConnectRequest;
 use engine_types::container::HostConfig;
+use engine_types::reference::is_exact;
 use engine_types::{ErrorKind, Result};
 
 use crate::container::exit::record_exit;
@@ -14,6 +17,7 @@ use crate::error::{blocking, lock};
 use crate::files::directory::remove_dir;
 use crate::files::overlay;
 use crate::model::record::Record;
+use crate::network::reference::refers_to;
 use crate::runtime::bundle::{conmon_of, read_end};
 use crate::runtime::process::{ended, pidfd, read_pid};
 use crate::runtime::{cgroup, signal};
@@ -63,6 +67,7 @@ impl Engine {
             health::spawn(self, container);
         }
         for container in containers.iter().filter(|c| c.process().is_none()) {
+            inner.remember_global_networks(container);
             // The receiver may not have all of its log.
             if let Err(error) = self.forward_log(container).await {
                 tracing::warn!(id = container.id, %error, "failed to send the container's log");
@@ -75,7 +80,8 @@ impl Engine {
     }
 
     /// Makes connections and record agree again after a crash during `docker network connect` or `disconnect`: disconnects
-    /// networks that are not in the record, and removes those from the record that are no longer connected.
+    /// networks that are not in the record, and removes those from the record that are no longer connected. Adds the
+    /// networks' ids to a record of an earlier version.
     async fn repair_connections(&self, container: &Arc<Container>) {
         let (networks, id) = (&self.inner.networks, &container.id);
         if networks.sandbox(id).is_none() {
@@ -83,26 +89,35 @@ impl Engine {
             return;
         }
         let live = networks.endpoints(id);
-        let wanted: Vec<String> = container.with(|r| r.networks.keys().cloned().collect());
-        let is = |key: &String, name: &String| {
-            key == name
-                || live
-                    .get(name)
-                    .is_some_and(|s| s.network_id.starts_with(key))
-        };
-        for name in live.keys().filter(|n| !wanted.iter().any(|key| is(key, n))) {
+        let before = container.with(|record| record.networks.clone());
+        let mut connected = BTreeMap::new();
+        for (name, endpoint) in &live {
+            let network = &endpoint.network_id;
+            let requests = before.iter().filter(|(_, r)| refers_to(r, name, network));
+            // A name can also be the beginning of another network's id.
+            let exact = |r: &ConnectRequest| is_exact(&r.network, network, name);
+            let is_live_name = |r: &ConnectRequest| live.contains_key(&r.network);
+            let mut requests = requests.filter(|(_, r)| exact(r) || !is_live_name(r));
+            if let Some((key, _)) = requests.next() {
+                connected.insert(key, network);
+                continue;
+            }
             tracing::info!(
                 id,
                 network = name,
                 "disconnecting the container from a network: the connection was not completed"
             );
-            if let Err(error) = networks.disconnect(id, name, true).await {
+            if let Err(error) = networks.disconnect(id, network, true).await {
                 tracing::warn!(id, network = name, %error, "failed to disconnect the container completely");
             }
         }
-        let gone = |key: &String| !live.keys().any(|name| is(key, name));
-        if wanted.iter().any(gone) {
-            container.change(|record| record.networks.retain(|key, _| !gone(key)));
+        container.change(|record| {
+            record.networks.retain(|key, _| connected.contains_key(key));
+            for (key, network) in &connected {
+                record.remember_network(key, network);
+            }
+        });
+        if container.with(|record| record.networks != before) {
             self.inner.save_soon(container);
         }
     }

@@ -19,7 +19,8 @@ pub(crate) struct Record {
     pub layers: Vec<String>,
     pub config: container::Config,
     pub host_config: container::HostConfig,
-    /// The networks to connect to, by the name that the user gave. `cnm` allocates addresses from this at each start.
+    /// The networks to connect to, by the name that the user gave. `cnm` allocates addresses from this at each start. A
+    /// request has its network's id once the container has joined it: see `network/reference.rs`.
     pub networks: BTreeMap<String, cnm::ConnectRequest>,
     /// Interfaces that `pontoon attach` has added.
     pub interfaces: Vec<cnm::model::AttachedInterface>,
@@ -113,6 +114,15 @@ impl Record {
         record.config.exposed_ports = ports.exposed;
         record.host_config.port_bindings = ports.bindings;
         Ok(record)
+    }
+
+    /// Makes the entry `name` of the networks refer to the network with this id from now on.
+    pub fn remember_network(&mut self, name: &str, id: &str) {
+        if let Some(request) = self.networks.get_mut(name)
+            && !cnm::model::is_predefined(name)
+        {
+            id.clone_into(&mut request.network);
+        }
     }
 
     /// The command line: entrypoint, then command.

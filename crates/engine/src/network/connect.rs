@@ -5,6 +5,7 @@ use engine_types::network::{ConnectOptions, DisconnectOptions};
 use engine_types::reference::is_exact;
 use engine_types::{Error, Result};
 
+use super::reference::explain;
 use crate::engine::Engine;
 use crate::image::reference::is_hex;
 use crate::model::record::{NetworkMode, Record};
@@ -33,8 +34,29 @@ impl Engine {
         let name = exact.map_or(network, |info| &info.name).to_owned();
         let record = container.record();
         check_connect(&record, &name)?;
-        let connected = record.networks.contains_key(&name)
-            || exact.is_some_and(|info| record.networks.contains_key(&info.id));
+        let is_same = |r: &ConnectRequest| {
+            r.network == name || exact.is_some_and(|info| info.id == r.network)
+        };
+        let key = record
+            .networks
+            .iter()
+            .find(|(_, r)| is_same(r))
+            .map(|(key, _)| key);
+        let connected = key.is_some();
+        // A network that was removed gives way to a new one of its name.
+        let former = record.networks.get(&name).filter(|_| !connected);
+        if let Some(former) = former
+            && let Ok(other) = self
+                .inner
+                .networks
+                .inspect(&former.network, false, "")
+                .await
+        {
+            return Err(Error::conflict(format!(
+                "{} knows the network {} as {name}: disconnect it from that one first",
+                record.name, other.name
+            )));
+        }
         let is_swarm = exact.is_some_and(|info| info.scope == "swarm");
         if connected && is_swarm && record.state.running {
             return Err(Error::conflict(format!(
@@ -61,19 +83,29 @@ impl Engine {
             settings.mac_address.clone_from(&record.config.mac_address);
         }
         let request = ConnectRequest {
-            network: name.clone(),
+            network: self.inner.first_reference(network, &name).await,
             settings,
             ..ConnectRequest::default()
         };
         let networks = &self.inner.networks;
         networks.check_settings(&name, &request.settings)?;
-        if record.state.running {
-            self.inner.connect(&container.id, request.clone()).await?;
+        let id = if record.state.running {
+            let joined = self.inner.connect(&container.id, request.clone()).await;
+            let id = joined.map_err(|e| explain(e, &record.name, &name, &request.network))?;
             self.announce_names(&container).await;
+            id
         } else {
-            info?;
-        }
-        container.change(|record| record.networks.insert(name, request));
+            // A worker does not know the new network if it is a swarm's.
+            if former.is_none() {
+                info?;
+            }
+            request.network.clone()
+        };
+        let key = key.unwrap_or(&name);
+        container.change(|record| {
+            record.networks.insert(key.clone(), request);
+            record.remember_network(key, &id);
+        });
         self.inner.save(&container)?.await
     }
 
@@ -104,10 +136,11 @@ impl Engine {
                 "cannot disconnect container from host network - container was created in host network mode",
             ));
         }
-        let key = names
-            .iter()
-            .find(|name| container.with(|record| record.networks.contains_key(*name)));
-        let Some(key) = key else {
+        let requests = container.with(|record| record.networks.clone());
+        // The network may have had another name when the container joined it.
+        let by_id = requests.iter().find(|(_, r)| names.contains(&r.network));
+        let by_name = || names.iter().find_map(|name| requests.get_key_value(name));
+        let Some((key, connection)) = by_id.or_else(by_name) else {
             info?;
             // Docker has two texts for this, one in its daemon and one in its network library.
             let the = if container.process().is_some() {
@@ -123,7 +156,7 @@ impl Engine {
         if container.with(|record| record.state.running) {
             self.inner
                 .networks
-                .disconnect(&container.id, network, request.force)
+                .disconnect(&container.id, &connection.network, request.force)
                 .await?;
         }
         container.change(|record| record.networks.remove(key));

@@ -7,6 +7,7 @@ use engine_types::container::{DefaultNetworkSettings, NetworkSettings, NetworkSe
 use engine_types::network::EndpointSettings;
 
 use super::attach::for_api;
+use super::reference::refers_to;
 use crate::engine::Inner;
 use crate::model::record::Record;
 use crate::state::container::Container;
@@ -18,19 +19,23 @@ impl Inner {
         container: &Container,
         record: &Record,
     ) -> BTreeMap<String, EndpointSettings> {
-        let mut endpoints: BTreeMap<String, EndpointSettings> = record
-            .networks
-            .iter()
-            .map(|(name, request)| (name.clone(), request.settings.clone()))
-            .collect();
-        let live = self.networks.endpoints(&container.id);
-        for (name, settings) in &live {
-            // The record may know the network by its id.
-            endpoints.remove(&settings.network_id);
-            endpoints.insert(name.clone(), settings.clone());
+        let mut waiting = record.networks.clone();
+        let mut endpoints = BTreeMap::new();
+        for (name, settings) in self.networks.endpoints(&container.id) {
+            let id = &settings.network_id;
+            // The record has the name that the user knows, unless that is the beginning of the id.
+            let own = waiting
+                .iter()
+                .find(|(key, r)| r.network == *id && !id.starts_with(*key));
+            let shown = own.map_or(&name, |(key, _)| key).clone();
+            waiting.retain(|_, request| !refers_to(request, &name, id));
+            endpoints.insert(shown, settings);
         }
-        if !live.is_empty() {
-            endpoints.retain(|name, _| live.contains_key(name) || !is_id_of(name, &live));
+        for (name, mut request) in waiting {
+            if request.network != name {
+                request.settings.network_id = request.network;
+            }
+            endpoints.entry(name).or_insert(request.settings);
         }
         if let Some(bridge) = endpoints.get_mut("bridge") {
             // Links on the default bridge are shown in `HostConfig`.
@@ -80,9 +85,4 @@ impl Inner {
             attached_interfaces: record.interfaces.iter().map(for_api).collect(),
         }
     }
-}
-
-fn is_id_of(name: &str, live: &BTreeMap<String, EndpointSettings>) -> bool {
-    live.values()
-        .any(|settings| settings.network_id.starts_with(name))
 }

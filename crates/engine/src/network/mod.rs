@@ -5,4 +5,5 @@ mod connect;
 mod explain;
 mod inspect;
 mod links;
+pub(crate) mod reference;
 mod sandbox;

@@ -8,6 +8,7 @@ use cnm::model::{Mode, SandboxSpec};
 use cnm::{ConnectRequest, SandboxInfo};
 use engine_types::{Error, PortSet, Result};
 
+use super::reference::explain;
 use crate::engine::{Engine, Inner};
 use crate::metrics::Action;
 use crate::model::link;
@@ -35,20 +36,28 @@ impl Inner {
                 let links = link::legacy(&record).to_vec();
                 request.settings.links = Some(links).filter(|links| !links.is_empty());
             }
-            if let Err(error) = self.connect(&container.id, request).await {
-                self.remove_sandbox(&container.id).await;
-                return Err(with_context(error));
+            let network = request.network.clone();
+            match self.connect(&container.id, request).await {
+                Ok(id) => container.change(|record| record.remember_network(name, &id)),
+                Err(mut error) => {
+                    self.remove_sandbox(&container.id).await;
+                    if !record.managed {
+                        error = explain(error, &record.name, name, &network);
+                    }
+                    return Err(with_context(error));
+                }
             }
         }
         self.metrics.record(Action::Network("allocate"), begin);
         Ok(sandbox)
     }
 
-    pub async fn connect(&self, id: &str, request: ConnectRequest) -> Result<()> {
+    /// Returns the id of the network.
+    pub async fn connect(&self, id: &str, request: ConnectRequest) -> Result<String> {
         let begin = Instant::now();
-        self.networks.connect(id, request).await?;
+        let network = self.networks.connect(id, request).await?;
         self.metrics.record(Action::Network("connect"), begin);
-        Ok(())
+        Ok(network)
     }
 
     /// For `NetworkMode` `container:<name>`: finds the other container, which may be newer than this one, and takes over its host

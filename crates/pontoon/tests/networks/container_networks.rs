@@ -66,3 +66,37 @@ fn container_joins_the_networks_of_its_create_request() {
     );
     lab.assert_clean();
 }
+
+#[test]
+fn container_does_not_join_a_new_network_of_the_same_name() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let id_of = |container| {
+        inspect(
+            &h1,
+            container,
+            "{{.NetworkSettings.Networks.app.NetworkID}}",
+        )
+    };
+    let old = h1.ok("docker network create app");
+    h1.ok("docker run --name ran --network app busybox true");
+    h1.ok("docker create --name never --network app busybox true");
+    assert_eq!(id_of("ran"), old);
+    h1.ok("docker network rm app");
+    let new = h1.ok("docker network create app");
+    h1.restart_daemon().unwrap();
+
+    let refused = h1.sh("docker start ran").stderr;
+    assert!(
+        refused.contains(&format!("network {old} not found")),
+        "{refused}"
+    );
+    h1.ok("docker network connect app ran");
+    for container in ["ran", "never"] {
+        h1.ok(&format!("docker start -a {container}"));
+        assert_eq!(id_of(container), new, "{container}");
+    }
+    h1.ok("docker network rm app && docker network disconnect app ran");
+    assert_eq!(inspect(&h1, "ran", NETWORKS), "");
+    lab.assert_clean();
+}

@@ -21,6 +21,7 @@ mod macvlan_ipvlan;
 mod mesh;
 mod mesh_copy;
 mod mesh_ipv6;
+mod mesh_merge;
 mod mesh_nat;
 mod network_plugins;
 mod pontoon_plugin;
