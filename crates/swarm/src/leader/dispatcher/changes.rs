@@ -12,6 +12,8 @@ use crate::leader::background::Background;
 
 pub async fn run(store: Store, sessions: &Sessions, background: Background) {
     let mut commits = store.watch();
+    // A stream may have read the store before this task got to run.
+    sessions.wake_all();
     while let Some(commit) = background.until_stopping(commits.recv()).await {
         match commit {
             Ok(commit) => {
