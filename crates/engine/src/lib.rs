@@ -48,7 +48,7 @@ mod volume;
 pub use archive::chunks::Chunks;
 pub use build::{BUILD_STEP_FLAG, BuildOptions, check_build_platform, run_build_step};
 pub use config::{Config, Defaults, Transfers};
-pub use container::commit::CommitOptions;
+pub use container::commit::{Change, CommitOptions};
 pub use container::exec::ClaimedExec;
 pub use container::wait::WaitCondition;
 pub use engine::Engine;

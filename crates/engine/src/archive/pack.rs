@@ -1,47 +1,41 @@
 //! Writes a file tree as a tar. Symbolic links are not followed, so nothing outside the tree is read.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, Write};
-use std::os::fd::BorrowedFd;
+use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use rustix::fs::{self, FileType, Mode, OFlags};
+use rustix::fs::{self, FileType};
 
+use crate::files::hard_links::HardLinks;
+use crate::files::node::Node;
 use crate::files::overlay;
-use crate::files::root::proc_path;
 use crate::files::tree::{Entry, walk};
 
 /// Attribute with a program's capabilities. Without it, `ping` would need root.
 const CAPABILITIES: &str = "security.capability";
 
-/// Writes the tree `name` in `dir`. Its entries are named `path` and below.
-pub(crate) fn write(
-    dir: BorrowedFd<'_>,
-    name: &OsStr,
-    path: &Path,
-    out: &mut impl Write,
-) -> io::Result<()> {
+/// Writes the tree `top`. Its entries are named `path` and below.
+pub(crate) fn write(top: &Node, path: &Path, out: &mut impl Write) -> io::Result<()> {
     let mut archive = Archive::new(out);
-    walk(dir, name, path, |entry| archive.add(entry))?;
+    walk(top, path, |entry| archive.add(entry))?;
     archive.tar.finish()
 }
 
 /// Writes the writable folder of an overlay mount as an OCI layer: what hides files below it becomes a `.wh.` entry.
 pub(crate) fn write_layer(upper: &Path, out: &mut impl Write) -> io::Result<()> {
     let mut archive = Archive::new(out);
-    walk(fs::CWD, upper.as_os_str(), Path::new(""), |entry| {
-        if entry.path.as_os_str().is_empty() {
+    walk(&Node::open(fs::CWD, upper)?, Path::new(""), |entry| {
+        let Some(hidden) = entry.path.file_name() else {
             return Ok(());
-        }
-        if overlay::is_whiteout(&entry.stat) {
+        };
+        if overlay::is_whiteout(&entry.node.stat) {
             let mut name = OsStr::new(".wh.").to_owned();
-            name.push(entry.name);
+            name.push(hidden);
             return archive.whiteout(&entry.path.with_file_name(name));
         }
         archive.add(entry)?;
-        if entry.kind().is_dir() && overlay::is_opaque(entry.dir, entry.name) {
+        if overlay::is_opaque(entry.node) {
             archive.whiteout(&entry.path.join(".wh..wh..opq"))?;
         }
         Ok(())
@@ -51,15 +45,14 @@ pub(crate) fn write_layer(upper: &Path, out: &mut impl Write) -> io::Result<()> 
 
 struct Archive<W: Write> {
     tar: tar::Builder<W>,
-    /// Files with several hard links: device and inode, and the path of the first entry.
-    links: BTreeMap<(u64, u64), PathBuf>,
+    links: HardLinks,
 }
 
 impl<W: Write> Archive<W> {
     fn new(out: W) -> Self {
         Self {
             tar: tar::Builder::new(out),
-            links: BTreeMap::new(),
+            links: HardLinks::default(),
         }
     }
 
@@ -72,13 +65,8 @@ impl<W: Write> Archive<W> {
     }
 
     fn add(&mut self, entry: &Entry<'_>) -> io::Result<()> {
-        let Entry {
-            dir,
-            name,
-            path,
-            stat,
-        } = entry;
-        let kind = entry.kind();
+        let Entry { node, path, .. } = entry;
+        let (stat, kind) = (&node.stat, node.kind());
         let mut header = tar::Header::new_gnu();
         header.set_mode(stat.st_mode & 0o7777);
         header.set_uid(u64::from(stat.st_uid));
@@ -97,37 +85,24 @@ impl<W: Write> Archive<W> {
                 self.tar.append_data(&mut header, archived, io::empty())?;
             }
             FileType::RegularFile => {
-                let inode = (stat.st_dev, stat.st_ino);
-                if let Some(first) = self.links.get(&inode) {
+                if let Some(first) = self.links.earlier(node, archived) {
                     header.set_entry_type(tar::EntryType::Link);
                     return self.tar.append_link(&mut header, archived, first);
                 }
-                let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let file = fs::openat(dir, *name, flags, Mode::empty())?;
-                if stat.st_nlink > 1 {
-                    self.links.insert(inode, archived.to_owned());
-                }
-                let mut value = [0; 64];
-                let attribute = proc_path(*dir, Some(name));
-                if let Ok(length) = fs::lgetxattr(attribute, CAPABILITIES, &mut value) {
+                let content = node.content()?;
+                if let Some(value) = node.xattr(CAPABILITIES, &mut [0; 64]) {
                     let key = format!("SCHILY.xattr.{CAPABILITIES}");
-                    self.tar
-                        .append_pax_extensions([(key.as_str(), &value[..length])])?;
+                    self.tar.append_pax_extensions([(key.as_str(), value)])?;
                 }
                 header.set_entry_type(tar::EntryType::Regular);
-                let size = u64::try_from(stat.st_size).unwrap_or(0);
-                header.set_size(size);
-                // The header already has the size. If the file has grown since, it is cut; if it has shrunk, it is padded.
-                let content = io::Read::take(
-                    io::Read::chain(std::fs::File::from(file), io::repeat(0)),
-                    size,
-                );
+                header.set_size(node.size());
+                // The header already has the size. If the file has shrunk since, it is padded.
+                let content = content.chain(io::repeat(0)).take(node.size());
                 self.tar.append_data(&mut header, archived, content)?;
             }
             FileType::Symlink => {
                 header.set_entry_type(tar::EntryType::Symlink);
-                let target = fs::readlinkat(dir, *name, Vec::new())?;
-                let target = Path::new(OsStr::from_bytes(target.to_bytes()));
+                let target = node.link_target()?;
                 self.tar.append_link(&mut header, archived, target)?;
             }
             FileType::CharacterDevice | FileType::BlockDevice | FileType::Fifo => {
@@ -144,5 +119,27 @@ impl<W: Write> Archive<W> {
             _ => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_replaced_by_a_device_is_archived_as_it_was_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        std::fs::write(&path, "text").unwrap();
+        let mut archive = Archive::new(Vec::new());
+        let top = Node::open(fs::CWD, &path).unwrap();
+        walk(&top, Path::new("file"), |entry| {
+            std::fs::remove_file(&path)?;
+            let (kind, zero) = (FileType::CharacterDevice, fs::makedev(1, 5));
+            Node::create_special(fs::CWD, path.as_os_str(), kind, zero)?;
+            archive.add(entry)
+        })
+        .unwrap();
+        assert_eq!(&archive.tar.into_inner().unwrap()[512..516], b"text");
     }
 }

@@ -13,16 +13,23 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use engine_types::Error;
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, XattrFlags};
+use rustix::fs::{self, AtFlags, FileType, Mode};
 use sha2::{Digest, Sha256};
 
-use super::attributes::{mode, mtime, owner, set_attributes, set_times};
+use super::attributes::{mode, mtime, owner, set_attributes};
+use super::folder_times::FolderTimes;
 use super::tar_split;
+use crate::files::node::Node;
 use crate::files::overlay::is_whiteout;
-use crate::files::root::{Place, Root, clean, proc_path, remove_tree};
+use crate::files::remove::remove_tree;
+use crate::files::root::{Place, Root, clean};
 
 /// Limit for the headers, long names and attributes of one entry, which are kept in memory.
 const METADATA_LIMIT: u64 = 4 << 20;
+/// Limit for what follows the end mark. Writers pad an archive to their block size.
+const PADDING_LIMIT: u64 = 64 << 20;
+/// A file of this size or more is compared with the free space before it is written.
+const LARGE_FILE: u64 = 64 << 20;
 
 /// Digest and sizes of a stream that was unpacked.
 #[derive(Debug)]
@@ -78,7 +85,7 @@ pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io
         owner: options.owner,
         keep_folders: options.keep_folders,
         distinct,
-        directories: Vec::new(),
+        folder_times: FolderTimes::default(),
         content_size: 0,
     };
     for entry in archive.entries()? {
@@ -87,16 +94,20 @@ pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io
         unpacker.entry(&mut entry, &state).map_err(|error| {
             io::Error::new(
                 error.kind(),
-                format!("{}: {error}", String::from_utf8_lossy(&name)),
+                format!("{:.300}: {error}", String::from_utf8_lossy(&name)),
             )
         })?;
     }
-    unpacker.finish_directories()?;
+    unpacker.folder_times.finish(root)?;
     // The digest includes what follows the end mark.
     let mut tape = archive.into_inner();
     state.borrow_mut().metadata_run = 0;
     let mut buffer = vec![0; 64 << 10];
+    let end = state.borrow().total;
     while tape.read(&mut buffer)? > 0 {
+        if state.borrow().total - end > PADDING_LIMIT {
+            return Err(io::Error::other("too much data after the archive's end"));
+        }
         state.borrow_mut().metadata_run = 0;
     }
     drop(tape);
@@ -156,8 +167,7 @@ struct Unpacker<'a> {
     keep_folders: bool,
     /// No entry may replace another, because the tar is restored from the unpacked files.
     distinct: bool,
-    /// Folders and their times, which are set last: creating files in a folder changes its time.
-    directories: Vec<(PathBuf, i64)>,
+    folder_times: FolderTimes,
     content_size: u64,
 }
 
@@ -197,20 +207,22 @@ impl Unpacker<'_> {
         }
         self.remove_existing(&place, kind.is_dir())?;
         let name = place.name.as_os_str();
-        match kind {
+        let node = match kind {
             tar::EntryType::Directory => {
-                match fs::mkdirat(&place.dir, name, Mode::from_raw_mode(0o700)) {
-                    Ok(()) | Err(rustix::io::Errno::EXIST) => {}
-                    Err(error) => return Err(error.into()),
-                }
-                self.directories.push((path.clone(), mtime(entry)));
+                let folder = Node::create_folder(&place.dir, name)?;
+                let times = &mut self.folder_times;
+                times.add(self.root, &path, &folder, mtime(entry))?;
+                folder
             }
             tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
-                self.content_size += write_file(entry, &place, &path, tape)?;
+                check_space(&place, entry.size())?;
+                let (node, file) = Node::create_file(&place.dir, name)?;
+                self.content_size += write_file(entry, file, &path, tape)?;
+                node
             }
             tar::EntryType::Symlink => {
                 let target = entry.link_name_bytes().unwrap_or_default();
-                fs::symlinkat(OsStr::from_bytes(&target), &place.dir, name)?;
+                Node::create_link(&place.dir, name, OsStr::from_bytes(&target))?
             }
             tar::EntryType::Link => {
                 let target = entry.link_name_bytes().unwrap_or_default();
@@ -235,13 +247,7 @@ impl Unpacker<'_> {
                     tar::EntryType::Block => FileType::BlockDevice,
                     _ => FileType::Fifo,
                 };
-                fs::mknodat(
-                    &place.dir,
-                    name,
-                    file_type,
-                    Mode::from_raw_mode(0o600),
-                    device,
-                )?;
+                Node::create_special(&place.dir, name, file_type, device)?
             }
             other => {
                 return Err(io::Error::other(format!(
@@ -249,8 +255,8 @@ impl Unpacker<'_> {
                     other.as_byte() as char
                 )));
             }
-        }
-        set_attributes(entry, &place, kind.is_symlink(), self.owner)
+        };
+        set_attributes(entry, &node, self.owner)
     }
 
     fn root_entry<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>) -> io::Result<()> {
@@ -258,11 +264,8 @@ impl Unpacker<'_> {
         if !entry.header().entry_type().is_dir() || !self.whiteouts {
             return Ok(());
         }
-        let dir = self.root.open_at(Path::new(""), OFlags::RDONLY)?;
-        let (uid, gid) = owner(entry)?;
-        fs::fchown(&dir, Some(uid), Some(gid))?;
-        fs::fchmod(&dir, mode(entry)?)?;
-        Ok(())
+        let root = self.root.node(Path::new(""))?;
+        root.set_owner_and_mode(owner(entry)?, mode(entry)?)
     }
 
     /// Creates the overlay file system's form of an OCI whiteout. Returns false if the entry is not a whiteout.
@@ -271,12 +274,7 @@ impl Unpacker<'_> {
             return Ok(false);
         };
         if hidden == b".wh..opq" {
-            fs::setxattr(
-                proc_path(place.dir.as_fd(), None),
-                "trusted.overlay.opaque",
-                b"y",
-                XattrFlags::empty(),
-            )?;
+            Node::open(&place.dir, ".")?.set_xattr("trusted.overlay.opaque", b"y")?;
         } else if !hidden.starts_with(b".wh.") && hidden != b".." && hidden != b"." {
             match fs::mknodat(
                 &place.dir,
@@ -314,31 +312,30 @@ impl Unpacker<'_> {
             Ok(_) => remove_tree(place.dir.as_fd(), name),
         }
     }
+}
 
-    fn finish_directories(&mut self) -> io::Result<()> {
-        for (path, mtime) in self.directories.drain(..).rev() {
-            // The folder is gone if a later entry has replaced it.
-            if let Ok(place) = self.root.place(&path, false) {
-                set_times(&place, mtime)?;
-            }
-        }
-        Ok(())
+/// Refuses a file that cannot fit. A sparse file of terabytes costs its maker nothing, and would
+/// fill the disk with zeros.
+fn check_space(place: &Place, size: u64) -> io::Result<()> {
+    if size < LARGE_FILE {
+        return Ok(());
     }
+    let space = fs::fstatvfs(&place.dir)?;
+    let free = space.f_bfree.saturating_mul(space.f_frsize);
+    // Some file systems report no size at all.
+    if space.f_blocks > 0 && size > free {
+        let text = format!("no space left on device: the file has {size} bytes, {free} are free");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
+    Ok(())
 }
 
 fn write_file<R: Read>(
     entry: &mut tar::Entry<'_, R>,
-    place: &Place,
+    mut file: std::fs::File,
     path: &Path,
     tape: &Rc<RefCell<TapeState>>,
 ) -> io::Result<u64> {
-    let fd = fs::openat(
-        &place.dir,
-        place.name.as_os_str(),
-        OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-        Mode::from_raw_mode(0o600),
-    )?;
-    let mut file = std::fs::File::from(fd);
     // The data of a sparse file differs from its content, so it is recorded like metadata.
     if !entry.header().entry_type().is_gnu_sparse() {
         let mut tape = tape.borrow_mut();

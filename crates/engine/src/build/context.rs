@@ -32,7 +32,7 @@ pub(super) fn read_context(dir: &Path, context: Chunks, dockerfile: &str) -> Res
     // buildah takes a pattern with spaces around it literally.
     let ignored = root
         .read_text(".dockerignore", DOCKERFILE_LIMIT)
-        .unwrap_or_default();
+        .map_err(|error| Error::invalid(format!("failed to read .dockerignore: {error}")))?;
     let ignored = ignored
         .lines()
         .map(|line| match line.trim().strip_prefix('!') {

@@ -10,6 +10,12 @@ use parse_dockerfile::{Command, Dockerfile, Flag, Instruction};
 
 use crate::image::file::architecture;
 
+/// Limit for the instructions of a Dockerfile.
+const MAX_INSTRUCTIONS: usize = 10_000;
+/// Limit for the bytes that are read and written to replace the variables in names of images. Each
+/// `ARG` can double a text.
+const EXPANSION_LIMIT: usize = 16 << 20;
+
 /// An image's name, and where it stands in the Dockerfile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ImageName {
@@ -29,13 +35,19 @@ pub(super) struct Outline {
 pub(super) fn outline(text: &str, build_args: &BTreeMap<String, String>) -> Result<Outline> {
     let parsed = parse_dockerfile::parse(text)
         .map_err(|error| Error::invalid(format!("dockerfile parse error: {error}")))?;
+    if parsed.instructions.len() > MAX_INSTRUCTIONS {
+        return Err(Error::invalid(format!(
+            "the Dockerfile has more than {MAX_INSTRUCTIONS} instructions"
+        )));
+    }
     refuse_here_documents(&parsed)?;
-    let args = global_args(&parsed, build_args);
+    let mut room = EXPANSION_LIMIT;
+    let args = global_args(&parsed, build_args, &mut room)?;
     let mut outline = Outline::default();
     let mut stages: Vec<String> = Vec::new();
     for instruction in &parsed.instructions {
         if let Instruction::From(from) = instruction {
-            let name = expand(&from.image.value, &args);
+            let name = expand(&from.image.value, &args, &mut room)?;
             if name.is_empty() {
                 return Err(Error::invalid(format!(
                     "base name ({}) should not be blank",
@@ -127,7 +139,8 @@ fn refuse_here_documents(parsed: &Dockerfile<'_>) -> Result<()> {
 fn global_args(
     parsed: &Dockerfile<'_>,
     build_args: &BTreeMap<String, String>,
-) -> BTreeMap<String, String> {
+    room: &mut usize,
+) -> Result<BTreeMap<String, String>> {
     let platform = format!("linux/{}", architecture());
     let mut args: BTreeMap<String, String> = ["TARGET", "BUILD"]
         .iter()
@@ -144,16 +157,16 @@ fn global_args(
             let (name, default) = definition.split_once('=').unwrap_or((definition, ""));
             let value = match build_args.get(name) {
                 Some(value) => value.clone(),
-                None => expand(default.trim_matches(['"', '\'']), &args),
+                None => expand(default.trim_matches(['"', '\'']), &args, room)?,
             };
             args.insert(name.to_owned(), value);
         }
     }
-    args
+    Ok(args)
 }
 
-/// Replaces `$name`, `${name}`, `${name:-default}` and `${name:+other}`.
-fn expand(text: &str, args: &BTreeMap<String, String>) -> String {
+/// Replaces `$name`, `${name}`, `${name:-default}` and `${name:+other}`. Takes its cost from `room`.
+fn expand(text: &str, args: &BTreeMap<String, String>, room: &mut usize) -> Result<String> {
     let text = text.trim_matches(['"', '\'']);
     let mut expanded = String::new();
     let mut rest = text;
@@ -167,15 +180,20 @@ fn expand(text: &str, args: &BTreeMap<String, String>) -> String {
         let (name, modifier) = inside.split_at(inside.find(':').unwrap_or(inside.len()));
         let value = args.get(name).filter(|value| !value.is_empty());
         let value = match (modifier.get(..2), value) {
-            (Some(":-"), None) | (Some(":+"), Some(_)) => Cow::Owned(expand(&modifier[2..], args)),
+            (Some(":-"), None) | (Some(":+"), Some(_)) => {
+                Cow::Owned(expand(&modifier[2..], args, room)?)
+            }
             (Some(":+"), None) => Cow::Borrowed(""),
             (_, value) => Cow::Borrowed(value.map_or("", String::as_str)),
         };
+        *room = room.checked_sub(after.len() + value.len()).ok_or_else(|| {
+            Error::invalid("the variables in the Dockerfile's ARG and FROM lines grow too large")
+        })?;
         expanded.push_str(&value);
         rest = remaining;
     }
     expanded.push_str(rest);
-    expanded
+    Ok(expanded)
 }
 
 #[cfg(test)]
@@ -220,13 +238,17 @@ FROM scratch
             ("$", ""),
             ("${A", "{A"),
         ] {
-            assert_eq!(expand(text, &args), expected, "{text}");
+            assert_eq!(expand(text, &args, &mut 100).unwrap(), expected, "{text}");
         }
     }
 
     #[test]
     fn faulty_dockerfiles_are_refused() {
+        let doubling = format!("ARG A=x\n{}FROM a\n", "ARG A=$A$A\n".repeat(26));
+        let long = "FROM a\n".repeat(MAX_INSTRUCTIONS + 1);
         for (text, expected) in [
+            (doubling.as_str(), "grow too large"),
+            (long.as_str(), "more than 10000 instructions"),
             ("FROM a\nNOPE x\n", "parse error"),
             ("FROM a\nRUN <<EOF\nls\nEOF\n", "need BuildKit"),
             ("FROM $NONE\n", "should not be blank"),

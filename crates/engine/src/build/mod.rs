@@ -25,7 +25,6 @@ use std::sync::Arc;
 use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use self::buildah::Buildah;
@@ -33,11 +32,12 @@ use self::confinement::Confinement;
 pub use self::confinement::{BUILD_STEP_FLAG, run_build_step};
 use self::context::read_context;
 use self::dockerfile::{Outline, outline, with_ids};
-use self::output::Steps;
+use self::output::{Steps, keep_end};
 use self::sandbox::Sandbox;
 use crate::archive::chunks::Chunks;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
+use crate::files::directory::TempFolder;
 use crate::image::file::architecture;
 use crate::image::reference::Reference;
 use crate::image::transfer::Progress;
@@ -75,7 +75,7 @@ struct Build {
     tags: Vec<Reference>,
     buildah: Buildah,
     /// Holds the context and everything else that only this build needs.
-    dir: Arc<TempDir>,
+    dir: Arc<TempFolder>,
     messages: mpsc::Sender<Result<Value>>,
 }
 
@@ -87,10 +87,8 @@ impl Engine {
         let tags = tags
             .map(|tag| Reference::parse(tag))
             .collect::<Result<Vec<_>>>()?;
-        let dir = tempfile::Builder::new()
-            .prefix("build-")
-            .tempdir_in(&self.inner.tmp)
-            .doing("create a folder for the build")?;
+        let dir =
+            TempFolder::new(&self.inner.tmp, "build-").doing("create a folder for the build")?;
         let (messages, progress) = mpsc::channel(16);
         let build = Build {
             engine: self.clone(),
@@ -185,7 +183,7 @@ impl Build {
                 _ => steps.push(&piece),
             };
             match self.options.quiet {
-                true => hidden.push_str(&text),
+                true => keep_end(&mut hidden, &text),
                 false => self.say(&text).await,
             }
         }

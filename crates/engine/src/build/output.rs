@@ -4,6 +4,19 @@ use serde_json::{Value, json};
 
 /// Longest line that is kept together.
 const LINE_LIMIT: usize = 16 << 10;
+/// Longest text that is held back because it may be buildah's error message.
+const ERROR_LIMIT: usize = 256 << 10;
+/// Output of a quiet build that is kept for the case that it fails.
+const HIDDEN_LIMIT: usize = 1 << 20;
+
+/// Appends output to `hidden`, and drops the oldest beyond the limit.
+pub(super) fn keep_end(hidden: &mut String, text: &str) {
+    hidden.push_str(text);
+    if hidden.len() > 2 * HIDDEN_LIMIT {
+        let start = (hidden.len() - HIDDEN_LIMIT..).find(|at| hidden.is_char_boundary(*at));
+        hidden.drain(..start.unwrap_or_default());
+    }
+}
 
 /// Follows the steps of a build from its output.
 pub(super) struct Steps {
@@ -56,7 +69,9 @@ impl Steps {
     pub fn push_error(&mut self, output: &[u8]) -> String {
         let mut text = std::mem::take(&mut self.error);
         text.push_str(&String::from_utf8_lossy(output));
-        if let Some(start) = text.rfind(ERROR) {
+        if let Some(start) = text.rfind(ERROR)
+            && text.len() - start <= ERROR_LIMIT
+        {
             self.error = text.split_off(start);
         }
         match text.as_str() {
@@ -186,6 +201,18 @@ mod tests {
                 json!({"code": 3, "message": expected})
             );
         }
+    }
+
+    #[test]
+    fn output_that_is_held_back_is_bounded() {
+        let (mut steps, mut hidden) = (steps(), String::new());
+        let piece = "ä".repeat(50_000);
+        steps.push_error(b"Error: ");
+        for _ in 0..40 {
+            keep_end(&mut hidden, &steps.push_error(piece.as_bytes()));
+            assert!(steps.error.len() <= ERROR_LIMIT && hidden.len() <= 2 * HIDDEN_LIMIT);
+        }
+        assert!(hidden.len() >= HIDDEN_LIMIT - 1 && hidden.ends_with("ä\x1b[0m"));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engine_types::container::Config;
 use engine_types::{Error, ErrorKind, Result, Time};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::archive::chunks::{ChunkReader, ChunkWriter};
@@ -36,9 +36,17 @@ pub struct CommitOptions {
     pub pause: bool,
 }
 
+/// A line of `docker diff`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Change {
+    path: String,
+    kind: u8,
+}
+
 impl Engine {
     /// Lists the files that differ from the container's image, in Docker's JSON.
-    pub async fn changes(&self, id: &str) -> Result<Vec<Value>> {
+    pub async fn changes(&self, id: &str) -> Result<Vec<Change>> {
         let container = self.inner.containers.find(id)?;
         let upper = self.inner.data_dir(&container.id).join("upper");
         let lower = container.with(|record| self.inner.lower_layers(&container.id, record));
@@ -47,8 +55,9 @@ impl Engine {
             // A container that has never been started has no folder with mount points yet.
             let lower: Vec<_> = lower.into_iter().filter(|dir| dir.exists()).collect();
             let changes = diff::changes(&upper, &lower).doing(what)?;
-            let changes = changes.iter().map(|(path, kind)| {
-                json!({"Path": format!("/{}", path.to_string_lossy()), "Kind": *kind as u8})
+            let changes = changes.into_iter().map(|(path, kind)| Change {
+                path: format!("/{}", path.to_string_lossy()),
+                kind: kind as u8,
             });
             Ok(changes.collect())
         })

@@ -1,12 +1,11 @@
 //! `docker cp` and `docker export`, for containers that run or not. No path leads out of the container's root.
 
-use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_types::{Base64, Error, Result};
-use rustix::fs::{self, AtFlags, FileType, OFlags, Stat};
+use rustix::fs::{FileType, OFlags};
 use serde_json::json;
 use tokio::sync::{OwnedMutexGuard, mpsc};
 
@@ -15,6 +14,7 @@ use crate::archive::{compression, pack, unpack};
 use crate::container::user::resolve_user;
 use crate::engine::{Engine, Inner};
 use crate::error::{Doing, blocking};
+use crate::files::node::Node;
 use crate::files::overlay;
 use crate::files::root::{Root, clean};
 use crate::model::mount;
@@ -70,8 +70,7 @@ impl Engine {
         let owner = match as_user && !user.is_empty() {
             true => {
                 let root = View::open(&self.inner, &container, "/", true).await?;
-                let user = resolve_user(&root.root, &user, &[])?;
-                Some((user.uid, user.gid))
+                Some(blocking(move || root.find_user(&user)).await?)
             }
             false => None,
         };
@@ -82,9 +81,7 @@ impl Engine {
         let (path, called) = (path.to_owned(), id.to_owned());
         blocking(move || {
             let what = |error| not_found(error, &path, &called);
-            let dir = view.root.open_at(&view.path, OFlags::PATH).map_err(what)?;
-            let stat = fs::fstat(&dir).doing("copy into the container")?;
-            if !FileType::from_raw_mode(stat.st_mode).is_dir() {
+            if !view.root.node(&view.path).map_err(what)?.kind().is_dir() {
                 return Err(Error::invalid("extraction point is not a directory"));
             }
             let prefix = clean(&view.path).unwrap_or_default();
@@ -110,7 +107,7 @@ fn send(view: View, from: Source, path: String) -> Chunks {
     tokio::task::spawn_blocking(move || {
         let mut out = ChunkWriter::new(send);
         let base = Path::new(archived_name(&path));
-        let result = pack::write(from.dir.as_fd(), &from.name, base, &mut out);
+        let result = pack::write(&from.0, base, &mut out);
         let result = result.doing(format!("archive {path}"));
         out.finish(result);
         drop(view);
@@ -201,9 +198,7 @@ impl View {
         }
         let what = "open the container's file system";
         let mut view = match container.process() {
-            Some(process) => Self::new(
-                Root::open(Path::new(&format!("/proc/{}/root", process.pid))).doing(what)?,
-            ),
+            Some(process) => Self::new(process.open_root()?),
             None => Self::rootfs(inner, container).await?,
         };
         view.path = resolve(&view.root, Path::new(path), follow)
@@ -293,6 +288,12 @@ impl View {
         .await
     }
 
+    /// Looks up the ids of a user and its group.
+    fn find_user(&self, user: &str) -> Result<(u32, u32)> {
+        let user = resolve_user(&self.root, user, &[])?;
+        Ok((user.uid, user.gid))
+    }
+
     /// The path in the container of a path inside `root`.
     fn in_container(&self, path: &Path) -> PathBuf {
         self.base.join(path.strip_prefix("/").unwrap_or(path))
@@ -307,34 +308,22 @@ fn resolve(root: &Root, path: &Path, follow: bool) -> std::io::Result<PathBuf> {
     }
 }
 
-/// What to archive: an open folder and a name in it (`.` for the root itself).
-struct Source {
-    dir: rustix::fd::OwnedFd,
-    name: std::ffi::OsString,
-    stat: Stat,
-}
+/// The file or tree to archive.
+struct Source(Node);
 
 impl Source {
     fn find(view: &View, folder: bool) -> std::io::Result<Self> {
-        let (root, path) = (&view.root, &view.path);
-        let open = || root.open_at(path, OFlags::PATH | OFlags::DIRECTORY);
-        if folder {
-            open()?;
-        }
-        let (dir, name) = match path.file_name() {
-            Some(_) => {
-                let place = root.place(path, false)?;
-                (place.dir, place.name)
-            }
-            None => (open()?, ".".into()),
+        let kind = if folder {
+            OFlags::DIRECTORY
+        } else {
+            OFlags::NOFOLLOW
         };
-        let stat = fs::statat(&dir, &name, AtFlags::SYMLINK_NOFOLLOW)?;
-        Ok(Self { dir, name, stat })
+        Node::new(view.root.open_at(&view.path, OFlags::PATH | kind)?).map(Self)
     }
 
     /// Docker's `X-Docker-Container-Path-Stat`.
     fn header(&self, path: &str, view: &View) -> Result<String> {
-        let target = match FileType::from_raw_mode(self.stat.st_mode) {
+        let target = match self.0.kind() {
             // The client follows the link by this path.
             FileType::Symlink => {
                 let target = view.root.resolve(&view.path).doing("follow the link")?;
@@ -346,11 +335,11 @@ impl Source {
             || "/".to_owned(),
             |name| name.to_string_lossy().into_owned(),
         );
-        let mtime = jiff::Timestamp::from_second(self.stat.st_mtime).unwrap_or_default();
+        let mtime = jiff::Timestamp::from_second(self.0.stat.st_mtime).unwrap_or_default();
         let stat = json!({
             "name": name,
-            "size": self.stat.st_size,
-            "mode": go_mode(self.stat.st_mode),
+            "size": self.0.size(),
+            "mode": go_mode(self.0.stat.st_mode),
             "mtime": mtime.to_string(),
             "linkTarget": target,
         });

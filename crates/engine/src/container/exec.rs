@@ -13,7 +13,6 @@ use crate::container::user::resolve_user;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking, lock};
 use crate::files::directory::remove_dir;
-use crate::files::root::Root;
 use crate::runtime::attach::{self, Connection};
 use crate::runtime::conmon::{Conmon, Kind, Started};
 use crate::runtime::failure::Failure;
@@ -316,14 +315,10 @@ impl ClaimedExec {
 
 /// Looks up a user in the running container's `passwd` and `group`.
 async fn find_user(container: &Container, user: &str) -> Result<User> {
-    let root = PathBuf::from(format!("/proc/{}/root", container.running()?.pid));
+    let process = container.running()?;
     let groups = container.with(|record| record.host_config.group_add.clone());
     let user = user.to_owned();
-    blocking(move || {
-        let root = Root::open(&root).doing("open the container's root file system")?;
-        resolve_user(&root, &user, &groups.unwrap_or_default())
-    })
-    .await
+    blocking(move || resolve_user(&process.open_root()?, &user, &groups.unwrap_or_default())).await
 }
 
 fn check_running(container: &Container) -> Result<()> {

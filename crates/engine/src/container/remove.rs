@@ -103,7 +103,7 @@ impl Engine {
             // This fails if it was started just now. Then it stays.
             if self.remove(&container.id, false, false).await.is_ok() {
                 removed.push(container.id.clone());
-                freed += size;
+                freed = size.saturating_add(freed);
             }
         }
         Ok((removed, freed))

@@ -7,7 +7,7 @@ use crate::files::root::Root;
 use crate::spec::user::{self, User};
 
 /// More than any `passwd` or `group` file holds.
-const LIMIT: u64 = 4 << 20;
+const LIMIT: u64 = 10 << 20;
 
 /// Resolves `--user` and `--group-add` in a file tree.
 pub(crate) fn resolve_user(root: &Root, text: &str, groups: &[String]) -> Result<User> {

@@ -1,15 +1,19 @@
 //! Compares the writable folder of an overlay mount with the layers below it.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat};
+use rustix::fs::{CWD, FileType, Stat};
 
+use super::node::Node;
 use super::overlay::{is_opaque, is_whiteout};
-use super::tree::{names, walk};
+use super::tree::walk;
+
+/// Memory for the list of changes, in bytes: about a million of them.
+const MEMORY: usize = 128 << 20;
+/// Memory for one change besides its path.
+const OVERHEAD: usize = 64;
 
 /// The numbers are those of Docker's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,20 +25,15 @@ pub(crate) enum Kind {
 
 /// Lists what `upper` changes in `lower` (topmost layer first), sorted by path. As in Docker, a folder also counts as modified
 /// if something in it has changed, and a removed folder is listed without its contents.
-pub(crate) fn changes(upper: &Path, lower: &[PathBuf]) -> io::Result<Vec<(PathBuf, Kind)>> {
-    let open = |path: &PathBuf| {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        Ok(fs::open(path, flags, Mode::empty())?)
-    };
-    let lower = Lower(lower.iter().map(open).collect::<io::Result<_>>()?);
-    let mut found = Vec::new();
+pub(crate) fn changes(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Kind>> {
+    let lower = lower.iter().map(|layer| Node::open(CWD, layer));
+    let lower = Lower(lower.collect::<io::Result<_>>()?);
+    let mut found = Found::default();
     // The folders that contain the current entry, from the root on.
     let mut parents: Vec<Parent> = Vec::new();
-    walk(fs::CWD, upper.as_os_str(), Path::new(""), |entry| {
-        let path = entry.path;
-        while parents.last().is_some_and(|p| !path.starts_with(&p.path)) {
-            parents.pop();
-        }
+    walk(&Node::open(CWD, upper)?, Path::new(""), |entry| {
+        let (node, path) = (entry.node, entry.path);
+        parents.truncate(entry.depth);
         let Some(parent) = parents.last() else {
             parents.push(Parent {
                 path: PathBuf::new(),
@@ -46,41 +45,39 @@ pub(crate) fn changes(upper: &Path, lower: &[PathBuf]) -> io::Result<Vec<(PathBu
         };
         let (old, layers) = lower.find(path, &parent.layers)?;
         let change = match &old {
-            None if is_whiteout(&entry.stat) => return Ok(()),
+            None if is_whiteout(&node.stat) => return Ok(()),
             None => Some(Kind::Added),
-            Some(_) if is_whiteout(&entry.stat) => Some(Kind::Deleted),
-            Some(old) => differs(old, &entry.stat).then_some(Kind::Modified),
+            Some(_) if is_whiteout(&node.stat) => Some(Kind::Deleted),
+            Some(old) => differs(old, &node.stat).then_some(Kind::Modified),
         };
-        let opaque = parent.opaque || entry.kind().is_dir() && is_opaque(entry.dir, entry.name);
+        let opaque = parent.opaque || is_opaque(node);
         if let Some(kind) = change {
-            list(&mut parents, &mut found);
-            found.push((path.to_owned(), kind));
+            found.add(&mut parents, path.to_owned(), kind)?;
         }
-        if !entry.kind().is_dir() {
+        if !node.kind().is_dir() {
             return Ok(());
         }
         parents.push(Parent {
             path: path.to_owned(),
-            layers,
+            layers: layers.clone(),
             opaque,
             listed: change.is_some(),
         });
-        let layers = &parents[parents.len() - 1].layers;
-        if opaque && !layers.is_empty() {
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let folder = fs::openat(entry.dir, entry.name, flags, Mode::empty())?;
-            let kept = names(folder.as_fd())?;
-            let mut gone = lower.names(path, layers)?;
-            gone.retain(|name| kept.binary_search(name).is_err());
-            if !gone.is_empty() {
-                list(&mut parents, &mut found);
+        if !opaque {
+            return Ok(());
+        }
+        for &layer in &layers {
+            for name in Node::open(&lower.0[layer], path)?.names()? {
+                let name = name?;
+                let old = path.join(&name);
+                if Node::open(node, &name).is_err() && lower.find(&old, &layers)?.0.is_some() {
+                    found.add(&mut parents, old, Kind::Deleted)?;
+                }
             }
-            found.extend(gone.iter().map(|name| (path.join(name), Kind::Deleted)));
         }
         Ok(())
     })?;
-    found.sort();
-    Ok(found)
+    Ok(found.changes)
 }
 
 struct Parent {
@@ -93,28 +90,48 @@ struct Parent {
     listed: bool,
 }
 
-/// Adds folders to the changes, because something in them has changed.
-fn list(parents: &mut [Parent], found: &mut Vec<(PathBuf, Kind)>) {
-    for parent in parents.iter_mut().filter(|parent| !parent.listed) {
-        parent.listed = true;
-        found.push((parent.path.clone(), Kind::Modified));
+#[derive(Default)]
+struct Found {
+    changes: BTreeMap<PathBuf, Kind>,
+    memory: usize,
+}
+
+impl Found {
+    /// Adds a change, and the folders that contain it.
+    fn add(&mut self, parents: &mut [Parent], path: PathBuf, kind: Kind) -> io::Result<()> {
+        let folders = parents.iter_mut().rev().take_while(|parent| !parent.listed);
+        let folders = folders.map(|parent| {
+            parent.listed = true;
+            (parent.path.clone(), Kind::Modified)
+        });
+        for (path, kind) in folders.chain([(path, kind)]) {
+            self.memory += OVERHEAD + path.as_os_str().len();
+            self.changes.insert(path, kind);
+        }
+        if self.memory > MEMORY {
+            return Err(io::Error::other(format!(
+                "too many changes: their list is larger than {} MiB",
+                MEMORY >> 20
+            )));
+        }
+        Ok(())
     }
 }
 
 /// The read-only layers, topmost first.
-struct Lower(Vec<OwnedFd>);
+struct Lower(Vec<Node>);
 
 impl Lower {
     /// Finds a path in the merged `layers`. If it is a folder, also returns those layers that have it.
     fn find(&self, path: &Path, layers: &[usize]) -> io::Result<(Option<Stat>, Vec<usize>)> {
         let (mut found, mut folders) = (None, Vec::new());
         for &layer in layers {
-            let root = self.0[layer].as_fd();
-            let stat = match fs::statat(root, path, AtFlags::SYMLINK_NOFOLLOW) {
-                Err(rustix::io::Errno::NOENT) => continue,
+            let node = match Node::open(&self.0[layer], path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 other => other?,
             };
-            let is_folder = FileType::from_raw_mode(stat.st_mode).is_dir();
+            let stat = node.stat;
+            let is_folder = node.kind().is_dir();
             if is_whiteout(&stat) || found.is_some() && !is_folder {
                 break;
             }
@@ -123,28 +140,11 @@ impl Lower {
                 break;
             }
             folders.push(layer);
-            if is_opaque(root, path.as_os_str()) {
+            if is_opaque(&node) {
                 break;
             }
         }
         Ok((found, folders))
-    }
-
-    /// The names in a folder of the merged `layers`.
-    fn names(&self, folder: &Path, layers: &[usize]) -> io::Result<BTreeSet<OsString>> {
-        let mut all = BTreeSet::new();
-        for &layer in layers {
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            let fd = fs::openat(&self.0[layer], folder, flags, Mode::empty())?;
-            all.extend(names(fd.as_fd())?);
-        }
-        let mut visible = BTreeSet::new();
-        for name in all {
-            if self.find(&folder.join(&name), layers)?.0.is_some() {
-                visible.insert(name);
-            }
-        }
-        Ok(visible)
     }
 }
 
@@ -157,4 +157,16 @@ fn differs(old: &Stat, new: &Stat) -> bool {
         != (new.st_mode, new.st_uid, new.st_gid, new.st_rdev)
         || !FileType::from_raw_mode(new.st_mode).is_dir()
             && (old.st_size != new.st_size || !same_time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_of_changes_is_bounded() {
+        let (mut found, path) = (Found::default(), PathBuf::from("x".repeat(4000)));
+        let refused = (0..40_000).find_map(|_| found.add(&mut [], path.clone(), Kind::Added).err());
+        assert!(refused.unwrap().to_string().contains("too many changes"));
+    }
 }

@@ -2,6 +2,11 @@
 
 pub(crate) mod diff;
 pub(crate) mod directory;
+pub(crate) mod hard_links;
+pub(crate) mod node;
 pub(crate) mod overlay;
+pub(crate) mod remove;
 pub(crate) mod root;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod tree;

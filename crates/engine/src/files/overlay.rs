@@ -1,8 +1,7 @@
 //! Overlay mounts: read-only layers below a writable one.
 
-use std::ffi::OsStr;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, OFlags, Stat};
@@ -10,7 +9,7 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, UnmountFlags,
 };
 
-use super::root::proc_path;
+use super::node::Node;
 
 /// Every change must be in the writable folder as a whole file or a whiteout. With these options, which some kernels have on by
 /// default, a renamed folder would be a reference to its old name, and a changed mode a file without content.
@@ -128,8 +127,6 @@ pub(crate) fn is_whiteout(stat: &Stat) -> bool {
 }
 
 /// Whether a folder of a layer hides the contents of that folder in the layers below.
-pub(crate) fn is_opaque(dir: BorrowedFd<'_>, name: &OsStr) -> bool {
-    let mut value = [0; 1];
-    let path = proc_path(dir, Some(name));
-    rustix::fs::lgetxattr(path, "trusted.overlay.opaque", &mut value).is_ok() && value == *b"y"
+pub(crate) fn is_opaque(folder: &Node) -> bool {
+    folder.kind().is_dir() && folder.xattr("trusted.overlay.opaque", &mut [0; 1]) == Some(b"y")
 }

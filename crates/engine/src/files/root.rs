@@ -4,12 +4,14 @@
 //! paths (`openat2` with `RESOLVE_IN_ROOT`).
 
 use std::ffi::{OsStr, OsString};
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, Mode, OFlags, ResolveFlags};
+use rustix::fs::{self, Mode, OFlags, ResolveFlags};
+
+use super::node::Node;
 
 /// Limit for missing folders and links to missing files in one path.
 const MAX_STEPS: usize = 255;
@@ -67,24 +69,30 @@ impl Root {
         Err(io::Error::from(io::ErrorKind::ResourceBusy))
     }
 
-    pub fn open_file(&self, path: &Path) -> io::Result<std::fs::File> {
-        // NONBLOCK: opening a fifo must not block.
-        let fd = self.open_at(path, OFlags::RDONLY | OFlags::NONBLOCK)?;
-        Ok(std::fs::File::from(fd))
+    /// Finds the file at `path`, following links inside the root.
+    pub fn node(&self, path: &Path) -> io::Result<Node> {
+        Node::new(self.open_at(path, OFlags::PATH)?)
     }
 
-    /// Reads the text of a file, `limit` bytes at most. Empty if the file is missing.
+    /// Opens a regular file for reading. Anything else is refused before it is opened.
+    pub fn open_file(&self, path: &Path) -> io::Result<io::Take<std::fs::File>> {
+        self.node(path)?.content()
+    }
+
+    /// Reads the text of a regular file, which may have `limit` bytes. Empty if it is missing.
     pub fn read_text(&self, path: &str, limit: u64) -> io::Result<String> {
-        use std::io::Read;
-        let file = match self.open_file(Path::new(path)) {
+        let mut file = match self.open_file(Path::new(path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
             other => other?,
         };
-        if !file.metadata()?.is_file() {
-            return Err(io::Error::other(format!("{path} is not a regular file")));
+        let size = file.limit();
+        if size > limit {
+            return Err(io::Error::other(format!(
+                "the file has {size} bytes, and the limit is {limit}"
+            )));
         }
         let mut bytes = Vec::new();
-        file.take(limit).read_to_end(&mut bytes)?;
+        file.read_to_end(&mut bytes)?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
@@ -130,9 +138,8 @@ impl Root {
 
     /// Resolves all links in `path`. The result is absolute and relative to the root.
     pub fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
-        let fd = self.open_at(path, OFlags::PATH)?;
-        let base = std::fs::read_link(proc_path(self.fd.as_fd(), None))?;
-        let full = std::fs::read_link(proc_path(fd.as_fd(), None))?;
+        let real = |path| std::fs::read_link(self.node(path)?.proc_path());
+        let (base, full) = (real(Path::new(""))?, real(path)?);
         let inside = full.strip_prefix(&base).map_err(io::Error::other)?;
         Ok(Path::new("/").join(inside))
     }
@@ -169,15 +176,6 @@ impl Root {
     }
 }
 
-/// A path for `name` in the open folder `dir`, for system calls that accept no folder.
-pub(crate) fn proc_path(dir: BorrowedFd<'_>, name: Option<&OsStr>) -> PathBuf {
-    let mut path = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
-    if let Some(name) = name {
-        path.push(name);
-    }
-    path
-}
-
 /// Normalises a path: relative, without `.` and `..`. `None` if a `..` leads above its start.
 pub(crate) fn clean(path: &Path) -> Option<PathBuf> {
     let mut clean = PathBuf::new();
@@ -193,31 +191,6 @@ pub(crate) fn clean(path: &Path) -> Option<PathBuf> {
         }
     }
     Some(clean)
-}
-
-/// Removes the file or tree `name` in `dir`, without following links. It is no error if it is missing.
-pub(crate) fn remove_tree(dir: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
-    use rustix::io::Errno;
-    match fs::unlinkat(dir, name, AtFlags::empty()) {
-        Ok(()) | Err(Errno::NOENT) => return Ok(()),
-        Err(Errno::ISDIR | Errno::PERM) => {}
-        Err(error) => return Err(error.into()),
-    }
-    let inner = fs::openat(
-        dir,
-        name,
-        OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?;
-    for entry in fs::Dir::read_from(&inner)? {
-        let entry = entry?;
-        let child = OsStr::from_bytes(entry.file_name().to_bytes());
-        if child != "." && child != ".." {
-            remove_tree(inner.as_fd(), child)?;
-        }
-    }
-    fs::unlinkat(dir, name, AtFlags::REMOVEDIR)?;
-    Ok(())
 }
 
 #[cfg(test)]
@@ -252,6 +225,24 @@ mod tests {
             root.real_path(Path::new("absolute")).unwrap(),
             Path::new("/etc/passwd")
         );
+    }
+
+    #[test]
+    fn only_regular_files_within_the_limit_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = Root::open(dir.path()).unwrap();
+        let folder = root.node(Path::new("")).unwrap();
+        Node::create_special(&folder, "fifo".as_ref(), fs::FileType::Fifo, 0).unwrap();
+        let (kind, zero) = (fs::FileType::CharacterDevice, fs::makedev(1, 5));
+        Node::create_special(&folder, "zero".as_ref(), kind, zero).unwrap();
+        for name in ["fifo", "zero", "."] {
+            let error = root.open_file(Path::new(name)).unwrap_err();
+            assert_eq!(error.to_string(), "not a regular file");
+        }
+        std::fs::write(dir.path().join("text"), "12345").unwrap();
+        assert_eq!(root.read_text("text", 5).unwrap(), "12345");
+        let error = root.read_text("text", 4).unwrap_err();
+        assert!(error.to_string().contains("the limit is 4"), "{error}");
     }
 
     #[test]

@@ -1,115 +1,142 @@
 //! Walks file trees that may be hostile and may change meanwhile. Symbolic links are not followed.
 
-use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat};
+use rustix::fs::CWD;
 
+use super::hard_links::HardLinks;
+use super::node::{Names, Node};
 use crate::error::blocking;
 
-/// Longest path that the kernel accepts. Trees with longer ones are refused, which also limits their depth.
+/// The kernel accepts only shorter paths. This also limits the depth, and so the open folders.
 const MAX_PATH: usize = 4096;
+/// Number of names that a walk keeps in memory. A folder with more is sorted in parts.
+const SORTED_NAMES: usize = 100_000;
 
-/// A file in an open folder.
+/// A file of a tree.
 pub(crate) struct Entry<'a> {
-    pub dir: BorrowedFd<'a>,
-    pub name: &'a OsStr,
+    pub node: &'a Node,
     pub path: &'a Path,
-    pub stat: Stat,
+    /// Number of folders above it: 0 for the first entry.
+    pub depth: usize,
 }
 
-impl Entry<'_> {
-    pub fn kind(&self) -> FileType {
-        FileType::from_raw_mode(self.stat.st_mode)
-    }
-}
-
-/// A folder whose entries are being visited.
-struct Folder {
-    fd: OwnedFd,
-    path: PathBuf,
-    names: std::vec::IntoIter<OsString>,
-}
-
-/// Visits `name` in `dir` and everything below it: a folder before its entries, which are sorted by name. `path` is the path of
-/// the first entry. Leaves out what disappears meanwhile.
+/// Visits `top` and everything below it: a folder before its entries, which are sorted by name.
+/// `path` is the path of `top`. Leaves out what disappears meanwhile, and fails at a path that is
+/// too long.
 pub(crate) fn walk(
-    dir: BorrowedFd<'_>,
-    name: &OsStr,
+    top: &Node,
     path: &Path,
     mut visit: impl FnMut(&Entry<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut open: Vec<Folder> = Vec::new();
-    open.extend(enter(dir, name, path.to_owned(), &mut visit)?);
-    while let Some(folder) = open.last_mut() {
-        let Some(name) = folder.names.next() else {
-            open.pop();
-            continue;
-        };
-        let path = folder.path.join(&name);
-        match enter(folder.fd.as_fd(), &name, path, &mut visit) {
+    let mut walk = Walk::start(top, path, &mut visit)?;
+    while !walk.open.is_empty() {
+        match walk.step(&mut visit) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            other => open.extend(other?),
+            other => other?,
         }
     }
     Ok(())
 }
 
-fn enter(
-    dir: BorrowedFd<'_>,
-    name: &OsStr,
+#[derive(Default)]
+struct Walk {
+    /// The folders whose entries are being visited, outermost first.
+    open: Vec<Folder>,
+    /// Names that were read and not visited yet. The next one is the last.
+    names: Vec<OsString>,
+}
+
+struct Folder {
+    unread: Names,
     path: PathBuf,
-    visit: &mut impl FnMut(&Entry<'_>) -> io::Result<()>,
-) -> io::Result<Option<Folder>> {
-    if path.as_os_str().len() >= MAX_PATH {
-        return Err(rustix::io::Errno::NAMETOOLONG.into());
-    }
-    let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    let entry = Entry {
-        dir,
-        name,
-        path: &path,
-        stat,
-    };
-    visit(&entry)?;
-    if !entry.kind().is_dir() {
-        return Ok(None);
-    }
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let fd = fs::openat(dir, name, flags, Mode::empty())?;
-    let names = names(fd.as_fd())?.into_iter();
-    Ok(Some(Folder { fd, path, names }))
+    /// Where its names begin in [`Walk::names`].
+    first_name: usize,
 }
 
-/// The sorted names in a folder.
-pub(crate) fn names(folder: BorrowedFd<'_>) -> io::Result<Vec<OsString>> {
-    let mut names = Vec::new();
-    for entry in fs::Dir::read_from(folder)? {
-        let entry = entry?;
-        let name = OsStr::from_bytes(entry.file_name().to_bytes());
-        if name != "." && name != ".." {
-            names.push(name.to_owned());
+impl Walk {
+    fn start(
+        node: &Node,
+        path: &Path,
+        visit: &mut impl FnMut(&Entry<'_>) -> io::Result<()>,
+    ) -> io::Result<Self> {
+        let mut walk = Self::default();
+        walk.enter(node, path.to_owned(), visit)?;
+        Ok(walk)
+    }
+
+    /// Visits the next entry, or leaves a folder. After an error the walk can go on.
+    fn step(&mut self, visit: &mut impl FnMut(&Entry<'_>) -> io::Result<()>) -> io::Result<()> {
+        let Some(folder) = self.open.last_mut() else {
+            return Ok(());
+        };
+        if self.names.len() == folder.first_name {
+            // Half of the room, so that the folders further down get some.
+            let room = (SORTED_NAMES.saturating_sub(self.names.len()) / 2).max(1);
+            for name in folder.unread.by_ref().take(room) {
+                self.names.push(name?);
+            }
+            self.names[folder.first_name..].sort_unstable_by(|a, b| b.cmp(a));
         }
+        let has_name = self.names.len() > folder.first_name;
+        let Some(name) = self.names.pop_if(|_| has_name) else {
+            self.open.pop();
+            return Ok(());
+        };
+        let path = folder.path.join(&name);
+        if path.as_os_str().len() >= MAX_PATH {
+            let text = format!(
+                "the path {:.60}… is too long: the limit is {} bytes",
+                path.to_string_lossy(),
+                MAX_PATH - 1
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
+        }
+        let node = Node::open(folder.unread.folder()?, name)?;
+        self.enter(&node, path, visit)
     }
-    names.sort();
-    Ok(names)
-}
 
-/// Size of all files below a folder, each hard link counted once. Zero if the folder cannot be read.
-pub(crate) fn size(folder: &Path) -> u64 {
-    let (mut total, mut linked) = (0, BTreeSet::new());
-    let walked = walk(fs::CWD, folder.as_os_str(), Path::new(""), |entry| {
-        let stat = &entry.stat;
-        if !entry.kind().is_dir()
-            && (stat.st_nlink == 1 || linked.insert((stat.st_dev, stat.st_ino)))
-        {
-            total += u64::try_from(stat.st_size).unwrap_or(0);
+    fn enter(
+        &mut self,
+        node: &Node,
+        path: PathBuf,
+        visit: &mut impl FnMut(&Entry<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        visit(&Entry {
+            node,
+            path: &path,
+            depth: self.open.len(),
+        })?;
+        if node.kind().is_dir() {
+            self.open.push(Folder {
+                unread: node.names()?,
+                path,
+                first_name: self.names.len(),
+            });
         }
         Ok(())
+    }
+}
+
+/// Size of all files below a folder, each hard link counted once. Leaves out files that cannot be
+/// reached, and those whose path is too long.
+pub(crate) fn size(folder: &Path) -> u64 {
+    let (mut total, mut links) = (0_u64, HardLinks::default());
+    let mut count = |&Entry { node, .. }: &Entry<'_>| {
+        if !node.kind().is_dir() && links.earlier(node, Path::new("")).is_none() {
+            total = total.saturating_add(node.size());
+        }
+        Ok(())
+    };
+    let walk = Node::open(CWD, folder).and_then(|top| Walk::start(&top, Path::new(""), &mut count));
+    let walked = walk.and_then(|mut walk| {
+        let mut result = Ok(());
+        while !walk.open.is_empty() {
+            result = result.and(walk.step(&mut count));
+        }
+        result
     });
     if let Err(error) = walked {
         tracing::debug!(path = %folder.display(), %error, "failed to measure a folder completely");
@@ -127,6 +154,8 @@ pub(crate) async fn measure(folder: PathBuf) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files::directory::TempFolder;
+    use crate::files::testing::{nest, with_small_stack};
 
     #[test]
     fn visits_in_order_and_counts_hard_links_once() {
@@ -142,11 +171,45 @@ mod tests {
             seen.push(entry.path.display().to_string());
             Ok(())
         };
-        walk(fs::CWD, dir.path().as_os_str(), Path::new("/"), visit).unwrap();
+        let top = Node::open(CWD, dir.path()).unwrap();
+        walk(&top, Path::new("/"), visit).unwrap();
         assert_eq!(
             seen,
             ["/", "/a", "/b", "/b/deep", "/b/deep/x", "/b/y", "/c"]
         );
         assert_eq!(size(dir.path()), 5 + 1 + 1);
+    }
+
+    #[test]
+    fn a_path_that_is_too_long_ends_a_walk_and_hides_nothing_else_from_the_size() {
+        let dir = TempFolder::new(&std::env::temp_dir(), "deep-").unwrap();
+        nest(dir.path(), 2100);
+        std::fs::write(dir.path().join("z"), "123").unwrap();
+        let top = Node::open(CWD, dir.path()).unwrap();
+        let error = with_small_stack(|| walk(&top, Path::new(""), |_| Ok(()))).unwrap_err();
+        assert!(error.to_string().contains("limit is 4095 bytes"), "{error}");
+        assert_eq!(with_small_stack(|| size(dir.path())), 3);
+    }
+
+    #[test]
+    fn a_large_folder_is_read_in_parts() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("0"), "").unwrap();
+        let count = SORTED_NAMES / 2 + 100;
+        for name in 1..count {
+            std::fs::hard_link(dir.path().join("0"), dir.path().join(name.to_string())).unwrap();
+        }
+        let mut seen = std::collections::BTreeSet::new();
+        let mut visit = |entry: &Entry<'_>| {
+            assert!(seen.insert(entry.path.to_owned()));
+            Ok(())
+        };
+        let top = Node::open(CWD, dir.path()).unwrap();
+        let mut walk = Walk::start(&top, Path::new(""), &mut visit).unwrap();
+        while !walk.open.is_empty() {
+            walk.step(&mut visit).unwrap();
+            assert!(walk.names.len() <= SORTED_NAMES / 2);
+        }
+        assert_eq!(seen.len(), 1 + count);
     }
 }

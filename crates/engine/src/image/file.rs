@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Doing;
 
+/// Limits for the configuration of a new image. Docker runs no image with more than 125 layers.
+const MAX_VALUES: usize = 200_000;
+const MAX_LAYERS: usize = 1000;
+const MAX_VOLUMES: usize = 1000;
+
 /// An image as it is stored. The configuration file is kept as its exact text, because its digest is the image's id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Image {
@@ -58,6 +63,40 @@ pub(crate) struct ImageFile {
     pub rootfs: RootFs,
 }
 
+impl ImageFile {
+    /// Parses the configuration of an image from a registry or an archive, and checks its limits.
+    pub fn parse_new(text: &str) -> Result<Self, String> {
+        let check = |count: usize, limit: usize, what: &str| {
+            if count > limit {
+                return Err(format!("it has {count} {what}, and the limit is {limit}"));
+            }
+            Ok(())
+        };
+        // Before it is parsed: two bytes of JSON can take a hundred in memory.
+        check(count_values(text), MAX_VALUES, "JSON values")?;
+        let file: Self =
+            engine_types::from_json(text.as_bytes()).map_err(|error| error.to_string())?;
+        check(file.rootfs.diff_ids.len(), MAX_LAYERS, "layers")?;
+        let volumes = file.config.iter().flat_map(|config| &config.volumes);
+        check(volumes.flatten().count(), MAX_VOLUMES, "volumes")?;
+        Ok(file)
+    }
+}
+
+/// Counts the items of all arrays and objects in JSON, by the commas between them.
+fn count_values(json: &str) -> usize {
+    let (mut count, mut in_string, mut bytes) = (1, false, json.bytes());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => _ = bytes.next(),
+            b',' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct History {
@@ -94,12 +133,36 @@ pub(crate) fn architecture() -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn the_configuration_of_a_new_image_has_limits() {
+        let parse = |file: serde_json::Value| ImageFile::parse_new(&file.to_string());
+        let volumes = (0..=MAX_VOLUMES).map(|number| (format!("/{number}"), json!({})));
+        let volumes: serde_json::Map<_, _> = volumes.collect();
+        for (file, expected) in [
+            (
+                json!({"history": vec![json!({}); MAX_VALUES + 1]}),
+                "JSON values",
+            ),
+            (
+                json!({"rootfs": {"diff_ids": vec![""; MAX_LAYERS + 1]}}),
+                "1001 layers",
+            ),
+            (json!({"config": {"Volumes": volumes}}), "1001 volumes"),
+        ] {
+            let error = parse(file).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+        parse(json!({"comment": "\",".repeat(3 * MAX_VALUES)})).unwrap();
+    }
 
     #[test]
     fn keys_of_an_images_configuration_are_read_in_any_case() {
         let user = |file: &str| {
-            let stored = serde_json::json!({"file": file, "tagged": Time::default()});
+            let stored = json!({"file": file, "tagged": Time::default()});
             let image = Image::decode(stored.to_string().as_bytes()).unwrap();
             image.parsed().unwrap().config.unwrap().user
         };

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::{compression, tar_split, unpack};
 use crate::error::Doing;
-use crate::files::directory::{remove_dir, set_mode};
+use crate::files::directory::{TempFolder, remove_dir, set_mode};
 use crate::files::root::Root;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -65,10 +65,7 @@ impl Layers {
 
     /// Unpacks a layer's tar, compressed or not, and returns its diff id. It is an error if that is not `expected`.
     pub fn add(&self, stream: impl Read, expected: Option<&str>) -> Result<String> {
-        let temporary = tempfile::Builder::new()
-            .prefix("tmp-")
-            .tempdir_in(&self.dir)
-            .doing("create a layer")?;
+        let temporary = TempFolder::new(&self.dir, "tmp-").doing("create a layer")?;
         let diff = temporary.path().join("diff");
         std::fs::create_dir(&diff).doing("create a layer")?;
         set_mode(&diff, 0o755)?;
@@ -110,7 +107,7 @@ impl Layers {
         rustix::fs::syncfs(&folder).doing("sync the layer")?;
         let target = self.folder(&diff_id);
         match store::rename(temporary.path(), &target, store::Survives::PowerCut) {
-            Ok(()) => drop(temporary.keep()),
+            Ok(()) => {}
             // The same layer came earlier, or at the same time in another blob.
             Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => {}
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}

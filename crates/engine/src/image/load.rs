@@ -1,10 +1,10 @@
 //! Reads the archives of `docker import` and `docker load`.
 
+use std::cell::Cell;
 use std::io::Read;
 use std::path::Path;
 
 use engine_types::{Error, Result, Time, container};
-use rustix::fs::OFlags;
 use serde::Deserialize;
 
 use super::changes;
@@ -17,6 +17,8 @@ use crate::files::root::Root;
 
 /// Limit for manifests and configurations, which are read into memory.
 pub(crate) const JSON_LIMIT: u64 = 16 << 20;
+/// Limit for all of them in one archive, which can name the same large file again and again.
+const TOTAL_JSON_LIMIT: usize = 128 << 20;
 
 /// An image from an archive. Its layers are already stored.
 pub(crate) struct Found {
@@ -72,7 +74,7 @@ pub(crate) fn load(layers: &Layers, stream: impl Read, spool: &Path) -> Result<V
         },
     )
     .map_err(|error| unpack::failed("error processing tar file", &error))?;
-    let archive = Archive { layers, root };
+    let archive = Archive::new(layers, root);
     if archive.has("manifest.json") {
         archive.docker_archive()
     } else if archive.has("index.json") {
@@ -87,7 +89,7 @@ pub(crate) fn load(layers: &Layers, stream: impl Read, spool: &Path) -> Result<V
 /// Reads a folder with one image, as buildah writes it (`dir:`): `manifest.json`, and each blob in a file named by its digest.
 pub(crate) fn directory(layers: &Layers, dir: &Path) -> Result<Found> {
     let root = Root::open(dir).doing("open the built image")?;
-    let archive = Archive { layers, root };
+    let archive = Archive::new(layers, root);
     let manifest: Manifest = archive.json("manifest.json")?;
     let file = |blob: &Descriptor| blob.digest.replace("sha256:", "");
     let layers: Vec<String> = manifest.layers.iter().map(file).collect();
@@ -97,6 +99,8 @@ pub(crate) fn directory(layers: &Layers, dir: &Path) -> Result<Found> {
 struct Archive<'a> {
     layers: &'a Layers,
     root: Root,
+    /// Bytes of JSON that were read.
+    json_read: Cell<usize>,
 }
 
 #[derive(Deserialize)]
@@ -135,9 +139,17 @@ struct Manifest {
     layers: Vec<Descriptor>,
 }
 
-impl Archive<'_> {
+impl<'a> Archive<'a> {
+    fn new(layers: &'a Layers, root: Root) -> Self {
+        Self {
+            layers,
+            root,
+            json_read: Cell::new(0),
+        }
+    }
+
     fn has(&self, path: &str) -> bool {
-        self.root.open_at(Path::new(path), OFlags::PATH).is_ok()
+        self.root.node(Path::new(path)).is_ok()
     }
 
     fn text(&self, path: &str) -> Result<String> {
@@ -148,6 +160,13 @@ impl Archive<'_> {
         if text.is_empty() {
             return Err(Error::invalid(format!(
                 "invalid archive: {path} is missing"
+            )));
+        }
+        self.json_read.set(self.json_read.get() + text.len());
+        if self.json_read.get() > TOTAL_JSON_LIMIT {
+            return Err(Error::invalid(format!(
+                "the archive's manifests and configurations are larger than {} MiB: load fewer images at once",
+                TOTAL_JSON_LIMIT >> 20
             )));
         }
         Ok(text)
@@ -220,7 +239,7 @@ impl Archive<'_> {
 
     fn image(&self, config: &str, layers: &[String], names: &[String]) -> Result<Found> {
         let file = self.text(config)?;
-        let parsed: ImageFile = engine_types::from_json(file.as_bytes())
+        let parsed = ImageFile::parse_new(&file)
             .map_err(|error| Error::invalid(format!("invalid archive: {config}: {error}")))?;
         let diff_ids = &parsed.rootfs.diff_ids;
         if diff_ids.len() != layers.len() {

@@ -188,8 +188,7 @@ impl Pull<'_> {
             ))
         };
         let file = String::from_utf8(file).map_err(|error| invalid(&error))?;
-        let parsed: ImageFile =
-            engine_types::from_json(file.as_bytes()).map_err(|error| invalid(&error))?;
+        let parsed = ImageFile::parse_new(&file).map_err(|error| invalid(&error))?;
         if parsed.os != "linux" {
             return Err(Error::invalid(format!(
                 "image operating system {:?} cannot be used on this platform",

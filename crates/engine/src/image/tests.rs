@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use super::layers::Layers;
 use crate::archive::unpack::{Options, unpack};
 use crate::files::root::Root;
+use crate::files::testing::with_small_stack;
 
 /// One entry of a test archive.
 #[derive(Clone, Debug)]
@@ -228,6 +229,58 @@ fn endless_metadata_is_refused() {
     };
     let error = unpack(stream, &root, options).unwrap_err();
     assert!(error.to_string().contains("too much metadata"), "{error}");
+}
+
+#[test]
+fn endless_padding_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let layers = Layers::open(dir.path().join("layers")).unwrap();
+    let error = layers.add(std::io::repeat(0), None).unwrap_err();
+    assert!(error.message.contains("after the archive's end"), "{error}");
+}
+
+#[test]
+fn a_file_that_cannot_fit_is_refused_before_it_is_written() {
+    let mut header = tar::Header::new_gnu();
+    header.set_path("huge").unwrap();
+    header.set_size(1 << 60);
+    header.set_cksum();
+    let dir = tempfile::tempdir().unwrap();
+    let error = extract(header.as_bytes(), dir.path()).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
+}
+
+#[test]
+fn a_refused_layer_with_deep_folders_is_removed_with_a_small_stack() {
+    // Each link is a short name for the deepest folder so far.
+    let mut entries = vec![link("0", ".")];
+    for step in 0..39 {
+        let deeper = format!("{step}/{}", "d/".repeat(45));
+        entries.push(Entry::Dir(deeper.clone()));
+        entries.push(link(&(step + 1).to_string(), &deeper));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let layers = Layers::open(dir.path().to_owned()).unwrap();
+    let tar = archive(&entries);
+    let error = with_small_stack(|| layers.add(tar.as_slice(), Some("other"))).unwrap_err();
+    assert!(error.message.contains("invalid diffID"), "{error}");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+/// Runs `docker load` on an archive with the given files. Returns the error.
+fn load_error(entries: &[Entry]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let layers = Layers::open(dir.path().join("layers")).unwrap();
+    let loaded = super::load::load(&layers, archive(entries).as_slice(), dir.path());
+    loaded.err().unwrap().message
+}
+
+#[test]
+fn an_archive_cannot_name_one_large_configuration_without_end() {
+    let manifest = format!("[{}]", [r#"{"Config":"c"}"#; 20].join(","));
+    let config = format!(r#"{{"comment":"{}"}}"#, "x".repeat(8 << 20));
+    let error = load_error(&[file("manifest.json", &manifest), file("c", &config)]);
+    assert!(error.contains("larger than 128 MiB"), "{error}");
 }
 
 fn part() -> impl Strategy<Value = String> {

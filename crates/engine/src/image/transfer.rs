@@ -10,6 +10,7 @@ use super::save;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
+use crate::files::directory::TempFolder;
 
 /// Progress messages in Docker's JSON (`{"status":…}`). An error ends the stream.
 pub type Progress = mpsc::Receiver<Result<serde_json::Value>>;
@@ -59,10 +60,7 @@ impl Engine {
 
     /// `docker load`: reads a docker-archive or an OCI layout.
     pub async fn image_load(&self, body: Chunks) -> Result<Progress> {
-        let spool = tempfile::Builder::new()
-            .prefix("load-")
-            .tempdir_in(&self.inner.tmp)
-            .doing("create a spool folder")?;
+        let spool = TempFolder::new(&self.inner.tmp, "load-").doing("create a spool folder")?;
         let engine = self.clone();
         Ok(progress(async move |send| {
             let images = &engine.inner.images;

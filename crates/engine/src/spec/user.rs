@@ -92,8 +92,8 @@ fn find_group(wanted: &str, group: &str) -> Result<u32> {
 /// Splits lines at colons. Lines with fewer than `columns` parts are no entries.
 fn rows(text: &str, columns: usize) -> impl Iterator<Item = Vec<&str>> {
     text.lines().filter_map(move |line| {
-        let row: Vec<&str> = line.trim().split(':').collect();
-        (row.len() >= columns).then_some(row)
+        let row: Vec<&str> = line.trim().split(':').take(columns).collect();
+        (row.len() == columns).then_some(row)
     })
 }
 

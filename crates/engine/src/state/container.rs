@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex};
 use engine_types::{Error, Result};
 use tokio::sync::{Notify, watch};
 
-use crate::error::lock;
+use crate::error::{Doing, lock};
+use crate::files::root::Root;
 use crate::model::record::Record;
+use crate::runtime::process::has_ended;
 use crate::streams::{Client, Output};
 
 pub(crate) struct Container {
@@ -50,6 +52,16 @@ pub(crate) struct Process {
 }
 
 impl Process {
+    /// Opens the file system that the process sees, with its volumes.
+    pub fn open_root(&self) -> Result<Root> {
+        let root = Root::open(format!("/proc/{}/root", self.pid).as_ref());
+        // Asked afterwards: the pid of an ended process may belong to a process of the host by now.
+        if has_ended(&self.handle) {
+            return Err(Error::conflict("the container is not running any more"));
+        }
+        root.doing("open the container's file system")
+    }
+
     /// Keeps a client's stream open until the exit is recorded.
     pub fn keep_open(&self, output: Output) {
         let mut outputs = lock(&self.outputs);

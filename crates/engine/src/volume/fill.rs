@@ -1,105 +1,103 @@
-//! Fills a new volume with the image's files at its mount point, as Docker does.
+//! Fills a new volume with the image's files at its mount point, as Docker does. Another container
+//! may be using the volume meanwhile.
 
-use std::ffi::OsStr;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid};
+use rustix::fs::{self, AtFlags, FileType, OFlags, Stat};
 
+use crate::files::hard_links::HardLinks;
+use crate::files::node::Node;
 use crate::files::root::Root;
+use crate::files::tree::walk;
 
-/// Copies the folder `inside` of a container's root to the folder `to`, if that is empty. It is no error if `inside` is
-/// missing.
+/// Copies the folder `inside` of a container's root to the folder `to`, if that is empty. It is no
+/// error if `inside` is missing.
 pub(crate) fn fill(root: &Root, inside: &Path, to: &Path) -> io::Result<()> {
-    if std::fs::read_dir(to)?.next().is_some() {
+    let volume = Root::open(to)?;
+    if volume.node(Path::new(""))?.names()?.next().is_some() {
         return Ok(());
     }
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY;
-    let from = match root.open_at(inside, flags) {
+    let from = match root.open_at(inside, OFlags::PATH | OFlags::DIRECTORY) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
-        other => other?,
+        other => Node::new(other?)?,
     };
-    let to = fs::open(to, flags | OFlags::CLOEXEC, Mode::empty())?;
-    copy_children(from.as_fd(), to.as_fd())?;
-    let stat = fs::fstat(&from)?;
-    fs::fchown(
-        &to,
-        Some(Uid::from_raw(stat.st_uid)),
-        Some(Gid::from_raw(stat.st_gid)),
-    )?;
-    fs::fchmod(&to, Mode::from_raw_mode(stat.st_mode & 0o7777))?;
-    Ok(())
+    let mut links = HardLinks::default();
+    // The new folders that contain the current entry, each with the status of its original.
+    let mut folders: Vec<(Node, Stat)> = Vec::new();
+    walk(&from, Path::new(""), |entry| {
+        let original = entry.node;
+        finish_folders(&mut folders, entry.depth)?;
+        let (Some((dir, _)), Some(name)) = (folders.last(), entry.path.file_name()) else {
+            folders.push((volume.node(Path::new(""))?, original.stat));
+            return Ok(());
+        };
+        if let Some(first) = links.earlier(original, entry.path) {
+            let first = volume.place(first, false)?;
+            // A file system without hard links gets a copy.
+            if fs::linkat(first.dir, first.name, dir, name, AtFlags::empty()).is_ok() {
+                return Ok(());
+            }
+        }
+        let copy = match original.kind() {
+            FileType::Directory => {
+                let folder = Node::create_folder(dir, name)?;
+                folders.push((folder, original.stat));
+                return Ok(());
+            }
+            FileType::RegularFile => {
+                let (copy, mut file) = Node::create_file(dir, name)?;
+                io::copy(&mut original.content()?, &mut file)?;
+                copy
+            }
+            FileType::Symlink => Node::create_link(dir, name, &original.link_target()?)?,
+            kind => Node::create_special(dir, name, kind, original.stat.st_rdev)?,
+        };
+        set_attributes(&copy, &original.stat)
+    })?;
+    finish_folders(&mut folders, 0)
 }
 
-fn copy_children(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> io::Result<()> {
-    for entry in fs::Dir::read_from(from)? {
-        let entry = entry?;
-        let name = OsStr::from_bytes(entry.file_name().to_bytes());
-        if name != "." && name != ".." {
-            copy_one(from, to, name)?;
-        }
-    }
-    Ok(())
+/// Sets the attributes of the folders from `depth` on, whose entries are complete.
+fn finish_folders(folders: &mut Vec<(Node, Stat)>, depth: usize) -> io::Result<()> {
+    let mut complete = folders.drain(depth..).rev();
+    complete.try_for_each(|(folder, stat)| set_attributes(&folder, &stat))
 }
 
-fn copy_one(from: BorrowedFd<'_>, to: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
-    let stat = fs::statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    let kind = FileType::from_raw_mode(stat.st_mode);
-    let safe = OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    match kind {
-        FileType::Directory => {
-            fs::mkdirat(to, name, Mode::from_raw_mode(0o700))?;
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | safe;
-            let (from, to) = (
-                fs::openat(from, name, flags, Mode::empty())?,
-                fs::openat(to, name, flags, Mode::empty())?,
-            );
-            copy_children(from.as_fd(), to.as_fd())?;
-        }
-        FileType::RegularFile => {
-            let mut from = std::fs::File::from(fs::openat(
-                from,
-                name,
-                OFlags::RDONLY | safe,
-                Mode::empty(),
-            )?);
-            let mut to = std::fs::File::from(fs::openat(
-                to,
-                name,
-                OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | safe,
-                Mode::from_raw_mode(0o600),
-            )?);
-            io::copy(&mut from, &mut to)?;
-        }
-        FileType::Symlink => {
-            fs::symlinkat(fs::readlinkat(from, name, Vec::new())?.as_c_str(), to, name)?;
-        }
-        other => fs::mknodat(to, name, other, Mode::from_raw_mode(0o600), stat.st_rdev)?,
-    }
-    copy_attributes(to, name, &stat, kind.is_symlink())
+fn set_attributes(copy: &Node, stat: &Stat) -> io::Result<()> {
+    copy.set_owner_and_mode((stat.st_uid, stat.st_gid), stat.st_mode)?;
+    copy.set_times(stat.st_mtime)
 }
 
-fn copy_attributes(to: BorrowedFd<'_>, name: &OsStr, stat: &Stat, link: bool) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
-    fs::chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-    if !link {
-        fs::chmodat(
-            to,
-            name,
-            Mode::from_raw_mode(stat.st_mode & 0o7777),
-            AtFlags::empty(),
-        )?;
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::files::directory::TempFolder;
+    use crate::files::testing::{nest, with_small_stack};
+
+    #[test]
+    fn a_deep_tree_is_copied_with_a_small_stack_and_keeps_its_hard_links() {
+        let dir = TempFolder::new(&std::env::temp_dir(), "fill-").unwrap();
+        let path = |name: &str| dir.path().join(name);
+        for folder in ["image/a", "volume"] {
+            std::fs::create_dir_all(path(folder)).unwrap();
+        }
+        nest(&path("image"), 400);
+        std::fs::write(path("image/a/file"), "text").unwrap();
+        std::fs::hard_link(path("image/a/file"), path("image/z")).unwrap();
+        let folder = Node::open(fs::CWD, path("image/a")).unwrap();
+        folder.set_owner_and_mode((7, 8), 0o2750).unwrap();
+        folder.set_times(1234).unwrap();
+        let root = Root::open(dir.path()).unwrap();
+        with_small_stack(|| fill(&root, Path::new("image"), &path("volume"))).unwrap();
+        assert!(path("volume").join("d/".repeat(400)).is_dir());
+        assert_eq!(std::fs::read(path("volume/z")).unwrap(), b"text");
+        assert_eq!(path("volume/z").metadata().unwrap().nlink(), 2);
+        let copy = path("volume/a").metadata().unwrap();
+        let attributes = (copy.uid(), copy.gid(), copy.mode() & 0o7777, copy.mtime());
+        assert_eq!(attributes, (7, 8, 0o2750, 1234));
     }
-    let time = Timespec {
-        tv_sec: stat.st_mtime,
-        tv_nsec: 0,
-    };
-    let times = Timestamps {
-        last_access: time,
-        last_modification: time,
-    };
-    Ok(fs::utimensat(to, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }

@@ -114,7 +114,7 @@ impl Engine {
                 let size = tree::size(Path::new(&volume.mountpoint));
                 match inner.volumes.delete(&volume.name, false) {
                     Ok(()) => {
-                        report.space_reclaimed += size;
+                        report.space_reclaimed = size.saturating_add(report.space_reclaimed);
                         report.volumes_deleted.push(volume.name);
                     }
                     Err(error) => {
