@@ -11,12 +11,15 @@ use crate::error::lock;
 
 /// Number of past events that are kept, as in Docker.
 const HISTORY: usize = 256;
+/// Memory for past events, in bytes. Each event has its container's labels, which an image can set.
+const HISTORY_MEMORY: usize = 32 << 20;
 
 #[derive(Clone)]
 pub struct Events(Arc<Shared>);
 
 struct Shared {
-    history: Mutex<VecDeque<Event>>,
+    /// Past events, each with the memory that it takes.
+    history: Mutex<VecDeque<(Event, usize)>>,
     live: broadcast::Sender<Event>,
     published: AtomicU64,
 }
@@ -54,6 +57,8 @@ impl Events {
                 String::new()
             }
         };
+        let sizes = attributes.iter().map(|(k, v)| 96 + k.len() + v.len());
+        let size = 2 * action.len() + sizes.sum::<usize>();
         let event = Event {
             status: legacy_field(action),
             id: legacy_field(id),
@@ -70,10 +75,13 @@ impl Events {
         };
         // Hold the lock until the event is sent, so that no subscriber misses it or gets it twice.
         let mut history = lock(&self.0.history);
-        if history.len() == HISTORY {
-            history.pop_front();
+        let mut memory = size + history.iter().map(|(_, size)| size).sum::<usize>();
+        while (history.len() == HISTORY || memory > HISTORY_MEMORY)
+            && let Some((_, freed)) = history.pop_front()
+        {
+            memory -= freed;
         }
-        history.push_back(event.clone());
+        history.push_back((event.clone(), size));
         self.0.published.fetch_add(1, Ordering::Relaxed);
         // This fails if nobody listens, which is fine.
         let _ = self.0.live.send(event);
@@ -82,7 +90,8 @@ impl Events {
     /// Returns past events (256 at most), and a receiver of the following ones.
     pub fn subscribe(&self) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let history = lock(&self.0.history);
-        (history.iter().cloned().collect(), self.0.live.subscribe())
+        let past = history.iter().map(|(event, _)| event.clone());
+        (past.collect(), self.0.live.subscribe())
     }
 
     /// Number of events since the daemon was started.
@@ -98,6 +107,16 @@ impl Events {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fewer_large_events_are_kept() {
+        let events = Events::new();
+        let labels = BTreeMap::from([("label".to_owned(), "x".repeat(10 << 20))]);
+        for _ in 0..5 {
+            events.publish("container", "start", "id", labels.clone(), "local");
+        }
+        assert_eq!(events.subscribe().0.len(), 3);
+    }
 
     #[test]
     fn the_stream_continues_the_bounded_history() {

@@ -9,6 +9,7 @@ use engine_types::{Result, Time};
 
 use crate::duration::text;
 use crate::engine::Engine;
+use crate::error::lock;
 use crate::runtime::process::pidfd;
 use crate::runtime::signal;
 use crate::state::container::Container;
@@ -144,7 +145,10 @@ async fn probe(
     let exec = engine.find_exec(&id)?;
     let mut output = Vec::new();
     // The timeout begins once the command runs: a slow start on a busy host is not the command's fault.
-    let mut attached = engine.exec_claim(&id)?.start(false, None).await;
+    let claimed = engine.exec_claim(&id);
+    // Nobody inspects the exec of a check, and an image can ask for a check in each millisecond.
+    lock(&engine.inner.execs).remove(&id);
+    let mut attached = claimed?.start(false, None).await;
     let mut read = std::pin::pin!(async {
         while let Some((_, bytes)) = attached.output.recv().await {
             let room = OUTPUT.saturating_sub(output.len());

@@ -1,6 +1,6 @@
 //! Fills gaps in a container's configuration from its image.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engine_types::PortSet;
 use engine_types::container::Config;
@@ -34,11 +34,11 @@ pub(crate) fn merge(config: &mut Config, image: &Config) {
     }
     union(&mut config.labels, &image.labels);
     union(&mut config.volumes, &image.volumes);
+    let key = |text: &String| text.split('=').next().map(str::to_owned);
+    let mut keys: BTreeSet<_> = config.env.iter().flatten().map(key).collect();
     for variable in image.env.iter().flatten() {
-        let env = config.env.get_or_insert_default();
-        let key = |text: &str| text.split('=').next().map(str::to_owned);
-        if !env.iter().any(|have| key(have) == key(variable)) {
-            env.push(variable.clone());
+        if keys.insert(key(variable)) {
+            config.env.get_or_insert_default().push(variable.clone());
         }
     }
     let empty = |slice: &Option<Vec<String>>| slice.as_ref().is_none_or(Vec::is_empty);

@@ -2,12 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
+use std::time::Duration;
 
 use engine_types::{Error, Result};
+use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
 use crate::engine::Engine;
 use crate::error::Doing;
+
+/// Limits for `ps`. A container chooses its command lines, and can keep `ps` waiting for them.
+const OUTPUT_LIMIT: u64 = 32 << 20;
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Output of `ps`: column titles, and a row for each process.
 type Table = (Vec<String>, Vec<Vec<String>>);
@@ -42,14 +48,29 @@ impl Engine {
 }
 
 async fn ps(args: &[&str]) -> Result<String> {
-    let output = Command::new("ps")
+    let mut child = Command::new("ps")
         .args(args)
         .stdin(Stdio::null())
-        .output()
-        .await
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
         .doing("ps")?;
+    let mut table = Vec::new();
+    let run = async {
+        if let Some(stdout) = child.stdout.take() {
+            stdout.take(OUTPUT_LIMIT).read_to_end(&mut table).await?;
+        }
+        if table.len() as u64 == OUTPUT_LIMIT {
+            let text = format!("its output is larger than {} MiB", OUTPUT_LIMIT >> 20);
+            return Err(std::io::Error::other(text));
+        }
+        child.wait_with_output().await
+    };
+    let output = tokio::time::timeout(TIMEOUT, run).await;
+    let output = output.doing("ps")?.doing("ps")?;
     if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        return Ok(String::from_utf8_lossy(&table).into_owned());
     }
     let text = String::from_utf8_lossy(&output.stderr);
     match text.lines().next().filter(|line| !line.is_empty()) {

@@ -56,6 +56,8 @@ impl Cursor {
 
     /// Reads the next record, without its newline. `None` if there is none yet.
     pub async fn next(&mut self) -> Result<Option<&[u8]>> {
+        // A reader that skips the records of a huge log must not keep its thread to itself.
+        tokio::task::coop::consume_budget().await;
         if std::mem::take(&mut self.has_record) {
             self.record.clear();
         }

@@ -1,5 +1,7 @@
 //! The environment of a container's processes.
 
+use std::collections::BTreeMap;
+
 use crate::model::record::Record;
 
 pub(crate) const DEFAULT_PATH: &str =
@@ -19,19 +21,30 @@ pub(crate) fn environment(record: &Record, hostname: &str, links: &[String]) -> 
 
 /// Applies more variables: `KEY=value` sets one, `KEY` alone removes it.
 pub(crate) fn merge_env(env: &mut Vec<String>, more: &[String]) {
-    for item in more {
-        let (key, value) = match item.split_once('=') {
-            Some((key, value)) => (key, Some(value)),
-            None => (item.as_str(), None),
-        };
-        let position = env
-            .iter()
-            .position(|have| have.split('=').next() == Some(key));
-        match (position, value) {
-            (Some(at), Some(_)) => env[at].clone_from(item),
-            (Some(at), None) => drop(env.remove(at)),
-            (None, Some(_)) => env.push(item.clone()),
-            (None, None) => {}
+    // By key: an image may have very many variables. The number keeps their order.
+    let mut merged = BTreeMap::new();
+    for (number, item) in env.iter().chain(more).enumerate() {
+        match item.split_once('=') {
+            Some((key, _)) => merged.entry(key).or_insert((number, item)).1 = item,
+            None => _ = merged.remove(item.as_str()),
         }
+    }
+    let mut merged: Vec<_> = merged.into_values().collect();
+    merged.sort_unstable();
+    *env = merged.into_iter().map(|(_, item)| item.clone()).collect();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_variables_are_merged_in_their_order() {
+        let mut env = ["Z=1", "B=1", "A=1"].map(str::to_owned).to_vec();
+        let mut more = ["B", "Z=2", "B=3"].map(str::to_owned).to_vec();
+        more.extend((0..100_000).map(|number| format!("V{number}=")));
+        merge_env(&mut env, &more);
+        assert_eq!(env[..4], ["Z=2", "A=1", "B=3", "V0="]);
+        assert_eq!(env.len(), 100_003);
     }
 }
