@@ -189,9 +189,12 @@ impl Repository {
     /// All tags. Registries answer in pages.
     pub async fn tags(&self) -> Result<Vec<String>> {
         let mut path = format!("/v2/{}/tags/list", self.path);
-        let mut tags = Vec::new();
+        let (mut tags, mut bytes) = (Vec::new(), 0);
         // No repository has a million tags: this registry would never end.
         for _ in 0..10_000 {
+            if bytes > 4 * ANSWER_LIMIT {
+                break;
+            }
             let answer = self
                 .http
                 .send(self.http.request(Method::GET, &path)?)
@@ -203,6 +206,7 @@ impl Repository {
             let body = self.http.body(answer, ANSWER_LIMIT).await?;
             let page: Tags = serde_json::from_slice(&body)
                 .map_err(|error| Error::Fatal(format!("invalid list of tags: {error}")))?;
+            bytes += body.len();
             tags.extend(page.tags);
             match next {
                 Some(next) => path = next,

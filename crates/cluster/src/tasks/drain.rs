@@ -81,7 +81,7 @@ fn has_clients(table: impl BufRead) -> bool {
     const LISTEN: &str = "0A";
     /// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT and LAST_ACK: a request or its answer may still be on the way.
     const CONNECTED: [&str; 5] = ["01", "03", "04", "08", "09"];
-    let mut listening = Vec::new();
+    let mut listening = std::collections::BTreeSet::new();
     for line in table.lines().map_while(Result::ok) {
         let mut words = line.split_whitespace().skip(1);
         let (Some(local), Some(state)) = (words.next(), words.nth(1)) else {
@@ -91,8 +91,8 @@ fn has_clients(table: impl BufRead) -> bool {
             continue;
         };
         if state == LISTEN {
-            listening.push(port.to_owned());
-        } else if CONNECTED.contains(&state) && listening.iter().any(|l| l == port) {
+            listening.insert(port.to_owned());
+        } else if CONNECTED.contains(&state) && listening.contains(port) {
             return true;
         }
     }

@@ -1,17 +1,21 @@
 //! A container's `hosts` and `resolv.conf`. Containers have them bind-mounted, so they are always overwritten in place.
 
 use std::fmt::Write as _;
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
 use std::path::Path;
 
 use engine_types::{Error, Result};
+use rustix::fs::OFlags;
 use sha2::{Digest, Sha256};
 
 use crate::context::Context;
 use crate::model::{GATEWAY_BRIDGE, Mode, Sandbox};
 use crate::resolv_conf::{Kind, Overrides, Rendered, ResolvConf, parse_servers};
 use crate::state::State;
+
+/// A longer `resolv.conf` is not one of ours. A container can give its files any size.
+const RESOLV_CONF_LIMIT: usize = 1 << 20;
 
 const LOCALHOST: &str = "127.0.0.1\tlocalhost\n";
 const LOCALHOST_V6: &str = "::1\tlocalhost ip6-localhost ip6-loopback
@@ -154,7 +158,10 @@ fn write(dir: &Path, mode: &Mode, hosts: &str, resolv_conf: &str) -> Result<()> 
 }
 
 fn is_edited(path: &Path, hash_path: &Path) -> bool {
-    match (std::fs::read(path), std::fs::read_to_string(hash_path)) {
+    match (
+        read_start(path, RESOLV_CONF_LIMIT),
+        std::fs::read_to_string(hash_path),
+    ) {
         (Ok(content), Ok(hash)) => digest(&content) != hash,
         _ => false,
     }
@@ -165,8 +172,21 @@ fn digest(content: &[u8]) -> String {
 }
 
 fn put(path: &Path, content: &str) -> io::Result<()> {
-    match std::fs::read(path) {
-        Ok(present) if present == content.as_bytes() => Ok(()),
-        _ => std::fs::write(path, content),
+    if read_start(path, content.len() + 1).is_ok_and(|present| present == content.as_bytes()) {
+        return Ok(());
     }
+    open(path, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?.write_all(content.as_bytes())
+}
+
+/// Reads the first `length` bytes of a file.
+fn read_start(path: &Path, length: usize) -> io::Result<Vec<u8>> {
+    let (file, mut bytes) = (open(path, OFlags::RDONLY)?, Vec::new());
+    file.take(length as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Opens a file without waiting for a lease (`F_SETLEASE`) that the container holds on it.
+fn open(path: &Path, flags: OFlags) -> io::Result<std::fs::File> {
+    let flags = flags | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, rustix::fs::Mode::from_raw_mode(0o666))?.into())
 }
