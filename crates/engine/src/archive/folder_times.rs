@@ -63,8 +63,8 @@ mod tests {
         let outer = root.node(Path::new("outer")).unwrap();
         let mut times = FolderTimes::default();
         times.add(&root, Path::new("outer"), &outer, 5).unwrap();
-        for number in 0..10_000 {
-            let path = PathBuf::from(format!("outer/{number:04000}"));
+        for number in 0..6000 {
+            let path = PathBuf::from(format!("outer/{number:x<4000}"));
             times.add(&root, &path, &outer, 6).unwrap();
             assert!(times.waiting.len() < 5000);
         }

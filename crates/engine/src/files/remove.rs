@@ -98,11 +98,11 @@ impl Removal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::testing::{nest, with_small_stack};
+    use crate::files::testing::{folder_in_memory, nest, with_small_stack};
 
     #[test]
     fn a_deep_tree_is_removed_with_a_small_stack() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = folder_in_memory();
         let tree = dir.path().join("tree");
         for branch in ["a", "b"] {
             std::fs::create_dir_all(tree.join(branch)).unwrap();

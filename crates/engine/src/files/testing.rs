@@ -2,7 +2,13 @@
 
 use std::path::Path;
 
+use super::directory::TempFolder;
 use super::node::Node;
+
+/// A temporary folder in memory. On some disks, removing a folder takes milliseconds.
+pub(crate) fn folder_in_memory() -> TempFolder {
+    TempFolder::new(Path::new("/dev/shm"), "engine-test-").unwrap()
+}
 
 /// Creates `d/d/…` in `dir`.
 pub(crate) fn nest(dir: &Path, depth: usize) {

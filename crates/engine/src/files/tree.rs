@@ -154,8 +154,7 @@ pub(crate) async fn measure(folder: PathBuf) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::directory::TempFolder;
-    use crate::files::testing::{nest, with_small_stack};
+    use crate::files::testing::{folder_in_memory, nest, with_small_stack};
 
     #[test]
     fn visits_in_order_and_counts_hard_links_once() {
@@ -182,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_path_that_is_too_long_ends_a_walk_and_hides_nothing_else_from_the_size() {
-        let dir = TempFolder::new(&std::env::temp_dir(), "deep-").unwrap();
+        let dir = folder_in_memory();
         nest(dir.path(), 2100);
         std::fs::write(dir.path().join("z"), "123").unwrap();
         let top = Node::open(CWD, dir.path()).unwrap();
@@ -193,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_large_folder_is_read_in_parts() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = folder_in_memory();
         std::fs::write(dir.path().join("0"), "").unwrap();
         let count = SORTED_NAMES / 2 + 100;
         for name in 1..count {

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::layers::Layers;
 use crate::archive::unpack::{Options, unpack};
 use crate::files::root::Root;
-use crate::files::testing::with_small_stack;
+use crate::files::testing::{folder_in_memory, with_small_stack};
 
 /// One entry of a test archive.
 #[derive(Clone, Debug)]
@@ -259,7 +259,7 @@ fn a_refused_layer_with_deep_folders_is_removed_with_a_small_stack() {
         entries.push(Entry::Dir(deeper.clone()));
         entries.push(link(&(step + 1).to_string(), &deeper));
     }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = folder_in_memory();
     let layers = Layers::open(dir.path().to_owned()).unwrap();
     let tar = archive(&entries);
     let error = with_small_stack(|| layers.add(tar.as_slice(), Some("other"))).unwrap_err();

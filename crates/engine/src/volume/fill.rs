@@ -75,12 +75,11 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
-    use crate::files::directory::TempFolder;
-    use crate::files::testing::{nest, with_small_stack};
+    use crate::files::testing::{folder_in_memory, nest, with_small_stack};
 
     #[test]
     fn a_deep_tree_is_copied_with_a_small_stack_and_keeps_its_hard_links() {
-        let dir = TempFolder::new(&std::env::temp_dir(), "fill-").unwrap();
+        let dir = folder_in_memory();
         let path = |name: &str| dir.path().join(name);
         for folder in ["image/a", "volume"] {
             std::fs::create_dir_all(path(folder)).unwrap();

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use lab::Host;
 use rustix::fs::{self, Mode, OFlags};
+use rustix::mount::MountFlags;
 
 use crate::common::container::{inspect, pid, run};
-use crate::common::{Shell as _, TestLab, wait_until};
+use crate::common::{Shell as _, TestLab, start_daemon, wait_until};
 
 /// Runs a line of shell that must fail with the given text.
 fn assert_refused(host: &Host, line: &str, expected: &str) {
@@ -61,8 +62,14 @@ fn cp_changes_no_file_of_the_host_if_the_container_replaces_its_target_by_a_link
 
 #[test]
 fn deep_folders_are_refused_or_removed_and_the_daemon_lives_on() {
-    let lab = TestLab::new(&[1]);
+    let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
+    // In memory: on some disks, removing a folder takes milliseconds.
+    let data_root = h1.dir().join("data");
+    std::fs::create_dir(&data_root).unwrap();
+    rustix::mount::mount("data", &data_root, "tmpfs", MountFlags::empty(), None).unwrap();
+    start_daemon(&h1, &[]);
+    h1.import_busybox().unwrap();
     let id = run(&h1, "box", "-v data:/data");
     let root = format!("/proc/{}/root", pid(&h1, "box"));
     nest(format!("{root}/tmp"));
@@ -78,9 +85,8 @@ fn deep_folders_are_refused_or_removed_and_the_daemon_lives_on() {
     }
     assert_eq!(inspect(&h1, "box", "{{.State.Status}}"), "running");
 
-    let data_root = h1.ok("docker info -f '{{.DockerRootDir}}'");
-    let data_root = Path::new(&data_root);
     let folder = data_root.join("containers").join(id);
+    assert!(folder.exists());
     h1.ok("docker rm -f box && docker volume rm data");
     assert!(!folder.exists() && !data_root.join("volumes/data").exists());
 
