@@ -83,7 +83,7 @@ impl ImageFile {
     }
 }
 
-/// Counts the items of all arrays and objects in JSON, by the commas between them.
+/// Counts the items of all arrays and objects in JSON.
 fn count_values(json: &str) -> usize {
     let (mut count, mut in_string, mut bytes) = (1, false, json.bytes());
     while let Some(byte) = bytes.next() {
@@ -91,6 +91,10 @@ fn count_values(json: &str) -> usize {
             b'"' => in_string = !in_string,
             b'\\' => _ = bytes.next(),
             b',' if !in_string => count += 1,
+            // The first item has no comma before it.
+            b'[' | b'{' if !in_string && !matches!(bytes.clone().next(), Some(b']' | b'}')) => {
+                count += 1;
+            }
             _ => {}
         }
     }
@@ -156,6 +160,7 @@ mod tests {
             let error = parse(file).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
+        assert_eq!(count_values(r#"{"a":[[["[,"]],{}]}"#), 6);
         parse(json!({"comment": "\",".repeat(3 * MAX_VALUES)})).unwrap();
     }
 
