@@ -104,6 +104,7 @@ fn rank(row: &Row) -> u8 {
         | Row::Nexthop(_)
         | Row::NexthopGroup(_)
         | Row::MultipathRoute { .. }
+        | Row::RouteLocalnet { .. }
         | Row::RouteLocalhost { .. }
         | Row::Unreachable { .. }
         | Row::FwmarkRule { .. } => 3,

@@ -1,6 +1,6 @@
 //! The public handle. It sends each request to the reconciler's thread and waits for the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use rustix::event::EventfdFlags;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::bpf::FastPath;
 use crate::conntrack::delete::ConntrackFilter;
@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
 use crate::report::{Comparison, FastPathUse, Stats, Traffic};
-use crate::row::{Ns, Row};
+use crate::row::{Ns, Route, Row};
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
 #[derive(Clone, Debug)]
@@ -153,6 +153,30 @@ impl NetState {
     /// also finds those on links that are not ours.
     pub async fn own_routes_to(&self, networks: Vec<IpNet>) -> Result<(), Error> {
         self.call(move |reconciler| reconciler.own_routes_to(networks))
+            .await
+    }
+
+    /// Gives rows for IPv4 and IPv6 that restrict what the host forwards. Those of a family are
+    /// declared just before a [`Row::host_forwarding`] finds forwarding off, or at once if one of our
+    /// programs has enabled it since the boot. A host that forwarded before never gets them.
+    pub async fn guard_forwarding(&self, guards: [Vec<Row>; 2]) -> Result<(), Error> {
+        self.call(move |reconciler| reconciler.guard_forwarding(guards))
+            .await?
+    }
+
+    /// Disables the host's forwarding if one of our programs has enabled it. Returns whether one had.
+    pub async fn undo_forwarding(&self) -> Result<bool, Error> {
+        self.call(Reconciler::undo_forwarding).await?
+    }
+
+    /// Reads the host's main routing table, without link-local routes and those of routing daemons.
+    pub async fn host_routes(&self) -> Result<BTreeSet<Route>, Error> {
+        self.call(Reconciler::host_routes).await?
+    }
+
+    /// Returns a channel that signals when [`Self::host_routes`] may have changed.
+    pub async fn host_route_changes(&self) -> Result<watch::Receiver<()>, Error> {
+        self.call(|reconciler| reconciler.host_route_changes())
             .await
     }
 

@@ -20,6 +20,8 @@ pub struct Kernel {
     pub balancer: Option<Balancer>,
     /// `None` until a network has a fast path.
     pub fast_path: Option<FastPath>,
+    /// Whether the kernel has refused a filter of traffic control as unknown.
+    pub lacks_link_filters: bool,
     /// Names of the links that were seen so far, by index. Notifications about entries only have the index.
     pub link_names: BTreeMap<Ns, BTreeMap<u32, String>>,
 }

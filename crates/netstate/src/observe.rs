@@ -32,7 +32,7 @@ impl Kernel {
         let (mut addresses, mut routes, mut neighbours, mut nexthops, mut rules) =
             (all_kinds, all_kinds, all_kinds, all_kinds, all_kinds);
         let mut has_esp = all_kinds && *ns == Ns::Host;
-        let mut sysctls = Vec::new();
+        let (mut sysctls, mut localnets) = (Vec::new(), Vec::new());
         for (key, row) in desired.in_ns(ns) {
             match row {
                 Row::Address { .. } => addresses = true,
@@ -44,6 +44,7 @@ impl Kernel {
                 Row::Neighbour { .. } => neighbours = true,
                 Row::FwmarkRule { .. } => rules = true,
                 Row::EspKey(_) | Row::EspPolicy(_) => has_esp = true,
+                Row::RouteLocalnet { link, .. } => localnets.push((row, link)),
                 Row::Sysctl { key: name, .. } => sysctls.push((key.clone(), name.as_str())),
                 _ => {}
             }
@@ -90,6 +91,20 @@ impl Kernel {
             let number = link::creation_group(&self.mark);
             others.extend(xfrm::read(&mut socket, ns, number).map_err(failed)?);
         }
+        if !sysctls.is_empty() {
+            let names: Vec<&str> = sysctls.iter().map(|(_, name)| *name).collect();
+            let values = sysctl::read_all(namespace, &names)
+                .map_err(|e| Error::new(format!("cannot enter netns {ns}"), e))?;
+            let keys = sysctls.into_iter().map(|(key, _)| key);
+            observed.sysctls = keys.zip(values).collect();
+        }
+        for (row, link) in localnets {
+            if let Some(found) = observed.links.get(link)
+                && self.routes_localnet(ns, link, found.index)?
+            {
+                others.push(row.clone());
+            }
+        }
         for row in others {
             let entry = ObservedEntry {
                 row,
@@ -97,13 +112,6 @@ impl Kernel {
                 permanent: true,
             };
             observed.entries.insert(entry.row.key(), entry);
-        }
-        if !sysctls.is_empty() {
-            let names: Vec<&str> = sysctls.iter().map(|(_, name)| *name).collect();
-            let values = sysctl::read_all(namespace, &names)
-                .map_err(|e| Error::new(format!("cannot enter netns {ns}"), e))?;
-            let keys = sysctls.into_iter().map(|(key, _)| key);
-            observed.sysctls = keys.zip(values).collect();
         }
         self.link_names.insert(ns.clone(), names);
         Ok(observed)

@@ -39,7 +39,7 @@ fn offload(key: &str) -> Option<(&str, Offload)> {
 }
 
 /// Reads a setting in the calling thread's namespace.
-fn read(key: &str) -> io::Result<String> {
+pub fn read(key: &str) -> io::Result<String> {
     if let Some((link, offload)) = offload(key) {
         let on = offload.is_on(link)?;
         return Ok(if on { "on" } else { "off" }.to_owned());

@@ -77,6 +77,7 @@ impl Batch<'_> {
 
         self.change_services(&removed)?;
         self.change_fast_paths(&removed);
+        self.change_localnets(&removed)?;
         self.remove_entries(&removed, &removed_namespaces)?;
         self.remove_links(&removed)?;
         self.change_wireguard(&removed_wireguard)?;
@@ -103,6 +104,7 @@ impl Batch<'_> {
             self.change_nftables(ns, &mut work)?;
         }
         self.write_sysctls(&link_sysctls)?;
+        self.change_localnets(&wanted)?;
         self.change_wireguard(&wanted_wireguard)?;
         self.create_entries(&wanted)?;
         self.change_esp(&esp)?;

@@ -7,10 +7,25 @@ use super::batch::Batch;
 use crate::desired::Change;
 use crate::error::Error;
 use crate::netns::within;
+use crate::row::key::Item;
 use crate::row::{Ns, Row};
 use crate::sysctl;
 
 impl Batch<'_> {
+    pub(super) fn change_localnets(&mut self, changes: &[Change]) -> Result<(), Error> {
+        for change in changes {
+            if let Item::RouteLocalnet(link) = &change.key.item {
+                let on = change.new.is_some();
+                match self.kernel.route_localnet(&change.key.ns, link, on) {
+                    Ok(true) => self.outcome.done.push(change.clone()),
+                    Ok(false) => {}
+                    Err(error) => self.note(error)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn write_sysctls(&mut self, changes: &[&Change]) -> Result<(), Error> {
         let mut by_ns: BTreeMap<&Ns, Vec<(&str, &str, &Row)>> = BTreeMap::new();
         for change in changes {

@@ -27,6 +27,8 @@ const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_NFPROTO: u32 = 15;
 const META_L4PROTO: u32 = 16;
+const META_IIFKIND: u32 = 26;
+const META_OIFKIND: u32 = 27;
 
 const CT_STATE: u32 = 0;
 const CT_STATUS: u32 = 2;
@@ -101,7 +103,7 @@ impl Field {
             Field::Ip6Saddr | Field::Ip6Daddr => Type::Ipv6,
             Field::L4Proto => Type::Protocol,
             Field::ThSport | Field::ThDport => Type::Port,
-            Field::IifName | Field::OifName => Type::Ifname,
+            Field::IifName | Field::OifName | Field::IifKind | Field::OifKind => Type::Ifname,
             Field::MetaMark | Field::CtMark => Type::Mark,
             Field::EtherSaddr => Type::Mac,
         }
@@ -120,6 +122,8 @@ impl Field {
             Field::L4Proto => Location::Meta(META_L4PROTO),
             Field::IifName => Location::Meta(META_IIFNAME),
             Field::OifName => Location::Meta(META_OIFNAME),
+            Field::IifKind => Location::Meta(META_IIFKIND),
+            Field::OifKind => Location::Meta(META_OIFKIND),
             Field::MetaMark => Location::Meta(META_MARK),
             Field::CtMark => Location::Ct(CT_MARK),
         }

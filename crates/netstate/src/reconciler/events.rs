@@ -11,7 +11,7 @@ use crate::nftables::{inspection, read};
 use crate::row::Ns;
 use crate::row::key::{Item, Key, NftItem};
 use crate::row::nft::Table;
-use crate::rtnetlink::{entry, link};
+use crate::rtnetlink::{address, entry, link, route};
 
 /// How long to wait for more changes before repairing. They come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(20);
@@ -30,11 +30,13 @@ impl Reconciler {
             dirty,
             ..
         } = self;
+        let mut routes_changed = false;
         let rtnetlink = rtnetlink_monitor.drain(|(id, datagram)| {
             let Some(ns) = kernel.namespaces.by_id(id) else {
                 return;
             };
             for raw in wire::messages(datagram) {
+                routes_changed |= ns == Ns::Host && may_change_routes(&raw);
                 mark_dirty(kernel, desired, &ns, raw, dirty);
             }
         });
@@ -59,6 +61,9 @@ impl Reconciler {
         });
         if firewall_changed || nftables.is_err() {
             kernel.follow_firewall(desired);
+        }
+        if routes_changed || rtnetlink.is_err() {
+            self.host_routes_changed.send_replace(());
         }
         if rtnetlink.is_err() || nftables.is_err() {
             tracing::debug!("kernel notifications were lost: comparing all namespaces");
@@ -103,6 +108,16 @@ impl Reconciler {
             }
         }
         self.dirty_since = (!self.dirty.is_empty()).then_some(now);
+    }
+}
+
+/// Whether a notification may change the answer of `host_routes`. The kernel does not report the
+/// IPv4 routes that it removes with an address or a link.
+fn may_change_routes(raw: &wire::Raw<'_>) -> bool {
+    match raw.kind {
+        route::RTM_NEWROUTE | route::RTM_DELROUTE => route::is_plain(raw.body),
+        address::RTM_DELADDR => raw.body.first().map(|&f| f.into()) == Some(libc::AF_INET),
+        _ => false,
     }
 }
 

@@ -40,6 +40,8 @@ impl Reconciler {
             match self.drifts(ns) {
                 Ok(drifts) => {
                     let (found, changes): (Vec<String>, Vec<Change>) = drifts.into_iter().unzip();
+                    let rows = changes.iter().filter_map(|change| change.new.as_ref());
+                    errors.extend(self.prepare_forwarding(rows).err());
                     let outcome = self.kernel.apply(changes, &self.desired, Mode::Continue);
                     texts.extend(found);
                     errors.extend(outcome.errors);
@@ -282,6 +284,7 @@ impl Reconciler {
         if texts.is_empty() {
             return texts;
         }
+        let guarded = self.prepare_forwarding(changes.iter().filter_map(|c| c.new.as_ref()));
         let mode = Mode::Continue;
         let outcome = self
             .kernel
@@ -292,6 +295,7 @@ impl Reconciler {
         let (restored, mut errors) = self.restore_entries(&outcome);
         texts.extend(restored);
         errors.extend(outcome.errors);
+        errors.extend(guarded.err());
         for error in &errors {
             tracing::warn!(%error, "cannot repair a difference in the kernel's network state");
         }

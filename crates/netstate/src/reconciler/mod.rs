@@ -4,7 +4,9 @@
 //! where to look after a notification, `heal` compares and repairs.
 
 mod events;
+mod forwarding;
 mod heal;
+mod host_routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,7 +20,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Mode, Outcome};
 use crate::bpf::Balancer;
@@ -30,7 +32,7 @@ use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
 use crate::report::{FastPathUse, Stats, Traffic};
-use crate::row::Ns;
+use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
 
 /// The most jobs to run before looking at notifications.
@@ -114,6 +116,9 @@ pub struct Reconciler {
     remove_undeclared: bool,
     /// Undeclared routes to these networks are leftovers, whatever link they are on.
     own_routes_to: Vec<IpNet>,
+    /// For IPv4 and IPv6: rows that wait until we enable the host's forwarding.
+    forwarding_guards: [Vec<Row>; 2],
+    host_routes_changed: watch::Sender<()>,
     rtnetlink_monitor: Monitor,
     nftables_monitor: Monitor,
     dirty: BTreeMap<Ns, Dirty>,
@@ -154,12 +159,15 @@ impl Reconciler {
                 mark,
                 balancer: cgroup.and_then(start_balancer),
                 fast_path: None,
+                lacks_link_filters: false,
                 link_names: BTreeMap::new(),
             },
             desired: Desired::default(),
             counters,
             remove_undeclared: false,
             own_routes_to: Vec::new(),
+            forwarding_guards: Default::default(),
+            host_routes_changed: watch::Sender::new(()),
             rtnetlink_monitor: listen(Protocol::Route, ROUTE_GROUPS)?,
             nftables_monitor: listen(Protocol::Netfilter, NFTABLES_GROUP)?,
             dirty: BTreeMap::new(),
@@ -324,6 +332,11 @@ impl Reconciler {
 
     /// Replaces the rows of these owners. If that fails, everything is undone.
     fn set(&mut self, owners: Vec<OwnerRows>) -> Result<(), Error> {
+        self.prepare_forwarding(owners.iter().flat_map(|(_, rows)| rows))?;
+        self.apply_owners(owners)
+    }
+
+    fn apply_owners(&mut self, owners: Vec<OwnerRows>) -> Result<(), Error> {
         let (changes, undo) = self.desired.set(owners);
         let total = changes.len();
         let mode = Mode::StopAtError;

@@ -30,6 +30,7 @@ pub enum Item {
     /// Destination and routing table.
     Route(IpNet, u32),
     Unreachable(IpNet),
+    RouteLocalnet(String),
     RouteLocalhost(String),
     /// Whether it is for IPv6; mark, mask and routing table.
     FwmarkRule(bool, u32, u32, u32),
@@ -112,6 +113,7 @@ impl Row {
             Row::NexthopGroup(n) => (&n.ns, Item::NexthopGroup(n.id)),
             Row::MultipathRoute { ns, dst, .. } => (ns, Item::Route(dst.trunc(), MAIN_TABLE)),
             Row::Unreachable { ns, dst } => (ns, Item::Unreachable(dst.trunc())),
+            Row::RouteLocalnet { ns, link } => (ns, Item::RouteLocalnet(link.clone())),
             Row::RouteLocalhost { ns, link } => (ns, Item::RouteLocalhost(link.clone())),
             Row::FwmarkRule {
                 ns,

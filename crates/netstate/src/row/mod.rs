@@ -71,8 +71,15 @@ pub enum Row {
         ns: Ns,
         dst: IpNet,
     },
+    /// Accepts packets to 127.0.0.0/8 on this link if their destination was translated to it: the
+    /// sysctl `route_localnet`, with a filter that drops packets which arrive with a loopback
+    /// address, unless they have [`LOOPBACK_REPLY_MARK`](crate::LOOPBACK_REPLY_MARK).
+    RouteLocalnet {
+        ns: Ns,
+        link: String,
+    },
     /// Accepts packets to `::1` that arrive on this link: replies to the host's own connections whose destination was
-    /// translated. This is the IPv6 counterpart of the sysctl `route_localnet`.
+    /// translated. It needs no filter: the kernel drops packets that arrive with this address.
     RouteLocalhost {
         ns: Ns,
         link: String,

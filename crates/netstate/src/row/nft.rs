@@ -132,6 +132,9 @@ pub enum Field {
     ThDport,
     IifName,
     OifName,
+    /// The kind of the link, such as `bridge`, as a [`Value::Ifname`].
+    IifKind,
+    OifKind,
     MetaMark,
     CtMark,
     EtherSaddr,

@@ -213,6 +213,8 @@ impl Display for Field {
             Field::ThDport => "th dport",
             Field::IifName => "iifname",
             Field::OifName => "oifname",
+            Field::IifKind => "meta iifkind",
+            Field::OifKind => "meta oifkind",
             Field::MetaMark => "meta mark",
             Field::CtMark => "ct mark",
             Field::EtherSaddr => "ether saddr",

@@ -73,6 +73,9 @@ impl Display for Row {
                 write!(f, "route {dst} nhid {group}{}", In(ns))
             }
             Row::Unreachable { ns, dst } => write!(f, "route unreachable {dst}{}", In(ns)),
+            Row::RouteLocalnet { ns, link } => {
+                write!(f, "route_localnet with filter dev {link}{}", In(ns))
+            }
             Row::RouteLocalhost { ns, link } => write!(f, "localhost by dev {link}{}", In(ns)),
             Row::FwmarkRule {
                 ns,

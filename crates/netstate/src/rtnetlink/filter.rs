@@ -11,6 +11,8 @@ const RTM_GETTFILTER: u16 = 46;
 const FIXED: usize = 20;
 const TCA_KIND: u16 = 1;
 const TCA_OPTIONS: u16 = 2;
+const TCA_BPF_OPS_LEN: u16 = 4;
+const TCA_BPF_OPS: u16 = 5;
 const TCA_BPF_FD: u16 = 6;
 const TCA_BPF_NAME: u16 = 7;
 const TCA_BPF_FLAGS: u16 = 8;
@@ -72,6 +74,20 @@ pub fn attach(link: u32, direction: Direction, program: u32, name: &str) -> Msg 
     msg
 }
 
+/// Attaches a classic program, an array of `struct sock_filter`, in place of our former one.
+pub fn attach_classic(link: u32, direction: Direction, program: &[u8]) -> Msg {
+    let place = [1, direction.parent(), info()];
+    let instructions = (program.len() / size_of::<libc::sock_filter>()) as u16;
+    let mut msg = message(RTM_NEWTFILTER, wire::CREATE, link, place);
+    msg.str(TCA_KIND, "bpf").nest(TCA_OPTIONS, |options| {
+        options
+            .put(TCA_BPF_OPS_LEN, &instructions.to_ne_bytes())
+            .put(TCA_BPF_OPS, program)
+            .u32(TCA_BPF_FLAGS, DIRECT_ACTION);
+    });
+    msg
+}
+
 pub fn detach(link: u32, direction: Direction) -> Msg {
     let place = [1, direction.parent(), info()];
     let mut msg = message(RTM_DELTFILTER, 0, link, place);
@@ -87,4 +103,9 @@ pub fn dump(link: u32, direction: Direction) -> Msg {
 pub fn parse(body: &[u8]) -> Option<u32> {
     let options = attr(body.get(FIXED..)?, TCA_OPTIONS)?;
     wire::u32_at(attr(options, TCA_BPF_ID)?, 0)
+}
+
+/// Returns the classic program in an answer to [`dump`].
+pub fn parse_classic(body: &[u8]) -> Option<&[u8]> {
+    attr(attr(body.get(FIXED..)?, TCA_OPTIONS)?, TCA_BPF_OPS)
 }

@@ -25,6 +25,9 @@ const RTN_UNICAST: u8 = 1;
 const RTN_LOCAL: u8 = 2;
 const RTN_UNREACHABLE: u8 = 7;
 
+/// The protocols of the kernel's routes, of those that were added without one, and of ours.
+const PLAIN_PROTOCOLS: [u8; 3] = [libc::RTPROT_KERNEL, libc::RTPROT_BOOT, PROTOCOL];
+
 /// Size of `struct rtmsg`.
 const RTMSG: usize = 12;
 /// Selects cached routes in an IPv6 dump.
@@ -109,9 +112,33 @@ fn message(
 
 /// Requests only routes with our protocol number: a router may hold a full table of others.
 pub fn dump() -> Msg {
+    dump_protocol(PROTOCOL)
+}
+
+fn dump_protocol(protocol: u8) -> Msg {
     let mut fixed = [0; RTMSG];
-    fixed[5] = PROTOCOL;
+    fixed[5] = protocol;
     Msg::new(RTM_GETROUTE, 0, &fixed)
+}
+
+/// Requests all routes that may be [plain](is_plain).
+pub fn dump_plain() -> [Msg; 3] {
+    PLAIN_PROTOCOLS.map(dump_protocol)
+}
+
+/// Whether a message is about a unicast route of the main table that is neither link-local nor a
+/// routing daemon's.
+pub fn is_plain(body: &[u8]) -> bool {
+    let Some(([_, _, _, _, table, protocol, _, kind, ..], rest)) =
+        body.split_first_chunk::<RTMSG>()
+    else {
+        return false;
+    };
+    let dst = wire::attr(rest, RTA_DST).and_then(wire::ip);
+    u32::from(*table) == MAIN_TABLE
+        && *kind == RTN_UNICAST
+        && PLAIN_PROTOCOLS.contains(protocol)
+        && !matches!(dst, Some(IpAddr::V6(ip)) if ip.is_unicast_link_local())
 }
 
 /// Requests everybody's routes of the destination's address family. The kernel cannot filter by destination.
