@@ -56,6 +56,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut settings = Settings::read(matches)?;
     if matches.get_one::<bool>("validate") == Some(&true) {
+        settings.refuse_mistakes()?;
         println!("configuration OK");
         return Ok(());
     }
@@ -65,6 +66,9 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     let log_level = logging::start(&settings.log_level, settings.log_json)?;
     for warning in &settings.warnings {
         warn!("{warning}");
+    }
+    for mistake in &settings.mistakes {
+        warn!("ignoring a setting: {mistake}");
     }
     ulimits::raise_open_files(&mut settings.container_defaults.ulimits)?;
     // Containers must be able to read files like /etc/hosts, whatever umask the daemon was started with.

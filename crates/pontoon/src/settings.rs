@@ -23,6 +23,7 @@ pub mod flags;
 mod mesh;
 mod network;
 mod options;
+mod problems;
 pub mod proxies;
 mod registries;
 mod swarm_store;
@@ -33,6 +34,7 @@ use self::flags::{FLAGS, Flag, Support};
 pub use self::mesh::Mesh;
 pub use self::network::SubnetLease;
 use self::options::Options;
+use self::problems::Problems;
 pub use self::swarm_store::SwarmStore;
 pub use self::tls::Tls;
 use crate::listen;
@@ -95,6 +97,8 @@ pub struct Settings {
     pub mesh: Option<Mesh>,
     /// Problems to log once the log is open.
     pub warnings: Vec<String>,
+    /// Invalid values that the daemon starts without.
+    pub mistakes: Vec<String>,
 }
 
 impl Settings {
@@ -112,13 +116,24 @@ impl Settings {
         Self::parse(&options, warnings)
     }
 
+    /// Fails if there are mistakes. For `--validate` and reloading, where that takes no host down.
+    pub fn refuse_mistakes(&self) -> Result<()> {
+        if !self.mistakes.is_empty() {
+            bail!("{}", self.mistakes.join("; "));
+        }
+        Ok(())
+    }
+
     fn parse(options: &Options, warnings: Vec<String>) -> Result<Self> {
-        let text = |key: &str, default: &str| options.value(key).unwrap_or_else(|| default.into());
+        let mut problems = Problems {
+            warnings,
+            mistakes: Vec::new(),
+        };
+        // As in dockerd, an empty value stands for the default.
+        let text = |key, default: &str| options.non_empty(key).unwrap_or_else(|| default.into());
         let debug = options.bool("debug", false);
         let runtimes = containers::runtimes(options)?;
-        let default_runtime = options
-            .non_empty("default-runtime")
-            .unwrap_or_else(|| "runc".into());
+        let default_runtime = text("default-runtime", "runc");
         if !runtimes.contains_key(&default_runtime) {
             bail!("specified default runtime '{default_runtime}' does not exist");
         }
@@ -127,17 +142,17 @@ impl Settings {
             bail!("bad attribute format: {label}");
         }
         Ok(Self {
-            data_root: options.path("data-root", "/var/lib/pontoon"),
+            data_root: options.path("data-root", &text("graph", "/var/lib/pontoon")),
             exec_root: options.path("exec-root", "/run/pontoon"),
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
             tls: tls::read(options).context("invalid TLS configuration")?,
             metrics_address: options.non_empty("metrics-addr"),
-            group: text("group", "docker"),
+            group: options.value("group").unwrap_or_else(|| "docker".into()),
             debug,
             log_level: log_level(&text("log-level", "info"), debug)?,
             log_json: match text("log-format", "text").as_str() {
-                "text" | "" => false,
+                "text" => false,
                 "json" => true,
                 other => bail!("invalid log format: {other}"),
             },
@@ -160,12 +175,12 @@ impl Settings {
             cgroup_parent: text("cgroup-parent", "/pontoon"),
             runtimes,
             default_runtime,
-            container_defaults: containers::defaults(options)?,
+            container_defaults: containers::defaults(options, &mut problems)?,
             seccomp_profile: options
                 .non_empty("seccomp-profile")
                 .unwrap_or_else(|| "builtin".into()),
-            registries: registries::registries(options)?,
-            transfers: registries::transfers(options)?,
+            registries: registries::registries(options, &mut problems),
+            transfers: registries::transfers(options, &mut problems),
             plugin_dirs: match options.list("plugin-dirs") {
                 none if none.is_empty() => plugin::default_dirs(),
                 dirs => dirs.into_iter().map(PathBuf::from).collect(),
@@ -181,11 +196,12 @@ impl Settings {
                     .collect(),
             },
             subnet_lease: network::subnet_lease(options)?,
-            swarm_advertise_addr: options.value("swarm-default-advertise-addr"),
+            swarm_advertise_addr: options.non_empty("swarm-default-advertise-addr"),
             swarm_store: swarm_store::swarm_store(options)?,
             cluster_store: cluster_store::cluster_store(options)?,
             mesh: mesh::read(options)?,
-            warnings,
+            warnings: problems.warnings,
+            mistakes: problems.mistakes,
         })
     }
 }
@@ -227,10 +243,9 @@ fn hosts(options: &Options) -> Result<Vec<String>> {
 }
 
 fn log_level(text: &str, debug: bool) -> Result<String> {
-    let lower = text.to_ascii_lowercase();
+    let lower = text.to_lowercase();
     let level = match lower.as_str() {
-        "" | "info" if debug => "debug",
-        "" => "info",
+        "info" if debug => "debug",
         level @ ("trace" | "debug" | "info" | "error") => level,
         "warn" | "warning" => "warn",
         "fatal" | "panic" => "error",

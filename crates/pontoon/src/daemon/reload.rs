@@ -42,6 +42,7 @@ impl Reload<'_> {
 
     async fn apply(&mut self) -> Result<()> {
         let new = Settings::read(self.matches)?;
+        new.refuse_mistakes()?;
         for warning in &new.warnings {
             warn!("{warning}");
         }

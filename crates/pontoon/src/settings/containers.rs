@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr as _;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use engine_types::container::LogConfig;
 
 use super::options::Options;
+use super::problems::Problems;
 use crate::ulimits;
 
-pub fn defaults(options: &Options) -> Result<engine::Defaults> {
+pub fn defaults(options: &Options, problems: &mut Problems) -> Result<engine::Defaults> {
     let builtin = engine::Defaults::default();
     let ipc_mode = options
         .non_empty("default-ipc-mode")
@@ -20,12 +21,16 @@ pub fn defaults(options: &Options) -> Result<engine::Defaults> {
             "IPC mode \"{ipc_mode}\" is not supported as default value; use \"shareable\" or \"private\""
         );
     }
-    let cgroupns_mode = options
-        .non_empty("default-cgroupns-mode")
-        .unwrap_or_default();
-    if !matches!(cgroupns_mode.as_str(), "" | "private" | "host") {
-        bail!("invalid default cgroup namespace ({cgroupns_mode}): use \"host\" or \"private\"");
-    }
+    let cgroupns_mode = match options.value("default-cgroupns-mode") {
+        Some(mode) if !matches!(mode.as_str(), "" | "private" | "host") => Err(anyhow!(
+            "invalid default cgroup namespace ({mode}): use \"host\" or \"private\""
+        )),
+        mode => Ok(mode.unwrap_or_default()),
+    };
+    let shm_size = match options.non_empty("default-shm-size") {
+        Some(size) => engine::parse_size(&size).context("invalid --default-shm-size"),
+        None => Ok(builtin.shm_size),
+    };
     let ulimits = options.list("default-ulimits");
     Ok(engine::Defaults {
         ulimits: ulimits
@@ -35,11 +40,8 @@ pub fn defaults(options: &Options) -> Result<engine::Defaults> {
         init: options.bool("init", false),
         init_path: options.non_empty("init-path").map(PathBuf::from),
         ipc_mode,
-        cgroupns_mode,
-        shm_size: match options.non_empty("default-shm-size") {
-            Some(size) => engine::parse_size(&size).context("invalid --default-shm-size")?,
-            None => builtin.shm_size,
-        },
+        cgroupns_mode: problems.tolerate(cgroupns_mode).unwrap_or_default(),
+        shm_size: problems.tolerate(shm_size).unwrap_or(builtin.shm_size),
         stop_timeout: match options.non_empty("default-stop-timeout") {
             Some(seconds) => u32::from_str(&seconds)
                 .with_context(|| format!("invalid default stop timeout: {seconds}"))?
@@ -53,11 +55,15 @@ pub fn defaults(options: &Options) -> Result<engine::Defaults> {
             Some(path) => std::fs::read_to_string(path)
                 .with_context(|| format!("opening seccomp profile ({path}) failed"))?,
         },
-        log: log(options)?,
+        log: log(options, problems).unwrap_or(LogConfig {
+            config: Some(BTreeMap::new()),
+            ..builtin.log
+        }),
     })
 }
 
-fn log(options: &Options) -> Result<LogConfig> {
+/// Returns `None` if the driver or its options cannot be used.
+fn log(options: &Options, problems: &mut Problems) -> Option<LogConfig> {
     let default = engine::Defaults::default().log;
     let driver = options.non_empty("log-driver");
     let driver_options = options.list("log-opts").into_iter().map(|option| {
@@ -68,8 +74,17 @@ fn log(options: &Options) -> Result<LogConfig> {
         r#type: driver.unwrap_or_else(|| default.r#type.clone()),
         config: Some(driver_options.collect()),
     };
-    engine::check_log(&log).context("failed to set log opts")?;
-    Ok(log)
+    // dockerd has more drivers, and takes any name for that of a plugin.
+    let driver = log.r#type.as_str();
+    if driver != "none" && !engine::LOG_DRIVERS.contains(&driver) {
+        problems.warnings.push(format!(
+            "log driver {driver} is not supported: containers' logs stay on this host, with driver {}",
+            default.r#type
+        ));
+        return None;
+    }
+    problems.tolerate(engine::check_log(&log).context("failed to set log opts"))?;
+    Some(log)
 }
 
 /// Returns the OCI runtimes, name to path: those that are always known, and those of `--add-runtime`.

@@ -170,8 +170,11 @@ fn as_flag_values(key: &str, value: &Value, warnings: &mut Vec<String>) -> Resul
         ("default-ulimits", Value::Object(ulimits)) => ulimits
             .iter()
             .map(|(name, ulimit)| {
-                let (soft, hard) = (field(ulimit, "Soft"), field(ulimit, "Hard"));
-                Ok(format!("{name}={}:{}", scalar(&soft)?, scalar(&hard)?))
+                let limit = |name| match field(ulimit, name) {
+                    Value::Null if ulimit.is_object() => Ok("0".into()),
+                    value => scalar(&value),
+                };
+                Ok(format!("{name}={}:{}", limit("Soft")?, limit("Hard")?))
             })
             .collect(),
         (_, Value::Array(items)) => items.iter().map(scalar).collect(),

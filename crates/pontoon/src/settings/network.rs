@@ -114,7 +114,7 @@ pub fn firewall(options: &Options) -> Result<Firewall> {
         ipv6: options.bool("ip6tables", true),
         forward: options.bool("ip-forward", true),
         direct: options.bool("allow-direct-routing", false),
-        accept_mark: match options.value("bridge-accept-fwmark") {
+        accept_mark: match options.non_empty("bridge-accept-fwmark") {
             None => None,
             Some(text) => Some(packet_mark(&text).with_context(|| {
                 format!("invalid --bridge-accept-fwmark \"{text}\": want mark or mark/mask")
@@ -159,7 +159,7 @@ pub fn publish_address(options: &Options) -> Result<IpAddr> {
 }
 
 pub fn host_gateway(options: &Options) -> Result<Vec<IpAddr>> {
-    let addresses = options.list("host-gateway-ips");
+    let addresses = options.comma_list("host-gateway-ips");
     let parse = |text: &String| {
         text.parse()
             .with_context(|| format!("{text} is not an IP address"))
@@ -185,7 +185,7 @@ pub fn address_pools(options: &Options) -> Result<Vec<ipam::DefaultPool>> {
 /// Parses `base=10.10.0.0/16,size=24`.
 fn address_pool(text: &str) -> Result<ipam::DefaultPool> {
     let (mut base, mut size) = (None, None);
-    for part in text.split(',') {
+    for part in text.to_lowercase().split(',') {
         match part.split_once('=') {
             Some(("base", value)) => {
                 let parsed = value.parse();

@@ -2,55 +2,77 @@
 
 use std::str::FromStr;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use engine::Transfers;
 
 use super::options::Options;
+use super::problems::Problems;
 use super::proxies;
 
-pub fn registries(options: &Options) -> Result<registry::Settings> {
-    let mut mirrors = options.list("registry-mirrors");
-    for mirror in &mut mirrors {
-        if !mirror.starts_with("http://") && !mirror.starts_with("https://") {
-            bail!("invalid mirror: {mirror:?} must begin with http:// or https://");
-        }
-        *mirror = format!("{}/", mirror.trim_end_matches('/'));
-    }
-    let insecure = options.list("insecure-registries");
-    if let Some(url) = insecure.iter().find(|host| host.contains("://")) {
-        bail!("insecure registry {url} should not contain '://'");
-    }
-    Ok(registry::Settings {
-        mirrors,
-        insecure,
+pub fn registries(options: &Options, problems: &mut Problems) -> registry::Settings {
+    let mut settings = registry::Settings {
         proxies: proxies::read(options),
         ..registry::Settings::default()
-    })
+    };
+    for url in options.list("registry-mirrors") {
+        settings.mirrors.extend(problems.tolerate(mirror(&url)));
+    }
+    for entry in options.list("insecure-registries") {
+        let host = insecure_registry(&entry, &mut problems.warnings);
+        settings.insecure.extend(problems.tolerate(host));
+    }
+    settings
 }
 
-/// As in dockerd, zero downloads or uploads at once means any number.
-pub fn transfers(options: &Options) -> Result<Transfers> {
+/// Splits a URL of HTTP or HTTPS into the scheme and the rest, without a slash at its end.
+fn split_scheme(url: &str) -> Option<(&'static str, &str)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let mut known = ["http", "https"].into_iter();
+    let scheme = known.find(|known| known.eq_ignore_ascii_case(scheme))?;
+    Some((scheme, rest.trim_end_matches('/')))
+}
+
+fn mirror(url: &str) -> Result<String> {
+    let Some((scheme, rest)) = split_scheme(url) else {
+        let url = proxies::mask_credentials(url);
+        bail!("invalid mirror: {url:?} must begin with http:// or https://");
+    };
+    Ok(format!("{scheme}://{rest}/"))
+}
+
+fn insecure_registry(entry: &str, warnings: &mut Vec<String>) -> Result<String> {
+    let shown = proxies::mask_credentials(entry);
+    if let Some((scheme, host)) = split_scheme(entry) {
+        warnings.push(format!(
+            "insecure registry {shown} should not contain '{scheme}://': it counts for both HTTP and HTTPS"
+        ));
+        return Ok(host.into());
+    }
+    if entry.contains("://") {
+        bail!("insecure registry {shown} should not contain '://'");
+    }
+    Ok(entry.into())
+}
+
+/// As in dockerd, zero downloads or uploads at once means any number, and zero attempts the default.
+pub fn transfers(options: &Options, problems: &mut Problems) -> Transfers {
     let default = Transfers::default();
-    let at_once = |number| if number == 0 { usize::MAX } else { number };
-    let attempts = number(options, "max-download-attempts", default.download_attempts)?;
-    if attempts == 0 {
-        bail!("invalid max download attempts: 0");
+    let mut at_once = |key, default| match number(options, key, problems) {
+        Some(0) => usize::MAX,
+        number => number.unwrap_or(default),
+    };
+    Transfers {
+        downloads: at_once("max-concurrent-downloads", default.downloads),
+        uploads: at_once("max-concurrent-uploads", default.uploads),
+        download_attempts: match number(options, "max-download-attempts", problems) {
+            None | Some(0) => default.download_attempts,
+            Some(attempts) => attempts,
+        },
     }
-    Ok(Transfers {
-        downloads: at_once(number(
-            options,
-            "max-concurrent-downloads",
-            default.downloads,
-        )?),
-        uploads: at_once(number(options, "max-concurrent-uploads", default.uploads)?),
-        download_attempts: attempts,
-    })
 }
 
-fn number<T: FromStr>(options: &Options, key: &str, default: T) -> Result<T> {
-    match options.value(key).map(|text| (text.parse(), text)) {
-        None => Ok(default),
-        Some((Ok(number), _)) => Ok(number),
-        Some((Err(_), text)) => bail!("invalid {}: {text}", key.replace('-', " ")),
-    }
+fn number<T: FromStr>(options: &Options, key: &str, problems: &mut Problems) -> Option<T> {
+    let text = options.value(key)?;
+    let invalid = |_| anyhow!("invalid {}: {text}", key.replace('-', " "));
+    problems.tolerate(text.parse().map_err(invalid))
 }

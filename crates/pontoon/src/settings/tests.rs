@@ -256,3 +256,66 @@ fn parses_network_options() {
         );
     }
 }
+
+#[test]
+fn insecure_registries_may_have_a_scheme() {
+    let file = r#"{"insecure-registries": ["http://old:5000", "HTTPS://new/", "10.0.0.0/8"]}"#;
+    let settings = read(&[], Some(file)).unwrap();
+    let insecure = &settings.registries.insecure;
+    assert_eq!(insecure, &["old:5000", "new", "10.0.0.0/8"]);
+    assert_eq!((settings.warnings.len(), settings.mistakes.len()), (2, 0));
+}
+
+#[test]
+fn values_that_dockerd_takes_are_valid() {
+    let valid = |flags: &[&str], entries: &str| {
+        let settings = read(flags, Some(&format!("{{{entries}}}"))).unwrap();
+        settings.refuse_mistakes().unwrap();
+        settings
+    };
+    let defaults = format!("{:?}", valid(&[], ""));
+    for entry in [
+        r#""data-root": "", "exec-root": "", "pidfile": "", "cgroup-parent": """#,
+        r#""bridge-accept-fwmark": "", "swarm-default-advertise-addr": """#,
+        r#""host-gateway-ip": """#,
+        r#""max-download-attempts": 0"#,
+    ] {
+        assert_eq!(format!("{:?}", valid(&[], entry)), defaults, "{entry}");
+    }
+    let flags = [
+        "--default-address-pool=Base=10.9.0.0/16,Size=24",
+        "--restart=true",
+    ];
+    let s = valid(
+        &flags,
+        r#""graph": "/old", "log-driver": "awslogs", "log-opts": {"awslogs-region": "x"},
+           "registry-mirrors": ["HTTP://mirror"], "default-ulimits": {"core": {"Hard": 9}},
+           "debug": false"#,
+    );
+    assert_eq!(s.address_pools[0].size, 24);
+    assert_eq!(s.data_root, Path::new("/old"));
+    assert_eq!(s.container_defaults.log.r#type, "json-file");
+    assert_eq!(s.container_defaults.ulimits[0].soft, 0);
+    assert_eq!(s.registries.mirrors, ["http://mirror/"]);
+    assert!(s.warnings[1].starts_with("log driver awslogs is not supported"));
+}
+
+/// Release a3e5faf ignored these settings, whatever their values were.
+#[test]
+fn mistakes_in_formerly_ignored_settings_fail_only_the_validation() {
+    let defaults = format!("{:?}", read(&[], None).unwrap());
+    for (flag, text) in [
+        ("--insecure-registry=ftp://a", "should not contain '://'"),
+        ("--registry-mirror=mirror", "invalid mirror"),
+        ("--log-opt=colour=red", "unknown log opt 'colour'"),
+        ("--default-shm-size=big", "invalid --default-shm-size"),
+        ("--default-cgroupns-mode=x", "invalid default cgroup"),
+        ("--max-concurrent-uploads=-1", "max concurrent uploads: -1"),
+    ] {
+        let mut settings = read(&[flag], None).unwrap();
+        let error = settings.refuse_mistakes().unwrap_err().to_string();
+        assert!(error.contains(text), "{flag}: {error}");
+        settings.mistakes.clear();
+        assert_eq!(format!("{settings:?}"), defaults, "{flag}");
+    }
+}
