@@ -276,6 +276,8 @@ pub struct Firewall {
     pub ipv6: bool,
     /// Enable IP forwarding if a network needs it (`--ip-forward`).
     pub forward: bool,
+    /// Forward packets that are not containers' also if Pontoon enabled that (`--ip-forward-no-drop`).
+    pub forward_no_drop: bool,
     /// Let other hosts reach published ports at the containers' own addresses (`--allow-direct-routing`).
     pub direct: bool,
     /// Accept packets to containers that have this mark under this mask (`--bridge-accept-fwmark`).
@@ -299,6 +301,7 @@ impl Default for Firewall {
             ipv4: true,
             ipv6: true,
             forward: true,
+            forward_no_drop: false,
             direct: false,
             accept_mark: None,
             host_policy: false,

@@ -29,7 +29,7 @@ mod rows;
 
 use std::sync::Arc;
 
-pub use bridge::Bridge;
+pub use bridge::{Bridge, Engine, flannel_rows, forwarding_guards};
 pub use host::HostDriver;
 pub use ipvlan::Ipvlan;
 pub use macvlan::Macvlan;

@@ -11,6 +11,7 @@ use cnm::model::{Endpoint, Network, Scope};
 use engine_types::Result;
 use netstate::{Link, LinkKind, Ns, Route, Row};
 
+use crate::bridge::plugin_network_rows;
 use crate::rows::{addresses, link};
 
 pub struct Remote {
@@ -49,9 +50,9 @@ impl Driver for Remote {
         Ok(())
     }
 
-    /// None: the plugin sets up the network itself.
-    fn network_rows(&self, _network: &Network, _host: &Host) -> Vec<Row> {
-        Vec::new()
+    /// The plugin sets up the network itself. These rows only let the host forward its packets.
+    fn network_rows(&self, network: &Network, host: &Host) -> Vec<Row> {
+        plugin_network_rows(network, &host.firewall)
     }
 
     fn endpoint_rows(&self, _network: &Network, endpoint: &Endpoint, sandbox: &Ns) -> Vec<Row> {

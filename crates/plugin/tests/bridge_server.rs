@@ -170,7 +170,9 @@ fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
         assert!(!is_there("br-aaaaaaaaaaaa") && is_there("br-dddddddddddd"));
         plugin.delete_network(&again.id).await.unwrap();
         plugin.delete_network(&again.id).await.unwrap();
-        assert!(!is_there("br-dddddddddddd") && !try_run("nft list table ip plugin-pontoon").0);
+        assert!(!is_there("br-dddddddddddd"));
+        // Only the rules that restrict forwarding may be left.
+        assert!(!try_run("nft list chain ip plugin-pontoon forward").0);
         // Only the host's id is left.
         let left = "find /mnt/data /mnt/run -name \"*.json\" -not -path \"*/host/id.json\"";
         assert_eq!(run(left), "");

@@ -32,6 +32,7 @@ mod api_servers;
 mod cluster_store;
 mod docker_info;
 mod engine_config;
+mod flannel;
 mod mesh;
 mod reload;
 mod signals;
@@ -110,6 +111,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         () = signals.stop() => return Ok(()),
     };
     let kernel = start_kernel(settings, balanced_cgroup).await?;
+    flannel::follow(settings, &kernel).await?;
     let events = engine::Events::new();
     let plugins = Arc::new(plugin::Plugins::new(settings.plugin_dirs.clone()));
     let names = settings.authorization_plugins.clone();
@@ -188,7 +190,11 @@ async fn start_kernel(
         cgroup: balanced_cgroup,
     };
     let kernel = netstate::NetState::start(config).await;
-    kernel.context("cannot manage the kernel's network state")
+    let kernel = kernel.context("cannot manage the kernel's network state")?;
+    let guards = drivers::forwarding_guards(&settings.firewall, drivers::Engine::Pontoon);
+    let guarded = kernel.guard_forwarding(guards).await;
+    guarded.context("cannot restrict IP forwarding to containers")?;
+    Ok(kernel)
 }
 
 async fn start_networks(

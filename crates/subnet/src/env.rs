@@ -17,6 +17,12 @@ pub struct EngineSettings {
     pub masquerade: bool,
 }
 
+/// Returns the value of a variable in a `subnet.env`.
+pub(crate) fn variable<'a>(subnet_env: &'a str, key: &str) -> Option<&'a str> {
+    let mut lines = subnet_env.lines();
+    lines.find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='))
+}
+
 impl EngineSettings {
     pub fn new(subnets: Subnets, mtu: u32, masquerade: bool) -> Self {
         let first = |subnet: IpNet| {
@@ -45,10 +51,7 @@ impl EngineSettings {
 
     /// Reads a `subnet.env`.
     pub fn parse(subnet_env: &str) -> Option<Self> {
-        let value = |key: &str| {
-            let mut lines = subnet_env.lines();
-            lines.find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='))
-        };
+        let value = |key| variable(subnet_env, key);
         let subnets = ["FLANNEL_SUBNET", "FLANNEL_IPV6_SUBNET"]
             .into_iter()
             .filter_map(value);

@@ -7,19 +7,21 @@
 //!         subnets/<others> ─► agent ─► peers ─► rows: routes, neighbours, tunnel device ─► netstate
 //! ```
 //!
-//! `agent`, `own_lease` and `peers` do the I/O; the other modules are functions of their arguments. The keys and values in etcd, the names of devices
+//! `agent`, `own_lease`, `peers` and `discovery` do the I/O; the other modules are functions of their arguments. The keys and values in etcd, the names of devices
 //! and the files are flannel's.
 //!
 //! # What it does not do
 //!
 //! It does not run containers or their bridge: the container engine gets its address range from [`env`]. It gives no names to
-//! containers and does not separate them from each other.
+//! containers and does not separate them from each other. Like `flanneld`, it leaves it to the engine to enable IP forwarding:
+//! only the engine knows which packets are containers'.
 #![forbid(unsafe_code)]
 
 mod agent;
 mod choice;
 mod cloud;
 mod config;
+mod discovery;
 mod env;
 mod error;
 pub mod fuzzing;
@@ -35,6 +37,7 @@ mod underlay;
 
 pub use agent::{Agent, Settings};
 pub use config::NetworkConfig;
+pub use discovery::{Discovery, Senders};
 pub use env::EngineSettings;
 pub use error::Error;
 pub use interfaces::InterfaceRules;

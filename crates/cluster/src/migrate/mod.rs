@@ -135,6 +135,7 @@ impl DataRoots {
             identity.save_in(&moved_away).map_err(errors::from_ca)?;
             copy(&pontoon.join(MANAGERS), &moved_away.join(MANAGERS))?;
             manager_log::give_back(&identity, &moved_away)?;
+            kernel.undo_forwarding().await.map_err(Error::system)?;
             kernel.remove_leftovers().await.map_err(Error::system)?;
             state_file::remove_dir(&partial)?;
             rename(&pontoon, &partial)?;

@@ -71,7 +71,8 @@ impl DataRoots {
         plan.afterwards = vec![
             format!("keep dockerd from starting again: systemctl disable docker.socket docker; start this engine: pontoon daemon --data-root {}", self.pontoon.display()),
             "Docker's firewall rules stay until the next boot, and its policy for forwarded packets blocks the ports that this engine \
-             publishes: iptables -P FORWARD ACCEPT"
+             publishes. Reboot, or: for b in docker0 docker_gwbridge br-+; do iptables -A FORWARD -i $b -j ACCEPT; \
+             iptables -A FORWARD -o $b -j ACCEPT; done"
                 .into(),
         ];
         plan

@@ -45,16 +45,17 @@ pub(super) fn network_rows(
     }
     if !network.internal {
         if has(false) && firewall.forward {
-            rows.push(host_sysctl("net/ipv4/ip_forward".into(), "1"));
+            rows.push(Row::host_forwarding(false));
         }
         // Published ports are open on 127.0.0.1 and ::1 too, so answers from the bridge to these addresses must be accepted.
-        // The firewall drops all other packets to them.
         if has(false) && firewall.ipv4 {
-            let key = format!("net/ipv4/conf/{name}/route_localnet");
-            rows.push(host_sysctl(key, "1"));
+            rows.push(Row::RouteLocalnet {
+                ns: Ns::Host,
+                link: name.clone(),
+            });
         }
         if has(true) && firewall.forward {
-            rows.push(host_sysctl("net/ipv6/conf/all/forwarding".into(), "1"));
+            rows.push(Row::host_forwarding(true));
         }
         if has(true) {
             rows.push(skip_address_detection(&Ns::Host, name));

@@ -199,3 +199,22 @@ fn no_rules_without_firewall() {
     let rows = Bridge.network_rows(&net, &host);
     assert!(!show(&rows).contains("pontoon"), "{}", show(&rows));
 }
+
+#[test]
+fn forwarding_guards_and_a_plugins_network() {
+    use crate::{Engine, Remote, forwarding_guards};
+    let firewall = Firewall {
+        ipv6: false,
+        accept_mark: Some((7, 0xff)),
+        ..Firewall::default()
+    };
+    let [mut rows, v6] = forwarding_guards(&firewall, Engine::Pontoon);
+    assert_eq!(v6, []);
+    let mut net = network("weave", &[]);
+    net.pools = vec![
+        pool("10.0.0.0/24", "10.0.0.1", None),
+        pool("0.0.0.0/0", "0.0.0.0", None),
+    ];
+    rows.extend(Remote::new("weave", net.scope).network_rows(&net, &host()));
+    insta::assert_snapshot!(show(&rows));
+}

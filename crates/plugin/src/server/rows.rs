@@ -2,7 +2,7 @@
 
 use cnm::driver::{Driver, Firewall, Host, PublishesPorts};
 use cnm::model::{Endpoint, Mapping, Network};
-use drivers::Bridge;
+use drivers::{Bridge, Engine};
 use netstate::{LinkKind, Ns, OwnerRows, Row};
 
 /// Marks our links, rules and tables. A Pontoon daemon may run on the same host: neither mark is a prefix of the other.
@@ -31,12 +31,13 @@ pub(super) fn host() -> Host {
 /// Returns the row that enables IPv4 forwarding, even before there is a network. If dockerd has to enable it, it also sets
 /// the policy of the host's FORWARD chain to DROP, and no rule in another table can override that.
 pub(super) fn host_rows() -> OwnerRows {
-    let forward = Row::Sysctl {
-        ns: Ns::Host,
-        key: "net/ipv4/ip_forward".into(),
-        value: "1".into(),
-    };
-    ("host".into(), vec![forward])
+    ("host".into(), vec![Row::host_forwarding(false)])
+}
+
+/// Returns the rules that take the place of that policy.
+pub(super) fn forwarding_guards() -> [Vec<Row>; 2] {
+    let guards = drivers::forwarding_guards(&host().firewall, Engine::Other);
+    guards.map(|rows| rows.into_iter().map(in_own_table).collect())
 }
 
 pub(super) fn network_rows(network: &Network) -> OwnerRows {

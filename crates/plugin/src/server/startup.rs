@@ -19,6 +19,10 @@ use super::state::{Config, Server};
 impl Server {
     /// Restores the networks and endpoints of the previous run. Traffic continues meanwhile.
     pub async fn start(config: Config, kernel: NetState) -> Result<Arc<Self>> {
+        if !config.forward_no_drop {
+            let guarded = kernel.guard_forwarding(rows::forwarding_guards()).await;
+            guarded.map_err(Error::system)?;
+        }
         let server = Self {
             ports: Ports::new(Arc::new(kernel.clone())),
             networks: ObjectDir::open(config.data.join("networks"), Survives::PowerCut)?,

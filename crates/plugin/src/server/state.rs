@@ -25,6 +25,8 @@ pub struct Config {
     pub run: PathBuf,
     /// How long after a restart endpoints without a container and addresses unknown to the engine are kept.
     pub grace: Duration,
+    /// Forward packets that are not containers' also if the plugin enabled forwarding.
+    pub forward_no_drop: bool,
 }
 
 impl Config {
@@ -33,6 +35,7 @@ impl Config {
             data,
             run,
             grace: GRACE,
+            forward_no_drop: false,
         }
     }
 }

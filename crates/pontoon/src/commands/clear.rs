@@ -9,14 +9,15 @@ use netstate::NetState;
 
 use crate::files::create_root;
 use crate::identity::KERNEL_MARK;
-use crate::instance_lock::{InstanceLock, check_other_containers};
+use crate::instance_lock::{InstanceLock, check_dockerd, check_other_containers};
 
 pub fn command() -> Command {
     Command::new("clear")
         .about("Remove the links, firewall rules and namespaces of a stopped daemon")
         .long_about(
             "Remove the links, firewall rules and namespaces of a stopped daemon.\n\n\
-             Use it before another engine takes over. The daemon creates them again when it starts. Refused while the daemon or \
+             Use it before another engine takes over. The daemon creates them again when it starts. If Pontoon has enabled \
+             IP forwarding, this disables it. Refused while the daemon or \
              containers run.",
         )
         .arg(
@@ -43,7 +44,13 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
         mark: KERNEL_MARK.into(),
         cgroup: None,
     };
-    let removed = NetState::start(config).await?.remove_leftovers().await?;
+    let kernel = NetState::start(config).await?;
+    // First: without the rules, the host would route between its neighbours. A running dockerd
+    // needs the forwarding, though.
+    if check_dockerd().is_ok() && kernel.undo_forwarding().await? {
+        println!("Disabled IP forwarding, which Pontoon had enabled");
+    }
+    let removed = kernel.remove_leftovers().await?;
     println!("Removed from the kernel: {removed} links, rules and namespaces");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use plugin::server::{Config, MARK, Server};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
@@ -31,7 +31,9 @@ pub fn command() -> Command {
              (-o com.docker.network.bridge.…). For address pools kept by this plugin, add --ipam-driver pontoon, which works with \
              any network driver. Published ports are forwarded by nftables, without a proxy; docker ps does not list them.\n\n\
              Start the plugin before dockerd: it enables IP forwarding, and dockerd then does not change the policy of the host's \
-             FORWARD chain. If that policy is DROP all the same, accept the traffic with: iptables -I DOCKER-USER -j ACCEPT\n\n\
+             FORWARD chain. In place of that policy, the plugin drops forwarded packets that neither come from a bridge nor go to \
+             one. If the policy is DROP all the same, accept the networks with: iptables -A FORWARD -i br-+ -j ACCEPT, and the \
+             same with -o.\n\n\
              Stopping, killing or restarting the plugin does not interrupt networks and containers.",
         )
         .arg(path(
@@ -42,6 +44,12 @@ pub fn command() -> Command {
         .arg(path("data-root", "/var/lib/pontoon-plugin", "Directory for persistent state"))
         .arg(path("exec-root", "/run/pontoon-plugin", "Directory for run-time state"))
         .arg(path("pidfile", "/run/pontoon-plugin.pid", "PID file"))
+        .arg(
+            Arg::new("ip-forward-no-drop")
+                .long("ip-forward-no-drop")
+                .action(ArgAction::SetTrue)
+                .help("Forward all packets, not only those of bridges, also if the plugin has enabled IP forwarding"),
+        )
         .arg(
             Arg::new("log-level")
                 .long("log-level")
@@ -81,7 +89,11 @@ async fn serve(matches: &ArgMatches) -> Result<()> {
     })
     .await
     .context("cannot manage the kernel's network state")?;
-    let served = Server::start(Config::new(data_root, exec_root), kernel)
+    let config = Config {
+        forward_no_drop: matches.get_flag("ip-forward-no-drop"),
+        ..Config::new(data_root, exec_root)
+    };
+    let served = Server::start(config, kernel)
         .await
         .context("cannot restore the networks")?;
     // Only now: dockerd waits for a socket that is missing, but not for networks.

@@ -122,7 +122,8 @@ async fn follow(
             "the leased subnet or its MTU has changed: restart the daemon if it is running with the former ones"
         );
     }
-    std::fs::write(file, engine.subnet_env(agent.config()))?;
+    let text = engine.subnet_env(agent.config());
+    store::replace_file(file, text.as_bytes(), 0o644, store::Survives::PowerCut)?;
     let _ = leased.try_send(engine);
     Ok(agent.run().await?)
 }

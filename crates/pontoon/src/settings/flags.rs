@@ -132,7 +132,7 @@ pub static FLAGS: &[Flag] = &[
     supported("insecure-registry", List, "Registry (host:port) or network (CIDR) whose certificate is not checked, and that may use plain HTTP").key("insecure-registries"),
     supported("ip", Value, "Default host address for published ports [default: 0.0.0.0]"),
     supported("ip-forward", Bool, "Enable IP forwarding on the host when a network needs it [default: true]"),
-    ignored("ip-forward-no-drop", Bool, "the daemon never changes the policy of the host's FORWARD chain"),
+    supported("ip-forward-no-drop", Bool, "Forward all packets, not only containers', also if the daemon has enabled IP forwarding"),
     supported("ip-masq", Bool, "Masquerade outgoing traffic of the default bridge behind the host's address [default: true]"),
     supported("ip6tables", Bool, "Manage IPv6 firewall and NAT rules (with nftables) [default: true]"),
     supported("iptables", Bool, "Manage IPv4 firewall and NAT rules (with nftables) [default: true]"),

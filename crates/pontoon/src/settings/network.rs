@@ -113,6 +113,7 @@ pub fn firewall(options: &Options) -> Result<Firewall> {
         ipv4: options.bool("iptables", true),
         ipv6: options.bool("ip6tables", true),
         forward: options.bool("ip-forward", true),
+        forward_no_drop: options.bool("ip-forward-no-drop", false),
         direct: options.bool("allow-direct-routing", false),
         accept_mark: match options.non_empty("bridge-accept-fwmark") {
             None => None,

@@ -290,13 +290,14 @@ fn values_that_dockerd_takes_are_valid() {
         &flags,
         r#""graph": "/old", "log-driver": "awslogs", "log-opts": {"awslogs-region": "x"},
            "registry-mirrors": ["HTTP://mirror"], "default-ulimits": {"core": {"Hard": 9}},
-           "debug": false"#,
+           "ip-forward-no-drop": true"#,
     );
     assert_eq!(s.address_pools[0].size, 24);
     assert_eq!(s.data_root, Path::new("/old"));
     assert_eq!(s.container_defaults.log.r#type, "json-file");
     assert_eq!(s.container_defaults.ulimits[0].soft, 0);
     assert_eq!(s.registries.mirrors, ["http://mirror/"]);
+    assert!(s.firewall.forward_no_drop);
     assert!(s.warnings[1].starts_with("log driver awslogs is not supported"));
 }
 

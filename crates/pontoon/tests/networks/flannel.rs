@@ -6,7 +6,9 @@ use lab::Host;
 use serde_json::{Value, json};
 
 use crate::common::background::Background;
-use crate::common::container::{address, address_v6, can_ping_v6, can_ping_with_size, run};
+use crate::common::container::{
+    address, address_v6, can_ping_v6, can_ping_with_size, run, unclaimed_datagrams,
+};
 use crate::common::etcd::Etcd;
 use crate::common::{
     Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, start_daemon, wait_until,
@@ -80,14 +82,14 @@ impl Agent {
     }
 
     /// Starts the engine with the options that the agent has written.
-    fn start_engine(&self) {
+    fn start_engine(&self, more: &[&str]) {
         let options = std::fs::read_to_string(self.host.dir().join("docker_opts.env")).unwrap();
         let all = options
             .lines()
             .find_map(|line| line.strip_prefix("DOCKER_OPTS="))
             .unwrap();
         let mut flags: Vec<&str> = all.trim_matches('"').split_whitespace().collect();
-        flags.push("--bridge-accept-fwmark=7");
+        flags.extend(more);
         start_daemon(&self.host, &flags);
         self.host.import_busybox().unwrap();
         run(&self.host, &format!("c-{}", self.host.name), "");
@@ -160,9 +162,9 @@ fn containers_reach_each_other_by_leased_addresses() {
     assert_eq!(agents[0].variable("FLANNEL_MTU"), "1450");
 
     std::thread::scope(|scope| {
-        agents
-            .iter()
-            .for_each(|agent| drop(scope.spawn(move || agent.start_engine())))
+        agents.iter().for_each(|agent| {
+            drop(scope.spawn(move || agent.start_engine(&["--bridge-accept-fwmark=7"])))
+        })
     });
     for from in &agents {
         for to in agents.iter().filter(|to| to.host.name != from.host.name) {
@@ -219,6 +221,85 @@ fn containers_reach_each_other_by_leased_addresses() {
     });
     let routes = || hosts[0].ok("ip route | grep -c flannel.1 || true");
     eventually_eq(5, "0".to_owned(), routes);
+    drop(agents);
+    lab.assert_clean();
+}
+
+/// The engine knows nothing of flannel but its subnet and MTU. `h3` is a stranger on the same link.
+#[test]
+fn bip_and_mtu_let_the_cluster_in_and_strangers_not() {
+    let lab = TestLab::without_daemons(&[3]);
+    let [h1, h2, stranger] = lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    let set_backend = |backend| {
+        let config = json!({"Network": "10.5.0.0/16", "Backend": {"Type": backend}});
+        configure(&etcd, &config);
+    };
+    set_backend("udp");
+    h1.ok("sysctl -w net.ipv4.ip_forward=0");
+    let mut agents = [&h1, &h2].map(|host| Agent::start(host, &etcd, ""));
+    assert_eq!(h1.ok("sysctl -n net.ipv4.ip_forward"), "0", "no router");
+    std::thread::scope(|scope| {
+        for agent in &agents {
+            scope.spawn(|| agent.start_engine(&[]));
+        }
+    });
+    let (container, inside) = (agents[0].container(), agents[0].container_address());
+    let pings = |from: &Host| from.sh(&format!("ping -c1 -W1 {inside}")).status == 0;
+    // Datagrams to a closed port also show what arrives without an answer.
+    let send = |from: &Host| from.ok(&format!("bash -c 'echo >/dev/udp/{inside}/9'"));
+    let (mut expected, arrived) = (0, || unclaimed_datagrams(&h1, &container));
+    stranger.ok(&format!("ip route add {inside} via {}", h1.addr));
+    for backend in ["udp", "vxlan", "host-gw"] {
+        if backend != "udp" {
+            set_backend(backend);
+            for agent in &mut agents {
+                agent.stop();
+                agent.start_again();
+            }
+        }
+        wait_until(10, backend, || {
+            pings(&h2) && agents[0].can_reach(&agents[1], 1400)
+        });
+        assert!(agents[1].can_reach(&agents[0], 1400), "{backend}");
+        send(&stranger);
+        if backend == "vxlan" {
+            // With an address of the cluster but past the tunnel, and with its own through the tunnel.
+            let forged = agents[1].variable("FLANNEL_SUBNET").replace(".1/24", ".99");
+            let mac = h1.ok("ip -br link show flannel.1 | awk '{print $3}'");
+            let host = h1.addr;
+            stranger.ok(&format!(
+                "ip addr add {forged}/32 dev lo && ip route replace {inside} via {host} src {forged}"
+            ));
+            send(&stranger);
+            stranger.ok(&format!(
+                "ip link add vx up type vxlan id 1 remote {host} dstport 8472 && \
+                 ip neigh add {inside} lladdr {mac} dev vx && ip route replace {inside} dev vx src {}",
+                stranger.addr
+            ));
+            send(&stranger);
+            stranger.ok(&format!(
+                "ip addr del {forged}/32 dev lo && ip route replace {inside} via {host}"
+            ));
+        }
+        send(&h2);
+        expected += 1;
+        eventually_eq(3, expected.to_string(), arrived);
+    }
+
+    // Other networks stay closed.
+    h1.ok("docker network create other");
+    run(&h1, "other", "--network other");
+    let other = address(&h1, "other", "other");
+    h2.ok(&format!("ip route add {other} via {}", h1.addr));
+    assert_ne!(h2.sh(&format!("ping -c1 -W1 {other}")).status, 0);
+
+    // The routes count without the agent, until they go.
+    agents[0].stop();
+    h1.restart_daemon().unwrap();
+    assert!(pings(&h2) && !pings(&stranger));
+    h1.ok(&format!("ip route flush via {}", h2.addr));
+    wait_until(5, "a former host is a stranger", || !pings(&h2));
     drop(agents);
     lab.assert_clean();
 }

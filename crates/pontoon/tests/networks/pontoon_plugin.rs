@@ -73,7 +73,7 @@ fn spawn(host: &Host, socket: &PathBuf) -> Child {
     child
 }
 
-/// Links, files and firewall tables of the plugin on the host.
+/// Links, files, chains and sets of the plugin on the host.
 fn plugin_state(host: &Host) -> Vec<String> {
     let links =
         host.ok("ip -o link | cut -d: -f2 | cut -d@ -f1 | grep -E '^ (br-|veth|vetc)' || true");
@@ -81,7 +81,8 @@ fn plugin_state(host: &Host) -> Vec<String> {
         "ls {0}/plugin-data/networks {0}/plugin-data/pools {0}/plugin-data/addresses {0}/plugin-run/endpoints | grep json || true",
         host.dir().display()
     ));
-    let tables = host.ok("nft list tables | grep plugin || true");
+    // The chain `transit` stays as long as forwarding is on.
+    let tables = host.ok("nft list table ip plugin-pontoon | grep -E '(chain|set|map) .*[{]' | grep -v transit || true");
     [links, files, tables]
         .iter()
         .flat_map(|text| text.lines())

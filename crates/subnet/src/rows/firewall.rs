@@ -24,12 +24,7 @@ const SRCNAT: i32 = 100;
 
 impl Firewall {
     pub(super) fn rows(self, config: &NetworkConfig, own: Subnets) -> Vec<Row> {
-        // Otherwise the container engine would do it, and then drop what it does not know.
-        let mut rows = vec![Row::Sysctl {
-            ns: Ns::Host,
-            key: "net.ipv4.ip_forward".into(),
-            value: "1".into(),
-        }];
+        let mut rows = Vec::new();
         if !self.masquerade && self.accept_mark.is_none() {
             return rows;
         }

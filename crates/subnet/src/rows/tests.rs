@@ -33,7 +33,6 @@ fn texts(rows: &[Row]) -> Vec<String> {
 fn check(config: &str, own: &str, other: (&str, &str), expected: &[&str]) {
     let site = site(config, Firewall::default()).unwrap();
     let mut rows = texts(&site.own_rows(Subnets::parse(own).unwrap()));
-    assert_eq!(rows.remove(0), "sysctl net.ipv4.ip_forward=1");
     let lease = Lease::parse(other.0, other.1).unwrap();
     rows.extend(texts(&site.peer_rows(&lease).unwrap()));
     assert_eq!(rows, expected);

@@ -4,12 +4,12 @@ use std::net::Ipv6Addr;
 
 use cnm::driver::Firewall;
 use ipnet::Ipv6Net;
-use netstate::Row;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
+use netstate::{LOOPBACK_REPLY_MARK, Row};
 
 use super::sets::{
-    self, BRIDGES, CONCEALED, HAIRPIN, INTERNAL, LINKS, MASQUERADE, PUBLISHED, PUBLISHED_RANGES,
-    ROUTED, SAME_BRIDGE, SNAT, TRUSTED, UNPROTECTED,
+    self, BRIDGES, CONCEALED, FLANNEL, HAIRPIN, INTERNAL, LINKS, MASQUERADE, PUBLISHED,
+    PUBLISHED_RANGES, ROUTED, SAME_BRIDGE, SNAT, TRUSTED, UNPROTECTED,
 };
 use super::{host_input_rules, local_tasks};
 use crate::nftables::{
@@ -38,6 +38,10 @@ pub(super) fn rows(table: &IpTable, firewall: &Firewall) -> Vec<Row> {
     rows.extend(table.base_chain("raw", raw, protect_loopback(table)));
     let before_routing = nat(Hook::Prerouting, priority::DSTNAT);
     rows.extend(table.base_chain("prerouting", before_routing, prerouting));
+    if !table.v6 {
+        let translated = filter(Hook::Prerouting, priority::FILTER);
+        rows.extend(table.base_chain("loopback", translated, mark_loopback_replies(table)));
+    }
     let from_host = nat(Hook::Output, priority::DSTNAT);
     rows.extend(table.base_chain("output", from_host, translate_published(table)));
     rows.extend(table.chain(PUBLISHED, accept_published(table)));
@@ -57,6 +61,16 @@ fn protect_loopback(table: &IpTable) -> Vec<Vec<Statement>> {
         [&[in_subnet(field, table.loopback)][..], &not_from, &[DROP]].concat()
     };
     vec![drop(table.daddr), drop(table.saddr)]
+}
+
+/// Lets replies to the host's own connections pass the filter of [`Row::RouteLocalnet`]. After
+/// [`protect_loopback`], only translated packets have such a destination.
+fn mark_loopback_replies(table: &IpTable) -> Vec<Vec<Statement>> {
+    vec![vec![
+        in_subnet(table.daddr, table.loopback),
+        in_set(&[Field::IifName], BRIDGES),
+        Statement::SetMetaMark(LOOPBACK_REPLY_MARK),
+    ]]
 }
 
 /// Translates packets to published ports of the host.
@@ -113,6 +127,7 @@ fn filter_forwarded(table: &IpTable, firewall: &Firewall) -> Vec<Vec<Statement>>
             false => vec![in_set(&[from, to], TRUSTED), if_published()],
         },
         vec![in_set(&[to], UNPROTECTED), ACCEPT],
+        vec![in_set(&[from, table.saddr, table.daddr], FLANNEL), ACCEPT],
         vec![in_set(&[to], BRIDGES), DROP],
     ]);
     rules

@@ -6,6 +6,7 @@
 //! ```text
 //!   raw                  drop packets from the network that have a loopback address
 //!   prerouting, output   translate packets to published ports (DNAT)
+//!   loopback             mark replies to the host's connections to 127.0.0.1
 //!   forward              the first match decides:
 //!                          within a bridge                  accept
 //!                          from or to an internal network   drop
@@ -17,7 +18,9 @@
 //!                          between bridges                  drop
 //!                          from a trusted interface         accept published ports
 //!                          to an unprotected network        accept
+//!                          from flannel's other hosts       accept
 //!                          to any other bridge              drop
+//!   transit              drop packets that are not containers', if Pontoon enabled forwarding
 //!   postrouting          replace source addresses that the other side could not answer
 //! ```
 //!
@@ -28,6 +31,7 @@ mod chains;
 mod host_input_rules;
 pub(super) mod local_tasks;
 mod sets;
+pub(super) mod transit;
 
 use std::net::IpAddr;
 
@@ -40,8 +44,8 @@ use netstate::nft::Value;
 use super::settings::{GatewayMode, Settings, pools};
 use crate::nftables::port_key;
 use sets::{
-    BRIDGES, CONCEALED, HAIRPIN, INTERNAL, LINKS, MASQUERADE, ROUTED, SAME_BRIDGE, SNAT, TRUSTED,
-    UNPROTECTED,
+    BRIDGES, CONCEALED, FLANNEL, HAIRPIN, INTERNAL, LINKS, MASQUERADE, ROUTED, SAME_BRIDGE, SNAT,
+    TRUSTED, UNPROTECTED,
 };
 pub(super) use sets::{PUBLISHED, PUBLISHED_RANGES, host_table};
 
@@ -85,6 +89,20 @@ pub(super) fn network_rows(
         }
     }
     rows
+}
+
+/// Opens all ports in `own`, this host's subnet of a flannel network, to the addresses `from` if
+/// their packets arrive on `link`.
+pub fn flannel_rows(link: &str, from: IpNet, own: IpNet) -> [Row; 3] {
+    let table = host_table(own.addr().is_ipv6());
+    let key = |from, to| vec![Value::Ifname(link.into()), Value::Ip(from), Value::Ip(to)];
+    let first = key(from.network(), own.network());
+    let last = key(from.broadcast(), own.broadcast());
+    [
+        Row::NftTable(table.table.clone()),
+        sets::flannel(&table),
+        table.interval(FLANNEL, first, last),
+    ]
 }
 
 /// Makes `to` see the host's address when containers of this host, or clients in the subnets `from`, connect to its published

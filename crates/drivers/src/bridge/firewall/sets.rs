@@ -14,6 +14,8 @@ pub(super) const SAME_BRIDGE: &str = "same_bridge";
 pub(super) const ROUTED: &str = "routed";
 /// Pairs (interface of the host, bridge): published ports are open from there at the containers' own addresses.
 pub(super) const TRUSTED: &str = "trusted";
+/// Interface of the host, source and destination: flannel's other hosts, and this host's subnet.
+pub(super) const FLANNEL: &str = "flannel";
 /// Bridges in gateway mode `nat-unprotected`.
 pub(super) const UNPROTECTED: &str = "unprotected";
 /// Pairs (source, destination): translated connections between them get the host's address as their source.
@@ -35,17 +37,26 @@ pub(crate) fn host_table(v6: bool) -> IpTable {
     IpTable::new(Ns::Host, "pontoon", v6)
 }
 
+pub(super) fn bridges(table: &IpTable) -> Row {
+    table.set(BRIDGES, vec![Type::Ifname])
+}
+
+pub(super) fn flannel(table: &IpTable) -> Row {
+    table.interval_set(FLANNEL, vec![Type::Ifname, table.address, table.address])
+}
+
 pub(super) fn definitions(table: &IpTable) -> Vec<Row> {
     let interface = || vec![Type::Ifname];
     let interfaces = || vec![Type::Ifname, Type::Ifname];
     let address = || vec![table.address];
     let port = || table.destination_types();
     let mut rows = vec![
-        table.set(BRIDGES, interface()),
+        bridges(table),
         table.set(INTERNAL, interface()),
         table.set(SAME_BRIDGE, interfaces()),
         table.set(ROUTED, interface()),
         table.set(TRUSTED, interfaces()),
+        flannel(table),
         table.set(UNPROTECTED, interface()),
         table.interval_set(HAIRPIN, [address(), address()].concat()),
         table.set(CONCEALED, address()),
