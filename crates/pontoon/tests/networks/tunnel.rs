@@ -396,7 +396,6 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
             ),
         }
     };
-    let mut processes = Vec::new();
     for (host, other) in hosts.iter().zip(hosts.iter().rev()) {
         // Another table, so that the tunnel's own packets do not go through it.
         host.ok(&format!(
@@ -404,13 +403,20 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
              ip route add {} dev {DEVICE} src {} table 7 && ip rule add ipproto icmp table 7",
             other.addr, host.addr
         ));
-        processes.push(Process::start(host));
     }
     let [h1, h2] = &hosts[..] else { panic!() };
     let capture = Background::start(h2, "tcpdump -l -n -i eth0 not arp");
     wait_until(5, "tcpdump captures", || {
         capture.output().contains("listening")
     });
+    // A process ends if it gets no configuration for two seconds.
+    let start = |host| {
+        let mut process = Process::start(host);
+        let config = configuration(host, false, [2, 1, 3]);
+        process.configure(Some(&config)).unwrap();
+        process
+    };
+    let mut processes: Vec<_> = hosts.iter().map(start).collect();
     for plain_esp in [false, true] {
         let configure = |(host, process): (&Host, &mut Process), tags| {
             let config = configuration(host, plain_esp, tags);
