@@ -1,8 +1,8 @@
 //! Opens TLS connections in which both hosts prove that they know the password.
 //!
 //! **Protocol 2** (ALPN `pontoon-mesh/2`): the server's certificate is self-signed and means
-//! nothing. The client sends an HMAC of a value exported from the connection, and the server answers
-//! with its own only if that is right. So whoever connects gets nothing to test guesses against.
+//! nothing. The client sends an HMAC of a value exported from the connection, and the server
+//! answers with its own only if that is right. So a stranger gets nothing to test guesses against.
 //!
 //! **Protocol 1** (no ALPN): both have a certificate of a CA whose key follows from the password.
 //! The server shows its certificate to everybody, so it does that only while older hosts need it.
