@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use admission::{Limit, Source, Strangers};
 use arc_swap::ArcSwap;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -23,8 +25,15 @@ use crate::upstream::{Dial, Upstream};
 use crate::upstream_socket::{Received, UpstreamSocket};
 use crate::view::View;
 
-/// Maximum number of simultaneous TCP connections. More wait in the kernel's backlog.
-const MAX_CONNECTIONS: usize = 64;
+/// The TCP connections of all resolvers. Each sandbox is one source, whichever addresses it uses.
+static CONNECTIONS: LazyLock<Strangers> = LazyLock::new(|| {
+    Strangers::new(Limit {
+        name: "DNS resolver",
+        per_source: 64,
+        total: 1024,
+    })
+});
+static RESOLVERS: AtomicU64 = AtomicU64::new(0);
 /// Large enough for bursts of queries. The kernel may grant less.
 const RECEIVE_BUFFER: usize = 1 << 20;
 
@@ -54,7 +63,9 @@ impl Resolver {
             tracing::debug!(%error, "failed to enlarge the receive buffer of a DNS resolver");
         }
         let (received, replies) = mpsc::channel(256);
+        let number = RESOLVERS.fetch_add(1, Ordering::Relaxed);
         let server = Server {
+            source: Source::Name(format!("sandbox {number}").into()),
             udp: UdpSocket::from_std(udp)?,
             tcp: TcpListener::from_std(tcp)?,
             view,
@@ -73,6 +84,7 @@ impl Resolver {
 }
 
 struct Server {
+    source: Source,
     udp: UdpSocket,
     tcp: TcpListener,
     view: Arc<ArcSwap<View>>,
@@ -101,14 +113,7 @@ impl Server {
                     Err(_) => self.forwarder.handle_unreachable(now(), upstream),
                 },
                 () = sleep_until(timeout), if timeout.is_some() => self.forwarder.handle_timeout(now()),
-                accepted = self.tcp.accept(), if self.connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, _)) => self.serve_tcp(stream),
-                    // Usually out of file descriptors: wait instead of spinning.
-                    Err(error) => {
-                        tracing::warn!(%error, "DNS resolver failed to accept a TCP connection");
-                        tokio::time::sleep(Duration::from_millis(100)).await;
-                    }
-                },
+                (stream, _) = admission::accept(|| self.tcp.accept()) => self.serve_tcp(stream),
                 Some(_) = self.connections.join_next() => {}
                 Some(_) = self.socket_tasks.join_next() => self.upstream_sockets.retain(|_, socket| !socket.is_stale()),
             }
@@ -154,8 +159,11 @@ impl Server {
     fn serve_tcp(&mut self, stream: tokio::net::TcpStream) {
         let (view, dial) = (self.view.clone(), self.dial.clone());
         let rng = StdRng::from_rng(&mut self.rng);
+        let served = tcp::serve(stream, view, dial, rng);
+        // A connection may stay as long as it is used: `tcp` closes an idle one.
+        let served = CONNECTIONS.run(self.source.clone(), Duration::MAX, served);
         self.connections.spawn(async move {
-            if let Err(error) = tcp::serve(stream, view, dial, rng).await {
+            if let Err(error) = served.await.flatten() {
                 tracing::debug!(%error, "TCP connection of a DNS client failed");
             }
         });

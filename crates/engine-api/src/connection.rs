@@ -5,13 +5,15 @@ use std::future::pending;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use admission::{Admitted, Clients, Limit, Source, Strangers};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use axum::serve::Listener;
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use rustls::pki_types::CertificateDer;
@@ -19,6 +21,26 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
+
+const UNIX_CLIENTS: Limit = Limit {
+    name: "API socket",
+    per_source: 8192,
+    total: 16_384,
+};
+const TCP_CLIENTS: Limit = Limit {
+    name: "API over TCP",
+    per_source: 4096,
+    total: 8192,
+};
+/// TCP connections of clients without a certificate, until their first request.
+const SILENT: Limit = Limit {
+    name: "API over TCP, before the first request",
+    per_source: 128,
+    total: 1024,
+};
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a TCP client may take until the head of its next request is complete.
+const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Answers the requests of all connections.
 pub trait HttpService:
@@ -36,6 +58,11 @@ impl<S> HttpService for S where
 
 /// A connection to a client.
 pub trait Socket {
+    const LIMIT: Limit = TCP_CLIENTS;
+
+    /// Whom the connection is counted for. `None` if the client is gone already.
+    fn source(&self) -> Option<Source>;
+
     /// The socket, if it shows whether a client has left or has only finished sending.
     fn detects_hangup(&self) -> Option<BorrowedFd<'_>> {
         None
@@ -48,12 +75,22 @@ pub trait Socket {
 }
 
 impl Socket for UnixStream {
+    const LIMIT: Limit = UNIX_CLIENTS;
+
+    fn source(&self) -> Option<Source> {
+        Some(self.into())
+    }
+
     fn detects_hangup(&self) -> Option<BorrowedFd<'_>> {
         Some(self.as_fd())
     }
 }
 
-impl Socket for TcpStream {}
+impl Socket for TcpStream {
+    fn source(&self) -> Option<Source> {
+        self.peer_addr().ok().map(Source::from)
+    }
+}
 
 /// An extension of each request: see [`Socket::certificates`].
 #[derive(Clone)]
@@ -64,31 +101,70 @@ pub async fn serve_all<L>(mut listener: L, service: impl HttpService, stop: Canc
 where
     L: Listener<Io: Socket>,
 {
-    let clients = TaskTracker::new();
+    let (clients, silent) = (Clients::new(<L::Io>::LIMIT), Strangers::new(SILENT));
+    let tasks = TaskTracker::new();
     loop {
-        let io = tokio::select! {
-            (io, _) = listener.accept() => io,
+        let stream = tokio::select! {
+            (stream, _) = listener.accept() => stream,
             () = stop.cancelled() => break,
         };
-        clients.spawn(serve_one(io, service.clone(), stop.clone()));
+        let Some(source) = stream.source() else {
+            continue;
+        };
+        let Some(permit) = clients.admit(source.clone()) else {
+            continue;
+        };
+        let is_stranger = matches!(source, Source::Address(_)) && stream.certificates().is_empty();
+        let has_asked = CancellationToken::new();
+        let first_request = has_asked.clone().cancelled_owned();
+        let first_request =
+            is_stranger.then(|| silent.run(source, FIRST_REQUEST_TIMEOUT, first_request));
+        let io = Admitted { stream, permit };
+        let served = serve_one(io, service.clone(), has_asked, stop.clone());
+        tasks.spawn(async move {
+            let in_time = async {
+                match first_request {
+                    Some(first_request) => first_request.await,
+                    None => Ok(()),
+                }
+            };
+            tokio::select! {
+                () = served => {}
+                Err(error) = in_time => tracing::debug!(%error, "closing a silent connection"),
+            }
+        });
     }
     drop(listener);
-    clients.close();
-    clients.wait().await;
+    tasks.close();
+    tasks.wait().await;
 }
 
 /// Clients like `socat` and `nc -N` close their sending side and still wait for the response. That is only supported on Unix sockets,
 /// which show when the client has really left.
-async fn serve_one<S>(io: S, service: impl HttpService, stop: CancellationToken)
-where
+async fn serve_one<S>(
+    io: Admitted<S>,
+    service: impl HttpService,
+    has_asked: CancellationToken,
+    stop: CancellationToken,
+) where
     S: Socket + tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
 {
-    let left = io.detects_hangup().and_then(|fd| engine::hung_up(fd).ok());
+    let left = io
+        .stream
+        .detects_hangup()
+        .and_then(|fd| engine::hung_up(fd).ok());
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().half_close(left.is_some());
     builder.http2().enable_connect_protocol();
-    let certificates = ClientCertificates(io.certificates().into());
+    if left.is_none() {
+        let mut http1 = builder.http1();
+        http1
+            .timer(TokioTimer::new())
+            .header_read_timeout(NEXT_REQUEST_TIMEOUT);
+    }
+    let certificates = ClientCertificates(io.stream.certificates().into());
     let service = service.map_request(move |mut request: Request<Incoming>| {
+        has_asked.cancel();
         request.extensions_mut().insert(certificates.clone());
         request.map(Body::new)
     });

@@ -5,6 +5,7 @@ use std::io::Cursor;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use admission::Admitted;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -93,9 +94,12 @@ async fn connect(
     framing: Framing,
     keys: DetachKeys,
 ) {
-    match downcast::<TokioIo<UnixStream>>(io) {
+    match downcast::<TokioIo<Admitted<UnixStream>>>(io) {
         Ok(Parts { io, read_buf, .. }) => {
-            let stream = io.into_inner();
+            let Admitted {
+                stream,
+                permit: _permit,
+            } = io.into_inner();
             head_read(&stream).await;
             let client_gone = client_gone(engine::hung_up(stream.as_fd()));
             let (reader, writer) = stream.into_split();

@@ -4,25 +4,47 @@
 
 use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use admission::{Limit, Strangers};
 use axum::Router;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use engine::{Action, BUCKETS};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 
 use crate::backend::Backend;
 
+const CONNECTIONS: Limit = Limit {
+    name: "metrics",
+    per_source: 16,
+    total: 128,
+};
+/// How long a connection may take for its one request.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_HEAD: usize = 16 << 10;
+
 /// Serves `/metrics` until the daemon ends. There is no authentication, as in Docker.
-pub async fn serve_metrics(listener: TcpListener, backend: Backend) -> std::io::Result<()> {
+pub async fn serve_metrics(listener: TcpListener, backend: Backend) {
     let page = async |State(backend): State<Backend>| {
         let kind = "text/plain; version=0.0.4; charset=utf-8";
         ([(header::CONTENT_TYPE, kind)], page(&backend).await).into_response()
     };
     let routes = Router::new().route("/metrics", get(page));
-    axum::serve(listener, routes.with_state(backend)).await
+    let service = TowerToHyperService::new(routes.with_state::<()>(backend));
+    let strangers = Strangers::new(CONNECTIONS);
+    let mut http = http1::Builder::new();
+    http.keep_alive(false).max_buf_size(MAX_HEAD);
+    loop {
+        let (stream, from) = admission::accept(|| listener.accept()).await;
+        let served = http.serve_connection(TokioIo::new(stream), service.clone());
+        tokio::spawn(strangers.run(from.into(), TIMEOUT, served));
+    }
 }
 
 async fn page(backend: &Backend) -> String {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::{Limit, Source, Strangers};
 use axum::serve::Listener;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -17,11 +18,17 @@ use crate::connection::Socket;
 
 /// How long a client may take for the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKES: Limit = Limit {
+    name: "API, TLS handshakes",
+    per_source: 128,
+    total: 1024,
+};
 
 /// Accepts connections whose TLS handshake has succeeded. Handshakes run beside each other, so a slow client delays nobody.
 pub struct TlsListener {
     tcp: TcpListener,
     acceptor: TlsAcceptor,
+    strangers: Strangers,
     handshakes: JoinSet<Option<(TlsStream<TcpStream>, SocketAddr)>>,
 }
 
@@ -30,6 +37,7 @@ impl TlsListener {
         Self {
             tcp,
             acceptor: config.into(),
+            strangers: Strangers::new(HANDSHAKES),
             handshakes: JoinSet::new(),
         }
     }
@@ -42,11 +50,11 @@ impl Listener for TlsListener {
     async fn accept(&mut self) -> (Self::Io, SocketAddr) {
         loop {
             tokio::select! {
-                (stream, client) = Listener::accept(&mut self.tcp) => {
+                (stream, client) = admission::accept(|| self.tcp.accept()) => {
                     let handshake = self.acceptor.accept(stream);
+                    let handshake = self.strangers.run(client.into(), HANDSHAKE_TIMEOUT, handshake);
                     self.handshakes.spawn(async move {
-                        let done = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
-                        match done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                        match handshake.await.flatten() {
                             Ok(stream) => Some((stream, client)),
                             Err(error) => {
                                 tracing::debug!(%client, %error, "TLS handshake failed");
@@ -70,6 +78,10 @@ impl Listener for TlsListener {
 }
 
 impl Socket for TlsStream<TcpStream> {
+    fn source(&self) -> Option<Source> {
+        self.get_ref().0.source()
+    }
+
     fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let (_, session) = self.get_ref();
         session.peer_certificates().unwrap_or_default().to_vec()

@@ -119,7 +119,7 @@ async fn connect(local: SocketAddr, mark: u32) -> io::Result<TcpStream> {
     socket.connect(local).await
 }
 
-fn reset(stream: &TcpStream) {
+pub fn reset(stream: &TcpStream) {
     if let Err(error) = SockRef::from(stream).set_linger(Some(Duration::ZERO)) {
         tracing::debug!(%error, "failed to reset a connection: closing it instead");
     }

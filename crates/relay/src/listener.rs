@@ -2,26 +2,23 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
 
+use admission::{Clients, Limit};
 use anyhow::{Context as _, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::sync::Semaphore;
-use tracing::{debug, warn};
+use tracing::debug;
+
+use crate::connection::reset;
 
 /// File descriptors per connection: two sockets, and a pipe for each direction.
 const FILES_PER_CONNECTION: u64 = 6;
 const OTHER_FILES: u64 = 64;
-/// Further connections wait in the kernel's backlog.
 const MAX_CONNECTIONS: u64 = 32 << 10;
 const BACKLOG: i32 = 4096;
 const MAX_WORKERS: usize = 4;
-/// How long to wait before accepting again after an error, usually a lack of file descriptors.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 pub fn runtime() -> io::Result<Runtime> {
     let workers = std::thread::available_parallelism().map_or(1, |n| n.get().min(MAX_WORKERS));
@@ -31,8 +28,8 @@ pub fn runtime() -> io::Result<Runtime> {
         .build()
 }
 
-/// Raises the limit of open files, and returns how many connections it allows.
-pub fn max_connections() -> Result<usize> {
+/// Raises the limit of open files, and admits as many connections as it allows.
+pub fn clients(name: &'static str) -> Result<Clients> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -41,7 +38,13 @@ pub fn max_connections() -> Result<usize> {
     setrlimit(Resource::Nofile, raised).context("cannot raise the limit of open files")?;
     let files = limit.maximum.unwrap_or(u64::MAX);
     let max = (files.saturating_sub(OTHER_FILES) / FILES_PER_CONNECTION).clamp(1, MAX_CONNECTIONS);
-    Ok(usize::try_from(max)?)
+    let total = usize::try_from(max)?;
+    // One source may be a load balancer. `Clients` keeps a quarter free for the others.
+    Ok(Clients::new(Limit {
+        name,
+        per_source: total,
+        total,
+    }))
 }
 
 /// Listens at an address. SO_REUSEPORT allows the process of a new version to listen at the same time, until it has taken
@@ -63,24 +66,17 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Accepts connections while there are permits, and calls `forward` with each.
+/// Calls `forward` with each connection that is admitted, and resets the others.
 pub async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     listener: TcpListener,
-    permits: Arc<Semaphore>,
+    clients: Clients,
     forward: impl Fn(TcpStream) -> F,
 ) {
     loop {
-        let Ok(permit) = permits.clone().acquire_owned().await else {
-            return;
-        };
-        let client = match listener.accept().await {
-            Ok((client, _)) => client,
-            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
-            Err(error) => {
-                warn!(%error, "failed to accept connections to a published port");
-                tokio::time::sleep(RETRY_AFTER).await;
-                continue;
-            }
+        let (client, from) = admission::accept(|| listener.accept()).await;
+        let Some(permit) = clients.admit(from.into()) else {
+            reset(&client);
+            continue;
         };
         let forwarding = forward(client);
         tokio::spawn(async move {
@@ -89,5 +85,50 @@ pub async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
             }
             drop(permit);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    /// Returns the connection if it is served.
+    async fn connect(from: [u8; 4], to: SocketAddr) -> io::Result<TcpStream> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind((from, 0).into())?;
+        let mut stream = socket.connect(to).await?;
+        tokio::time::timeout(Duration::from_secs(5), stream.read_u8()).await??;
+        Ok(stream)
+    }
+
+    #[tokio::test]
+    async fn source_beyond_its_share_is_reset_and_others_are_served() {
+        let listener = listen(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let clients = Clients::new(Limit {
+            name: "test",
+            per_source: 8,
+            total: 8,
+        });
+        let greet = |mut client: TcpStream| async move {
+            client.write_u8(1).await?;
+            client.read_u8().await.map(drop)
+        };
+        tokio::spawn(accept(listener, clients.clone(), greet));
+        let mut open = Vec::new();
+        for _ in 0..6 {
+            open.push(connect([127, 0, 0, 2], address).await.unwrap());
+        }
+        let refused = connect([127, 0, 0, 2], address).await.unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionReset);
+        connect([127, 0, 0, 3], address).await.unwrap();
+        drop(open);
+        clients.drained().await;
+        connect([127, 0, 0, 2], address).await.unwrap();
     }
 }

@@ -4,49 +4,45 @@
 //! changes. The process keeps serving while the daemon is gone, and ends shortly after its last port and connection.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
+use admission::Clients;
 use anyhow::Result;
 use cnm::RelayedPort;
 use sidecar::Control;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tracing::info;
 
 use crate::connection::forward;
-use crate::listener::{accept, listen, max_connections, runtime};
+use crate::listener::{accept, clients, listen, runtime};
 
 /// How long the process waits for another port when it has none.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until there are neither ports nor connections left.
 pub fn serve_ports() -> Result<()> {
-    let max = max_connections()?;
-    runtime()?.block_on(serve(max))
+    let clients = clients("published ports")?;
+    runtime()?.block_on(serve(clients))
 }
 
-async fn serve(max: usize) -> Result<()> {
+async fn serve(clients: Clients) -> Result<()> {
     let mut control = Control::from_stdin()?;
     rustix::thread::set_name(c"pontoon-ports")?;
-    let permits = Arc::new(Semaphore::new(max));
     let mut ports = Ports {
-        permits: permits.clone(),
+        clients: clients.clone(),
         listeners: BTreeMap::new(),
     };
     loop {
         let idle = async {
             tokio::time::sleep(IDLE_TIMEOUT).await;
-            permits
-                .acquire_many(u32::try_from(max).unwrap_or(u32::MAX))
-                .await
+            clients.drained().await;
         };
         tokio::select! {
             wanted = control.next::<BTreeSet<RelayedPort>>() => {
                 let result = ports.set(wanted?).await;
                 control.answer(result).await;
             }
-            _ = idle, if ports.listeners.is_empty() => {
+            () = idle, if ports.listeners.is_empty() => {
                 info!("no published port needs this process any more: stopping");
                 return Ok(());
             }
@@ -56,7 +52,7 @@ async fn serve(max: usize) -> Result<()> {
 
 /// The ports being served.
 struct Ports {
-    permits: Arc<Semaphore>,
+    clients: Clients,
     listeners: BTreeMap<RelayedPort, JoinHandle<()>>,
 }
 
@@ -81,7 +77,7 @@ impl Ports {
         }
         for (port, listener) in new {
             let to = port.to;
-            let listening = accept(listener, self.permits.clone(), move |client| {
+            let listening = accept(listener, self.clients.clone(), move |client| {
                 forward(client, to)
             });
             self.listeners.insert(port, tokio::spawn(listening));

@@ -5,16 +5,16 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use admission::Clients;
 use anyhow::{Context as _, Result};
 use cnm::proxy_port;
 use netstate::ConntrackLookup;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tracing::{debug, info};
 
 use crate::connection::forward_with_header;
-use crate::listener::{accept, listen, max_connections, runtime};
+use crate::listener::{accept, clients, listen, runtime};
 use crate::process::{DRAINING, SERVING};
 
 /// Serves in the network namespace at `sandbox` until SIGTERM, then waits for the last connection to end. Must be called in
@@ -22,14 +22,14 @@ use crate::process::{DRAINING, SERVING};
 pub fn serve_proxy(sandbox: &Path) -> Result<()> {
     let origins = ConntrackLookup::open()?;
     netstate::move_into(sandbox)?;
-    let max = max_connections()?;
-    runtime()?.block_on(run(origins, max))
+    let clients = clients("published ports with a PROXY header")?;
+    runtime()?.block_on(run(origins, clients))
 }
 
-async fn run(origins: ConntrackLookup, max: usize) -> Result<()> {
+async fn run(origins: ConntrackLookup, clients: Clients) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let origins = Arc::new(Mutex::new(origins));
-    let (permits, mut listeners) = (Arc::new(Semaphore::new(max)), JoinSet::new());
+    let mut listeners = JoinSet::new();
     for version in peers::ProxyHeader::ALL {
         let port = proxy_port(version);
         let any = [
@@ -44,7 +44,7 @@ async fn run(origins: ConntrackLookup, max: usize) -> Result<()> {
                         let origins = origins.clone();
                         async move { forward_with_header(client, version, &origins).await }
                     };
-                    listeners.spawn(accept(listener, permits.clone(), forward));
+                    listeners.spawn(accept(listener, clients.clone(), forward));
                 }
                 Err(error) if address.is_ipv6() => {
                     debug!(%error, "cannot listen on IPv6: the kernel does not support it");
@@ -60,11 +60,11 @@ async fn run(origins: ConntrackLookup, max: usize) -> Result<()> {
     terminate.recv().await;
     rustix::thread::set_name(DRAINING)?;
     listeners.shutdown().await;
-    let open = max - permits.available_permits();
+    let open = clients.open();
     info!(
         open,
         "PROXY relay stops accepting and waits for its connections to end"
     );
-    let _all = permits.acquire_many(u32::try_from(max)?).await?;
+    clients.drained().await;
     Ok(())
 }

@@ -128,6 +128,10 @@ impl Agent {
     pub fn cluster_peers(&self) -> Vec<Peer> {
         self.db.cluster_peers()
     }
+    /// Whether a node that is alive or suspect has this address.
+    pub fn has_member_at(&self, address: std::net::IpAddr) -> bool {
+        self.swim.up().any(|(_, addr)| addr.ip() == address)
+    }
     pub fn network_peers(&self, network: &str) -> Vec<Peer> {
         self.db.network_peers(network)
     }

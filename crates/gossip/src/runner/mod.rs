@@ -163,13 +163,7 @@ impl Runner {
                     // An ICMP error for a datagram that we sent. The failure detector notices the peer's absence itself.
                     Err(error) => tracing::trace!(%error, "error on the gossip socket"),
                 },
-                accepted = tcp.accept() => match accepted {
-                    Ok((stream, from)) => streams.serve(stream, from),
-                    Err(error) => {
-                        tracing::warn!(%error, "failed to accept a gossip stream");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
-                },
+                (stream, from) = admission::accept(|| tcp.accept()) => streams.serve(stream, from),
                 () = sleep_until(TokioInstant::from_std(deadline)) => {
                     self.shared.lock().handle_timeout(Instant::now());
                 }

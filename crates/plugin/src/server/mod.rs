@@ -27,6 +27,7 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
+use admission::{Clients, Limit, Permit};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
@@ -43,6 +44,11 @@ pub use state::{Config, Server};
 
 /// Maximum size of a request. Twice as much as needed to publish every port of a container one by one.
 const MAX_REQUEST: usize = 16 << 20;
+const CONNECTIONS: Limit = Limit {
+    name: "plugin socket",
+    per_source: 2048,
+    total: 4096,
+};
 
 /// Serves requests until `shutdown` completes.
 pub async fn serve(
@@ -51,19 +57,22 @@ pub async fn serve(
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let mut shutdown = std::pin::pin!(shutdown);
+    let clients = Clients::new(CONNECTIONS);
     loop {
         let (stream, _) = tokio::select! {
-            accepted = listener.accept() => accepted?,
+            accepted = admission::accept(|| listener.accept()) => accepted,
             () = &mut shutdown => break,
         };
-        tokio::spawn(connection(stream, server.clone()));
+        if let Some(permit) = clients.admit((&stream).into()) {
+            tokio::spawn(connection(stream, server.clone(), permit));
+        }
     }
     // Waits for calls that are still running.
     server.close().await;
     Ok(())
 }
 
-async fn connection(stream: UnixStream, server: Arc<Server>) {
+async fn connection(stream: UnixStream, server: Arc<Server>, _permit: Permit) {
     let service = service_fn(move |request| {
         let server = server.clone();
         async move { Ok::<_, Infallible>(answer(request, server).await) }

@@ -4,27 +4,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use admission::{Limit, Strangers};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
 
 /// How long a client may take for its request.
 const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECTIONS: Limit = Limit {
+    name: "health checks",
+    per_source: 16,
+    total: 128,
+};
 
 pub async fn serve(listener: TcpListener, is_ready: Arc<AtomicBool>) {
+    let strangers = Strangers::new(CONNECTIONS);
     loop {
-        match listener.accept().await {
-            Ok((client, _)) => {
-                let is_ready = is_ready.clone();
-                tokio::spawn(async move { timeout(PATIENCE, answer(client, &is_ready)).await });
-            }
-            // Out of file descriptors, perhaps.
-            Err(_) => sleep(Duration::from_secs(1)).await,
-        }
+        let (client, from) = admission::accept(|| listener.accept()).await;
+        let answered = answer(client, is_ready.clone());
+        tokio::spawn(strangers.run(from.into(), PATIENCE, answered));
     }
 }
 
-async fn answer(mut client: TcpStream, is_ready: &AtomicBool) -> std::io::Result<()> {
+async fn answer(mut client: TcpStream, is_ready: Arc<AtomicBool>) -> std::io::Result<()> {
     let mut request = [0; 1024];
     let length = client.read(&mut request).await?;
     let request = String::from_utf8_lossy(&request[..length]);

@@ -1,0 +1,64 @@
+//! Decides which connections a listener serves. `docs/limits.md` lists the limits of all listeners.
+//!
+//! ```text
+//!   accept ──► Strangers ── authenticated ──► Clients
+//!              limited in time                stay as long as they like
+//!              full: an old one is closed     full: the new one is refused
+//! ```
+//!
+//! The two are counted apart, so strangers take nothing from clients. Strangers make room instead
+//! of being refused because every client begins as one: if silent connections could keep their
+//! places, they would close the port.
+
+#![forbid(unsafe_code)]
+
+mod clients;
+mod source;
+mod strangers;
+mod throttle;
+
+use std::io;
+use std::time::Duration;
+
+pub use clients::{Admitted, Clients, Permit};
+use rustix::process::{Resource, getrlimit};
+pub use source::Source;
+pub use strangers::Strangers;
+use throttle::Throttle;
+
+/// How many connections may be open at once.
+#[derive(Clone, Copy, Debug)]
+pub struct Limit {
+    /// Names the connections in the log.
+    pub name: &'static str,
+    pub per_source: usize,
+    pub total: usize,
+}
+
+impl Limit {
+    /// Lowers the total to a fraction of the files that this process may open.
+    fn within_open_files(mut self, divisor: u64) -> Self {
+        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let share = usize::try_from(files / divisor).unwrap_or(usize::MAX);
+        self.total = self.total.min(share).max(1);
+        self
+    }
+}
+
+/// Returns the next connection: `accept(|| listener.accept())`. After an error, usually a lack of
+/// file descriptors, it waits and tries again. Can be cancelled without losing a connection.
+pub async fn accept<T, F: Future<Output = io::Result<T>>>(mut next: impl FnMut() -> F) -> T {
+    static WARNING: Throttle = Throttle::new();
+    loop {
+        match next().await {
+            Ok(accepted) => return accepted,
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            Err(error) => {
+                if WARNING.is_due() {
+                    tracing::warn!(%error, "failed to accept a connection");
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
