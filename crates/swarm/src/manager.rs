@@ -13,8 +13,11 @@
 pub(crate) mod access;
 pub(crate) mod cluster_store;
 mod config;
+mod connections;
 mod control_client;
 mod error;
+mod forwarded;
+mod gate;
 mod health;
 mod joining;
 mod leadership;

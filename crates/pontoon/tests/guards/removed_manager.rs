@@ -1,1 +1,52 @@
 //! Rights of a manager that was removed.
+
+use crate::common::swarm::{node_id, swarm_join_as};
+use crate::common::{Shell as _, TestLab, start_daemon, swarm_init, wait_until};
+
+#[test]
+fn removed_manager_is_refused_also_for_calls_that_it_forwards() {
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    start_daemon(&h1, &[]);
+    start_daemon(&h2, &[]);
+    swarm_init(&h1);
+    swarm_join_as("manager", &h2, &h1);
+    let (leader, removed) = (node_id(&h1), node_id(&h2));
+    let cluster = h1.ok("docker info -f '{{.Swarm.Cluster.ID}}'");
+    let dir = h2.dir().display().to_string();
+    let root = h2.ok("docker info -f '{{.DockerRootDir}}'");
+    // curl reads no PEM headers.
+    h2.ok(&format!(
+        "cd {root}/swarm/certificates && cp swarm-node.crt {dir}/old.crt && sed '/:/d; /^$/d' swarm-node.key > {dir}/old.key"
+    ));
+    let list_nodes = |headers: &str| {
+        let curl = format!(
+            "head -c5 /dev/zero | curl -sk --http2 -m 10 --cert {dir}/old.crt --key {dir}/old.key -o /dev/null -D - \
+             --data-binary @- -H content-type:application/grpc -H te:trailers {headers} \
+             https://{}:2377/docker.swarmkit.v1.Control/ListNodes | sed -n 's/^grpc-status: //p'",
+            h1.addr
+        );
+        let mut status = String::new();
+        // curl can miss an answer that comes before its request has ended.
+        wait_until(20, "curl gets a gRPC status", || {
+            status = h2.ok(&curl);
+            !status.is_empty()
+        });
+        status
+    };
+    let forwarding = format!(
+        "-H forwarded_cert:true -H forwarded_cert_cn:{leader} -H forwarded_cert_ou:swarm-manager -H forwarded_cert_org:{cluster}"
+    );
+    assert_eq!([list_nodes(""), list_nodes(&forwarding)], ["0", "0"]);
+
+    h1.ok(&format!("docker node demote {removed}"));
+    wait_until(20, "the node has left the managers", || {
+        h1.ok(&format!(
+            "docker node inspect -f '{{{{.ManagerStatus}}}}' {removed}"
+        )) == "<nil>"
+    });
+    h1.ok(&format!("docker node rm -f {removed}"));
+    // 7 is PERMISSION_DENIED.
+    assert_eq!([list_nodes(""), list_nodes(&forwarding)], ["7", "7"]);
+    lab.assert_clean();
+}

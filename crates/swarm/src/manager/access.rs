@@ -1,8 +1,10 @@
 //! Who may call which gRPC service: SwarmKit's authorisation by the role (`OU`) and cluster (`O`) in the caller's certificate.
-//! For calls that another manager forwards, `leadership` puts the original caller in that manager's place.
+//! For calls that another manager forwards, `gate` puts the original caller in that manager's place.
 
 use std::net::IpAddr;
 
+use raft_store::State;
+use swarm_wire::pb;
 use tonic::service::Interceptor;
 use tonic::{Extensions, Request, Status};
 
@@ -28,34 +30,68 @@ pub(crate) fn authorize(
     extensions: &Extensions,
     roles: &[&str],
 ) -> Result<Caller, Status> {
-    check(cluster, extensions, roles)
+    authorize_peer(
+        &cluster.view(),
+        &cluster.cluster_id,
+        peer(extensions)?,
+        roles,
+    )
+}
+
+/// [`authorize`] for a peer and a state of the store.
+pub(super) fn authorize_peer(
+    state: &State,
+    cluster_id: &str,
+    peer: &Peer,
+    roles: &[&str],
+) -> Result<Caller, Status> {
+    check(state, cluster_id, peer, roles)
         .map_err(|status| denied(format!("unauthorized peer role: {}", status_text(&status))))
 }
 
-fn check(
-    cluster: &ClusterStore,
-    extensions: &Extensions,
-    roles: &[&str],
-) -> Result<Caller, Status> {
-    let caller = check_certificate(extensions, &cluster.cluster_id, roles)?;
-    // A manager that has just joined knows no objects yet.
-    let state = cluster.view();
-    let object = state.clusters.get(&cluster.cluster_id);
-    match object.is_some_and(|c| c.blacklisted_certificates.contains_key(&caller.node_id)) {
-        true => Err(removed(&caller.node_id)),
-        false => Ok(caller),
+/// Checks that `forwarder` may speak for `origin`: it is a manager of this cluster, and was neither
+/// removed nor demoted. A manager that was just demoted still forwards its own node's calls.
+pub(super) fn authorize_forwarder(
+    state: &State,
+    cluster_id: &str,
+    forwarder: &Peer,
+    origin: &Peer,
+) -> Result<(), Status> {
+    let refused = |reason: String| denied(format!("unauthorized forwarder role: {reason}"));
+    let manager = check(state, cluster_id, forwarder, MANAGERS);
+    let id = manager
+        .map_err(|status| refused(status_text(&status)))?
+        .node_id;
+    let is_own_call = origin.subject.as_ref().is_some_and(|s| s.node_id == id);
+    let role = state.nodes.get(&id).map(|node| node.role());
+    if role == Some(pb::NodeRole::Worker) && !is_own_call {
+        return Err(refused(format!("node {id} is not a manager any more")));
     }
+    Ok(())
+}
+
+fn check(state: &State, cluster_id: &str, peer: &Peer, roles: &[&str]) -> Result<Caller, Status> {
+    let caller = check_certificate(peer, cluster_id, roles)?;
+    // A manager that has just joined knows no objects yet.
+    let cluster = state.clusters.get(cluster_id);
+    if cluster.is_some_and(|c| c.blacklisted_certificates.contains_key(&caller.node_id)) {
+        return Err(removed(&caller.node_id));
+    }
+    Ok(caller)
+}
+
+pub(super) fn peer(extensions: &Extensions) -> Result<&Peer, Status> {
+    extensions
+        .get()
+        .ok_or_else(|| denied("no peer info".into()))
 }
 
 /// Returns the caller if its certificate is for one of `roles` and this cluster.
 pub(super) fn check_certificate(
-    extensions: &Extensions,
+    peer: &Peer,
     cluster_id: &str,
     roles: &[&str],
 ) -> Result<Caller, Status> {
-    let peer = extensions
-        .get::<Peer>()
-        .ok_or_else(|| denied("no peer info".into()))?;
     let Some(subject) = &peer.subject else {
         return Err(Status::permission_denied(
             "no verified chains for remote certificate",

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::HttpBody as _;
 use axum::extract::Request;
 use futures_util::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
@@ -13,8 +14,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
-use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
+use tonic::codegen::http::Response;
 
+use super::forwarded::{REDIRECT, set_origin};
 use super::peers::Peers;
 use crate::ca::certificate::Subject;
 use crate::ca::{Identity, MANAGER};
@@ -23,15 +25,6 @@ use crate::tls::listen::Peer;
 
 /// How long a call waits for a leader to be elected. Nodes give up after 5 s.
 const ELECTION: Duration = Duration::from_secs(4);
-
-/// SwarmKit's metadata of a forwarded call: who has called the manager that forwards it.
-const FORWARDED: &str = "forwarded_cert";
-const NODE_ID: &str = "forwarded_cert_cn";
-const ROLE: &str = "forwarded_cert_ou";
-const CLUSTER_ID: &str = "forwarded_cert_org";
-const REMOTE_ADDR: &str = "remote_addr";
-/// Its presence says that the call was forwarded already.
-const REDIRECT: &str = "redirect";
 
 #[derive(Clone)]
 pub(crate) struct Leadership {
@@ -112,7 +105,7 @@ impl Leadership {
     /// Answers a gRPC call that only the leader can answer.
     pub async fn call(self, request: Request) -> Response<Body> {
         let answer = match self.route().await {
-            Ok(Route::Here(leader)) => return leader.call(with_caller(request)).await,
+            Ok(Route::Here(leader)) => return leader.call(request).await,
             Ok(Route::There(leader)) => self.forward(leader, request).await,
             Err(status) => Err(status),
         };
@@ -127,7 +120,7 @@ impl Leadership {
             ));
         }
         let caller = request.extensions().get::<Peer>().cloned();
-        describe_caller(request.headers_mut(), caller.as_ref().unwrap_or(&self.own))?;
+        set_origin(request.headers_mut(), caller.as_ref().unwrap_or(&self.own))?;
         let mut channel = self.peers.channel(leader).await?;
         let answer = async {
             std::future::poll_fn(|context| Service::poll_ready(&mut channel, context)).await?;
@@ -140,6 +133,10 @@ impl Leadership {
         // A stream ends when this manager stops, so that the node looks for another one at once.
         let stopped = self.stop.clone().cancelled_owned();
         Ok(answer.map(|body| {
+            // A refusal has only headers, and Go's clients read its status only if they end the stream.
+            if body.is_end_stream() {
+                return body;
+            }
             let frames = BodyStream::new(body).take_until(stopped);
             Body::new(StreamBody::new(frames))
         }))
@@ -159,58 +156,6 @@ pub(super) fn no_leader(store: &Store) -> Status {
     Status::unknown(
         "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.",
     )
-}
-
-fn describe_caller(headers: &mut HeaderMap, caller: &Peer) -> Result<(), Status> {
-    let addr = caller.addr.to_string();
-    let mut values = vec![
-        (FORWARDED, "true"),
-        (REMOTE_ADDR, addr.as_str()),
-        (REDIRECT, addr.as_str()),
-    ];
-    // Without a certificate, SwarmKit sends empty names and no role.
-    match &caller.subject {
-        Some(subject) => values.extend([
-            (NODE_ID, subject.node_id.as_str()),
-            (CLUSTER_ID, subject.cluster_id.as_str()),
-            (ROLE, subject.role.as_str()),
-        ]),
-        None => values.extend([(NODE_ID, ""), (CLUSTER_ID, "")]),
-    }
-    for name in [FORWARDED, NODE_ID, CLUSTER_ID, ROLE, REMOTE_ADDR, REDIRECT] {
-        headers.remove(name);
-    }
-    for (name, value) in values {
-        let value = HeaderValue::from_str(value)
-            .map_err(|_| Status::invalid_argument("invalid name in the certificate"))?;
-        headers.insert(name, value);
-    }
-    Ok(())
-}
-
-/// Replaces the manager that has forwarded a call by the node that has made it. Nobody but a manager is believed.
-fn with_caller(mut request: Request) -> Request {
-    let header = |name| request.headers().get(name)?.to_str().ok();
-    let from = request.extensions().get::<Peer>();
-    let by_manager = from
-        .and_then(|peer| peer.subject.as_ref())
-        .is_some_and(|subject| subject.role == MANAGER);
-    let Some(from) = from.filter(|_| by_manager && header(FORWARDED) == Some("true")) else {
-        return request;
-    };
-    let subject = header(ROLE).map(|role| Subject {
-        node_id: header(NODE_ID).unwrap_or_default().to_owned(),
-        role: role.to_owned(),
-        // A certificate of another cluster would not have got through the forwarding manager's TLS.
-        cluster_id: header(CLUSTER_ID).unwrap_or_default().to_owned(),
-    });
-    let addr = header(REMOTE_ADDR).and_then(|addr| addr.parse().ok());
-    let caller = Peer {
-        addr: addr.unwrap_or(from.addr),
-        subject,
-    };
-    request.extensions_mut().insert(caller);
-    request
 }
 
 /// The transport of gRPC clients in this process that talk to the leader.

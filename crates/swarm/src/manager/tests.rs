@@ -1,5 +1,6 @@
 //! The gRPC services as clients see them: which certificates may call what, and how sessions work.
 
+mod gate;
 mod leadership;
 mod shared_key;
 
@@ -78,13 +79,18 @@ impl Swarm {
 
     /// Connects with a certificate that is signed by the swarm's root CA.
     async fn channel(&self, node_id: &str, role: &str, cluster_id: &str) -> Channel {
+        self.channel_to(&self.addr(), node_id, role, cluster_id)
+            .await
+    }
+
+    async fn channel_to(&self, addr: &str, node_id: &str, role: &str, cluster_id: &str) -> Channel {
         let (root, request) = (self.root(), Request::create().unwrap());
         let hour = Duration::from_secs(3600);
         let cert = root
             .sign(&request.csr_pem, node_id, role, cluster_id, hour)
             .unwrap();
         let live = tls::Live::new(&root.cert_pem, &cert, &request.key_pem).unwrap();
-        connect(&self.addr(), live.get().client.clone(), MANAGER)
+        connect(addr, live.get().client.clone(), MANAGER)
             .await
             .unwrap()
     }
