@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::{Clients, Limit, Strangers};
 use anyhow::{Context as _, Result, bail};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::task::{AbortHandle, JoinSet};
@@ -25,14 +26,25 @@ use crate::rekey;
 const SIGN_OF_LIFE: Duration = Duration::from_secs(4);
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 const LAST_RETRY: Duration = Duration::from_secs(8);
+const HANDSHAKES: Limit = Limit {
+    name: "mesh, handshakes",
+    per_source: 128,
+    total: 1024,
+};
+const HOSTS: Limit = Limit {
+    name: "mesh, hosts",
+    per_source: 4096,
+    total: 8192,
+};
 
 /// Serves hosts that connect to this one.
 pub async fn listen(node: Arc<Node>, listener: TcpListener) {
     let mut connections = JoinSet::new();
     let mut last_refused = None;
+    let (handshakes, hosts) = (Strangers::new(HANDSHAKES), Clients::new(HOSTS));
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+        let (stream, from) = tokio::select! {
+            accepted = admission::accept(|| listener.accept()) => accepted,
             Some(Ok((from, ended))) = connections.join_next() => {
                 let error: String = match ended {
                     Ok(()) => continue,
@@ -48,21 +60,18 @@ pub async fn listen(node: Arc<Node>, listener: TcpListener) {
                 continue;
             }
         };
-        let (stream, from) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                warn!(%error, "cannot accept a connection of a mesh host");
-                sleep(FIRST_RETRY).await;
-                continue;
-            }
-        };
-        let node = node.clone();
+        let (node, handshakes, hosts) = (node.clone(), handshakes.clone(), hosts.clone());
         connections.spawn(async move {
             // The listener sees IPv4 addresses as IPv6 ones.
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             let served = async {
                 let has_old_hosts = node.records().has_old_hosts();
-                let connection = Connection::accept(stream, &node.tls, has_old_hosts).await?;
+                let accept = Connection::accept(stream, &node.tls, has_old_hosts);
+                // The handshake has a timeout of its own.
+                let connection = handshakes.run(from.into(), Duration::MAX, accept).await??;
+                let Some(_permit) = hosts.admit(from.into()) else {
+                    bail!("too many connections");
+                };
                 serve(&node, connection, from).await
             };
             (from.ip(), served.await)
