@@ -191,8 +191,7 @@ impl Applied {
         Ok(Self {
             last: stored.last,
             lossy: stored.lossy || store.encoded_len() != encoded.store.len(),
-            state: State::from_snapshot(index, store)
-                .map_err(|error| invalid(error.to_string()))?,
+            state: State::from_snapshot(index, store),
             members: members.map(|member| (member.raft_id, member)).collect(),
             removed: membership.removed.into_iter().collect(),
         })

@@ -7,8 +7,7 @@ mod replace_key;
 mod rows;
 mod snapshots;
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -16,11 +15,13 @@ use raft::eraftpb::{Entry, HardState};
 use redb::ReadableTable;
 use store::{Database, Format, Options};
 
-use self::rows::{CHECK, HARD_STATE, LOG, META, PURGED, RAFT_ID, SNAPSHOTS, join, storage};
+use self::rows::{CHECK, HARD_STATE, PURGED, SNAPSHOTS, join};
 use crate::error::Error;
 use crate::key::{Cipher, Key};
 
-pub use self::rows::{closed, from_bytes, to_bytes};
+pub use self::rows::{LOG, META, RAFT_ID, closed, from_bytes, storage, to_bytes};
+
+pub const FILE: &str = "store.redb";
 
 pub const OPTIONS: Options = Options {
     format: Format::FIRST,
@@ -99,13 +100,10 @@ struct Open {
 impl Disk {
     /// Opens the file in `dir`, or creates it.
     pub fn open(dir: &Path, key: &Key) -> Result<Self, Error> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
+        store::create_dirs(dir, 0o700)
             .and_then(|()| std::fs::set_permissions(dir, PermissionsExt::from_mode(0o700)))
             .map_err(|error| Error::Storage(format!("create {}: {error}", dir.display())))?;
-        Self::on(Database::open(&dir.join("store.redb"), OPTIONS), key)
+        Self::on(Database::open(&dir.join(FILE), OPTIONS), key)
     }
 
     pub fn on(database: Result<Database, store::Error>, key: &Key) -> Result<Self, Error> {
@@ -226,6 +224,6 @@ impl Disk {
     }
 }
 
-fn open_file(dir: &Path) -> Result<Database, Error> {
-    Database::open(&dir.join("store.redb"), OPTIONS).map_err(storage)
+pub fn open_file(dir: &Path) -> Result<Database, Error> {
+    Database::open(&dir.join(FILE), OPTIONS).map_err(storage)
 }

@@ -108,6 +108,7 @@ impl Runner {
     ) -> Result<(Self, Arc<Shared>, watch::Receiver<Status>), Error> {
         let keys = Arc::new(Keys::new(&member.keys)?);
         let log = Log::new(external.store.clone(), &member.cluster_id, keys.clone())?;
+        log.check_format().await?;
         if let Some(first) = first {
             let change = MemberChange::Add(first).encode(0);
             log.append(1, EntryType::EntryConfChange, change).await?;

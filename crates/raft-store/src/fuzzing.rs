@@ -20,7 +20,7 @@ pub fn message(bytes: &[u8]) -> Result<(), Error> {
 
 /// Returns the state in a snapshot, and the snapshot of that state.
 pub fn snapshot(store: pb::StoreSnapshot) -> Result<(State, pb::StoreSnapshot), Error> {
-    let state = State::from_snapshot(1, store)?;
+    let state = State::from_snapshot(1, store);
     let mut encoded = Vec::new();
     state.encode(Vec::new(), &mut |part| {
         encoded.extend_from_slice(part);

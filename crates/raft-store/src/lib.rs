@@ -32,6 +32,7 @@ mod log;
 mod message;
 mod object;
 mod objects;
+mod openraft;
 mod replica;
 mod runner;
 mod settings;

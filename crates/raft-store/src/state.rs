@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 use prost::Message as _;
 use swarm_wire::pb;
 
@@ -28,8 +28,8 @@ pub struct State {
     pub resources: Objects<pb::Resource>,
     pub extensions: Objects<pb::Extension>,
     pub volumes: Objects<pb::Volume>,
-    /// Kind and name to id, for the kinds whose names are unique.
-    names: OrdMap<(Kind, String), String>,
+    /// Kind, name and id, for the kinds whose names are unique.
+    names: OrdSet<((Kind, String), String)>,
     /// Index of `tasks`: service id and task id.
     service_tasks: OrdSet<(Id, Id)>,
     /// Index of `tasks`: node id and task id.
@@ -89,14 +89,22 @@ impl State {
             .filter_map(|(_, task)| self.tasks.by_id(task))
     }
 
-    /// Stores an object; refuses it if another one of its kind has its name.
+    /// Stores an object; refuses to give it the name of another one of its kind.
     pub(crate) fn put(&mut self, object: &Object) -> Result<Option<Object>, Error> {
-        let keys = IndexKeys::of(object);
-        if let Some(name) = &keys.name
-            && self.names.get(name).is_some_and(|id| id != object.id())
-        {
-            return Err(Error::NameConflict);
+        if let Some(name) = object.unique_name() {
+            let name = (object.kind(), name);
+            let from_name = self.names.range((name.clone(), String::new())..);
+            let owners: Vec<_> = from_name.take_while(|(n, _)| *n == name).collect();
+            if !owners.is_empty() && owners.iter().all(|(_, id)| id != object.id()) {
+                return Err(Error::NameConflict);
+            }
         }
+        Ok(self.restore(object))
+    }
+
+    /// Stores an object whatever its name: release a3e5faf accepted names that differ only in case.
+    pub(crate) fn restore(&mut self, object: &Object) -> Option<Object> {
+        let keys = IndexKeys::of(object);
         let old = self.insert(object);
         let old_keys = old.as_ref().map(IndexKeys::of);
         // Most changes are of a task's state.
@@ -106,7 +114,7 @@ impl State {
             }
             self.index(object.id(), keys);
         }
-        Ok(old)
+        old
     }
 
     pub(crate) fn delete(&mut self, kind: Kind, id: &str) -> Option<Object> {
@@ -117,7 +125,7 @@ impl State {
 
     fn index(&mut self, id: &str, keys: IndexKeys) {
         if let Some(name) = keys.name {
-            self.names.insert(name, id.to_owned());
+            self.names.insert((name, id.to_owned()));
         }
         if let Some(service) = keys.service {
             self.service_tasks.insert((service, id.into()));
@@ -129,7 +137,7 @@ impl State {
 
     fn unindex(&mut self, id: &str, keys: IndexKeys) {
         if let Some(name) = keys.name {
-            self.names.remove(&name);
+            self.names.remove(&(name, id.to_owned()));
         }
         if let Some(service) = keys.service {
             self.service_tasks.remove(&(service, id.into()));
@@ -238,13 +246,10 @@ macro_rules! impl_state {
                 )*
                 emit(&part)
             }
-            pub(crate) fn from_snapshot(
-                version: u64,
-                snapshot: pb::StoreSnapshot,
-            ) -> Result<Self, Error> {
+            pub(crate) fn from_snapshot(version: u64, snapshot: pb::StoreSnapshot) -> Self {
                 let mut state = Self { version, ..Self::default() };
-                $(for object in snapshot.$map { state.put(&object.clone().into())?; })*
-                Ok(state)
+                $(for object in snapshot.$map { state.restore(&object.clone().into()); })*
+                state
             }
         }
     };

@@ -93,6 +93,7 @@ impl Store {
         key: &Key,
         start: Start,
     ) -> Result<(Self, mpsc::Receiver<Message>), Error> {
+        crate::openraft::migrate(dir, key)?;
         let disk = Disk::open(dir, key)?;
         let mut contacts = Vec::new();
         match &start {

@@ -68,6 +68,7 @@ impl LogCopy {
 
     /// Reads the store of a manager that is stopped.
     pub fn from_store(dir: &Path, key: &Key) -> Result<Self, Error> {
+        crate::openraft::migrate(dir, key)?;
         let disk = Disk::open(dir, key)?;
         let snapshot = disk.snapshot()?;
         let first = snapshot.as_ref().map_or(1, |s| s.last.index + 1);

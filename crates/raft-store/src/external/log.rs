@@ -19,6 +19,9 @@ use crate::applied::Shared;
 use crate::error::Error;
 use crate::external::keys::Keys;
 
+/// The layout of a swarm's directory, in its key `format`. A directory without that key has format 1.
+const FORMAT: &str = "1";
+
 /// Entries in one directory, which are read together. The largest entries have 1 MiB.
 const DIRECTORY: u64 = 32;
 
@@ -48,6 +51,29 @@ impl Log {
             snapshot: AtomicU64::new(0),
             is_down: AtomicBool::new(false),
         })
+    }
+
+    /// Refuses a directory in another format, and stores the number where it is missing.
+    pub async fn check_format(&self) -> Result<(), Error> {
+        let key = format!("{}/format", self.root);
+        match self.get(&key).await? {
+            Some(found) if found == FORMAT.as_bytes() => Ok(()),
+            Some(found) => Err(Error::Storage(format!(
+                "the swarm's directory in the store has format {}, but this version of Pontoon reads \
+                 format {FORMAT}: upgrade to the version that wrote it",
+                found.escape_ascii()
+            ))),
+            None => {
+                let put = || {
+                    self.store
+                        .put(&key, FORMAT.as_bytes(), Expected::Absent, None)
+                };
+                match self.request(put).await {
+                    Ok(_) | Err(kv::Error::Conflict) => Ok(()),
+                    Err(error) => Err(failed(error)),
+                }
+            }
+        }
     }
 
     /// Index of the last entry that is applied here.

@@ -388,3 +388,19 @@ async fn late_write_to_a_deleted_part_of_the_log_does_not_count() {
     second.create("next").await.unwrap();
     assert_eq!(first.ids().await.len(), ids.len() + 1);
 }
+
+#[tokio::test]
+async fn directory_in_a_newer_format_is_refused() {
+    let memory = Memory::default();
+    let first = open(memory.another_host(), 1, 7, true).await.unwrap();
+    first.store.close().await;
+    let format = memory.get("cluster/format").await.unwrap().unwrap();
+    assert_eq!(format.value, b"1");
+    let newer = memory.put("cluster/format", b"2", kv::Expected::Anything, None);
+    newer.await.unwrap();
+    let error = open(memory.another_host(), 1, 7, false)
+        .await
+        .err()
+        .unwrap();
+    assert!(error.to_string().contains("format 2"), "{error}");
+}
