@@ -1,3 +1,4 @@
+use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::path::{Path, PathBuf};
 
 /// Why a file could not be opened, read or written.
@@ -54,6 +55,10 @@ impl<E: Into<redb::Error>> From<E> for Problem {
         match error.into() {
             redb::Error::DatabaseAlreadyOpen => Self::InUse,
             redb::Error::Corrupted(reason) => Self::Damaged(reason),
+            // The header is not redb's, or names pages beyond the end.
+            redb::Error::Io(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
+                Self::Damaged(error.to_string())
+            }
             // redb 4 has no code to upgrade such a file.
             redb::Error::UpgradeRequired(format) => Self::RedbFormat(format),
             other => Self::Other(other),

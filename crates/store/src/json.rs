@@ -82,7 +82,8 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Adds to `new` the fields of `stored` that `T` does not have, at any depth. Both are JSON.
+/// Adds to `new` the fields of `stored` that `T` does not have, at any depth. Both are JSON of a
+/// struct or a tuple.
 pub fn keep_unknown<T: Serialize + DeserializeOwned>(new: Vec<u8>, stored: &[u8]) -> Vec<u8> {
     let known_part =
         |bytes: &[u8]| serde_json::to_value(serde_json::from_slice::<T>(bytes).ok()?).ok();
@@ -96,7 +97,13 @@ pub fn keep_unknown<T: Serialize + DeserializeOwned>(new: Vec<u8>, stored: &[u8]
             return None;
         }
         let mut merged: Value = serde_json::from_slice(&new).ok()?;
-        copy_unknown(&stored, &known, &mut merged);
+        if let Value::Array(parts) = &mut merged {
+            for (place, part) in parts.iter_mut().enumerate() {
+                copy_unknown(&stored[place], &known[place], part);
+            }
+        } else {
+            copy_unknown(&stored, &known, &mut merged);
+        }
         let merged = serde_json::to_vec(&merged).ok()?;
         // The former name of a renamed field looks unknown, too, but would change the meaning.
         (known_part(&merged)? == known_part(&new)?).then_some(merged)

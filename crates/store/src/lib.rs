@@ -23,15 +23,17 @@ use std::fmt::Display;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
-use redb::{ReadTransaction, ReadableDatabase, ReadableTable, TableError, WriteTransaction};
+use redb::{ReadTransaction, ReadableDatabase, TableError, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use error::{Error, Problem};
 pub use files::{Survives, create_dirs, remove_file, rename, replace_file, sync_parent};
 pub use format::{Format, rewrite_json};
+pub use redb::ReadableTable;
 pub use table::Table;
 
 /// How to open a file.
@@ -87,10 +89,13 @@ impl Database {
     /// Verifies the checksums of the whole file and goes back to the last intact commit if the latest one is torn.
     pub fn verify(&mut self) -> Result<(), Error> {
         let redb = self.redb.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let checked = redb.as_mut().map(redb::Database::check_integrity);
-        checked
-            .transpose()
-            .map_err(|e| Error::new(&self.file, e.into()))?;
+        let check = || {
+            Ok(redb
+                .as_mut()
+                .map(redb::Database::check_integrity)
+                .transpose()?)
+        };
+        panic_is_damage(check).map_err(|problem| Error::new(&self.file, problem))?;
         Ok(())
     }
 
@@ -217,9 +222,17 @@ fn on_backend(
 ) -> Result<redb::Database, Problem> {
     let mut builder = redb::Builder::new();
     builder.set_cache_size(options.cache);
-    let redb = builder.create_with_backend(storage)?;
-    options.format.check_or_migrate(&redb)?;
-    Ok(redb)
+    panic_is_damage(|| {
+        let redb = builder.create_with_backend(storage)?;
+        options.format.check_or_migrate(&redb)?;
+        Ok(redb)
+    })
+}
+
+/// redb trusts a file that is marked as closed, and panics on a page that never reached the disk.
+fn panic_is_damage<T>(f: impl FnOnce() -> Result<T, Problem>) -> Result<T, Problem> {
+    let damaged = |_| Err(Problem::Damaged("a page is invalid".into()));
+    catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(damaged)
 }
 
 fn open_private(path: &Path) -> io::Result<File> {

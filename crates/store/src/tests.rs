@@ -142,3 +142,36 @@ fn files_that_redb_cannot_open_are_left_alone() {
     assert!(matches!(error.problem, Problem::Damaged(_)), "{error}");
     assert_eq!(std::fs::read(&path).unwrap(), torn);
 }
+
+/// A power cut can leave any part of a file that was never synced.
+#[test]
+fn file_with_missing_pages_opens_or_counts_as_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("zoo.redb");
+    let options = Options {
+        synced: false,
+        ..Options::default()
+    };
+    let database = Database::open(&path, options).unwrap();
+    database.set_json(ANIMALS, "cat", Some(&4)).unwrap();
+    let while_open = std::fs::read(&path).unwrap();
+    drop(database);
+    let mut damaged = 0;
+    for intact in [while_open, std::fs::read(&path).unwrap()] {
+        let pages = intact.chunks(4096).enumerate();
+        for (number, _) in pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0)) {
+            let mut zeroed = intact.clone();
+            zeroed[number * 4096..][..4096].fill(0);
+            for torn in [&zeroed[..], &intact[..number * 4096 + 100]] {
+                std::fs::write(&path, torn).unwrap();
+                let opened = Database::open(&path, options);
+                match opened.and_then(|mut file| file.verify().and_then(|()| read(&file))) {
+                    Ok(_) => {}
+                    Err(error) if matches!(error.problem, Problem::Damaged(_)) => damaged += 1,
+                    Err(error) => panic!("page {number}: {error}"),
+                }
+            }
+        }
+    }
+    assert!(damaged > 2);
+}
