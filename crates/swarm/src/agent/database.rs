@@ -4,7 +4,6 @@
 //! the task again with its next complete set, and the task's controller adopts the existing container.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use prost::Message;
@@ -41,10 +40,7 @@ impl Database {
     /// Fails if any entry cannot be read: nobody would stop the container of a task that was skipped.
     pub fn open(dir: &Path) -> Result<(Self, Vec<pb::Task>, JoinHandle<()>), Error> {
         let dir = dir.join("worker");
-        let created = std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir);
+        let created = store::create_dirs(&dir, 0o700);
         created.map_err(|e| Error::Other(format!("create {}: {e}", dir.display())))?;
         let open = || {
             let database = store::Database::open(&dir.join("tasks.db"), Options::default())?;

@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use store::Survives;
 
 use super::error::Error;
 use super::key_file::NodeKey;
@@ -23,8 +25,8 @@ pub(super) struct Stored {
 pub(super) fn load(dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<Stored>, Error> {
     let certificates = dir.join("certificates");
     let (root, cert) = (certificates.join(ROOT), certificates.join(CERT));
-    let (Some(root_pem), Some(cert_pem), Some((key, lock))) =
-        (read(&root)?, read(&cert)?, read_key(dir, unlock)?)
+    let (Some((key, lock)), Some(root_pem), Some(cert_pem)) =
+        (read_key(dir, unlock)?, read(&root)?, read(&cert)?)
     else {
         return Ok(None);
     };
@@ -36,7 +38,8 @@ pub(super) fn load(dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<Stor
     }))
 }
 
-/// Writes the key last, so that the other files exist when the key does.
+/// Replaces all three files, or none: a new certificate is useless with the former key. They are
+/// written under other names first, the key last, and count once that one exists.
 pub(super) fn save(
     dir: &Path,
     root: &[u8],
@@ -46,17 +49,44 @@ pub(super) fn save(
 ) -> Result<(), Error> {
     let certificates = dir.join("certificates");
     store::create_dirs(&certificates, 0o700).map_err(|error| failed(&certificates, &error))?;
-    for (name, bytes) in [(ROOT, root), (CERT, cert)] {
-        write(&certificates.join(name), bytes, 0o644)?;
+    finish_saving(&certificates)?;
+    let key = key.encode(lock)?;
+    for (name, bytes, mode) in [
+        (ROOT, root, 0o644),
+        (CERT, cert, 0o644),
+        (KEY, key.as_bytes(), 0o600),
+    ] {
+        write(&staged(&certificates, name), bytes, mode)?;
     }
-    write_key(dir, key, lock)
+    finish_saving(&certificates)
+}
+
+fn staged(certificates: &Path, name: &str) -> PathBuf {
+    certificates.join(format!("{name}.next"))
+}
+
+/// Gives the files of the last [`save`] their names, if it wrote all of them.
+fn finish_saving(certificates: &Path) -> Result<(), Error> {
+    if !staged(certificates, KEY).exists() {
+        return Ok(());
+    }
+    for name in [ROOT, CERT, KEY] {
+        let path = certificates.join(name);
+        match store::rename(&staged(certificates, name), &path, Survives::PowerCut) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(&path, &error)),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn read_key(
     dir: &Path,
     unlock: Option<&UnlockKey>,
 ) -> Result<Option<(NodeKey, Lock)>, Error> {
-    let stored = read(&dir.join("certificates").join(KEY))?;
+    let certificates = dir.join("certificates");
+    finish_saving(&certificates)?;
+    let stored = read(&certificates.join(KEY))?;
     stored
         .map(|bytes| NodeKey::decode(&bytes, unlock))
         .transpose()
@@ -77,7 +107,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
 
 /// Replaces a file atomically.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
-    let written = store::replace_file(path, bytes, mode, store::Survives::PowerCut);
+    let written = store::replace_file(path, bytes, mode, Survives::PowerCut);
     written.map_err(|error| failed(path, &error))
 }
 
@@ -91,6 +121,31 @@ mod tests {
 
     use super::*;
     use crate::ca::root::Request;
+
+    #[test]
+    fn certificate_and_key_match_wherever_saving_is_interrupted() {
+        let key = || NodeKey::from_pem(&Request::create().unwrap().key_pem).unwrap();
+        let (old, new) = (key(), key());
+        // A directory in a file's place stops `save` at that step.
+        for name in [ROOT, CERT, KEY] {
+            for obstacle in [name.to_owned(), format!("{name}.next.tmp")] {
+                let dir = tempfile::tempdir().unwrap();
+                save(dir.path(), b"old", b"old", &old, &Lock::default()).unwrap();
+                let path = dir.path().join("certificates").join(&obstacle);
+                let replaced = fs::read(&path).and_then(|old| fs::remove_file(&path).map(|()| old));
+                fs::create_dir(&path).unwrap();
+                assert!(save(dir.path(), b"new", b"new", &new, &Lock::default()).is_err());
+                fs::remove_dir(&path).unwrap();
+                let (text, key) = match replaced {
+                    Ok(old) => fs::write(&path, old).map(|()| (b"new", &new)).unwrap(),
+                    Err(_) => (b"old", &old),
+                };
+                let stored = load(dir.path(), None).unwrap().unwrap();
+                let found = (&*stored.root_pem, &*stored.cert_pem, stored.key.to_pem());
+                assert_eq!(found, (&text[..], &text[..], key.to_pem()), "{obstacle}");
+            }
+        }
+    }
 
     #[test]
     fn files_have_docker_s_modes_and_are_read_back() {

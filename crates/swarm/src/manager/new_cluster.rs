@@ -2,8 +2,6 @@
 //! leader creates.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -83,10 +81,7 @@ pub(super) async fn create(config: &Config, init: &Init) -> Result<Identity, Err
 }
 
 fn create_private_dir(dir: &Path) -> Result<(), Error> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
+    store::create_dirs(dir, 0o700)
         .map_err(|error| Error::Other(format!("{}: {error}", dir.display())))
 }
 

@@ -54,8 +54,9 @@ pub(super) async fn open(
         keys: identity.shared_keys()?,
     };
     let opened = Store::open_external(external.clone(), member, first).await?;
-    fs::create_dir_all(&dir)
-        .and_then(|()| fs::write(&file, &external.location))
+    let location = external.location.as_bytes();
+    store::create_dirs(&dir, 0o700)
+        .and_then(|()| store::replace_file(&file, location, 0o600, store::Survives::PowerCut))
         .map_err(|error| Error::Other(format!("{}: {error}", file.display())))?;
     Ok(opened)
 }
