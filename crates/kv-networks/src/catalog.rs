@@ -10,6 +10,8 @@ use ipam::{Addresses, DefaultPool, Pools};
 use ipnet::IpNet;
 use kv::{Expected, Store};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use store::json;
 
 use crate::errors;
 
@@ -23,12 +25,44 @@ const ENCRYPTED: &str = "encrypted";
 const VXLAN_IDS: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// All networks by id.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Catalog(pub BTreeMap<String, SharedNetwork>);
+
+/// A network in the list. Each has its own format number: the list has no room for one.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct Stored(SharedNetwork);
+
+impl json::Record for Stored {
+    const FORMAT: u32 = 1;
+}
+
+/// Splits the list into the JSON of each network.
+fn split(list: &[u8]) -> serde_json::Result<BTreeMap<String, Vec<u8>>> {
+    let networks: BTreeMap<String, Value> = serde_json::from_slice(list)?;
+    let networks = networks.into_iter();
+    Ok(networks
+        .map(|(id, json)| (id, json.to_string().into_bytes()))
+        .collect())
+}
 
 impl Catalog {
     pub fn parse(value: &[u8]) -> Result<Self> {
-        serde_json::from_slice(value).map_err(|e| errors::unreadable(KEY, &e))
+        let decode = |(id, json): (String, Vec<u8>)| Ok((id, json::decode::<Stored>(&json)?.0));
+        let networks = split(value).and_then(|list| list.into_iter().map(decode).collect());
+        networks.map(Self).map_err(|e| errors::unreadable(KEY, &e))
+    }
+
+    /// Encodes the list that replaces the `stored` one, with the fields that newer hosts have added.
+    fn encode(&self, stored: &[u8]) -> serde_json::Result<Vec<u8>> {
+        let stored = split(stored)?;
+        let mut list = BTreeMap::<_, Value>::new();
+        for (id, network) in &self.0 {
+            let former = stored.get(id).map(Vec::as_slice);
+            let json = json::encode(&Stored(network.clone()), former)?;
+            list.insert(id, serde_json::from_slice(&json)?);
+        }
+        serde_json::to_vec(&list)
     }
 
     /// Returns the list with its version, 0 if there is none.
@@ -45,13 +79,13 @@ impl Catalog {
         change: impl Fn(&mut Self) -> Result<()>,
     ) -> Result<(u64, Self)> {
         loop {
-            let (version, mut catalog) = Self::read(store).await?;
-            change(&mut catalog)?;
-            let value = serde_json::to_vec(&catalog).map_err(Error::system)?;
-            let expected = match version {
-                0 => Expected::Absent,
-                version => Expected::Version(version),
+            let (expected, stored) = match store.get(KEY).await.map_err(errors::from_store)? {
+                Some(entry) => (Expected::Version(entry.version), entry.value),
+                None => (Expected::Absent, b"{}".to_vec()),
             };
+            let mut catalog = Self::parse(&stored)?;
+            change(&mut catalog)?;
+            let value = catalog.encode(&stored).map_err(Error::system)?;
             match store.put(KEY, &value, expected, None).await {
                 Ok(version) => return Ok((version, catalog)),
                 Err(kv::Error::Conflict) => {}

@@ -31,6 +31,10 @@ struct Record {
     names: Option<NameRecord>,
 }
 
+impl store::json::Record for Record {
+    const FORMAT: u32 = 1;
+}
+
 pub struct Exchange {
     store: Arc<dyn Store>,
     host: Host,
@@ -99,7 +103,7 @@ impl Exchange {
                     peer: Peer::container(addresses, endpoint.mac, self.host.address),
                     names: endpoint.record.clone(),
                 };
-                let value = serde_json::to_vec(&record).unwrap_or_default();
+                let value = store::json::encode(&record, None).unwrap_or_default();
                 records.insert(format!("{DIRECTORY}/{network}/{id}"), value);
             }
         }
@@ -166,7 +170,7 @@ impl PeerExchange for Exchange {
 }
 
 fn read(entry: &Entry) -> Option<Record> {
-    serde_json::from_slice(&entry.value).ok()
+    store::json::decode(&entry.value).ok()
 }
 
 /// Reports the endpoints of a network that other hosts have.

@@ -18,6 +18,10 @@ pub struct Host {
     pub address: IpAddr,
 }
 
+impl store::json::Record for Host {
+    const FORMAT: u32 = 1;
+}
+
 /// The directory of all hosts.
 #[derive(Clone)]
 pub struct Hosts {
@@ -67,7 +71,7 @@ impl Hosts {
                 )));
             }
         }
-        let value = serde_json::to_vec(host).unwrap_or_default();
+        let value = store::json::encode(host, None).unwrap_or_default();
         let put = self.store.put(&key, &value, expected, Some(lease)).await;
         put.map(drop).map_err(errors::from_store)
     }
@@ -76,5 +80,5 @@ impl Hosts {
 /// A host and its name.
 pub fn read(entry: &Entry) -> Option<(String, Host)> {
     let name = entry.key.rsplit('/').next()?.to_owned();
-    Some((name, serde_json::from_slice(&entry.value).ok()?))
+    Some((name, store::json::decode(&entry.value).ok()?))
 }

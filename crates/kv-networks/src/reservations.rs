@@ -25,6 +25,10 @@ pub struct Reservation {
     pub container: String,
 }
 
+impl store::json::Record for Reservation {
+    const FORMAT: u32 = 1;
+}
+
 /// Network and address.
 type Place = (String, IpAddr);
 
@@ -67,7 +71,7 @@ impl Reservations {
             host: self.host.clone(),
             container: container.to_owned(),
         };
-        let value = serde_json::to_vec(&value).map_err(Error::system)?;
+        let value = store::json::encode(&value, None).map_err(Error::system)?;
         match self
             .hosts
             .store
@@ -216,7 +220,7 @@ fn place(key: &str) -> Option<Place> {
 }
 
 fn read(entry: &Entry) -> Option<Reservation> {
-    serde_json::from_slice(&entry.value).ok()
+    store::json::decode(&entry.value).ok()
 }
 
 pub fn is_abandoned(entry: &Entry, present: &BTreeSet<String>) -> bool {

@@ -353,3 +353,33 @@ fn networks_get_subnets_and_vnis_of_their_own() {
     assert!(refused.message.contains("cannot be encrypted"), "{refused}");
     assert_eq!(catalog.0.len(), 3);
 }
+
+#[tokio::test]
+async fn list_of_networks_keeps_the_fields_of_newer_hosts_and_refuses_their_formats() {
+    let store = Memory::default();
+    let mut newer = serde_json::to_value(network("10.9.0.0/24")).unwrap();
+    newer["subnets"][0]["policy"] = "deny".into();
+    let put = async |network: &serde_json::Value| {
+        let list = serde_json::json!({"net": network}).to_string();
+        let put = store.put("networks/all", list.as_bytes(), Expected::Anything, None);
+        put.await.unwrap();
+    };
+    let add = |id| {
+        Catalog::update(&store, move |list| {
+            list.add(id, id, &CreateOptions::default())
+        })
+    };
+    put(&newer).await;
+    add("second").await.unwrap();
+    let list = store.get("networks/all").await.unwrap().unwrap().value;
+    let json: serde_json::Value = serde_json::from_slice(&list).unwrap();
+    assert_eq!(json["net"]["subnets"][0]["policy"], "deny");
+    // As release 16a60e5 reads it.
+    let networks: BTreeMap<String, SharedNetwork> = serde_json::from_slice(&list).unwrap();
+    assert_eq!(networks.len(), 2);
+
+    newer["pontoon_format"] = 2.into();
+    put(&newer).await;
+    let error = add("third").await.unwrap_err();
+    assert!(error.message.contains("format 2"), "{error}");
+}
