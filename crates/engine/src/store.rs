@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use engine_types::{Error, Result};
-use store::{Database, Options, Table};
+use store::{Database, Options, ReadableTable as _, Table};
 use tokio::sync::oneshot;
 
 use crate::error::Doing;
@@ -115,10 +115,17 @@ fn commit(database: &Database, jobs: &[Job]) -> std::result::Result<(), store::E
     database.write(|transaction| {
         for write in jobs.iter().flat_map(|job| &job.writes) {
             let mut table = transaction.open_table(write.table.definition())?;
-            match &write.value {
-                Some(value) => table.insert(write.key.as_str(), value.as_slice())?,
-                None => table.remove(write.key.as_str())?,
+            let key = write.key.as_str();
+            let Some(value) = write.value.clone() else {
+                table.remove(key)?;
+                continue;
             };
+            let value = match (write.table, table.get(key)?) {
+                (CONTAINERS, Some(stored)) => Record::keep_unknown(value, stored.value()),
+                (IMAGES, Some(stored)) => store::json::keep_unknown::<Image>(value, stored.value()),
+                _ => value,
+            };
+            table.insert(key, value.as_slice())?;
         }
         Ok(())
     })

@@ -1,8 +1,6 @@
 //! This host's WireGuard key, in a file that only root can read.
 
-use std::fs::OpenOptions;
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use aws_lc_rs::agreement::{PrivateKey, X25519};
@@ -19,20 +17,14 @@ pub struct KeyPair {
 impl KeyPair {
     /// Reads the key, or creates one if there is no file.
     pub fn load(file: &Path) -> std::io::Result<Self> {
-        let mut text = String::new();
-        match OpenOptions::new().read(true).open(file) {
-            Ok(mut file) => drop(file.read_to_string(&mut text)?),
+        let text = match std::fs::read_to_string(file) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                text = STANDARD.encode(rand::random::<[u8; 32]>());
-                let mut file = OpenOptions::new()
-                    .write(true)
-                    .create_new(true)
-                    .mode(0o600)
-                    .open(file)?;
-                file.write_all(text.as_bytes())?;
+                let text = STANDARD.encode(rand::random::<[u8; 32]>());
+                store::replace_file(file, text.as_bytes(), 0o600, store::Survives::PowerCut)?;
+                text
             }
-            Err(error) => return Err(error),
-        }
+            read => read?,
+        };
         let private = parse(&text).and_then(Self::new);
         private.ok_or_else(|| {
             std::io::Error::new(ErrorKind::InvalidData, "the file has no WireGuard key")

@@ -82,7 +82,7 @@ pub fn engine_id(data_root: &Path) -> io::Result<String> {
         _ => {
             let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
             let id = id.trim().to_owned();
-            std::fs::write(&path, &id)?;
+            store::replace_file(&path, id.as_bytes(), 0o600, store::Survives::PowerCut)?;
             Ok(id)
         }
     }

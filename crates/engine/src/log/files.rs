@@ -132,8 +132,12 @@ impl LogFiles {
         ignore(ErrorKind::NotFound, std::fs::remove_file(&unfinished))?;
         let mut to = GzEncoder::new(create(&unfinished)?, Compression::fast());
         copy(&mut from, &mut to)?;
-        to.finish()?;
-        std::fs::rename(&unfinished, self.compressed(number))?;
+        to.finish()?.sync_data()?;
+        store::rename(
+            &unfinished,
+            &self.compressed(number),
+            store::Survives::PowerCut,
+        )?;
         // It may have been deleted for its age. Then the next call of `tidy` deletes the compressed one.
         ignore(ErrorKind::NotFound, std::fs::remove_file(&path))
     }

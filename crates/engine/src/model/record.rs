@@ -105,6 +105,11 @@ impl Record {
         serde_json::to_vec(&(record, ports))
     }
 
+    /// Adds to an encoded record the fields that a newer version has put into the `stored` one.
+    pub fn keep_unknown(encoded: Vec<u8>, stored: &[u8]) -> Vec<u8> {
+        store::json::keep_unknown::<(Self, StoredPorts)>(encoded, stored)
+    }
+
     /// Reads a record. Older versions stored each port on its own, inside the record.
     pub fn decode(bytes: &[u8]) -> serde_json::Result<Self> {
         if bytes.starts_with(b"{") {

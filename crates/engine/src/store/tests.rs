@@ -97,3 +97,33 @@ fn unreadable_entry_is_an_error_that_names_it() {
         }
     }
 }
+
+#[tokio::test]
+async fn fields_of_a_newer_version_are_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("engine.redb");
+    let open = || Database::open(&path, Options::default()).unwrap();
+    let newer = json!([
+        {"name": "old", "state": {"checkpoint": 7}},
+        {"exposed": null, "bindings": null},
+    ]);
+    open().set_json(CONTAINERS, "c", Some(&newer)).unwrap();
+    let (store, mut loaded) = Store::open(&path).unwrap();
+    let (key, mut record) = loaded.containers.remove(0);
+    record.name = "new".into();
+    let write = Write {
+        table: CONTAINERS,
+        key,
+        value: Some(record.encode().unwrap()),
+    };
+    store.write(vec![write]).await.unwrap();
+    store.close().await.unwrap();
+    let (_, stored): (_, Value) = open()
+        .entries(CONTAINERS)
+        .unwrap()
+        .json()
+        .unwrap()
+        .remove(0);
+    assert_eq!(stored[0]["name"], "new");
+    assert_eq!(stored[0]["state"]["checkpoint"], 7);
+}

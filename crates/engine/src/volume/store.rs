@@ -8,8 +8,7 @@
 //! Nothing else is stored about volumes. Their users are found in the containers' records.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -112,16 +111,15 @@ impl Volumes {
         }
         let what = format!("create volume {name}");
         let folder = self.dir.join(&name);
-        std::fs::create_dir_all(&folder).doing(&what)?;
+        store::create_dirs(&folder, 0o701).doing(&what)?;
         set_mode(&folder, 0o701)?;
         let write = |file_name: &str, text: &[u8]| {
-            let mut file = std::fs::OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(folder.join(file_name))?;
-            file.write_all(text)
+            store::replace_file(
+                &folder.join(file_name),
+                text,
+                0o600,
+                store::Survives::PowerCut,
+            )
         };
         for (map, file_name) in [(&labels, LABELS), (options, OPTIONS)] {
             if !map.is_empty() {
@@ -132,7 +130,7 @@ impl Volumes {
         // This comes last, because a folder with neither of the two is no volume.
         if driver == LOCAL {
             let data = self.data(&name);
-            std::fs::create_dir_all(&data).doing(&what)?;
+            store::create_dirs(&data, 0o755).doing(&what)?;
             set_mode(&data, 0o755)?;
         } else {
             write(DRIVER, driver.as_bytes()).doing(&what)?;
