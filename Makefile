@@ -1,11 +1,13 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo test deb vm vm-bench bench scale fuzz fix build deny setup
+.PHONY: help demo test upgrade-test fixtures deb vm vm-bench bench scale fuzz fix build deny setup
 
 help:
 	@echo "make demo    a lab of three hosts, the walkthrough, a ping across hosts"
 	@echo "make test    formatting, lints and every test; writes nothing to the tree"
+	@echo "make upgrade-test FROM=<commit>  upgrades running swarms, a mesh and a store cluster from that release, host by host"
+	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
 	@echo "make deb     Debian packages in target/debian"
 	@echo "make vm      the tests of what this kernel may lack, in a virtual machine that has it (Debian, some minutes)"
 	@echo "make vm-bench  there, services and encrypted networks against Docker's with its IPVS and ESP, as ratios (a quarter of an hour; wants a quiet machine)"
@@ -31,6 +33,14 @@ test:
 	cargo clippy --workspace --all-targets -- -D warnings
 	cargo nextest run --workspace --no-fail-fast
 	PONTOON_E2E_FLAGS=--fast-path=off PONTOON_OLD_TUN=1 cargo nextest run --workspace --no-fail-fast --profile other-paths
+
+upgrade-test:
+	@scripts/setup test
+	scripts/with-release '$(FROM)' rolling_upgrade
+
+fixtures:
+	@scripts/setup test
+	scripts/with-release '$(FROM)' fixtures
 
 deb: build
 	@scripts/setup deb

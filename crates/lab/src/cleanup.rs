@@ -70,12 +70,8 @@ pub(crate) fn unmount_below(dir: &Path) {
     }
 }
 
-pub(crate) fn kill_all(mark: &str, netns: &Path, cgroup: &str) -> Result<()> {
-    Scope::new(mark, netns, cgroup).kill()
-}
-
 /// Identifies a lab's processes: by a mark in their environment, their cgroup, or their network namespace.
-struct Scope {
+pub(crate) struct Scope {
     mark: String,
     cgroup: String,
     /// Mount points of network namespaces, by the namespace's number.
@@ -88,7 +84,7 @@ impl Scope {
     }
 
     /// `namespaces`: a mounted namespace, or a directory of several.
-    fn new(mark: &str, namespaces: &Path, cgroup: &str) -> Self {
+    pub fn new(mark: &str, namespaces: &Path, cgroup: &str) -> Self {
         let mounted = mounts::below(namespaces);
         let mut namespaces: BTreeMap<_, _> = mounted
             .into_iter()
@@ -117,8 +113,13 @@ impl Scope {
         })
     }
 
+    pub fn stop(&self) {
+        self.processes()
+            .for_each(|process| process.signal(Signal::STOP));
+    }
+
     /// Repeats until there are none, because they may fork meanwhile.
-    fn kill(&self) -> Result<()> {
+    pub fn kill(&self) -> Result<()> {
         let sockets = self.namespaces.values().flat_map(|at| foreign_sockets(at));
         let sockets: Vec<PathBuf> = sockets.collect();
         let quiet = process::wait_until(KILL, || {

@@ -134,11 +134,14 @@ fn start(host: &Host, argv: Vec<String>) -> Result<()> {
     // Each host has a name of its own, as the nodes of a swarm have.
     let mut scene = "echo \"$0\" >/proc/sys/kernel/hostname && ".to_string();
     command.arg("--uts");
-    let resolv_conf = host.resolv_conf();
-    if resolv_conf.exists() {
-        command.arg("--mount");
-        let file = resolv_conf.display();
-        scene += &format!("mount --bind {file} /etc/resolv.conf && ");
+    for (file, at) in [
+        (host.resolv_conf(), "/etc/resolv.conf"),
+        (host.boot_id(), "/proc/sys/kernel/random/boot_id"),
+    ] {
+        if file.exists() {
+            command.arg("--mount");
+            scene += &format!("mount --bind {} {at} && ", file.display());
+        }
     }
     let child = command
         .args(["--", "sh", "-c", &(scene + "exec \"$@\"")])

@@ -111,11 +111,20 @@ impl Host {
         Ok(())
     }
 
-    /// Simulates a power cut: kills all processes of the host and removes its mounts and files in memory (`/run`). Its disk and
-    /// network link remain.
+    /// Simulates a power cut: kills all processes of the host and removes its mounts and files in memory (`/run`). Its
+    /// network link remains. Only with [`Self::add_disk`] does it lose what was not synced.
     pub fn power_off(&self) -> Result<()> {
-        cleanup::kill_all(&self.mark(), &self.netns(), &self.cgroup())?;
+        let processes = cleanup::Scope::new(&self.mark(), &self.netns(), &self.cgroup());
+        // Not after they have ended: unmounting a container's files syncs the disk.
+        let copy = self.disk().exists().then(|| {
+            processes.stop();
+            self.copy_disk()
+        });
+        processes.kill()?;
         cleanup::unmount_below(&self.dir());
+        if let Some(copy) = copy {
+            self.boot_from(copy?)?;
+        }
         std::fs::remove_dir_all(self.dir().join("exec"))
             .with_context(|| format!("{}: empty the exec root", self.name))
     }

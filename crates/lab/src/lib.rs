@@ -24,6 +24,7 @@
 mod cgroup;
 mod cleanup;
 mod daemon;
+mod disk;
 mod host;
 mod image;
 mod mounts;

@@ -1,0 +1,108 @@
+//! Everything that `docker inspect` shows of a site, to compare it before and after an upgrade.
+
+use std::collections::BTreeSet;
+
+use lab::Host;
+use serde_json::Value;
+
+use crate::common::{Shell as _, eventually_eq};
+
+/// Values that change by themselves, or with the program.
+const CHANGING: &[&str] = &[
+    ".Version.Index",
+    ".UpdatedAt",
+    ".Peers.",
+    ".Description.Engine.",
+    ".LowerDir",
+];
+
+/// Values that change when a host boots, or that differ between the machines that run a lab.
+const CHANGING_AT_BOOT: &[&str] = &[
+    ".State.",
+    ".NetworkSettings.",
+    ".Containers.",
+    ".Description.",
+    ".CgroupParent",
+    ".OomKillDisable",
+    ".CgroupnsMode",
+    "container /site.",
+    "container /shop_api.",
+    "network app.Created",
+    "network shop_default.Created",
+    "network ingress.Created",
+    "network bridge.",
+];
+
+/// Returns one line for each value: `h1 container /web.Config.Image = "pages"`.
+pub fn describe(hosts: &[Host]) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for host in hosts {
+        let mut add = |name: &str, value: &Value| {
+            flatten(&format!("{} {name}", host.name), value, &mut |line| {
+                lines.insert(line.replace(host.dir().to_str().unwrap(), "HOST"));
+            });
+        };
+        let info = host.json("docker info -f '{{json .}}'");
+        add("id", &info["ID"]);
+        add("node", &info["Swarm"]["NodeID"]);
+        let mut kinds = vec!["container", "network", "volume", "image"];
+        if info["Swarm"]["ControlAvailable"] == true {
+            kinds.extend(["service", "node", "secret", "config"]);
+            let tokens = "docker swarm join-token -q worker; docker swarm join-token -q manager";
+            add("tokens", &host.sh(tokens).stdout.into());
+            add("swarm", &info["Swarm"]["Cluster"]);
+        }
+        for kind in kinds {
+            let all = if kind == "container" { "-a" } else { "" };
+            let line = format!("docker {kind} inspect $(docker {kind} ls -q {all} | sort -u)");
+            let objects = serde_json::from_str::<Vec<Value>>(&host.sh(&line).stdout);
+            for mut object in objects.unwrap_or_default() {
+                if let Some(Value::Array(mounts)) = object.get_mut("Mounts") {
+                    mounts.sort_by_key(|mount| mount["Destination"].to_string());
+                }
+                let name = ["Name", "Id", "ID"]
+                    .iter()
+                    .find_map(|key| object[key].as_str());
+                add(&format!("{kind} {}", name.unwrap()), &object);
+            }
+        }
+    }
+    lines
+}
+
+fn flatten(path: &str, value: &Value, line: &mut impl FnMut(String)) {
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                flatten(&format!("{path}.{name}"), value, line);
+            }
+        }
+        Value::Array(values) => {
+            for (index, value) in values.iter().enumerate() {
+                flatten(&format!("{path}.{index}"), value, line);
+            }
+        }
+        Value::Null => {}
+        value => line(format!("{path} = {value}")),
+    }
+}
+
+/// Waits until the hosts show every value of `before` again. New values do not count.
+pub fn assert_nothing_lost(before: &BTreeSet<String>, hosts: &[Host], rebooted: bool) {
+    let at_boot = if rebooted { CHANGING_AT_BOOT } else { &[] };
+    // Which manager leads is not stored.
+    let changing = [CHANGING, at_boot, &[".ManagerStatus.Leader"]].concat();
+    let is_constant = |line: &&String| !changing.iter().any(|part| line.contains(part));
+    assert!(
+        before.iter().filter(is_constant).count() > 100,
+        "{before:?}"
+    );
+    eventually_eq(45, Vec::new(), || {
+        let now = describe(hosts);
+        before
+            .difference(&now)
+            .filter(is_constant)
+            .cloned()
+            .collect()
+    });
+}

@@ -1,0 +1,109 @@
+//! Data roots that the releases wrote, opened by this version.
+//!
+//! `fixtures/RELEASE/SHARING.tar.gz` has the data root of each host, the keys of etcd, and what the
+//! release showed of its objects. `make fixtures FROM=RELEASE` writes them, once for each release.
+
+use std::path::{Path, PathBuf};
+
+use crate::common::{Shell as _, binary};
+use crate::description::{assert_nothing_lost, describe};
+use crate::site::{Sharing, Site, earlier_release};
+
+const TAR: &str = "tar --xattrs --xattrs-include=* --numeric-owner --sparse";
+
+fn archive(release: &str, sharing: Sharing) -> PathBuf {
+    let name = format!("tests/stored_data/fixtures/{release}/{sharing:?}.tar.gz");
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+}
+
+/// The directory with those of both hosts.
+fn lab_dir(site: &Site) -> PathBuf {
+    site.hosts[0].dir().parent().unwrap().to_owned()
+}
+
+fn opens(release: &str, sharing: Sharing) {
+    let site = Site::new(sharing);
+    let (dir, archive) = (lab_dir(&site), archive(release, sharing));
+    let (shown, archive) = (dir.display(), archive.display());
+    site.hosts[0].ok(&format!("{TAR} -C {shown} -xpf {archive}"));
+    if let Some(etcd) = &site.etcd {
+        let put = format!("curl -sSf {}/v3/kv/put -d", etcd.url());
+        etcd.host.ok(&format!(
+            "while read -r key; do {put} \"$key\" || exit; done <{shown}/etcd.json"
+        ));
+    }
+    site.on_both(site.starter(&binary()));
+    let before = std::fs::read_to_string(dir.join("objects.txt")).unwrap();
+    let before = before.lines().map(str::to_owned).collect();
+    assert_nothing_lost(&before, &site.hosts, true);
+    site.assert_works();
+    site.lab.assert_clean();
+}
+
+#[test]
+fn swarm_of_a3e5faf_opens() {
+    opens("a3e5faf", Sharing::Swarm);
+}
+
+#[test]
+fn swarm_of_16a60e5_opens() {
+    opens("16a60e5", Sharing::Swarm);
+}
+
+#[test]
+fn swarm_store_of_16a60e5_opens() {
+    opens("16a60e5", Sharing::SwarmStore);
+}
+
+#[test]
+fn mesh_of_16a60e5_opens() {
+    opens("16a60e5", Sharing::Mesh);
+}
+
+#[test]
+fn cluster_store_of_16a60e5_opens() {
+    opens("16a60e5", Sharing::ClusterStore);
+}
+
+fn write(sharing: Sharing) {
+    let site = Site::new(sharing);
+    site.on_both(site.starter(&earlier_release()));
+    site.fill();
+    let dir = lab_dir(&site);
+    let objects: Vec<_> = describe(&site.hosts).into_iter().collect();
+    std::fs::write(dir.join("objects.txt"), objects.join("\n")).unwrap();
+    for host in &site.hosts {
+        host.power_off().unwrap();
+    }
+    let mut files = "objects.txt h1/data h2/data".to_owned();
+    if let Some(etcd) = &site.etcd {
+        // Keys with a lease end with their hosts.
+        let keep = "jq -c '.kvs[] | select(.lease == null) | {key, value}'";
+        etcd.ctl(&format!(
+            "get --prefix '' -w json | {keep} >{}/etcd.json",
+            dir.display()
+        ));
+        files += " etcd.json";
+    }
+    let archive = archive(&std::env::var("PONTOON_RELEASE").unwrap(), sharing);
+    std::fs::create_dir_all(archive.parent().unwrap()).unwrap();
+    site.hosts[0].ok(&format!(
+        "{TAR} -C {} -czf {} {files}",
+        dir.display(),
+        archive.display()
+    ));
+}
+
+#[test]
+#[ignore = "`make fixtures` runs it"]
+fn write_swarm() {
+    write(Sharing::Swarm);
+}
+
+#[test]
+#[ignore = "`make fixtures` runs it"]
+fn write_other_clusters() {
+    for sharing in [Sharing::SwarmStore, Sharing::Mesh, Sharing::ClusterStore] {
+        write(sharing);
+    }
+}

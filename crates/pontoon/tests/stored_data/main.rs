@@ -1,0 +1,11 @@
+//! Nothing stored is lost: in a power cut, or in an upgrade from an earlier release.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod description;
+mod fixtures;
+mod power_cuts;
+mod rolling_upgrade;
+mod site;

@@ -1,0 +1,144 @@
+//! Replaces the program of an earlier release by this one, host by host, under running containers.
+//! `make upgrade-test FROM=RELEASE` runs these tests.
+
+use std::path::Path;
+use std::process::Command;
+
+use lab::Host;
+use serde_json::json;
+
+use crate::common::background::PingMonitor;
+use crate::common::container::address;
+use crate::common::registry::{Options, Registry};
+use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
+use crate::common::{Shell as _, binary, wait_until};
+use crate::description::{assert_nothing_lost, describe};
+use crate::site::{Sharing, Site, earlier_release, fetches};
+
+/// Replaces the host's program as a package does.
+fn install(host: &Host, program: &Path) {
+    let (program, dir) = (program.display(), host.dir());
+    host.ok(&format!(
+        "cd {} && cp {program} new && mv new pontoon",
+        dir.display()
+    ));
+}
+
+fn upgrade(sharing: Sharing, order: [usize; 2]) -> Site {
+    let site = Site::new(sharing);
+    for host in &site.hosts {
+        install(host, &earlier_release());
+        site.starter(&host.dir().join("pontoon"))(host);
+    }
+    site.fill();
+    let [h1, h2] = &site.hosts;
+    let names_resolve = || {
+        fetches(h1, "on-h1", "on-h2");
+        fetches(h2, "on-h2", "on-h1");
+    };
+    names_resolve();
+    let before = describe(&site.hosts);
+    let pings = PingMonitor::start(h2, "on-h2", &address(h1, "on-h1", "app"));
+    for host in order.map(|index| &site.hosts[index]) {
+        install(host, &binary());
+        host.restart_daemon().unwrap();
+        names_resolve();
+        // Long enough for a daemon to drop what the others have not announced again.
+        let enough = pings.answers() + 200;
+        wait_until(60, "pings are answered", || pings.answers() > enough);
+    }
+    assert_eq!(pings.lost(), Vec::<String>::new());
+    assert_nothing_lost(&before, &site.hosts, false);
+    site.assert_works();
+    site
+}
+
+/// Writes an archive for `docker load`, with an empty layer after each of many others, as BuildKit
+/// adds one for each step that changes nothing.
+fn many_layered_image(dir: &Path, name: &str) {
+    std::fs::create_dir_all(dir.join("www")).unwrap();
+    std::fs::write(dir.join("0.tar"), lab::busybox_tar().unwrap()).unwrap();
+    std::fs::write(dir.join("empty.tar"), [0; 1024]).unwrap();
+    let run = |line: &str| {
+        let output = Command::new("sh")
+            .args(["-ec", line])
+            .current_dir(dir)
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    run("for n in $(seq 19); do echo hello $n >www/index.html; tar -cf $n.tar www; done");
+    let layers = (0..20).flat_map(|n| [format!("{n}.tar"), "empty.tar".to_owned()]);
+    let layers: Vec<_> = layers.collect();
+    let digests = run(&format!("sha256sum {}", layers.join(" ")));
+    let digests: Vec<_> = digests
+        .lines()
+        .map(|line| format!("sha256:{}", &line[..64]))
+        .collect();
+    let architecture = run("dpkg --print-architecture");
+    let config = json!({
+        "architecture": architecture.trim(), "os": "linux",
+        "config": {"Cmd": ["httpd", "-f", "-h", "/www"]},
+        "rootfs": {"type": "layers", "diff_ids": digests},
+    });
+    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": layers}]);
+    std::fs::write(dir.join("config.json"), config.to_string()).unwrap();
+    std::fs::write(dir.join("manifest.json"), manifest.to_string()).unwrap();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn swarm_manager_first() {
+    let site = upgrade(Sharing::Swarm, [0, 1]);
+    let [h1, h2] = &site.hosts;
+    let registry = Registry::start(&site.lab.outside(), 5000, Options::default());
+    let (image, dir) = (
+        format!("{}/layers:1", registry.address),
+        h1.dir().join("layers"),
+    );
+    many_layered_image(&dir, &image);
+    h1.ok(&format!(
+        "tar -C {} -c . | docker load && docker push {image} && docker rmi {image}",
+        dir.display()
+    ));
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name layers --mode global --network app {image}"
+    ));
+    wait_for_replicas(60, h1, "layers", "2/2");
+    let fetch = format!(
+        "docker exec {} wget -qO- http://layers/",
+        task_on(h2, "layers")
+    );
+    fetches(h1, "on-h1", "layers");
+    assert_eq!(h2.ok(&fetch), "hello 19");
+    site.lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn swarm_worker_first() {
+    upgrade(Sharing::Swarm, [1, 0]).lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn two_managers() {
+    upgrade(Sharing::Managers, [1, 0]).lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn managers_with_an_external_store() {
+    upgrade(Sharing::SwarmStore, [0, 1]).lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn mesh() {
+    upgrade(Sharing::Mesh, [0, 1]).lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn cluster_store() {
+    upgrade(Sharing::ClusterStore, [0, 1]).lab.assert_clean();
+}
