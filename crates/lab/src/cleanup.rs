@@ -122,11 +122,15 @@ impl Scope {
     pub fn kill(&self) -> Result<()> {
         let sockets = self.namespaces.values().flat_map(|at| foreign_sockets(at));
         let sockets: Vec<PathBuf> = sockets.collect();
+        // A process that is ending has lost its marks, but may still be unmounting.
+        let mut killed = Vec::new();
         let quiet = process::wait_until(KILL, || {
-            let mut left = self.processes().peekable();
-            let quiet = left.peek().is_none();
-            left.for_each(|process| process.signal(Signal::KILL));
-            quiet
+            killed.extend(
+                self.processes()
+                    .inspect(|process| process.signal(Signal::KILL)),
+            );
+            killed.retain(process::Id::is_alive);
+            killed.is_empty()
         });
         for file in sockets {
             let _ = std::fs::remove_file(file);

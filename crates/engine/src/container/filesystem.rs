@@ -126,7 +126,7 @@ impl Inner {
             overlay::unmount(&target).doing(what)?;
             created.doing(what)?;
         }
-        std::fs::rename(&new, &done).doing(what)
+        store::rename(&new, &done, store::Survives::PowerCut).doing(what)
     }
 
     fn mount_shm(&self, data: &Path, size: i64) -> Result<()> {

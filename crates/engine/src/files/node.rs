@@ -213,7 +213,7 @@ mod tests {
                 _ => Node::create_link(&folder, name, path("other").as_os_str()),
             };
             let node = node.unwrap();
-            std::fs::rename(path("name"), path(kind)).unwrap();
+            store::rename(&path("name"), &path(kind), store::Survives::Crash).unwrap();
             symlink(path("other"), path("name")).unwrap();
             node.set_owner_and_mode((7, u32::MAX), 0o4751).unwrap();
             node.set_times(1234).unwrap();

@@ -137,7 +137,7 @@ impl Layers {
             }
             // Rename first: a crash must not leave half a layer under its name.
             let doomed = self.dir.join(format!("tmp-{name}"));
-            if std::fs::rename(entry.path(), &doomed).is_ok() {
+            if store::rename(&entry.path(), &doomed, store::Survives::PowerCut).is_ok() {
                 remove_dir(&doomed);
                 removed.push(diff_id);
             }

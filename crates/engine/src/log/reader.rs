@@ -273,7 +273,12 @@ mod tests {
     /// conmon's way to begin a new file.
     fn reopen(dir: &std::path::Path) {
         std::fs::write(dir.join("log.tmp"), "").unwrap();
-        std::fs::rename(dir.join("log.tmp"), dir.join("log")).unwrap();
+        store::rename(
+            &dir.join("log.tmp"),
+            &dir.join("log"),
+            store::Survives::Crash,
+        )
+        .unwrap();
     }
 
     #[tokio::test]
