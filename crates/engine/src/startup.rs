@@ -37,7 +37,7 @@ impl Engine {
         let data_root = &config.data_root;
         std::fs::create_dir_all(data_root).doing(format!("create {}", data_root.display()))?;
         check_store_is_present(data_root)?;
-        let (store, loaded) = Store::open(&data_root.join(STORE))?;
+        let (store, mut loaded) = Store::open(&data_root.join(STORE))?;
         let store = Arc::new(store);
         let tmp = data_root.join("tmp");
         remove_dir(&tmp);
@@ -62,6 +62,9 @@ impl Engine {
             transfers.download_attempts,
         )?;
         let volumes = Arc::new(Volumes::new(data_root, events.clone(), plugins));
+        for (_, record) in &mut loaded.containers {
+            volumes.relocate(&mut record.mounts);
+        }
         let engine = Self {
             inner: Arc::new(Inner {
                 runtimes: Runtimes::new(&config),

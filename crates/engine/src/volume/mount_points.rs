@@ -16,6 +16,15 @@ use crate::volume::mount_request::{
 use crate::volume::store::{LOCAL, Volumes};
 
 impl Volumes {
+    /// Corrects the stored paths of local volumes: the data root may have been moved.
+    pub fn relocate(&self, mounts: &mut [ContainerMount]) {
+        for ContainerMount { point, .. } in mounts {
+            if point.r#type == "volume" && point.driver == LOCAL {
+                point.source = self.data(&point.name).to_string_lossy().into_owned();
+            }
+        }
+    }
+
     /// Resolves and checks all mounts of a container, and creates missing volumes. `inherited` are those of `--volumes-from`.
     pub fn resolve(
         &self,
