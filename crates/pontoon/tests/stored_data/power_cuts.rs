@@ -105,16 +105,16 @@ fn engine_keeps_its_id_and_each_new_object() {
             "docker network inspect -f '{{.Id}} {{.IPAM}}' net",
         ),
         (
-            "docker create --name c --network net busybox ls /etc",
-            "docker inspect -f '{{.Id}}' c",
+            "docker create --name c1 --network net busybox ls /etc",
+            "docker inspect -f '{{.Id}}' c1",
         ),
-        ("docker start -a c", "docker inspect -f '{{.Id}}' c"),
+        ("docker start -a c1", "docker inspect -f '{{.Id}}' c1"),
     ] {
         host.ok(change);
         let before = host.ok(show);
         reboot(&host);
         assert_eq!(host.ok(show), before, "{change}");
     }
-    assert!(host.ok("docker start -a c").contains("passwd"));
+    assert!(host.ok("docker start -a c1").contains("passwd"));
     lab.assert_clean();
 }
