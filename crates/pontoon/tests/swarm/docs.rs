@@ -52,6 +52,7 @@ pages! {
     speed "docs/speed.md"
     swarm_security "docs/swarm-security.md"
     troubleshooting "docs/troubleshooting.md"
+    upgrade "docs/upgrade.md"
     volumes "docs/volumes.md"
 }
 
