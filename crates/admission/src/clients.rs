@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-use crate::Limit;
+use crate::limit::Limit;
 use crate::source::{Counts, Source};
 use crate::throttle::Throttle;
 

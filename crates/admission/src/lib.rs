@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod clients;
+mod limit;
 mod source;
 mod strangers;
 mod throttle;
@@ -21,29 +22,10 @@ use std::io;
 use std::time::Duration;
 
 pub use clients::{Admitted, Clients, Permit};
-use rustix::process::{Resource, getrlimit};
+pub use limit::Limit;
 pub use source::Source;
 pub use strangers::Strangers;
 use throttle::Throttle;
-
-/// How many connections may be open at once.
-#[derive(Clone, Copy, Debug)]
-pub struct Limit {
-    /// Names the connections in the log.
-    pub name: &'static str,
-    pub per_source: usize,
-    pub total: usize,
-}
-
-impl Limit {
-    /// Lowers the total to a fraction of the files that this process may open.
-    fn within_open_files(mut self, divisor: u64) -> Self {
-        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let share = usize::try_from(files / divisor).unwrap_or(usize::MAX);
-        self.total = self.total.min(share).max(1);
-        self
-    }
-}
 
 /// Returns the next connection: `accept(|| listener.accept())`. After an error, usually a lack of
 /// file descriptors, it waits and tries again. Can be cancelled without losing a connection.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::Limit;
+use crate::limit::Limit;
 use crate::source::{Counts, Source};
 use crate::throttle::Throttle;
 
