@@ -125,11 +125,9 @@ impl Scope {
         // A process that is ending has lost its marks, but may still be unmounting.
         let mut killed = Vec::new();
         let quiet = process::wait_until(KILL, || {
-            killed.extend(
-                self.processes()
-                    .inspect(|process| process.signal(Signal::KILL)),
-            );
             killed.retain(process::Id::is_alive);
+            let found = self.processes();
+            killed.extend(found.inspect(|process| process.signal(Signal::KILL)));
             killed.is_empty()
         });
         for file in sockets {
