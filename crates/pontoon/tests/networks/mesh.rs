@@ -203,11 +203,14 @@ fn hosts_are_relayed_move_and_are_replaced() {
     wait_until(30, "the dead host can be removed", || {
         h1.sh(&format!("{} mesh rm h4", binary().display())).status == 0
     });
-    wait_until(30, "all addresses can be used", || {
-        let started = h1.sh("docker run -d --network my-net busybox sleep 3600");
-        let count = h1.ok("docker ps -q | wc -l").parse::<usize>().unwrap();
-        started.status != 0 && count == 29 - 8
-    });
+    let start = "docker run -d --network my-net busybox sleep 3600";
+    // h2 and h3 have eight containers.
+    let running = h1.ok("docker ps -q | wc -l").parse::<usize>().unwrap();
+    for count in running..29 - 8 {
+        let what = format!("h1 gets an address for container {}", count + 1);
+        wait_until(30, &what, || h1.sh(start).status == 0);
+    }
+    assert_ne!(h1.sh(start).status, 0);
     let all = addresses(&hosts[..3]);
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 29, "{all:?}");
     for host in &hosts[..3] {
