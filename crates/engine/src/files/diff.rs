@@ -45,6 +45,7 @@ pub(crate) fn changes(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<Pa
         };
         let (old, layers) = lower.find(path, &parent.layers)?;
         let change = match &old {
+            _ if is_mount_point(path, &node.stat, old.is_none()) => None,
             None if is_whiteout(&node.stat) => return Ok(()),
             None => Some(Kind::Added),
             Some(_) if is_whiteout(&node.stat) => Some(Kind::Deleted),
@@ -78,6 +79,19 @@ pub(crate) fn changes(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<Pa
         Ok(())
     })?;
     Ok(found.changes)
+}
+
+/// Whether the OCI runtime created this entry. Containers of release a3e5faf have their mount
+/// points in the writable folder.
+fn is_mount_point(path: &Path, stat: &Stat, is_new: bool) -> bool {
+    let kind = FileType::from_raw_mode(stat.st_mode);
+    match path.to_str() {
+        Some("dev" | "etc" | "proc" | "sys") => kind.is_dir() && is_new,
+        Some("etc/hostname" | "etc/hosts" | "etc/resolv.conf") => {
+            kind.is_file() && stat.st_size == 0
+        }
+        _ => false,
+    }
 }
 
 struct Parent {

@@ -226,8 +226,8 @@ fn assert_host_works(host: &Host) {
         ),
         ("docker cp ended:/file - | tar -xO", "written"),
         (
-            "docker diff ended | grep -e doomed -e file | sort",
-            "A /file\nD /doomed",
+            "docker diff ended | sort",
+            "A /bin\nA /bin/busybox\nA /file\nD /doomed",
         ),
         ("docker logs ended", "last words"),
         (
