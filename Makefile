@@ -61,7 +61,7 @@ bench: build
 	@scripts/setup bench
 	scripts/bench target/release/pontoon
 	cargo bench --quiet -p netstate --bench services
-	cargo bench --quiet -p drivers --bench mesh
+	cargo bench --quiet -p drivers --bench ingress
 	$(MAKE) scale
 
 NODES ?= 300

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 /// Calls `run` with every file in `fuzz/corpus/<target>`.
 pub fn replay(target: &str, run: fn(&[u8])) {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../fuzz/corpus")
+        .join("../../../fuzz/corpus")
         .join(target);
     let mut files: Vec<_> = fs::read_dir(&corpus)
         .unwrap()

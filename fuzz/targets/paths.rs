@@ -1,6 +1,6 @@
 //! Fuzz target for the `paths` crate. No input may cause a panic.
 
-use paths::{fuzzing, icmp};
+use path_probe::{fuzzing, icmp};
 
 /// A packet from a raw ICMP or TCP socket, IPv4 and IPv6.
 pub fn icmp(data: &[u8]) {

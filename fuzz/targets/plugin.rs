@@ -1,7 +1,8 @@
-//! Fuzz targets for the `plugin` crate. No input may cause a panic, and everything that passes validation must be safe to
+//! Fuzz targets for both sides of the plugin protocol. No input may cause a panic, and everything that passes validation must be safe to
 //! use in rows, file names and log lines.
 
-use plugin::fuzzing;
+use plugin_client::fuzzing;
+use plugin_server::fuzzing as server;
 
 fn is_link_name(name: &str) -> bool {
     (1..=15).contains(&name.len())
@@ -52,23 +53,23 @@ pub fn answer(data: &[u8]) {
 
 /// A request to our own driver. Ids must be valid file names, and addresses must be inside their subnet.
 pub fn request(data: &[u8]) {
-    if let Some(network) = fuzzing::network(data) {
+    if let Some(network) = server::network(data) {
         assert!(is_id(&network.id));
         for pool in &network.pools {
             assert_eq!(pool.subnet, pool.subnet.trunc());
             let inside = pool.gateway.iter().chain(pool.aux.values());
             assert!({ inside }.all(|ip| pool.subnet.contains(ip)));
         }
-        if let Some(endpoint) = fuzzing::endpoint(data, &network) {
+        if let Some(endpoint) = server::endpoint(data, &network) {
             assert!(is_id(&endpoint.id) && is_link_name(&endpoint.ifname));
             assert!({ endpoint.addresses() }.all(|a| network.pool_of(&a.addr()).is_some()));
         }
     }
-    if let Some((subnet, range)) = fuzzing::requested_pool(data) {
+    if let Some((subnet, range)) = server::requested_pool(data) {
         assert!(subnet == subnet.trunc() && !subnet.addr().is_unspecified());
         assert!(range.is_none_or(|range| range == range.trunc() && subnet.contains(&range)));
     }
-    for port in fuzzing::ports(data) {
+    for port in server::ports(data) {
         assert!(port.target > 0 && port.count > 0);
         assert!(port.target.checked_add(port.count - 1).is_some());
         assert!(

@@ -1,7 +1,7 @@
 //! Fuzz target for the `subnet` crate. No content of the store may cause a panic, or rows that the kernel cannot have.
 
+use flannel::fuzzing;
 use netstate::Row;
-use subnet::fuzzing;
 
 /// The first line is the network configuration. Each other line is a lease: its name, a space, and its value.
 pub fn leases(data: &[u8]) {

@@ -18,7 +18,7 @@ const MODE: u32 = 0o710;
 pub fn claim(root: &Path) -> Result<()> {
     refuse_dockers(root)?;
     let close = || {
-        store::create_dirs(root, 0o711)?;
+        disk::create_dirs(root, 0o711)?;
         let found = root.metadata()?;
         if (found.uid(), found.gid()) != (0, 0) {
             std::os::unix::fs::chown(root, Some(0), Some(0))?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use cluster::migrate::{DataRoots, Plan};
+use swarm_node::migrate::{DataRoots, Plan};
 
 use crate::identity::KERNEL_MARK;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use plugin::server::{Config, MARK, Server};
+use plugin_server::{Config, MARK, Server};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
@@ -110,7 +110,7 @@ async fn serve(matches: &ArgMatches) -> Result<()> {
             _ = interrupt.recv() => info!("SIGINT received: stopping, networks stay"),
         }
     };
-    plugin::server::serve(listener, served, stop).await?;
+    plugin_server::serve(listener, served, stop).await?;
     let _ = std::fs::remove_file(socket);
     Ok(())
 }

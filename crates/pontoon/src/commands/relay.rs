@@ -23,7 +23,7 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<()> {
     logging::start_process(matches)?;
     match matches.get_one::<PathBuf>("sandbox") {
-        Some(sandbox) => relay::serve_proxy(sandbox),
-        None => relay::serve_ports(),
+        Some(sandbox) => userland_proxy::serve_proxy(sandbox),
+        None => userland_proxy::serve_ports(),
     }
 }

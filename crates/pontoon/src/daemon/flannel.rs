@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cnm::driver::Firewall;
+use flannel::{Discovery, Senders};
 use netstate::NetState;
-use subnet::{Discovery, Senders};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 

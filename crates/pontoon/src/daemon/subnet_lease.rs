@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use flannel::{Agent, EngineSettings, Firewall, InterfaceRules, MARK, PublicAddresses};
 use ipnet::IpNet;
-use subnet::{Agent, EngineSettings, Firewall, InterfaceRules, MARK, PublicAddresses};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
@@ -40,7 +40,7 @@ pub async fn apply(mut settings: Settings) -> Result<Settings> {
         kv::open(&wanted.store, &wanted.store_options).context("cannot use --subnet-lease")?;
     let exec_root = settings.exec_root.clone();
     let arguments = logging::process_arguments("tunnel", &settings.log_level, settings.log_json);
-    let agent = move |previous| subnet::Settings {
+    let agent = move |previous| flannel::Settings {
         stores: vec![Arc::clone(&store)],
         interface: InterfaceRules {
             names: wanted.interface.iter().cloned().collect(),
@@ -101,7 +101,7 @@ pub async fn apply(mut settings: Settings) -> Result<Settings> {
 
 /// Runs the agent until it fails.
 async fn follow(
-    settings: subnet::Settings,
+    settings: flannel::Settings,
     netns_dir: PathBuf,
     leased: &mpsc::Sender<EngineSettings>,
     file: &Path,
@@ -123,7 +123,7 @@ async fn follow(
         );
     }
     let text = engine.subnet_env(agent.config());
-    store::replace_file(file, text.as_bytes(), 0o644, store::Survives::PowerCut)?;
+    disk::replace_file(file, text.as_bytes(), 0o644, disk::Survives::PowerCut)?;
     let _ = leased.try_send(engine);
     Ok(agent.run().await?)
 }

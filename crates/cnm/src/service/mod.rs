@@ -1,4 +1,0 @@
-//! Keeps the rows of services up to date, and what the routing mesh needs beside them on this host.
-
-pub(crate) mod mesh;
-pub(crate) mod update;

@@ -1,0 +1,88 @@
+//! The framings behind one interface.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Instant;
+
+use anyhow::Result;
+
+use crate::config::{self, Config, Status};
+use crate::docker_esp::DockerEsp;
+use crate::esp_udp::EspUdp;
+use crate::offload::Offload;
+use crate::plain::Plain;
+use crate::udp::{Outgoing, Udp};
+
+pub enum Framing {
+    Plain(Plain),
+    EspUdp(EspUdp),
+    DockerEsp(DockerEsp),
+}
+
+impl Framing {
+    /// `former` is the framing before a change of the configuration.
+    pub fn new(config: &Config, former: Option<&Self>) -> Result<Self> {
+        let former_esp = former.and_then(|former| match former {
+            Self::EspUdp(mesh) => Some(mesh),
+            _ => None,
+        });
+        let port = config.vxlan_port;
+        Ok(match &config.framing {
+            config::Framing::Plain(plain) => Self::Plain(Plain::new(plain)),
+            config::Framing::Mesh(mesh) => Self::EspUdp(EspUdp::new(mesh, port, former_esp)?),
+            config::Framing::Overlay(overlay) => {
+                Self::EspUdp(EspUdp::of_overlay(overlay, port, former_esp)?)
+            }
+            config::Framing::DockerEsp(esp) => {
+                let former = former.and_then(|former| match former {
+                    Self::DockerEsp(esp) => Some(esp),
+                    _ => None,
+                });
+                Self::DockerEsp(DockerEsp::new(esp, former)?)
+            }
+        })
+    }
+
+    /// Sends a packet from the TUN device to the host that its destination is behind.
+    pub fn send(&self, packet: &mut [u8], offload: &Offload, out: &mut Outgoing, socket: &Udp) {
+        match self {
+            Self::Plain(plain) => plain.send(packet, offload, out, socket),
+            Self::EspUdp(mesh) => mesh.send(packet, offload, out, socket),
+            Self::DockerEsp(esp) => esp.send(packet, offload, out, socket),
+        }
+    }
+
+    /// Returns the place of the packet that a datagram contains. Bytes before the datagram can be overwritten. `reply` sends
+    /// answers, and packets for other hosts.
+    pub fn receive(
+        &self,
+        buffer: &mut [u8],
+        datagram: Range<usize>,
+        from: SocketAddr,
+        now: Instant,
+        reply: (&mut Outgoing, &Udp),
+    ) -> Option<Range<usize>> {
+        match self {
+            Self::Plain(plain) => plain.receive(buffer, datagram),
+            Self::EspUdp(mesh) => mesh.receive(buffer, datagram, from, now, reply),
+            Self::DockerEsp(esp) => esp.receive(buffer, datagram),
+        }
+    }
+
+    /// Must be called about once a second.
+    pub fn poll(&self, socket: &Udp) {
+        match self {
+            Self::Plain(_) => {}
+            Self::EspUdp(mesh) => mesh.poll(socket),
+            Self::DockerEsp(esp) => esp.poll(),
+        }
+    }
+
+    pub fn status(&self) -> Status {
+        match self {
+            Self::Plain(_) => Status::default(),
+            Self::EspUdp(mesh) => mesh.status(),
+            Self::DockerEsp(esp) => esp.status(),
+        }
+    }
+}

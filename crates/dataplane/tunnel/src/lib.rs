@@ -1,0 +1,64 @@
+//! Carries IP packets between a TUN device and other hosts, in a process of its own that keeps running while the daemon
+//! restarts.
+//!
+//! ```text
+//!   TUN device ──► cut long packets ──► frame ──► UDP, many datagrams in one call ──► other hosts
+//!              ◄── join packets ◄────── check ◄──
+//! ```
+//!
+//! The kernel passes packets of up to 64 KiB through the device, and takes and returns as much in one call of the UDP socket.
+//! So there is one system call for dozens of packets, not two for each.
+//!
+//! Each core has a queue of the device, a socket and a thread. `docs/speed.md` says what limits them.
+//!
+//! A [`Supervisor`] sends the process its complete [`Config`] whenever it changes; [`serve`] is the process. The TUN device
+//! with its addresses and routes belongs to the caller, who declares it to `netstate`. It exists without the process, and
+//! packets are dropped then.
+
+mod checksum;
+mod cipher;
+mod config;
+mod counter;
+mod docker_esp;
+mod endpoints;
+mod esp;
+mod esp_udp;
+mod framing;
+pub mod fuzzing;
+mod gro;
+mod gso;
+mod handover;
+mod keys;
+mod layout;
+mod offload;
+mod peer;
+mod plain;
+mod process;
+mod pump;
+mod replay;
+mod spi_probe;
+mod sys;
+#[cfg(test)]
+mod tests;
+mod tun;
+mod udp;
+mod vxlan_queue;
+mod waiting;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+pub use config::{
+    Association, Config, DockerEsp, Framing, KeyKind, KeyStatus, KeyUse, Mesh, Overlay, PairKey,
+    Peer, PeerStatus, Plain, SpiHash, Status, SwarmKey,
+};
+pub use process::serve;
+pub use spi_probe::probe_spi_hashes;
+
+/// Keeps the process running. `None` stops it.
+pub type Supervisor = sidecar::Supervisor<Option<Config>, Status>;
+
+/// `socket` is the path of the process's control socket. `arguments` start this program so that it calls [`serve`].
+pub fn supervise(socket: PathBuf, arguments: Vec<OsString>) -> Supervisor {
+    Supervisor::start("tunnel", socket, arguments)
+}

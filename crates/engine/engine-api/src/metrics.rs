@@ -1,0 +1,369 @@
+//! The page `/metrics` for Prometheus: Docker's names where Docker has them, ours with the prefix `pontoon_`.
+//!
+//! Each request takes the numbers anew; nothing is kept for it. `docs/metrics.md` lists all names.
+
+use std::fmt::{Display, Write as _};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use admission::{Limit, Strangers};
+use axum::Router;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use engine::{Action, BUCKETS};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use tokio::net::TcpListener;
+
+use crate::backend::Backend;
+
+const CONNECTIONS: Limit = Limit {
+    name: "metrics",
+    per_source: 16,
+    total: 128,
+};
+/// How long a connection may take for its one request.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_HEAD: usize = 16 << 10;
+
+/// Serves `/metrics` until the daemon ends. There is no authentication, as in Docker.
+pub async fn serve_metrics(listener: TcpListener, backend: Backend) {
+    let page = async |State(backend): State<Backend>| {
+        let kind = "text/plain; version=0.0.4; charset=utf-8";
+        ([(header::CONTENT_TYPE, kind)], page(&backend).await).into_response()
+    };
+    let routes = Router::new().route("/metrics", get(page));
+    let service = TowerToHyperService::new(routes.with_state::<()>(backend));
+    let strangers = Strangers::new(CONNECTIONS);
+    let mut http = http1::Builder::new();
+    http.keep_alive(false).max_buf_size(MAX_HEAD);
+    loop {
+        let (stream, from) = admission::accept(|| listener.accept()).await;
+        let served = http.serve_connection(TokioIo::new(stream), service.clone());
+        tokio::spawn(strangers.run(from.into(), TIMEOUT, served));
+    }
+}
+
+async fn page(backend: &Backend) -> String {
+    let mut page = Page::default();
+    engine(&mut page, backend);
+    swarm(&mut page, backend.cluster.metrics().await);
+    networks(&mut page, backend.networks.metrics().await);
+    page.text
+}
+
+fn engine(page: &mut Page, backend: &Backend) {
+    let (engine, system) = (&backend.engine, backend.system.load());
+    let (running, paused, stopped, _) = engine.counts();
+    let states = [
+        ("running", running),
+        ("paused", paused),
+        ("stopped", stopped),
+    ];
+    page.family(
+        "engine_daemon_container_states_containers",
+        Kind::Gauge,
+        "Containers by state",
+    );
+    for (state, count) in states {
+        page.sample(&[("state", state)], count);
+    }
+    page.family(
+        "engine_daemon_engine_info",
+        Kind::Gauge,
+        "The engine and its host",
+    );
+    let labels = [
+        ("architecture", std::env::consts::ARCH),
+        ("commit", &system.settings.git_commit),
+        ("daemon_id", &system.id),
+        ("graphdriver", &system.settings.storage_driver),
+        ("kernel", &system.kernel),
+        ("os", &system.operating_system),
+        ("os_type", "linux"),
+        ("os_version", &system.os_version),
+        ("version", &system.settings.version),
+    ];
+    page.sample(&labels, 1);
+    page.gauge(
+        "engine_daemon_engine_cpus_cpus",
+        "CPUs of the host",
+        system.cpus,
+    );
+    page.gauge(
+        "engine_daemon_engine_memory_bytes",
+        "Memory of the host",
+        system.memory,
+    );
+    let events = engine.events();
+    page.counter(
+        "engine_daemon_events_total",
+        "Events since the daemon was started",
+        events.published(),
+    );
+    page.gauge(
+        "engine_daemon_events_subscribers_total",
+        "Clients that follow the events",
+        events.listeners(),
+    );
+    let metrics = engine.metrics();
+    let checks = [
+        (
+            "engine_daemon_health_checks_total",
+            "Health checks that were run",
+            &metrics.health_checks,
+        ),
+        (
+            "engine_daemon_health_checks_failed_total",
+            "Health checks that failed",
+            &metrics.failed_health_checks,
+        ),
+    ];
+    for (name, help, count) in checks {
+        page.counter(name, help, count.load(Ordering::Relaxed));
+    }
+    let durations = metrics.durations();
+    for (name, help, is_network) in [
+        (
+            "engine_daemon_container_actions_seconds",
+            "Duration of actions on containers",
+            false,
+        ),
+        (
+            "engine_daemon_network_actions_seconds",
+            "Duration of actions on containers' networks",
+            true,
+        ),
+    ] {
+        page.family(name, Kind::Histogram, help);
+        for (action, histogram) in &durations {
+            match action {
+                Action::Container(action) if !is_network => page.histogram(action, histogram),
+                Action::Network(action) if is_network => page.histogram(action, histogram),
+                _ => {}
+            }
+        }
+    }
+}
+
+fn swarm(page: &mut Page, metrics: Option<swarm_node::Metrics>) {
+    let objects = metrics.as_ref().and_then(|m| m.objects.as_ref());
+    page.gauge(
+        "swarm_node_manager",
+        "Whether this node is a manager",
+        u8::from(objects.is_some()),
+    );
+    let Some(metrics) = &metrics else { return };
+    page.family("swarm_node_info", Kind::Gauge, "The swarm and this node");
+    page.sample(
+        &[
+            ("node_id", &metrics.node_id),
+            ("swarm_id", &metrics.cluster_id),
+        ],
+        1,
+    );
+    if let Some(objects) = objects {
+        page.gauge(
+            "swarm_manager_leader",
+            "Whether this manager is the leader",
+            u8::from(objects.leader),
+        );
+        for (name, help, states) in [
+            ("swarm_manager_nodes", "Nodes by state", &objects.nodes),
+            (
+                "swarm_manager_tasks_total",
+                "Tasks by state",
+                &objects.tasks,
+            ),
+        ] {
+            page.family(name, Kind::Gauge, help);
+            for (state, count) in states {
+                page.sample(&[("state", state)], count);
+            }
+        }
+        page.gauge("swarm_manager_services_total", "Services", objects.services);
+        page.gauge(
+            "swarm_manager_networks_total",
+            "Networks of the swarm",
+            objects.networks,
+        );
+        page.gauge("swarm_manager_secrets_total", "Secrets", objects.secrets);
+        page.gauge("swarm_manager_configs_total", "Configs", objects.configs);
+    }
+    if let Some(gossip) = &metrics.gossip {
+        page.gauge(
+            "pontoon_gossip_members",
+            "Nodes that answer, this one included",
+            gossip.members,
+        );
+        page.gauge(
+            "pontoon_gossip_failed_members",
+            "Nodes that stopped answering and have not left",
+            gossip.failed,
+        );
+        page.gauge(
+            "pontoon_gossip_health_score",
+            "0 is healthy; 7 if hardly any node answers this one",
+            gossip.health,
+        );
+        page.gauge(
+            "pontoon_gossip_queue_messages",
+            "Messages that wait to be sent",
+            gossip.queued,
+        );
+        page.gauge(
+            "pontoon_gossip_entries",
+            "Endpoints and names that are known from all nodes",
+            gossip.entries,
+        );
+        let rejected = gossip.rejected_packets + gossip.rejected_streams + gossip.rejected_events;
+        page.counter(
+            "pontoon_gossip_rejected_total",
+            "Messages that were malformed or had a wrong key",
+            rejected,
+        );
+    }
+}
+
+fn networks(page: &mut Page, metrics: cnm::Metrics) {
+    let kernel = metrics.kernel;
+    page.gauge(
+        "pontoon_kernel_objects",
+        "Links, addresses, routes, rules … that should exist",
+        kernel.rows,
+    );
+    page.counter(
+        "pontoon_kernel_changes_total",
+        "Changes that the daemon made on request",
+        kernel.applied,
+    );
+    page.counter(
+        "pontoon_kernel_repairs_total",
+        "Changes of others that the daemon found and undid",
+        kernel.healed,
+    );
+    page.counter(
+        "pontoon_kernel_failures_total",
+        "Changes and repairs that failed",
+        kernel.failed,
+    );
+    page.counter(
+        "pontoon_resolver_queries_total",
+        "DNS queries that were answered",
+        metrics.resolver.replies,
+    );
+    page.counter(
+        "pontoon_resolver_failures_total",
+        "DNS queries that no name server answered",
+        metrics.resolver.failures,
+    );
+    page.family(
+        "pontoon_path_mtu_bytes",
+        Kind::Gauge,
+        "Longest IP packet that reaches a node",
+    );
+    for (node, mtu) in &metrics.path_mtus {
+        page.sample(&[("node", &node.to_string())], mtu);
+    }
+    page.family(
+        "pontoon_service_backends",
+        Kind::Gauge,
+        "Tasks that a service's name leads to",
+    );
+    for ((network, service), count) in &metrics.backends {
+        page.sample(&[("network", network), ("service", service)], count);
+    }
+    type Count = fn(&cnm::Traffic) -> u64;
+    let traffic: [(_, _, Count); 4] = [
+        ("receive_bytes", "Bytes received", |t| t.received_bytes),
+        ("receive_packets", "Packets received", |t| {
+            t.received_packets
+        }),
+        ("transmit_bytes", "Bytes sent", |t| t.sent_bytes),
+        ("transmit_packets", "Packets sent", |t| t.sent_packets),
+    ];
+    for (name, help, count) in traffic {
+        let family = format!("pontoon_network_{name}_total");
+        page.family(&family, Kind::Counter, &format!("{help} by a container"));
+        for interface in &metrics.interfaces {
+            let labels = [
+                ("container", &interface.container[..]),
+                ("network", &interface.network),
+            ];
+            page.sample(&labels, count(&interface.traffic));
+        }
+        let family = format!("pontoon_fast_path_{name}_total");
+        page.family(&family, Kind::Counter, &format!("{help} on the fast path"));
+        for (network, traffic) in &metrics.fast_paths {
+            page.sample(&[("network", network)], count(traffic));
+        }
+    }
+}
+
+enum Kind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+/// Prometheus' text format. A family's samples follow its header.
+#[derive(Default)]
+struct Page {
+    text: String,
+    family: String,
+}
+
+impl Page {
+    fn family(&mut self, name: &str, kind: Kind, help: &str) {
+        let kind = match kind {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+            Kind::Histogram => "histogram",
+        };
+        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        self.family = name.to_owned();
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
+        self.family(name, Kind::Gauge, help);
+        self.sample(&[], value);
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: impl Display) {
+        self.family(name, Kind::Counter, help);
+        self.sample(&[], value);
+    }
+
+    fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
+        self.line("", labels, value);
+    }
+
+    fn histogram(&mut self, action: &str, histogram: &engine::Histogram) {
+        let action = ("action", action);
+        for (count, bound) in histogram.buckets.iter().zip(BUCKETS) {
+            self.line("_bucket", &[action, ("le", &bound.to_string())], count);
+        }
+        self.line("_bucket", &[action, ("le", "+Inf")], histogram.count);
+        self.line("_sum", &[action], histogram.seconds);
+        self.line("_count", &[action], histogram.count);
+    }
+
+    fn line(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
+        let quoted = |(name, value): &(&str, &str)| {
+            let value = value
+                .replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('\n', "\\n");
+            format!("{name}=\"{value}\"")
+        };
+        let labels: Vec<String> = labels.iter().map(quoted).collect();
+        let labels = match labels.is_empty() {
+            true => String::new(),
+            false => format!("{{{}}}", labels.join(",")),
+        };
+        let _ = writeln!(self.text, "{}{suffix}{labels} {value}", self.family);
+    }
+}

@@ -1,0 +1,225 @@
+//! A container's bundle, root file system, volumes and shared memory: set up before its start, removed after its exit.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use engine_types::{ErrorKind, Result};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
+
+use crate::container::user::resolve_user;
+use crate::engine::Inner;
+use crate::error::{Doing, blocking};
+use crate::files::directory::{remove_dir, set_mode};
+use crate::files::overlay;
+use crate::files::root::Root;
+use crate::model::mount::ContainerMount;
+use crate::model::record::Record;
+use crate::runtime::cgroup;
+use crate::spec::mounts::{self, SHM_DIR};
+use crate::spec::user::User;
+use crate::state::container::Container;
+use crate::volume::fill;
+use crate::volume::sources::Sources;
+
+impl Inner {
+    /// Creates the bundle, mounts the root file system, and writes files in `/etc`. Returns the process's user.
+    pub fn prepare_filesystem(&self, id: &str, record: &Record) -> Result<User> {
+        let bundle = self.bundle(id);
+        if bundle.exists() {
+            remove_dir(&bundle);
+        }
+        std::fs::create_dir_all(&bundle).doing("create the bundle")?;
+        set_mode(&bundle, 0o700)?;
+        self.mount_rootfs(id, record)?;
+        let data = self.data_dir(id);
+        std::fs::write(
+            data.join("hostname"),
+            format!("{}\n", record.config.hostname),
+        )
+        .doing("write the container's hostname")?;
+        if record.host_config.ipc_mode == "shareable" {
+            self.mount_shm(&data, record.host_config.shm_size)?;
+        }
+        let root = Root::open(&self.rootfs(id)).doing("open the root file system")?;
+        let groups = record.host_config.group_add.as_deref().unwrap_or_default();
+        resolve_user(&root, &record.config.user, groups)
+    }
+
+    /// Fills a new container's empty volumes with the image's files at their mount points.
+    pub async fn fill_volumes(self: &Arc<Self>, id: &str, record: &Record) -> Result<()> {
+        if !record.mounts.iter().any(|m| m.copy_up) {
+            return Ok(());
+        }
+        let mut copied = record.mounts.clone();
+        copied.retain(|m| m.copy_up);
+        self.volumes.mount(id, &mut copied).await?;
+        let _locks = self.volumes.lock_for_filling(&copied).await;
+        let (inner, id, record) = (self.clone(), id.to_owned(), record.clone());
+        blocking(move || {
+            let _sources = match inner.open_sources(&id, &mut copied) {
+                // The start will say that a subpath is missing.
+                Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
+                other => other?,
+            };
+            copied.retain(|mounted| {
+                let entries = std::fs::read_dir(&mounted.point.source);
+                entries.is_ok_and(|mut entries| entries.next().is_none())
+            });
+            if copied.is_empty() {
+                return Ok(());
+            }
+            inner.mount_rootfs(&id, &record)?;
+            let rootfs = inner.rootfs(&id);
+            let filled = Root::open(&rootfs).and_then(|root| {
+                copied.iter().try_for_each(|mounted| {
+                    let inside = Path::new(&mounted.point.destination);
+                    fill::fill(&root, inside, Path::new(&mounted.point.source))
+                })
+            });
+            overlay::unmount(&rootfs).doing("unmount the root file system")?;
+            filled.doing("fill the container's volumes")
+        })
+        .await
+    }
+
+    /// [`Sources::open`]. The mounts keep working as long as the result exists.
+    pub fn open_sources(&self, user: &str, mounts: &mut [ContainerMount]) -> Result<Sources> {
+        let exec_root = &self.config.exec_root;
+        Sources::open(exec_root, user, &self.images.layers, mounts)
+    }
+
+    pub fn mount_rootfs(&self, id: &str, record: &Record) -> Result<()> {
+        let data = self.data_dir(id);
+        let target = self.rootfs(id);
+        overlay::unmount(&target).doing("unmount a stale root file system")?;
+        self.add_mount_points(id, record)?;
+        let lower = self.lower_layers(id, record);
+        overlay::mount(&lower, &data.join("upper"), &data.join("work"), &target)
+            .doing("mount the root file system")
+    }
+
+    /// The read-only folders below a container's writable one, topmost first: the mount points, then the image's layers.
+    pub fn lower_layers(&self, id: &str, record: &Record) -> Vec<PathBuf> {
+        std::iter::once(self.data_dir(id).join("init"))
+            .chain(self.images.layers.stack(&record.layers))
+            .collect()
+    }
+
+    /// Creates the folder `init` with the files that every container has and its image may lack. They are not in the writable
+    /// folder because `docker diff` and `docker commit` must not see them.
+    fn add_mount_points(&self, id: &str, record: &Record) -> Result<()> {
+        let data = self.data_dir(id);
+        let (done, new, target) = (data.join("init"), data.join("init-new"), self.rootfs(id));
+        if done.exists() {
+            return Ok(());
+        }
+        let what = "create the container's mount points";
+        remove_dir(&new);
+        std::fs::create_dir(&new).doing(what)?;
+        set_mode(&new, 0o755)?;
+        let image = &self.lower_layers(id, record)[1..];
+        if image.is_empty() {
+            mount_points(&new).doing(what)?;
+        } else {
+            overlay::mount(image, &new, &data.join("work"), &target).doing(what)?;
+            let created = mount_points(&target);
+            overlay::unmount(&target).doing(what)?;
+            created.doing(what)?;
+        }
+        disk::rename(&new, &done, disk::Survives::PowerCut).doing(what)
+    }
+
+    fn mount_shm(&self, data: &Path, size: i64) -> Result<()> {
+        let target = data.join(SHM_DIR);
+        std::fs::create_dir_all(&target).doing("create the shared memory folder")?;
+        overlay::unmount(&target).doing("unmount stale shared memory")?;
+        let options = format!("mode=1777,{}", mounts::shm_size(size));
+        let options = std::ffi::CString::new(options).doing("mount shared memory")?;
+        rustix::mount::mount(
+            "shm",
+            &target,
+            "tmpfs",
+            rustix::mount::MountFlags::NOEXEC
+                | rustix::mount::MountFlags::NOSUID
+                | rustix::mount::MountFlags::NODEV,
+            Some(options.as_c_str()),
+        )
+        .doing("mount shared memory")
+    }
+
+    pub fn log_path(&self, id: &str) -> std::path::PathBuf {
+        self.data_dir(id).join("container.log")
+    }
+
+    /// Removes everything that a container has only while it runs. Goes on when a step fails.
+    pub async fn tear_down(&self, container: &Container) {
+        let id = &container.id;
+        let runtime = container.with(|record| record.host_config.runtime.clone());
+        let files = async {
+            // First the runtime, which kills the processes that use the mounts.
+            if let Err(error) = self.runtimes.delete(&runtime, id, true).await {
+                tracing::warn!(id, %error, "OCI runtime failed to delete container");
+            }
+            let (rootfs, shm, bundle) = (
+                self.rootfs(id),
+                self.data_dir(id).join(SHM_DIR),
+                self.bundle(id),
+            );
+            let unmounted = blocking(move || {
+                overlay::unmount(&rootfs).doing("unmount the root file system")?;
+                overlay::unmount(&shm).doing("unmount shared memory")?;
+                remove_dir(&bundle);
+                Ok(())
+            });
+            if let Err(error) = unmounted.await {
+                tracing::warn!(id, %error, "failed to unmount the container's file systems");
+            }
+        };
+        tokio::join!(files, self.remove_sandbox(id));
+        let mounts = container.with(|record| record.mounts.clone());
+        self.volumes.unmount(id, &mounts).await;
+        self.volumes.announce("unmount", id, &mounts);
+        // Remove the parent group with the last container, unless another one is being created in it.
+        if let Ok(_cgroups) = self.cgroups.try_write()
+            && !self
+                .containers
+                .all()
+                .iter()
+                .any(|other| other.process().is_some())
+        {
+            let parent = &self.config.cgroup_parent;
+            cgroup::remove_parent(parent, cgroup::unified(parent).as_deref());
+        }
+    }
+}
+
+/// Creates the files and folders that Docker's containers have, where they are missing.
+fn mount_points(root: &Path) -> std::io::Result<()> {
+    let root = Root::open(root)?;
+    for folder in ["dev/pts", "dev/shm", "proc", "sys", "etc"] {
+        root.make_dirs(Path::new(folder))?;
+    }
+    for file in [
+        // Programs look for this file to detect that they run in a container.
+        ".dockerenv",
+        "dev/console",
+        "etc/hostname",
+        "etc/hosts",
+        "etc/resolv.conf",
+    ] {
+        let place = root.place(Path::new(file), false)?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        match fs::openat(&place.dir, &place.name, flags, Mode::from_raw_mode(0o755)) {
+            Ok(_) | Err(rustix::io::Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // Programs read this file to list mounts.
+    let mtab = root.place(Path::new("etc/mtab"), false)?;
+    match fs::statat(&mtab.dir, &mtab.name, AtFlags::SYMLINK_NOFOLLOW) {
+        Ok(stat) if !FileType::from_raw_mode(stat.st_mode).is_file() => return Ok(()),
+        Ok(_) => fs::unlinkat(&mtab.dir, &mtab.name, AtFlags::empty())?,
+        Err(_) => {}
+    }
+    Ok(fs::symlinkat("/proc/mounts", &mtab.dir, &mtab.name)?)
+}

@@ -1,0 +1,168 @@
+//! The engine's handle, and the state that all operations share.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use engine_types::Result;
+use registry::Registries;
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::error::Doing;
+use crate::events::Events;
+use crate::image::download::Downloads;
+use crate::image::store::Images;
+use crate::log::changes::Watches;
+use crate::metrics::Metrics;
+use crate::model::record::Record;
+use crate::runtime::oci::Runtimes;
+use crate::state::container::Container;
+use crate::state::containers::Containers;
+use crate::state::exec::Exec;
+use crate::store::{CONTAINERS, Records, Write};
+use crate::volume::store::Volumes;
+
+/// A handle on the engine; clones share one engine.
+#[derive(Clone)]
+pub struct Engine {
+    pub(crate) inner: Arc<Inner>,
+}
+
+/// State shared by all handles, tasks and requests.
+pub(crate) struct Inner {
+    /// As at the start; `runtimes` has the current one.
+    pub config: Config,
+    pub networks: cnm::Controller,
+    pub events: Events,
+    pub metrics: Metrics,
+    pub store: Arc<Records>,
+    pub images: Images,
+    pub downloads: Downloads,
+    /// Layers that may be uploaded at once.
+    pub uploads: tokio::sync::Semaphore,
+    pub volumes: Arc<Volumes>,
+    pub runtimes: Runtimes,
+    /// Folder for temporary files, emptied at start.
+    pub tmp: PathBuf,
+    pub containers: Containers,
+    pub logs: Watches,
+    pub execs: Mutex<BTreeMap<String, Arc<Exec>>>,
+    /// Held for reading while a container's cgroup is being created: the empty parent group must not be removed then.
+    pub cgroups: tokio::sync::RwLock<()>,
+    /// Held for reading while an image is built, and for writing while the build cache is cleaned up.
+    pub builds: tokio::sync::RwLock<()>,
+    /// True after `shutdown`: the next daemon deals with exits and restarts.
+    pub closing: watch::Sender<bool>,
+}
+
+impl Inner {
+    /// By the current settings.
+    pub fn registries(&self) -> Registries {
+        Registries::new(self.runtimes.config.load().registries.clone())
+    }
+
+    /// `<data-root>/containers/<id>`
+    pub fn data_dir(&self, id: &str) -> PathBuf {
+        self.config.data_root.join("containers").join(id)
+    }
+
+    /// `<exec-root>/containers/<id>`: the OCI bundle.
+    pub fn bundle(&self, id: &str) -> PathBuf {
+        self.config.exec_root.join("containers").join(id)
+    }
+
+    pub fn rootfs(&self, id: &str) -> PathBuf {
+        self.data_dir(id).join("rootfs")
+    }
+
+    /// Queues the record to be written; the future resolves when it is on disk.
+    pub fn save(
+        &self,
+        container: &Container,
+    ) -> Result<impl Future<Output = Result<()>> + Send + 'static + use<>> {
+        let value = container.with(Record::encode).doing("encode a container")?;
+        Ok(self.store.write(vec![Write {
+            table: CONTAINERS,
+            key: container.id.clone(),
+            value: Some(value),
+        }]))
+    }
+
+    /// Writes a record that is newer than the one in memory.
+    pub async fn save_record(&self, id: &str, record: &Record) -> Result<()> {
+        let value = record.encode().doing("encode a container")?;
+        let write = Write {
+            table: CONTAINERS,
+            key: id.to_owned(),
+            value: Some(value),
+        };
+        self.store.write(vec![write]).await
+    }
+
+    /// Queues the record to be written, and does not wait for the disk.
+    pub fn save_soon(&self, container: &Container) {
+        match self.save(container) {
+            Ok(saved) => drop(saved),
+            Err(error) => tracing::error!(id = container.id, %error, "failed to save container"),
+        }
+    }
+
+    /// Publishes a container event with Docker's attributes: image, name, labels, and `more`.
+    pub fn event(&self, container: &Container, action: &str, more: &[(&str, String)]) {
+        let mut attributes: BTreeMap<String, String> = container.with(|record| {
+            let mut attributes = record.config.labels.clone().unwrap_or_default();
+            attributes.insert("image".to_owned(), record.config.image.clone());
+            attributes.insert("name".to_owned(), record.name.clone());
+            attributes
+        });
+        for (key, value) in more {
+            attributes.insert((*key).to_owned(), value.clone());
+        }
+        self.events
+            .publish("container", action, &container.id, attributes, "local");
+    }
+
+    pub fn is_closing(&self) -> bool {
+        *self.closing.borrow()
+    }
+
+    /// Resolves when the engine shuts down.
+    pub async fn closed(&self) {
+        // This cannot fail: the sender lives as long as `self`.
+        let _ = self.closing.subscribe().wait_for(|closing| *closing).await;
+    }
+}
+
+impl Engine {
+    pub fn metrics(&self) -> &Metrics {
+        &self.inner.metrics
+    }
+
+    pub fn events(&self) -> &Events {
+        &self.inner.events
+    }
+
+    /// Uses other runtimes, defaults and registries from now on. Other changes have no effect.
+    pub fn reload(&self, config: Config) {
+        self.inner.runtimes.reload(config);
+    }
+
+    /// Full id of a name, id or unique id prefix.
+    pub fn resolve(&self, id: &str) -> Result<String> {
+        Ok(self.inner.containers.find(id)?.id.clone())
+    }
+
+    /// Numbers of running, paused and stopped containers, and of images.
+    pub fn counts(&self) -> (usize, usize, usize, usize) {
+        let (mut running, mut paused, mut stopped) = (0, 0, 0);
+        for container in self.inner.containers.all() {
+            match container.with(|record| record.state.status()) {
+                "running" | "restarting" => running += 1,
+                "paused" => paused += 1,
+                _ => stopped += 1,
+            }
+        }
+        (running, paused, stopped, self.inner.images.count())
+    }
+}

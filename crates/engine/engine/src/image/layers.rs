@@ -1,0 +1,152 @@
+//! Unpacked layers on disk: `layers/<diff id>/{diff,split.zst,meta.json}`. A folder is complete when it gets its name, and never
+//! changes then.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use engine_types::{Error, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::archive::{compression, tar_split, unpack};
+use crate::error::Doing;
+use crate::files::directory::{TempFolder, remove_dir, set_mode};
+use crate::files::root::Root;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Meta {
+    /// Length of the uncompressed tar.
+    pub tar_size: u64,
+    /// Size of all files, which `docker images` shows.
+    pub content_size: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Layers {
+    dir: PathBuf,
+}
+
+impl Layers {
+    /// Opens the store, and removes layers that a crash left half unpacked.
+    pub fn open(dir: PathBuf) -> Result<Self> {
+        std::fs::create_dir_all(&dir).doing(format!("create {}", dir.display()))?;
+        let entries = std::fs::read_dir(&dir).doing(format!("list {}", dir.display()))?;
+        for entry in entries.flatten() {
+            if entry.file_name().to_string_lossy().starts_with("tmp-") {
+                remove_dir(&entry.path());
+            }
+        }
+        Ok(Self { dir })
+    }
+
+    /// The folder with the layer's files. `diff_id` is `sha256:…`.
+    pub fn diff(&self, diff_id: &str) -> PathBuf {
+        self.folder(diff_id).join("diff")
+    }
+
+    /// The folders to mount for an image's layers, topmost first. overlayfs refuses a folder that
+    /// is listed twice, so a repeated layer keeps only its topmost place. The files are the same:
+    /// that copy hides every file, whiteout and opaque folder of the lower ones.
+    pub fn stack(&self, diff_ids: &[String]) -> Vec<PathBuf> {
+        let mut seen = std::collections::BTreeSet::new();
+        let unique = diff_ids.iter().rev().filter(|id| seen.insert(*id));
+        unique.map(|id| self.diff(id)).collect()
+    }
+
+    pub fn has(&self, diff_id: &str) -> bool {
+        self.folder(diff_id).is_dir()
+    }
+
+    pub fn meta(&self, diff_id: &str) -> Result<Meta> {
+        let path = self.folder(diff_id).join("meta.json");
+        let what = || format!("read {}", path.display());
+        let bytes = std::fs::read(&path).doing(what())?;
+        serde_json::from_slice(&bytes).doing(what())
+    }
+
+    /// Unpacks a layer's tar, compressed or not, and returns its diff id. It is an error if that is not `expected`.
+    pub fn add(&self, stream: impl Read, expected: Option<&str>) -> Result<String> {
+        let temporary = TempFolder::new(&self.dir, "tmp-").doing("create a layer")?;
+        let diff = temporary.path().join("diff");
+        std::fs::create_dir(&diff).doing("create a layer")?;
+        set_mode(&diff, 0o755)?;
+        let split = tar_split::Writer::create(&temporary.path().join("split.zst"))
+            .doing("create a layer")?;
+        let root = Root::open(&diff).doing("create a layer")?;
+        let unpacked = unpack::unpack(
+            compression::reader(stream)?,
+            &root,
+            unpack::Options {
+                prefix: Path::new(""),
+                whiteouts: true,
+                split: Some(split),
+                owner: None,
+                keep_folders: false,
+            },
+        )
+        .map_err(|error| unpack::failed("failed to process the layer's tar", &error))?;
+        let diff_id = format!("sha256:{}", unpacked.digest);
+        if expected.is_some_and(|expected| expected != diff_id) {
+            return Err(Error::invalid(format!(
+                "invalid diffID for layer: expected {:?}, got {diff_id:?}",
+                expected.unwrap_or_default()
+            )));
+        }
+        let meta = Meta {
+            tar_size: unpacked.tar_size,
+            content_size: unpacked.content_size,
+        };
+        let meta = serde_json::to_vec(&meta).doing("describe a layer")?;
+        std::fs::write(temporary.path().join("meta.json"), meta).doing("describe a layer")?;
+        // Sync before the layer gets its name: it must be complete even after a power failure.
+        let folder = rustix::fs::open(
+            &self.dir,
+            rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::CLOEXEC,
+            rustix::fs::Mode::empty(),
+        )
+        .doing("sync the layer")?;
+        rustix::fs::syncfs(&folder).doing("sync the layer")?;
+        let target = self.folder(&diff_id);
+        match disk::rename(temporary.path(), &target, disk::Survives::PowerCut) {
+            Ok(()) => {}
+            // The same layer came earlier, or at the same time in another blob.
+            Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => {}
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error).doing("store the layer"),
+        }
+        Ok(diff_id)
+    }
+
+    /// Writes the layer's tar, byte for byte as it was loaded.
+    pub fn write_tar(&self, diff_id: &str, out: &mut impl std::io::Write) -> Result<()> {
+        let folder = self.folder(diff_id);
+        tar_split::assemble(&folder.join("split.zst"), &folder.join("diff"), out)
+            .doing(format!("write layer {diff_id}"))
+    }
+
+    /// Removes all layers that are not in `keep`. Returns their diff ids.
+    pub fn sweep(&self, keep: &std::collections::BTreeSet<String>) -> Vec<String> {
+        let Ok(entries) = std::fs::read_dir(&self.dir) else {
+            return Vec::new();
+        };
+        let mut removed = Vec::new();
+        for entry in entries.flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let diff_id = format!("sha256:{name}");
+            if name.starts_with("tmp-") || keep.contains(&diff_id) {
+                continue;
+            }
+            // Rename first: a crash must not leave half a layer under its name.
+            let doomed = self.dir.join(format!("tmp-{name}"));
+            if disk::rename(&entry.path(), &doomed, disk::Survives::PowerCut).is_ok() {
+                remove_dir(&doomed);
+                removed.push(diff_id);
+            }
+        }
+        removed
+    }
+
+    fn folder(&self, diff_id: &str) -> PathBuf {
+        self.dir
+            .join(diff_id.strip_prefix("sha256:").unwrap_or(diff_id))
+    }
+}

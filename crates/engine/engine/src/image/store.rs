@@ -1,0 +1,227 @@
+//! Stores images and their names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use engine_types::{Error, Result, Time};
+use sha2::{Digest, Sha256};
+
+use super::file::{Image, ImageFile};
+use super::layers::Layers;
+use super::reference::{Reference, is_hex, is_id, repository};
+use crate::error::{Doing, lock};
+use crate::store::{IMAGES, REFERENCES, Records, Write};
+
+#[derive(Default)]
+pub(super) struct State {
+    /// By `sha256:…`.
+    pub images: BTreeMap<String, Arc<Image>>,
+    /// `repository:tag` and `repository@digest of the manifest` to id.
+    pub references: BTreeMap<String, String>,
+}
+
+pub(crate) struct Images {
+    pub layers: Layers,
+    pub(super) state: Mutex<State>,
+    pub(super) store: Arc<Records>,
+    /// Held for reading while layers are added or containers created, and for writing while unused layers are removed: a new layer
+    /// has no image on record yet.
+    pub removals: tokio::sync::RwLock<()>,
+}
+
+impl Images {
+    /// `images` by id, `references` by name.
+    pub fn open(
+        data_root: &Path,
+        store: Arc<Records>,
+        images: Vec<(String, Image)>,
+        references: Vec<(String, String)>,
+    ) -> Result<Self> {
+        let images = images
+            .into_iter()
+            .map(|(id, image)| (id.clone(), Arc::new(Image { id, ..image })));
+        let state = State {
+            images: images.collect(),
+            references: references.into_iter().collect(),
+        };
+        Ok(Self {
+            layers: Layers::open(data_root.join("layers"))?,
+            state: Mutex::new(state),
+            store,
+            removals: tokio::sync::RwLock::new(()),
+        })
+    }
+
+    pub fn count(&self) -> usize {
+        lock(&self.state).images.len()
+    }
+
+    /// Finds an image by name, id (with or without `sha256:`) or unique prefix of its id.
+    pub fn find(&self, name: &str) -> Result<Arc<Image>> {
+        let state = lock(&self.state);
+        let hex = name.strip_prefix("sha256:").unwrap_or(name);
+        if is_id(hex) || (name != hex && is_hex(hex)) {
+            return state.by_prefix(hex).ok_or_else(|| no_such_image(name));
+        }
+        let reference = Reference::parse(name)?;
+        // A digest is that of a manifest in a registry, or an image's id.
+        let id = state.references.get(&reference.name());
+        let by_name = id
+            .or(reference.digest.as_ref())
+            .and_then(|id| state.images.get(id));
+        if let Some(image) = by_name {
+            return Ok(image.clone());
+        }
+        is_hex(name)
+            .then(|| state.by_prefix(name))
+            .flatten()
+            .ok_or_else(|| no_such_image(&reference.name()))
+    }
+
+    /// All tags of an image.
+    pub fn references(&self, id: &str) -> Vec<String> {
+        self.names(id, false)
+    }
+
+    /// The image's digests in registries: `repository@sha256:…`.
+    pub fn digests(&self, id: &str) -> Vec<String> {
+        self.names(id, true)
+    }
+
+    /// All tags of a repository, as `repository:tag`.
+    pub fn tags_of(&self, wanted: &str) -> Vec<String> {
+        let state = lock(&self.state);
+        let tags = state.references.keys().filter(|name| !name.contains('@'));
+        let tags = tags.filter(|name| repository(name) == wanted);
+        tags.cloned().collect()
+    }
+
+    fn names(&self, id: &str, digests: bool) -> Vec<String> {
+        let state = lock(&self.state);
+        let names = state.references.iter().filter(|(_, target)| *target == id);
+        let names = names.map(|(name, _)| name.clone());
+        names.filter(|name| name.contains('@') == digests).collect()
+    }
+
+    pub fn all(&self) -> Vec<Arc<Image>> {
+        lock(&self.state).images.values().cloned().collect()
+    }
+
+    /// Stores an image, whose layers must be stored already. Returns its id.
+    pub async fn add(&self, file: String) -> Result<String> {
+        let id = format!("sha256:{}", hex::encode(Sha256::digest(&file)));
+        let image = Image {
+            id: id.clone(),
+            file,
+            tagged: Time::default(),
+        };
+        let saved = {
+            let mut state = lock(&self.state);
+            if state.images.contains_key(&id) {
+                return Ok(id);
+            }
+            let saved = self.store.write(vec![image_row(&image)?]);
+            state.images.insert(id.clone(), Arc::new(image));
+            saved
+        };
+        let saved = saved.await;
+        if saved.is_err() {
+            lock(&self.state).images.remove(&id);
+        }
+        saved.map(|()| id)
+    }
+
+    /// Gives an image a name. Returns it in the form that users see.
+    pub async fn tag(&self, id: &str, reference: &Reference) -> Result<String> {
+        if reference.digest.is_some() {
+            return Err(Error::invalid(
+                "refusing to create a tag with a digest reference",
+            ));
+        }
+        self.name(id, reference).await
+    }
+
+    /// [`Self::tag`], also for the digest under which a registry has the image.
+    pub async fn name(&self, id: &str, reference: &Reference) -> Result<String> {
+        let name = reference.name();
+        let (saved, before) = {
+            let mut state = lock(&self.state);
+            let image = state.images.get(id).ok_or_else(|| no_such_image(id))?;
+            let image = Image {
+                tagged: Time::now(),
+                ..Image::clone(image)
+            };
+            let saved = self.store.write(vec![
+                image_row(&image)?,
+                Write {
+                    table: REFERENCES,
+                    key: name.clone(),
+                    value: Some(id.as_bytes().to_vec()),
+                },
+            ]);
+            state.images.insert(id.to_owned(), Arc::new(image));
+            let before = state.references.insert(name.clone(), id.to_owned());
+            (saved, before)
+        };
+        if let Err(error) = saved.await {
+            let references = &mut lock(&self.state).references;
+            match before {
+                Some(before) => references.insert(name, before),
+                None => references.remove(&name),
+            };
+            return Err(error);
+        }
+        Ok(name)
+    }
+
+    /// Id of the image that a committed one was made from. Empty if it is gone.
+    pub fn parent(&self, file: &ImageFile) -> String {
+        let parent = lock(&self.state).images.get(&file.parent).cloned();
+        parent.map(|image| image.id.clone()).unwrap_or_default()
+    }
+
+    /// Diff ids of the layers of all images.
+    pub fn layers_in_use(&self) -> Result<BTreeSet<String>> {
+        let mut layers = BTreeSet::new();
+        for image in self.all() {
+            layers.extend(image.parsed()?.rootfs.diff_ids);
+        }
+        Ok(layers)
+    }
+
+    pub fn size(&self, file: &ImageFile) -> i64 {
+        let size: u64 = file
+            .rootfs
+            .diff_ids
+            .iter()
+            .filter_map(|diff_id| self.layers.meta(diff_id).ok())
+            .map(|meta| meta.content_size)
+            .sum();
+        i64::try_from(size).unwrap_or(i64::MAX)
+    }
+}
+
+impl State {
+    fn by_prefix(&self, hex: &str) -> Option<Arc<Image>> {
+        let prefix = format!("sha256:{hex}");
+        let mut found = self
+            .images
+            .range(prefix.clone()..)
+            .take_while(|(id, _)| id.starts_with(&prefix));
+        let (_, image) = found.next()?;
+        found.next().is_none().then(|| image.clone())
+    }
+}
+
+fn image_row(image: &Image) -> Result<Write> {
+    Ok(Write {
+        table: IMAGES,
+        key: image.id.clone(),
+        value: Some(serde_json::to_vec(image).doing("encode an image")?),
+    })
+}
+
+fn no_such_image(name: &str) -> Error {
+    Error::not_found(format!("No such image: {name}"))
+}

@@ -1,0 +1,329 @@
+//! Reads a container's log for a client, and follows it while the container runs.
+
+use bytes::Bytes;
+use engine_types::Result;
+use tokio::sync::watch;
+
+use crate::error::{Doing, blocking};
+use crate::log::changes::Changes;
+use crate::log::cursor::{Cursor, Position};
+use crate::log::files::LogFiles;
+use crate::log::line::{self, Line};
+use crate::log::tail::tail_range;
+use crate::state::container::Phase;
+use crate::streams::{Output, StdStream};
+
+#[derive(Clone, Debug, Default)]
+pub struct LogOptions {
+    pub stdout: bool,
+    pub stderr: bool,
+    pub follow: bool,
+    pub timestamps: bool,
+    /// Put the labels, variables and tag of the log options before each line.
+    pub details: bool,
+    /// Seconds (and nanoseconds) since 1970.
+    pub since: Option<(i64, i32)>,
+    pub until: Option<(i64, i32)>,
+    /// Number of lines from the end; `None` for all.
+    pub tail: Option<usize>,
+}
+
+pub(crate) struct LogReader {
+    files: LogFiles,
+    /// With [`LogOptions::follow`]: says when the log has grown.
+    changes: Option<Changes>,
+    filter: Filter,
+    /// If the container is not running, wait for its next run.
+    next_run: bool,
+}
+
+impl LogReader {
+    pub fn new(
+        files: LogFiles,
+        options: LogOptions,
+        details: String,
+        changes: Option<Changes>,
+        next_run: bool,
+    ) -> Self {
+        let time = |time: Option<(i64, i32)>| {
+            time.and_then(|(seconds, nanos)| jiff::Timestamp::new(seconds, nanos).ok())
+        };
+        Self {
+            files,
+            changes,
+            filter: Filter {
+                since: time(options.since),
+                until: time(options.until),
+                options,
+                details,
+                inside_line: [false; 2],
+            },
+            next_run,
+        }
+    }
+
+    pub async fn run(mut self, mut phase: watch::Receiver<Phase>, output: &Output) -> Result<()> {
+        let (files, options) = (self.files.clone(), &self.filter.options);
+        let (tail, streams) = (options.tail, (options.stdout, options.stderr));
+        let range = blocking(move || {
+            files.prepare().doing("read the log")?;
+            let (start, end) = tail_range(&files, tail.unwrap_or(0), streams)?;
+            let start = tail.map_or(Position::default(), |_| start);
+            Ok((start, end))
+        });
+        let (start, end) = range.await?;
+        // Without `follow`, stop where the log ended at first: the container may write faster than the client reads.
+        let follow = self.changes.is_some();
+        let mut cursor = Cursor::new(self.files, start);
+        loop {
+            // Get the phase before reading. If the container has exited, its last output is read in this round.
+            self.next_run &= !phase.has_changed().unwrap_or(true);
+            let running = phase.borrow_and_update().running || self.next_run;
+            while (follow || cursor.position() < end)
+                && let Some(record) = cursor.next().await?
+            {
+                let Some(record) = line::parse(record) else {
+                    continue;
+                };
+                match self.filter.apply(&record) {
+                    Filtered::Skip => {}
+                    Filtered::End => return Ok(()),
+                    Filtered::Send(bytes) => {
+                        if output.send((record.stream, bytes)).await.is_err() {
+                            return Ok(());
+                        }
+                    }
+                }
+            }
+            let Some(changes) = self.changes.as_mut().filter(|_| running) else {
+                return Ok(());
+            };
+            tokio::select! {
+                // The log is gone if this fails.
+                changed = changes.changed() => if changed.is_err() { return Ok(()) },
+                _ = phase.changed() => self.next_run = false,
+                () = output.closed() => return Ok(()),
+                () = wait_until(self.filter.until) => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Selects the records that a client wants, and formats them.
+struct Filter {
+    options: LogOptions,
+    /// Put before each line
+    details: String,
+    since: Option<jiff::Timestamp>,
+    until: Option<jiff::Timestamp>,
+    /// For stdout and stderr: the next record continues a line.
+    inside_line: [bool; 2],
+}
+
+impl Filter {
+    fn apply(&mut self, record: &Line<'_>) -> Filtered {
+        let (index, wanted) = match record.stream {
+            StdStream::Stderr => (1, self.options.stderr),
+            _ => (0, self.options.stdout),
+        };
+        let continues = std::mem::replace(&mut self.inside_line[index], !record.complete);
+        if self.since.is_some() || self.until.is_some() {
+            let Some(time) = record.timestamp() else {
+                return Filtered::Skip;
+            };
+            if self.until.is_some_and(|until| time > until) {
+                return Filtered::End;
+            }
+            if self.since.is_some_and(|since| time < since) {
+                return Filtered::Skip;
+            }
+        }
+        if !wanted {
+            return Filtered::Skip;
+        }
+        let mut bytes = Vec::with_capacity(record.text.len() + self.details.len() + 40);
+        if self.options.timestamps && !continues {
+            let time = record
+                .timestamp()
+                .map_or_else(|| record.time.to_owned(), |time| format!("{time:.9}"));
+            bytes.extend_from_slice(time.as_bytes());
+            bytes.push(b' ');
+        }
+        if !continues {
+            bytes.extend_from_slice(self.details.as_bytes());
+        }
+        bytes.extend_from_slice(record.text);
+        if record.complete {
+            bytes.push(b'\n');
+        }
+        Filtered::Send(Bytes::from(bytes))
+    }
+}
+
+enum Filtered {
+    Skip,
+    Send(Bytes),
+    /// The record is later than `until`.
+    End,
+}
+
+async fn wait_until(time: Option<jiff::Timestamp>) {
+    match time {
+        None => std::future::pending().await,
+        Some(time) => {
+            let wait = time.duration_since(jiff::Timestamp::now());
+            tokio::time::sleep(std::time::Duration::try_from(wait).unwrap_or_default()).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    fn log(lines: &[&str]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        let text: String = lines
+            .iter()
+            .map(|line| format!("2026-01-01T00:00:00Z {line}\n"))
+            .collect();
+        std::fs::write(dir.path().join("log"), text).unwrap();
+        dir
+    }
+
+    async fn read(dir: &tempfile::TempDir, options: LogOptions) -> String {
+        let phase = watch::Sender::new(Phase::default());
+        let (send, mut receive) = mpsc::channel(10_000);
+        let reader = LogReader::new(
+            LogFiles::new(dir.path().join("log")),
+            options,
+            String::new(),
+            None,
+            false,
+        );
+        reader.run(phase.subscribe(), &send).await.unwrap();
+        drop(send);
+        let mut text = Vec::new();
+        while let Some((_, bytes)) = receive.recv().await {
+            text.extend_from_slice(&bytes);
+        }
+        String::from_utf8(text).unwrap()
+    }
+
+    #[tokio::test]
+    async fn selects_streams_joins_partial_lines_and_tails() {
+        let file = log(&[
+            "stdout F one",
+            "stderr F oops",
+            "stdout P two, ",
+            "stdout F and more",
+            "stdout F three",
+        ]);
+        let check = |stdout, stderr, tail, timestamps| {
+            read(
+                &file,
+                LogOptions {
+                    stdout,
+                    stderr,
+                    tail,
+                    timestamps,
+                    ..LogOptions::default()
+                },
+            )
+        };
+        assert_eq!(
+            check(true, true, None, false).await,
+            "one\noops\ntwo, and more\nthree\n"
+        );
+        assert_eq!(check(false, true, None, false).await, "oops\n");
+        assert_eq!(
+            check(true, false, Some(2), false).await,
+            "two, and more\nthree\n"
+        );
+        assert_eq!(check(true, true, Some(0), false).await, "");
+        assert_eq!(
+            check(true, false, Some(99), false).await,
+            "one\ntwo, and more\nthree\n"
+        );
+        assert_eq!(
+            check(true, false, Some(2), true).await,
+            "2026-01-01T00:00:00.000000000Z two, and more\n2026-01-01T00:00:00.000000000Z three\n"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_tail_may_span_several_blocks() {
+        let lines: Vec<String> = (0..5000)
+            .map(|n| format!("stdout F line number {n}"))
+            .collect();
+        let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
+        let file = log(&lines);
+        let options = LogOptions {
+            stdout: true,
+            tail: Some(3000),
+            ..LogOptions::default()
+        };
+        let text = read(&file, options).await;
+        assert_eq!(text.lines().count(), 3000);
+        assert!(text.starts_with("line number 2000\n"));
+    }
+
+    /// conmon's way to begin a new file.
+    fn reopen(dir: &std::path::Path) {
+        std::fs::write(dir.join("log.tmp"), "").unwrap();
+        disk::rename(
+            &dir.join("log.tmp"),
+            &dir.join("log"),
+            disk::Survives::Crash,
+        )
+        .unwrap();
+    }
+
+    #[tokio::test]
+    async fn rotated_files_are_read_in_order_whether_compressed_or_not() {
+        use std::io::Write;
+        let dir = tempfile::tempdir().unwrap();
+        let files = LogFiles::new(dir.path().join("log"));
+        let append = |from: usize| {
+            let mut options = std::fs::OpenOptions::new();
+            let mut file = options.append(true).open(files.path()).unwrap();
+            for n in from..from + 10 {
+                writeln!(file, "2026-01-01T00:00:00Z stdout F {n}").unwrap();
+            }
+        };
+        files.prepare().unwrap();
+        files.tidy(3).unwrap();
+        let mut followed = Cursor::new(files.clone(), Position::default());
+        let mut seen = Vec::new();
+        for round in 0..5 {
+            append(round * 10);
+            if round % 2 == 0 {
+                while let Some(record) = followed.next().await.unwrap() {
+                    let record = line::parse(record).unwrap();
+                    seen.push(String::from_utf8(record.text.to_vec()).unwrap());
+                }
+            }
+            reopen(dir.path());
+            files.tidy(3).unwrap();
+            files.compress_old().unwrap();
+        }
+        let all: Vec<String> = (0..50).map(|n| n.to_string()).collect();
+        assert_eq!(seen, all);
+        let lines = |tail| {
+            let options = LogOptions {
+                stdout: true,
+                tail,
+                ..LogOptions::default()
+            };
+            let text = read(&dir, options);
+            async { text.await.lines().map(str::to_owned).collect::<Vec<_>>() }
+        };
+        // The file in use is still empty.
+        assert_eq!(lines(None).await, all[30..]);
+        assert_eq!(lines(Some(15)).await, all[35..]);
+        assert_eq!(lines(Some(0)).await, all[50..]);
+        assert_eq!(lines(Some(10)).await, all[40..]);
+    }
+}

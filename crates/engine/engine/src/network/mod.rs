@@ -1,0 +1,9 @@
+//! Connects containers to networks. The networks themselves are managed by `cnm`.
+
+mod attach;
+mod connect;
+mod explain;
+mod inspect;
+mod legacy_links;
+pub(crate) mod reference;
+mod sandbox;

@@ -1,0 +1,126 @@
+//! Starts the engine on its data folder, and shuts it down while containers keep running.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use engine_types::{Error, Result};
+use plugin_client::Plugins;
+use tokio::sync::{Semaphore, watch};
+
+use crate::config::Config;
+use crate::engine::{Engine, Inner};
+use crate::error::Doing;
+use crate::events::Events;
+use crate::files::directory::{remove_dir, set_mode};
+use crate::image::download::Downloads;
+use crate::image::store::Images;
+use crate::log::changes::Watches;
+use crate::metrics::Metrics;
+use crate::runtime::cgroup;
+use crate::runtime::oci::Runtimes;
+use crate::state::containers::Containers;
+use crate::store::Records;
+use crate::volume::sources;
+use crate::volume::store::Volumes;
+
+const STORE: &str = "engine.redb";
+
+impl Engine {
+    /// Opens the store and takes over the containers that are still running.
+    pub async fn start(
+        config: Config,
+        networks: cnm::Controller,
+        plugins: Arc<Plugins>,
+        events: Events,
+    ) -> Result<Self> {
+        // Read everything before anything is removed: what no record names is taken for the remains of a crash.
+        let data_root = &config.data_root;
+        std::fs::create_dir_all(data_root).doing(format!("create {}", data_root.display()))?;
+        check_store_is_present(data_root)?;
+        let (store, mut loaded) = Records::open(&data_root.join(STORE))?;
+        let store = Arc::new(store);
+        let tmp = data_root.join("tmp");
+        remove_dir(&tmp);
+        let exec_root = &config.exec_root;
+        // Other users may pass through the exec root, which may have the API's socket.
+        for (dir, mode) in [
+            (data_root.join("containers"), 0o710),
+            (tmp.clone(), 0o700),
+            (exec_root.join("containers"), 0o700),
+            (exec_root.join("mounts"), 0o700),
+            (exec_root.join("runtime"), 0o700),
+        ] {
+            std::fs::create_dir_all(&dir).doing(format!("create {}", dir.display()))?;
+            set_mode(&dir, mode)?;
+        }
+        sources::sweep(exec_root);
+        let images = Images::open(data_root, store.clone(), loaded.images, loaded.references)?;
+        let transfers = config.transfers;
+        let downloads = Downloads::open(
+            data_root.join("downloads"),
+            transfers.downloads,
+            transfers.download_attempts,
+        )?;
+        let volumes = Arc::new(Volumes::new(data_root, events.clone(), plugins));
+        for (_, record) in &mut loaded.containers {
+            volumes.relocate(&mut record.mounts);
+        }
+        let engine = Self {
+            inner: Arc::new(Inner {
+                runtimes: Runtimes::new(&config),
+                uploads: Semaphore::new(transfers.uploads.clamp(1, Semaphore::MAX_PERMITS)),
+                config,
+                networks,
+                events,
+                metrics: Metrics::default(),
+                store,
+                images,
+                downloads,
+                volumes,
+                tmp,
+                containers: Containers::default(),
+                logs: Watches::default(),
+                execs: Mutex::default(),
+                cgroups: tokio::sync::RwLock::new(()),
+                builds: tokio::sync::RwLock::new(()),
+                closing: watch::Sender::new(false),
+            }),
+        };
+        let restart = engine.recover(loaded.containers).await?;
+        engine.sweep_layers().await?;
+        engine.start_at_boot(restart);
+        let cleaned = engine.clone();
+        tokio::spawn(async move { cleaned.tidy_build_cache(true).await });
+        Ok(engine)
+    }
+
+    /// Leaves every container running.
+    pub async fn shutdown(&self) {
+        self.inner.closing.send_replace(true);
+        if let Err(error) = self.inner.store.close().await {
+            tracing::error!(%error, "failed to close the container store");
+        }
+        let containers = self.inner.containers.all();
+        if containers.iter().all(|c| c.process().is_none()) {
+            cgroup::remove_parent(&self.inner.config.cgroup_parent, None);
+        }
+    }
+}
+
+/// Refuses a data folder that has containers or images but no store. They would all be removed, as no record names them.
+fn check_store_is_present(data_root: &Path) -> Result<()> {
+    let store = data_root.join(STORE);
+    let is_empty = store.metadata().map_or(true, |file| file.len() == 0);
+    let [containers, layers] = ["containers", "layers"].map(|name| data_root.join(name));
+    let has_entries =
+        |dir: &Path| std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    if is_empty && (has_entries(&containers) || has_entries(&layers)) {
+        return Err(Error::system(format!(
+            "{} is missing or empty: restore it from a backup, or move {} and {} away to start without containers and images",
+            store.display(),
+            containers.display(),
+            layers.display()
+        )));
+    }
+    Ok(())
+}

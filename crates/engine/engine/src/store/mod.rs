@@ -1,0 +1,141 @@
+//! The engine's database: containers, images and their names. One thread writes it.
+//!
+//! It is read once, at start. After that, the state in memory is authoritative. Writes that arrive during a commit are
+//! combined in the next one, so that creating twenty containers at once takes a few syncs instead of twenty.
+
+use std::path::Path;
+use std::sync::mpsc;
+
+use disk::{Database, Options, ReadableTable as _, Table};
+use engine_types::{Error, Result};
+use tokio::sync::oneshot;
+
+use crate::error::Doing;
+use crate::image::file::Image;
+use crate::model::record::Record;
+
+#[cfg(test)]
+mod tests;
+
+/// Container id to record.
+pub(crate) const CONTAINERS: Table = Table::new("containers");
+/// `sha256:…` to image.
+pub(crate) const IMAGES: Table = Table::new("images");
+/// `repository:tag` to an image's id.
+pub(crate) const REFERENCES: Table = Table::new("references");
+
+/// A row to set, or to delete when `value` is `None`.
+pub(crate) struct Write {
+    pub table: Table,
+    pub key: String,
+    pub value: Option<Vec<u8>>,
+}
+
+struct Job {
+    writes: Vec<Write>,
+    done: oneshot::Sender<Result<()>>,
+    /// Close the file before `done` is sent. No job may follow.
+    last: bool,
+}
+
+/// Everything that the file holds, by key.
+pub(crate) struct Loaded {
+    pub containers: Vec<(String, Record)>,
+    pub images: Vec<(String, Image)>,
+    pub references: Vec<(String, String)>,
+}
+
+pub(crate) struct Records {
+    jobs: mpsc::Sender<Job>,
+}
+
+impl Records {
+    /// Fails if any entry cannot be read: without its record, a container's files and processes would be removed.
+    pub fn open(path: &Path) -> Result<(Self, Loaded)> {
+        let database = Database::open(path, Options::default()).map_err(Error::system)?;
+        let loaded = load(&database).map_err(Error::system)?;
+        let (jobs, queue) = mpsc::channel();
+        std::thread::Builder::new()
+            .name("engine-store".to_owned())
+            .spawn(move || run(database, &queue))
+            .doing("start the store's thread")?;
+        Ok((Self { jobs }, loaded))
+    }
+
+    /// Queues rows to be written in order, as one transaction. The future resolves when they are on disk. It may be dropped.
+    pub fn write(
+        &self,
+        writes: Vec<Write>,
+    ) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
+        self.send(writes, false)
+    }
+
+    /// Closes the file after all earlier writes. Later ones fail.
+    pub fn close(&self) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
+        self.send(Vec::new(), true)
+    }
+
+    fn send(
+        &self,
+        writes: Vec<Write>,
+        last: bool,
+    ) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
+        let (done, wait) = oneshot::channel();
+        let sent = self.jobs.send(Job { writes, done, last });
+        async move {
+            let stopped = || Error::system("the container store has stopped");
+            sent.map_err(|_| stopped())?;
+            wait.await.map_err(|_| stopped())?
+        }
+    }
+}
+
+fn run(database: Database, queue: &mpsc::Receiver<Job>) {
+    let mut database = Some(database);
+    while let Ok(first) = queue.recv() {
+        let Some(open) = &database else {
+            return;
+        };
+        let jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
+        let result = commit(open, &jobs).doing("write to the container store");
+        if let Err(error) = &result {
+            tracing::error!(%error, "failed to write to the container store");
+        }
+        if jobs.iter().any(|job| job.last) {
+            database = None;
+        }
+        for job in jobs {
+            // This fails if the caller does not wait for the disk.
+            let _ = job.done.send(result.clone());
+        }
+    }
+}
+
+fn commit(database: &Database, jobs: &[Job]) -> std::result::Result<(), disk::Error> {
+    database.write(|transaction| {
+        for write in jobs.iter().flat_map(|job| &job.writes) {
+            let mut table = transaction.open_table(write.table.definition())?;
+            let key = write.key.as_str();
+            let Some(value) = write.value.clone() else {
+                table.remove(key)?;
+                continue;
+            };
+            let value = match (write.table, table.get(key)?) {
+                (CONTAINERS, Some(stored)) => Record::keep_unknown(value, stored.value()),
+                (IMAGES, Some(stored)) => disk::json::keep_unknown::<Image>(value, stored.value()),
+                _ => value,
+            };
+            table.insert(key, value.as_slice())?;
+        }
+        Ok(())
+    })
+}
+
+fn load(database: &Database) -> std::result::Result<Loaded, disk::Error> {
+    let text = |bytes: &[u8]| std::str::from_utf8(bytes).map(str::to_owned);
+    Ok(Loaded {
+        containers: database.entries(CONTAINERS)?.decode(Record::decode)?,
+        images: database.entries(IMAGES)?.decode(Image::decode)?,
+        references: database.entries(REFERENCES)?.decode(text)?,
+    })
+}

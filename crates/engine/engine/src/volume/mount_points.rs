@@ -1,0 +1,350 @@
+//! Turns `-v`, `--mount`, `--tmpfs` and an image's volumes into the mounts of a container.
+
+use std::path::Path;
+
+use engine_types::container::{HostConfig, Mount, MountPoint};
+use engine_types::volume::CreateRequest;
+use engine_types::{Error, Result};
+
+use crate::error::Doing;
+use crate::image::store::Images;
+use crate::model::mount::{ContainerMount, Submounts};
+use crate::model::record::Record;
+use crate::volume::mount_request::{
+    Options, bind_mount, destination, image_mount, subpath, tmpfs, tmpfs_mount,
+};
+use crate::volume::store::{LOCAL, Volumes};
+
+impl Volumes {
+    /// Corrects the stored paths of local volumes: the data root may have been moved.
+    pub fn relocate(&self, mounts: &mut [ContainerMount]) {
+        for ContainerMount { point, .. } in mounts {
+            if point.r#type == "volume" && point.driver == LOCAL {
+                point.source = self.data(&point.name).to_string_lossy().into_owned();
+            }
+        }
+    }
+
+    /// Resolves and checks all mounts of a container, and creates missing volumes. `inherited` are those of `--volumes-from`.
+    pub fn resolve(
+        &self,
+        images: &Images,
+        record: &Record,
+        inherited: &[ContainerMount],
+    ) -> Result<Vec<ContainerMount>> {
+        let host = &record.host_config;
+        let mut mounts: Vec<ContainerMount> = inherited.to_vec();
+        let mut add = |mut mounted: ContainerMount, replace: bool| -> Result<()> {
+            self.set_propagation(&mut mounted)?;
+            let target = &mounted.point.destination;
+            let have = mounts.iter().position(|m| m.point.destination == *target);
+            match have {
+                Some(at) if replace && at < inherited.len() => mounts[at] = mounted,
+                Some(_) => {
+                    return Err(Error::invalid(format!("Duplicate mount point: {target}")));
+                }
+                None => mounts.push(mounted),
+            }
+            Ok(())
+        };
+        for bind in host.binds.iter().flatten() {
+            add(self.bind(bind, &host.volume_driver)?, true)?;
+        }
+        for mount in host.mounts.iter().flatten() {
+            add(self.resolve_one(images, mount)?, true)?;
+        }
+        for (target, options) in host.tmpfs.iter().flatten() {
+            let options = options.split(',').filter(|o| !o.is_empty());
+            let target = destination(target).map_err(Error::invalid)?;
+            add(tmpfs(target, options.map(str::to_owned).collect()), true)?;
+        }
+        for target in record.config.volumes.iter().flatten().map(|(path, _)| path) {
+            let target = destination(target).map_err(Error::invalid)?;
+            if !mounts.iter().any(|m| m.point.destination == target) {
+                let request = CreateRequest {
+                    driver: host.volume_driver.clone(),
+                    ..CreateRequest::default()
+                };
+                mounts.push(self.volume(request, &target, true, "")?);
+            }
+        }
+        Ok(mounts)
+    }
+
+    /// Sets the default propagation. Binds that contain the daemon's data folder, or are inside it, must follow unmounts on the
+    /// host. Otherwise they would keep file systems of other containers busy.
+    fn set_propagation(&self, mounted: &mut ContainerMount) -> Result<()> {
+        let point = &mut mounted.point;
+        if point.r#type != "bind" {
+            return Ok(());
+        }
+        let (root, source) = (self.data_root(), Path::new(&point.source));
+        let ours = source.starts_with(root) || root.starts_with(source);
+        match point.propagation.as_str() {
+            "" => point.propagation = if ours { "rslave" } else { "rprivate" }.to_owned(),
+            given if ours && !matches!(given, "rslave" | "rshared") => {
+                return Err(Error::invalid(format!(
+                    "invalid mount config: must use either propagation mode \"rslave\" or \"rshared\" when mount source is \
+                     within the daemon root, daemon root: {root:?}, bind mount source: {source:?}, propagation: {given:?}"
+                )));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Parses `-v source:target[:options]`. `driver`: that of `--volume-driver`.
+    fn bind(&self, text: &str, driver: &str) -> Result<ContainerMount> {
+        let invalid = || Error::invalid(format!("invalid volume specification: '{text}'"));
+        let parts: Vec<&str> = text.split(':').collect();
+        let (source, target, mode) = match parts.as_slice() {
+            ["", ..] => return Err(invalid()),
+            [target] => ("", *target, ""),
+            [_, mode] if Options::parse(mode).is_some() => return Err(invalid()),
+            [source, target] => (*source, *target, ""),
+            [source, target, mode] => (*source, *target, *mode),
+            _ => return Err(invalid()),
+        };
+        let Some(options) = Options::parse(mode) else {
+            return Err(Error::invalid(format!("invalid mode: {mode}")));
+        };
+        let is_path = source.starts_with('/');
+        let kind = if is_path { "bind" } else { "volume" };
+        let why = |why: String| {
+            let mount = format!("invalid mount config for type {kind:?}: {why}");
+            Error::invalid(mount).context(invalid())
+        };
+        let target = destination(target).map_err(why)?;
+        if !is_path {
+            if !options.propagation.is_empty() {
+                return Err(why("field BindOptions must not be specified".to_owned()));
+            }
+            let request = CreateRequest {
+                name: source.to_owned(),
+                driver: driver.to_owned(),
+                ..CreateRequest::default()
+            };
+            let mut mounted = self.volume(request, &target, options.rw, mode)?;
+            mounted.copy_up &= options.copy;
+            return Ok(mounted);
+        }
+        let host_path = Path::new(source);
+        if !host_path.exists() {
+            std::fs::create_dir_all(host_path)
+                .doing(format!("error while creating mount source path '{source}'"))?;
+        }
+        Ok(ContainerMount {
+            point: MountPoint {
+                r#type: "bind".to_owned(),
+                source: source.to_owned(),
+                destination: target,
+                mode: mode.to_owned(),
+                rw: options.rw,
+                propagation: options.propagation.to_owned(),
+                ..MountPoint::default()
+            },
+            ..ContainerMount::default()
+        })
+    }
+
+    /// Resolves a `--mount type=…`.
+    fn resolve_one(&self, images: &Images, mount: &Mount) -> Result<ContainerMount> {
+        let invalid = |text: String| {
+            Error::invalid(format!(
+                "invalid mount config for type {:?}: {text}",
+                mount.r#type
+            ))
+        };
+        let target = destination(&mount.target).map_err(invalid)?;
+        match mount.r#type.as_str() {
+            "bind" => bind_mount(mount, target, &invalid),
+            "volume" => self.volume_mount(mount, &target, &invalid),
+            "image" => image_mount(images, mount, target, &invalid),
+            "tmpfs" => tmpfs_mount(mount, target, &invalid),
+            "cluster" => Err(Error::not_implemented(
+                "mounts of type cluster are not supported by this engine",
+            )),
+            _ => Err(invalid("mount type unknown".to_owned())),
+        }
+    }
+
+    fn volume_mount(
+        &self,
+        mount: &Mount,
+        target: &str,
+        invalid: &impl Fn(String) -> Error,
+    ) -> Result<ContainerMount> {
+        let options = mount.volume_options.clone().unwrap_or_default();
+        if mount.source.is_empty() && !options.subpath.is_empty() {
+            let text = "must not set Subpath when using anonymous volumes";
+            return Err(invalid(text.to_owned()));
+        }
+        let subpath = subpath(&options.subpath).map_err(invalid)?;
+        let driver = options.driver_config.unwrap_or_default();
+        let driver: engine_types::swarm::Driver =
+            serde::Deserialize::deserialize(engine_types::GoJson(&driver))
+                .map_err(|error| Error::invalid(format!("invalid options of a volume: {error}")))?;
+        let request = CreateRequest {
+            name: mount.source.clone(),
+            driver: driver.name,
+            driver_opts: driver.options,
+            labels: options.labels,
+        };
+        let mut mounted = self.volume(request, target, !mount.read_only, "z")?;
+        mounted.copy_up &= !options.no_copy;
+        mounted.subpath = subpath;
+        Ok(mounted)
+    }
+
+    fn volume(
+        &self,
+        request: CreateRequest,
+        target: &str,
+        rw: bool,
+        mode: &str,
+    ) -> Result<ContainerMount> {
+        let anonymous = request.name.is_empty();
+        let (name, driver) = self.create(request)?;
+        Ok(ContainerMount {
+            point: MountPoint {
+                r#type: "volume".to_owned(),
+                // A plugin says where its volume is when it mounts it.
+                source: match driver == LOCAL {
+                    true => self.data(&name).to_string_lossy().into_owned(),
+                    false => String::new(),
+                },
+                name,
+                destination: target.to_owned(),
+                driver,
+                mode: mode.to_owned(),
+                rw,
+                ..MountPoint::default()
+            },
+            anonymous,
+            copy_up: true,
+            ..ContainerMount::default()
+        })
+    }
+}
+
+/// Paths of the host that a request mounts.
+pub(crate) fn bind_sources(host: &HostConfig) -> impl Iterator<Item = &str> {
+    let binds = host.binds.iter().flatten();
+    let mounts = host.mounts.iter().flatten();
+    binds
+        .filter_map(|bind| bind.split(':').next())
+        .chain(
+            mounts
+                .filter(|mount| mount.r#type == "bind")
+                .map(|mount| mount.source.as_str()),
+        )
+        .filter(|path| path.starts_with('/'))
+}
+
+/// The mounts that a container inherits from another one (`--volumes-from name[:mode]`). It does not remove their volumes.
+pub(crate) fn inherited(mounts: &[ContainerMount], mode: &str) -> Result<Vec<ContainerMount>> {
+    if !matches!(mode, "" | "ro" | "rw" | "z" | "Z") {
+        return Err(Error::invalid(format!("invalid mode: {mode}")));
+    }
+    Ok(mounts
+        .iter()
+        .filter(|m| m.point.r#type != "tmpfs")
+        .cloned()
+        .map(|mut m| {
+            m.anonymous = false;
+            m.copy_up = false;
+            m.point.rw &= mode != "ro";
+            m
+        })
+        .collect())
+}
+
+/// Makes the mounts below read-only binds writable, unless the request says otherwise.
+pub(crate) fn keep_submounts_writable(mounts: &mut [ContainerMount]) {
+    for mounted in mounts
+        .iter_mut()
+        .filter(|m| m.submounts == Submounts::Inherit)
+    {
+        mounted.submounts = Submounts::Writable;
+    }
+}
+
+/// `Mounts` in the API, which leaves out tmpfs from `--tmpfs`.
+pub(crate) fn for_api(record: &Record) -> Vec<MountPoint> {
+    let host: &HostConfig = &record.host_config;
+    let by_flag = |m: &ContainerMount| {
+        m.point.r#type == "tmpfs"
+            && host
+                .tmpfs
+                .as_ref()
+                .is_some_and(|t| t.contains_key(&m.point.destination))
+    };
+    record
+        .mounts
+        .iter()
+        .filter(|m| !by_flag(m))
+        .map(|m| m.point.clone())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bind_options() {
+        let dir = tempfile::tempdir().unwrap();
+        let plugins = std::sync::Arc::new(plugin_client::Plugins::new(Vec::new()));
+        let volumes = Volumes::new(dir.path(), crate::events::Events::new(), plugins);
+        // Unknown volumes are looked for in plugins.
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let _runtime = runtime.enter();
+        let check = |text: &str, expected: Option<(&str, &str, bool)>| {
+            let got = volumes.bind(text, "").ok();
+            let got = got.as_ref().map(|m| {
+                (
+                    m.point.r#type.as_str(),
+                    m.point.destination.as_str(),
+                    m.point.rw,
+                )
+            });
+            assert_eq!(got, expected, "{text}");
+        };
+        check("/tmp:/t", Some(("bind", "/t", true)));
+        check("/tmp:/t/:ro", Some(("bind", "/t", false)));
+        check("data:/t", Some(("volume", "/t", true)));
+        check("/t", Some(("volume", "/t", true)));
+        check("/tmp:/t:bogus", None);
+        check("/tmp:/", None);
+        check("/tmp:t", None);
+        check("../x:/t", None);
+        check("a:b:c:d", None);
+        check("/tmp:ro", None);
+        check("/tmp:/t:ro,rw", None);
+        check("data:/t:shared", None);
+        assert!(dir.path().join("volumes/data/_data").is_dir());
+        let text = |text: &str| volumes.bind(text, "").unwrap_err().message;
+        assert_eq!(
+            text("/nope/nope:relative"),
+            "invalid volume specification: '/nope/nope:relative': invalid mount config for type \"bind\": invalid mount \
+             path: 'relative' mount path must be absolute"
+        );
+        assert!(!Path::new("/nope/nope").exists());
+        assert_eq!(
+            text("data:/"),
+            "invalid volume specification: 'data:/': invalid mount config for type \"volume\": invalid specification: \
+             destination can't be '/'"
+        );
+        assert_eq!(text("/tmp:/t:bogus"), "invalid mode: bogus");
+        assert_eq!(text("a:b:c:d"), "invalid volume specification: 'a:b:c:d'");
+        let propagation = |text: &str| {
+            let mut mounted = volumes.bind(text, "").unwrap();
+            let settled = volumes.set_propagation(&mut mounted);
+            settled.map(|()| mounted.point.propagation)
+        };
+        assert_eq!(propagation("/:/t").unwrap(), "rslave");
+        assert_eq!(propagation("/usr:/t").unwrap(), "rprivate");
+        assert_eq!(propagation("/:/t:rshared").unwrap(), "rshared");
+        assert!(propagation("/:/t:private").is_err());
+    }
+}

@@ -1,0 +1,286 @@
+//! Volumes are folders below `<data-root>/volumes`, with labels and options beside the data.
+//!
+//!     volumes/<name>/_data         what containers see
+//!     volumes/<name>/labels.json   if it has labels
+//!     volumes/<name>/options.json  if it has a file system of its own
+//!     volumes/<name>/driver        instead of _data: the name of the plugin that has the volume
+//!
+//! Nothing else is stored about volumes. Their users are found in the containers' records.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use engine_types::volume::{CreateRequest, Volume};
+use engine_types::{Error, Result, Time};
+use plugin_client::Plugins;
+
+use super::device::{self, DeviceOptions};
+use super::path_locks::PathLocks;
+use crate::error::Doing;
+use crate::events::Events;
+use crate::files::directory::{remove_dir, set_mode};
+use crate::names;
+
+/// Label of volumes without a name from the user.
+pub(super) const ANONYMOUS: &str = "com.docker.volume.anonymous";
+
+pub(super) const LOCAL: &str = "local";
+
+const LABELS: &str = "labels.json";
+const OPTIONS: &str = "options.json";
+const DRIVER: &str = "driver";
+
+pub(crate) type Labels = BTreeMap<String, String>;
+
+/// Who needs a volume at the moment, by volume: ids of containers that are being created, starting or running, and whether the
+/// volume's plugin has mounted it for them. None of it is stored, because it follows from the containers' records.
+pub(super) type Users = BTreeMap<String, BTreeMap<String, bool>>;
+
+pub(crate) struct Volumes {
+    dir: PathBuf,
+    pub(super) events: Events,
+    pub(super) plugins: Arc<Plugins>,
+    /// Held for reading while a container's volumes are created, and for writing while volumes are removed: until they are
+    /// reserved, nothing shows that a container uses them.
+    pub removals: tokio::sync::RwLock<()>,
+    pub(super) users: Arc<Mutex<Users>>,
+    /// Volumes that are being mounted or unmounted.
+    pub(super) mounting: PathLocks,
+    /// Volumes that are being filled, and paths of the host whose file server is being checked.
+    pub(super) files: PathLocks,
+}
+
+impl Volumes {
+    pub fn new(data_root: &Path, events: Events, plugins: Arc<Plugins>) -> Self {
+        Self {
+            plugins,
+            dir: data_root.join("volumes"),
+            events,
+            removals: tokio::sync::RwLock::default(),
+            users: Arc::default(),
+            mounting: PathLocks::default(),
+            files: PathLocks::default(),
+        }
+    }
+
+    /// Creates a volume unless it exists. Without a name it gets a random one. An empty `driver` is the one that has a volume of
+    /// this name, otherwise `local`. Returns the name and the driver. Waits for plugins.
+    pub fn create(&self, request: CreateRequest) -> Result<(String, String)> {
+        let driver = request.driver.as_str();
+        let options = &request.driver_opts.unwrap_or_default();
+        let mut labels = request.labels.unwrap_or_default();
+        let (name, known) = if request.name.is_empty() {
+            labels.insert(ANONYMOUS.to_owned(), String::new());
+            (engine_types::id::random()?, None)
+        } else {
+            check(&request.name)?;
+            let known = self.driver(&request.name)?;
+            (request.name, known)
+        };
+        if known.is_none()
+            && driver.is_empty()
+            && !labels.contains_key(ANONYMOUS)
+            && let Some(plugin) = self.find_plugin(&name)
+        {
+            return Ok((name, plugin));
+        }
+        let driver = match (known, driver) {
+            (Some(known), "") => known,
+            (Some(known), driver) if known != driver => {
+                return Err(Error::conflict(format!(
+                    "create {name}: driver '{known}' already has volume '{name}': volume name must be unique"
+                )));
+            }
+            (Some(known), _) => known,
+            (None, "") => LOCAL.to_owned(),
+            (None, driver) => driver.to_owned(),
+        };
+        if driver == LOCAL {
+            if self.exists(&name) {
+                return Ok((name, driver));
+            }
+            device::check(options).map_err(|error| error.context(format!("create {name}")))?;
+        } else {
+            let created = self.create_in_plugin(&name, &driver, options);
+            created.map_err(|error| error.context(format!("create {name}")))?;
+            if self.driver(&name)?.is_some() {
+                return Ok((name, driver));
+            }
+        }
+        let what = format!("create volume {name}");
+        let folder = self.dir.join(&name);
+        disk::create_dirs(&folder, 0o701).doing(&what)?;
+        set_mode(&folder, 0o701)?;
+        let write = |file_name: &str, text: &[u8]| {
+            disk::replace_file(
+                &folder.join(file_name),
+                text,
+                0o600,
+                disk::Survives::PowerCut,
+            )
+        };
+        for (map, file_name) in [(&labels, LABELS), (options, OPTIONS)] {
+            if !map.is_empty() {
+                let text = serde_json::to_vec(map).doing(&what)?;
+                write(file_name, &text).doing(&what)?;
+            }
+        }
+        // This comes last, because a folder with neither of the two is no volume.
+        if driver == LOCAL {
+            let data = self.data(&name);
+            disk::create_dirs(&data, 0o755).doing(&what)?;
+            set_mode(&data, 0o755)?;
+        } else {
+            write(DRIVER, driver.as_bytes()).doing(&what)?;
+        }
+        self.event("create", &name, &driver);
+        Ok((name, driver))
+    }
+
+    pub fn data_root(&self) -> &Path {
+        self.dir.parent().unwrap_or(&self.dir)
+    }
+
+    pub fn data(&self, name: &str) -> PathBuf {
+        self.dir.join(name).join("_data")
+    }
+
+    /// The driver of a volume that was created here; `None` if there is none.
+    pub fn driver(&self, name: &str) -> Result<Option<String>> {
+        if self.exists(name) {
+            return Ok(Some(LOCAL.to_owned()));
+        }
+        match std::fs::read_to_string(self.dir.join(name).join(DRIVER)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            driver => driver
+                .map(Some)
+                .doing(format!("read the driver of volume {name}")),
+        }
+    }
+
+    /// Waits for the volume's plugin, if it has one.
+    pub fn get(&self, name: &str) -> Result<Volume> {
+        let missing = || Error::not_found(format!("get {name}: no such volume"));
+        check(name).map_err(|_| missing())?;
+        let driver = self.driver(name)?.or_else(|| self.find_plugin(name));
+        match driver.ok_or_else(missing)? {
+            driver if driver == LOCAL => self.get_local(name),
+            driver => self.get_from_plugin(name, &driver),
+        }
+    }
+
+    fn get_local(&self, name: &str) -> Result<Volume> {
+        let folder = std::fs::metadata(self.dir.join(name));
+        let made = folder.and_then(|metadata| metadata.modified());
+        let made = made.ok().and_then(|time| time.try_into().ok());
+        let (labels, options) = self.labels_and_options(name)?;
+        Ok(Volume {
+            created_at: made.map_or_else(Time::default, |time: jiff::Timestamp| {
+                Time(time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())
+            }),
+            driver: LOCAL.to_owned(),
+            labels,
+            mountpoint: self.data(name).to_string_lossy().into_owned(),
+            name: name.to_owned(),
+            options,
+            scope: "local".to_owned(),
+            status: None,
+        })
+    }
+
+    pub(super) fn labels_and_options(
+        &self,
+        name: &str,
+    ) -> Result<(Option<Labels>, Option<Labels>)> {
+        // Plugins may have volumes with other names, which were not created here.
+        match check(name) {
+            Ok(()) => Ok((self.read(name, LABELS)?, self.read(name, OPTIONS)?)),
+            Err(_) => Ok((None, None)),
+        }
+    }
+
+    fn read(&self, name: &str, file: &str) -> Result<Option<BTreeMap<String, String>>> {
+        match std::fs::read(self.dir.join(name).join(file)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            text => {
+                let what = format!("read {file} of volume {name}");
+                Ok(Some(
+                    serde_json::from_slice(&text.doing(&what)?).doing(&what)?,
+                ))
+            }
+        }
+    }
+
+    fn exists(&self, name: &str) -> bool {
+        device::is_mounted(&self.data(name)).is_ok()
+    }
+
+    /// The volume's file system, if it has one of its own.
+    pub fn device(&self, name: &str) -> Result<Option<DeviceOptions>> {
+        self.read(name, OPTIONS)
+    }
+
+    /// Waits for plugins.
+    pub fn all(&self) -> Vec<Volume> {
+        let mut all = self.all_local();
+        let mut others = self.all_of_plugins();
+        others.retain(|other| !all.iter().any(|volume| volume.name == other.name));
+        all.extend(others);
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+
+    /// The volumes of the driver `local`.
+    pub fn all_local(&self) -> Vec<Volume> {
+        let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let names = names.filter(|name| self.exists(name));
+        names
+            .filter_map(|name| self.get_local(&name).ok())
+            .collect()
+    }
+
+    /// Removes a volume. With `force`, it is forgotten even if its plugin does not remove it.
+    pub fn delete(&self, name: &str, force: bool) -> Result<()> {
+        let driver = self.driver(name)?.or_else(|| self.find_plugin(name));
+        let driver = driver.unwrap_or_else(|| LOCAL.to_owned());
+        if driver != LOCAL {
+            match self.remove_from_plugin(name, &driver) {
+                Err(error) if !force => return Err(error.context(format!("remove {name}"))),
+                Err(error) => tracing::warn!(name, %error, "a plugin failed to remove a volume"),
+                Ok(()) => {}
+            }
+        } else if self.device(name)?.is_some() {
+            // The files belong to the mounted file system. Remove only the empty mount point.
+            let data = self.data(name);
+            device::unmount(&data)?;
+            std::fs::remove_dir(&data).doing(format!("remove {}", data.display()))?;
+        }
+        remove_dir(&self.dir.join(name));
+        self.event("destroy", name, &driver);
+        Ok(())
+    }
+
+    fn event(&self, action: &str, name: &str, driver: &str) {
+        let attributes = [("driver".to_owned(), driver.to_owned())].into();
+        self.events
+            .publish("volume", action, name, attributes, "local");
+    }
+}
+
+fn check(name: &str) -> Result<()> {
+    if name.len() == 1 {
+        return Err(Error::invalid(format!(
+            "create {name}: volume name is too short, names should be at least two alphanumeric characters"
+        )));
+    }
+    if name.starts_with('/') || names::validate(name).is_err() {
+        return Err(Error::invalid(format!(
+            "create {name}: {name:?} includes invalid characters for a local volume name, only \
+             \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use absolute path"
+        )));
+    }
+    Ok(())
+}

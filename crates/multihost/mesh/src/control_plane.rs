@@ -1,0 +1,244 @@
+//! The mesh as the control plane of this host's networks: every host can create, remove and use them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cnm::model::Scope;
+use cnm::{ControlPlane, SharedNetwork};
+use engine_types::network::{CreateOptions, Inspect, PeerInfo};
+use engine_types::{Error, Result};
+use ipnet::IpNet;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::address::address;
+use crate::connection::Message;
+use crate::connections::ask;
+use crate::data_path::MTU;
+use crate::member::{Denied, Wanted};
+use crate::new_network::new_network;
+use crate::node::Node;
+use crate::records::Records;
+use crate::running::Running;
+
+/// How long a container waits for its network on a host that has just joined.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub struct MeshControlPlane {
+    /// `None` while this host has no identity in the mesh.
+    pub running: watch::Receiver<Option<Running>>,
+    /// Subnets that the administrator excludes.
+    pub excluded: Vec<IpNet>,
+}
+
+impl MeshControlPlane {
+    fn node(&self) -> Result<Arc<Node>> {
+        let running = self.running.borrow();
+        let node = running.as_ref().map(|running| running.node.clone());
+        node.ok_or_else(|| {
+            Error::unavailable(
+                "this host joins the mesh as a new one, once all its containers have left the mesh's networks: stop them first",
+            )
+        })
+    }
+
+    /// Waits for a network that another host has created, if this one has just joined.
+    async fn wait_for_network(&self, network: &str) {
+        let wait = async {
+            let mut running = self.running.clone();
+            let joined = running.wait_for(Option::is_some).await.ok()?.clone()?;
+            let mut records = joined.node.follow_records();
+            let is_known = |records: &Arc<Records>| records.find_network(network).is_some();
+            if joined.since.elapsed() < PATIENCE {
+                records.wait_for(is_known).await.ok()?;
+            }
+            Some(())
+        };
+        let _ = timeout(PATIENCE, wait).await;
+    }
+}
+
+fn failed(error: anyhow::Error) -> Error {
+    Error::system(format!("{error:#}"))
+}
+
+fn not_found(network: &str) -> Error {
+    Error::not_found(format!("network {network} not found"))
+}
+
+#[async_trait]
+impl ControlPlane for MeshControlPlane {
+    fn is_manager(&self) -> bool {
+        true
+    }
+
+    fn excludes_swarm(&self) -> Option<&'static str> {
+        Some("this host is in a mesh, which excludes swarm mode: start the daemon without --mesh")
+    }
+
+    fn id_if_renamable(&self, name: &str) -> Option<String> {
+        let records = self.node().ok()?.records();
+        let id = &records.find_network(name)?.network.id;
+        (records.network_name(id) == name).then(|| id.clone())
+    }
+
+    async fn list(&self) -> Result<Vec<Inspect>> {
+        let Ok(node) = self.node() else {
+            return Ok(Vec::new());
+        };
+        let records = node.records();
+        let networks = records.live_networks().map(|(id, record)| {
+            let mut shown = record.network.inspect(Scope::Global);
+            shown.name = records.network_name(id);
+            shown.ipam.config = Some(record.network.ipam.clone());
+            shown
+        });
+        Ok(networks.collect())
+    }
+
+    async fn create(&self, name: &str, options: CreateOptions) -> Result<String> {
+        let node = self.node()?;
+        let mut avoid = cnm::routes();
+        avoid.extend(&self.excluded);
+        let mut hosts = node.connected();
+        hosts.insert(node.id);
+        let hosts: Vec<_> = hosts.into_iter().collect();
+        let network = new_network(name, options, &node.records(), &avoid, MTU)?;
+        let id = network.id.clone();
+        let added = node.change(|own| own.add_network(network, &hosts));
+        added.await.map_err(failed)?;
+        Ok(id)
+    }
+
+    async fn remove(&self, id: &str) -> Result<()> {
+        let node = self.node()?;
+        let records = node.records();
+        let network = records.find_network(id).ok_or_else(|| not_found(id))?;
+        let name = records.network_name(id);
+        let users = self.peers(id).await;
+        if !users.is_empty() {
+            let hosts: Vec<_> = users.into_iter().map(|host| host.name).collect();
+            return Err(Error::forbidden(format!(
+                "error while removing network: network {name} id {} has active endpoints on {}",
+                network.network.id,
+                hosts.join(", ")
+            )));
+        }
+        let removed = node.change(|own| own.remove_network(id));
+        removed.await.map_err(failed)
+    }
+
+    async fn attach(
+        &self,
+        network: &str,
+        container_id: &str,
+        addresses: Vec<String>,
+    ) -> Result<(SharedNetwork, Vec<IpNet>)> {
+        self.wait_for_network(network).await;
+        let node = self.node()?;
+        let records = node.records();
+        let found = records
+            .find_network(network)
+            .ok_or_else(|| not_found(network))?;
+        let shared = found.network.clone();
+        let wanted: Vec<IpAddr> = addresses.iter().filter_map(|ip| ip.parse().ok()).collect();
+        // What another host gives may be taken by the next container of this one.
+        for _ in 0..5 {
+            let allocate = node.change(|own| own.allocate(&shared.id, container_id, &wanted));
+            match allocate.await.map_err(failed)? {
+                Ok(given) => return Ok((shared, given)),
+                Err(Denied::AskOthers(wishes)) => ask_others(&node, network, &wishes).await?,
+                Err(Denied::InUse(ip)) => {
+                    return Err(Error::forbidden(format!("Address already in use: {ip}")));
+                }
+                Err(Denied::NotInNetwork(ip)) => {
+                    return Err(Error::invalid(format!(
+                        "invalid address {ip}: it does not belong to any of network {network}'s subnets"
+                    )));
+                }
+            }
+        }
+        Err(Error::unavailable(format!(
+            "network {network}: its free addresses are taken faster than this host can ask for them"
+        )))
+    }
+
+    async fn detach(&self, network_id: &str, container_id: &str) -> Result<()> {
+        let Ok(node) = self.node() else {
+            // Its addresses are not this host's any more.
+            return Ok(());
+        };
+        let released = node.change(|own| own.release(network_id, container_id));
+        released.await.map_err(failed)
+    }
+
+    async fn peers(&self, network_id: &str) -> Vec<PeerInfo> {
+        let running = self.running.borrow().clone();
+        let Some(Running {
+            node, data_path, ..
+        }) = running
+        else {
+            return Vec::new();
+        };
+        let gossip = data_path.gossip.lock().await;
+        let peers = match &*gossip {
+            Some(gossip) => gossip.agent.network_peers(network_id).await,
+            None => Vec::new(),
+        };
+        let records = node.records();
+        let name = |ip: IpAddr| {
+            let mut members = records.members();
+            members.find_map(|(_, host)| (ip == address(host.number)).then(|| host.name.clone()))
+        };
+        let peers = peers.into_iter().map(|peer| PeerInfo {
+            name: name(peer.addr).unwrap_or(peer.name),
+            ip: peer.addr.to_string(),
+        });
+        peers.collect()
+    }
+}
+
+/// Asks other hosts for free addresses until one gives some.
+async fn ask_others(node: &Node, network: &str, wishes: &[Wanted]) -> Result<()> {
+    let records = node.records();
+    let connected = node.connected();
+    let mut unreachable = BTreeSet::new();
+    for wish in wishes {
+        for owner in node.change(|own| own.owners(wish)).await.map_err(failed)? {
+            let name = records.hosts.get(&owner).map_or("", |host| &host.name);
+            if !connected.contains(&owner) {
+                unreachable.insert(name);
+                continue;
+            }
+            match ask(node, owner, &Message::Give(wish.clone())).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => {
+                    debug!(
+                        host = name,
+                        error = format!("{error:#}"),
+                        "cannot ask a mesh host for addresses"
+                    );
+                    unreachable.insert(name);
+                }
+            }
+        }
+    }
+    let is_certain = wishes.iter().any(|wish| wish.address.is_some());
+    let unreachable: Vec<_> = unreachable.into_iter().collect();
+    Err(match (unreachable.is_empty(), is_certain) {
+        (true, true) => Error::forbidden("Address already in use"),
+        (true, false) => Error::unavailable(format!(
+            "could not find an available IP address on network {network}: all are in use"
+        )),
+        (false, _) => Error::unavailable(format!(
+            "network {network}: the free addresses belong to hosts that cannot be reached: {}. Remove those that are gone \
+                 for good with `pontoon mesh rm`",
+            unreachable.join(", ")
+        )),
+    })
+}

@@ -1,0 +1,67 @@
+//! A mesh: hosts that share networks with neither managers nor a store. `pontoon daemon --mesh=HOST` joins one.
+//!
+//! ```text
+//!   docker network create · docker run --network                         pontoon mesh ls · rm
+//!                │                                                            │
+//!          control_plane ──────────► node ◄── upkeep                        mesh
+//!                                    │  │
+//!          member (no I/O) ◄─────────┘  └──► links ◄──── TLS on TCP 6783 ────► other hosts
+//!          │ records: hosts, networks
+//!          └ ring: who owns which addresses
+//!
+//!          underlay ──► crate `tunnel` ◄──── ESP on UDP 6783, direct or relayed ────► other hosts
+//!                         mesh0, with an address for each host: 240.67.x.y
+//!                           └ above it, as in a swarm: VXLAN, and gossip for peers and names
+//! ```
+//!
+//! * **All hosts know all hosts and networks.** They send each other what the other one lacks (`records`), over connections that
+//!   both sides prove the password for (`handshake`).
+//! * **Packet keys come from TLS connections** between each two hosts, and are replaced every ten
+//!   minutes (`keyring`, `rekey`).
+//! * **Each host gives out its own addresses only.** A new network's addresses are divided among the hosts that are connected. A
+//!   host that needs more asks others for some of theirs (`ring`, `member`). So no address is given out twice, however the hosts
+//!   are separated.
+//! * **Everything else sees a flat network**: each host has an address in the tunnel that it keeps when its own address changes.
+//! * **A host without an identity joins as a new one**: after it has been removed, and if it is a copy of a host that still runs
+//!   (`mesh`, `running`).
+//!
+//! Invariant: what a host has told others is on its disk.
+//!
+//! Invariant: the addresses of a removed host are only taken over when every other host has agreed.
+//!
+//! This crate does not encrypt or relay packets (`tunnel` does), and does not know containers (`cnm` does).
+#![forbid(unsafe_code)]
+
+mod address;
+mod check;
+mod connection;
+mod connections;
+mod control_plane;
+mod data_path;
+mod device;
+mod extensible;
+pub mod fuzzing;
+mod handshake;
+mod host_id;
+mod keyring;
+mod known;
+mod maintenance;
+mod member;
+mod mesh;
+mod new_network;
+mod node;
+mod offsets;
+mod password;
+mod records;
+mod rekey;
+mod ring;
+mod running;
+mod secret;
+#[cfg(test)]
+mod simulation;
+mod state_file;
+#[cfg(test)]
+mod tests;
+
+pub use address::PORT;
+pub use mesh::{Config, Mesh};

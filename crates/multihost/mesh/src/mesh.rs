@@ -1,0 +1,212 @@
+//! Starts a mesh, and answers the commands about its hosts.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use cnm::ControlPlane;
+use cnm::model::Scope;
+use engine_types::Error;
+use engine_types::pontoon::{MeshHost, MeshHostState};
+use ipnet::IpNet;
+use netstate::NetState;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::warn;
+use tunnel::KeyKind;
+
+use crate::address::address;
+use crate::control_plane::MeshControlPlane;
+use crate::password;
+use crate::running::{Running, Surroundings, Tasks};
+use crate::state_file::{self, Identity};
+
+const RETRY: Duration = Duration::from_secs(5);
+
+pub struct Config {
+    /// `<data-root>/mesh`
+    pub dir: PathBuf,
+    /// Hosts to join the mesh through: names or addresses, with or without a port.
+    pub hosts: Vec<String>,
+    pub password_file: PathBuf,
+    /// Keeps the packet keys while the daemon restarts. It belongs on a file system in memory.
+    pub key_file: PathBuf,
+    pub host_name: String,
+    /// Subnets that new networks must not overlap.
+    pub excluded: Vec<IpNet>,
+    pub tunnel: tunnel::Supervisor,
+}
+
+/// This host's part in a mesh.
+#[derive(Clone)]
+pub struct Mesh {
+    /// `None` while this host has to join as a new one and cannot yet.
+    running: watch::Receiver<Option<Running>>,
+    _task: Arc<JoinSet<()>>,
+}
+
+impl Mesh {
+    /// Call it before containers are started: they may be on networks of the mesh. Hosts are connected in the background.
+    pub async fn start(
+        config: Config,
+        networks: cnm::Controller,
+        kernel: NetState,
+    ) -> Result<Self> {
+        disk::create_dirs(&config.dir, 0o700)
+            .with_context(|| format!("cannot create {}", config.dir.display()))?;
+        let known = state_file::load(&config.dir)?;
+        let path = &config.password_file;
+        let secret = password::read(path, known.is_some(), &config.hosts).await;
+        let secret = secret
+            .with_context(|| format!("cannot use --mesh-password-file {}", path.display()))?;
+        let around = Surroundings {
+            dir: config.dir,
+            hosts: config.hosts,
+            key_file: config.key_file,
+            secret,
+            host_name: config.host_name,
+            tunnel: Arc::new(config.tunnel),
+            networks,
+            kernel,
+        };
+        let current = match known.unwrap_or_else(Identity::generate) {
+            identity if identity.records.is_removed(identity.id) => None,
+            identity => Some(Running::start(&around, identity).await?),
+        };
+        let (sender, running) = watch::channel(None);
+        let plane = MeshControlPlane {
+            running: running.clone(),
+            excluded: config.excluded,
+        };
+        let plane: Arc<dyn ControlPlane> = Arc::new(plane);
+        around
+            .networks
+            .set_control_plane(Scope::Global, Some(plane));
+        sender.send_replace(current.as_ref().map(|(running, _)| running.clone()));
+        let mut task = JoinSet::new();
+        task.spawn(renew_identity(around, current, sender));
+        Ok(Self {
+            running,
+            _task: Arc::new(task),
+        })
+    }
+
+    /// All hosts of the mesh, and how this one reaches them.
+    pub async fn hosts(&self) -> Vec<MeshHost> {
+        let running = self.running.borrow().clone();
+        let Some(Running {
+            node, data_path, ..
+        }) = running
+        else {
+            return Vec::new();
+        };
+        let records = node.records();
+        let paths = data_path.peers().await;
+        let hosts = records.members().map(|(id, host)| {
+            let address = address(host.number);
+            let (path, key) = paths.get(&address).map(|(path, key)| (path, *key)).unzip();
+            let key = key.flatten();
+            // Without a key, no container's packet gets there.
+            let endpoint = path.and_then(|path| key.and(path.endpoint));
+            MeshHost {
+                id: id.to_string(),
+                name: host.name.clone(),
+                address: address.to_string(),
+                state: match endpoint {
+                    _ if id == node.id => MeshHostState::Own,
+                    None => MeshHostState::Unreachable,
+                    Some(_) if path.is_some_and(|path| path.relayed) => MeshHostState::Relayed,
+                    Some(_) => MeshHostState::Direct,
+                },
+                endpoint: endpoint
+                    .map(|endpoint| endpoint.to_string())
+                    .unwrap_or_default(),
+                keys: match key {
+                    Some(KeyKind::Session) => "session".into(),
+                    Some(KeyKind::Shared) => "password".into(),
+                    Some(KeyKind::Bootstrap) | None => String::new(),
+                },
+                round_trip_us: { path.and_then(|path| path.round_trip) }
+                    .map_or(0, |time| time.as_micros() as u64),
+            }
+        });
+        let mut hosts: Vec<_> = hosts.collect();
+        hosts.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        hosts
+    }
+
+    /// Removes a host that is gone for good. The others take over its addresses.
+    pub async fn remove_host(&self, term: &str) -> engine_types::Result<()> {
+        let running = self.running.borrow().clone();
+        let Some(Running { node, .. }) = running else {
+            return Err(Error::unavailable("this host is not in the mesh now"));
+        };
+        let records = node.records();
+        let named = records
+            .members()
+            .filter(|(id, host)| host.name == term || id.to_string() == term);
+        let mut named = named.map(|(id, _)| id);
+        let (Some(id), None) = (named.next(), named.next()) else {
+            return Err(Error::not_found(format!(
+                "no host {term} in the mesh, or several: `pontoon mesh ls` shows names and ids"
+            )));
+        };
+        if id == node.id || node.connected().contains(&id) {
+            return Err(Error::conflict(format!(
+                "host {term} is running: stop its daemon first"
+            )));
+        }
+        let removed = node.change(|own| own.remove_host(id)).await;
+        removed
+            .map(drop)
+            .map_err(|error| Error::system(format!("{error:#}")))
+    }
+}
+
+/// Joins the mesh as a new host whenever this one has lost its identity.
+async fn renew_identity(
+    around: Surroundings,
+    mut current: Option<(Running, Tasks)>,
+    running: watch::Sender<Option<Running>>,
+) {
+    let mut endpoints = around.networks.local_endpoints();
+    loop {
+        let reason = match &current {
+            Some((running, _)) => running.node.wait_for_lost_identity().await,
+            None => "it has been removed",
+        };
+        running.send_replace(None);
+        if let Some((former, tasks)) = current.take() {
+            former.stop(tasks, &around).await;
+        }
+        // Others may use the addresses of this host's containers by now.
+        let containers: usize = {
+            let local = endpoints.borrow();
+            local.networks.values().map(BTreeMap::len).sum()
+        };
+        warn!(
+            reason,
+            containers,
+            "this host joins the mesh as a new one, once its containers have left the mesh's networks"
+        );
+        let left = endpoints.wait_for(|local| local.networks.is_empty());
+        if left.await.is_err() {
+            return;
+        }
+        let next = loop {
+            match Running::start(&around, Identity::generate()).await {
+                Ok(next) => break next,
+                Err(error) => {
+                    let error = format!("{error:#}");
+                    warn!(error, "cannot join the mesh as a new host: trying again");
+                    sleep(RETRY).await;
+                }
+            }
+        };
+        running.send_replace(Some(next.0.clone()));
+        current = Some(next);
+    }
+}

@@ -1,0 +1,152 @@
+//! Everything that runs as long as this host has one identity in the mesh.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+use anyhow::{Context as _, Result};
+use ipnet::IpNet;
+use netstate::NetState;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use crate::address::PORT;
+use crate::data_path::DataPath;
+use crate::keyring::Keyring;
+use crate::member::Member;
+use crate::node::Node;
+use crate::secret::Secret;
+use crate::state_file::Identity;
+use crate::{connections, maintenance};
+
+/// The settings and connections that stay when this host joins anew with another identity.
+pub struct Surroundings {
+    /// `<data-root>/mesh`
+    pub dir: PathBuf,
+    /// See [`crate::Config::key_file`].
+    pub key_file: PathBuf,
+    /// Hosts to join the mesh through, each with its port.
+    pub hosts: Vec<String>,
+    pub secret: Secret,
+    pub host_name: String,
+    pub tunnel: Arc<tunnel::Supervisor>,
+    pub networks: cnm::Controller,
+    pub kernel: NetState,
+}
+
+#[derive(Clone)]
+pub struct Running {
+    pub node: Arc<Node>,
+    pub data_path: Arc<DataPath>,
+    /// When this host has joined.
+    pub since: Instant,
+}
+
+/// Ends when it is dropped.
+pub type Tasks = JoinSet<()>;
+
+impl Running {
+    pub async fn start(around: &Surroundings, identity: Identity) -> Result<(Self, Tasks)> {
+        let networks = &around.networks;
+        let mut member = Member::new(identity.id, identity.records);
+        add_containers(&mut member, networks).await;
+        let (dir, key) = (around.dir.clone(), identity.private_key);
+        let public_key = key.public()?;
+        let keyring = Keyring::new(public_key, load_keys(&around.key_file));
+        let node = Arc::new(Node::new(dir, member, &around.secret, key, keyring)?);
+        let random = rand::random();
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
+        let introduce = |own: &mut Member| {
+            let free = own.free_number(random);
+            own.describe(|host| {
+                host.name.clone_from(&around.host_name);
+                host.started = now.as_nanos() as u64;
+                host.public_key = Some(public_key);
+                if host.number == 0 {
+                    host.number = free;
+                }
+            });
+        };
+        node.change(introduce).await?;
+        let listener = listen().await?;
+        let data_path = DataPath::new(
+            node.clone(),
+            networks.clone(),
+            around.kernel.clone(),
+            around.tunnel.clone(),
+            around.dir.join("packets"),
+            around.key_file.clone(),
+        );
+        let data_path = Arc::new(data_path);
+        data_path.update().await?;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(connections::listen(node.clone(), listener));
+        tasks.spawn(connections::follow_members(node.clone()));
+        for host in &around.hosts {
+            tasks.spawn(connections::follow_named(node.clone(), host.clone()));
+        }
+        tasks.spawn(data_path.clone().follow());
+        tasks.spawn(maintenance::share_addresses(node.clone()));
+        tasks.spawn(maintenance::forget_networks(node.clone(), networks.clone()));
+        info!(host = %node.id, address = %node.own_address(), "mesh started");
+        let since = Instant::now();
+        let running = Self {
+            node,
+            data_path,
+            since,
+        };
+        Ok((running, tasks))
+    }
+
+    /// Cuts this host off from the others.
+    pub async fn stop(self, mut tasks: Tasks, around: &Surroundings) {
+        tasks.shutdown().await;
+        if let Some(gossip) = self.data_path.gossip.lock().await.take() {
+            gossip.agent.leave().await;
+        }
+        if let Err(error) = around.tunnel.configure(None).await {
+            let error = format!("{error:#}");
+            warn!(error, "cannot stop the tunnel to other hosts of the mesh");
+        }
+    }
+}
+
+/// Without the keys, packets only wait until the hosts have made new ones.
+fn load_keys(path: &Path) -> Option<Keyring> {
+    disk::json::load(path).unwrap_or_else(|error| {
+        warn!(file = %path.display(), %error, "cannot read the mesh's packet keys: making new ones");
+        let _ = std::fs::remove_file(path);
+        None
+    })
+}
+
+async fn listen() -> Result<TcpListener> {
+    match TcpListener::bind(("::", PORT)).await {
+        Ok(listener) => Ok(listener),
+        // IPv6 may be disabled.
+        Err(_) => { TcpListener::bind(("0.0.0.0", PORT)).await }
+            .with_context(|| format!("cannot listen for other hosts of the mesh on port {PORT}")),
+    }
+}
+
+/// Containers keep their addresses while the daemon restarts.
+async fn add_containers(member: &mut Member, networks: &cnm::Controller) {
+    let known: Vec<String> = member.records().networks.keys().cloned().collect();
+    for network in known {
+        let Ok(found) = networks.inspect(&network, false, "").await else {
+            continue;
+        };
+        let containers: BTreeMap<_, _> = found.containers.unwrap_or_default();
+        for (container, endpoint) in containers {
+            let addresses = [endpoint.ipv4_address, endpoint.ipv6_address];
+            let addresses = addresses
+                .iter()
+                .filter_map(|text| text.parse::<IpNet>().ok());
+            let addresses: Vec<IpAddr> = addresses.map(|address| address.addr()).collect();
+            member.add_container(&network, container, addresses);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! `mesh.json`: this host's id and key, and what it knows of the others. What other hosts have been
+//! told must not be forgotten here, so the file is on the disk before anybody hears of a change.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use disk::{Survives, json};
+use serde::{Deserialize, Serialize};
+
+use crate::host_id::HostId;
+use crate::records::Records;
+use crate::secret::HostKey;
+
+#[derive(Serialize, Deserialize)]
+pub struct Identity {
+    pub id: HostId,
+    /// Hosts of protocol 1 have none.
+    #[serde(default = "HostKey::generate")]
+    pub private_key: HostKey,
+    pub records: Records,
+}
+
+impl json::Record for Identity {
+    const FORMAT: u32 = 1;
+}
+
+impl Identity {
+    pub fn generate() -> Self {
+        Self {
+            id: HostId(rand::random()),
+            private_key: HostKey::generate(),
+            records: Records::default(),
+        }
+    }
+}
+
+/// `None` if there is no file.
+pub fn load(dir: &Path) -> Result<Option<Identity>> {
+    let path = dir.join("mesh.json");
+    json::load(&path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+pub fn save(dir: &Path, identity: &Identity) -> Result<()> {
+    let path = dir.join("mesh.json");
+    let saved = json::save(&path, identity, Survives::PowerCut);
+    saved.with_context(|| format!("cannot write {}", path.display()))
+}

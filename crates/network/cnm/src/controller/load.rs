@@ -1,0 +1,149 @@
+//! Reads the stored state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dns::Caches;
+use engine_types::{Result, id};
+use netstate::KernelNetwork;
+use peers::{NameRecord, RemoteEndpoint};
+
+use crate::config::Config;
+use crate::driver::Host;
+use crate::model::{Network, Sandbox};
+use crate::ports::Ports;
+use crate::state::{Drivers, IngressPorts, Networks, State};
+use crate::store::{HOST_ID, NAMES, PEERS, Records, SANDBOXES, VTEP};
+
+pub(super) fn load_state(
+    config: &Config,
+    store: &Records,
+    drivers: Drivers,
+    ports: Arc<Ports>,
+    kernel: &dyn KernelNetwork,
+) -> Result<State> {
+    let mut state = State {
+        drivers,
+        host: Host {
+            firewall: config.firewall.clone(),
+            vtep: store.all(VTEP)?.pop().map(|(_, vtep)| vtep),
+            tunnel_source: None,
+            socket_balancing: kernel.has_socket_balancing(),
+            egress_chains: kernel.has_egress_chains(),
+            bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
+            fast_path: match (config.fast_path, kernel.has_fast_path()) {
+                (false, _) => Err("the daemon runs with --fast-path=off"),
+                (true, false) => Err("this kernel cannot attach BPF programs to links"),
+                (true, true) => Ok(()),
+            },
+            disabled_offload: None,
+            kernel_esp: false,
+            docker_esp: config.docker_esp,
+            default_binding: config.default_binding,
+            port_relay: config.port_relay.is_some(),
+        },
+        zone: config.zone().to_owned(),
+        networks: Networks::default(),
+        sandboxes: BTreeMap::new(),
+        nodes: BTreeSet::new(),
+        path_mtus: BTreeMap::new(),
+        remote: BTreeMap::new(),
+        pools: default_pools(config, store)?,
+        ports,
+        ingress_ports: IngressPorts::default(),
+        resolvers: BTreeMap::new(),
+        caches: Caches::default(),
+        host_gateway: config.host_gateway.clone(),
+    };
+    for stored in store.networks()? {
+        let Some(network) = stored.network() else {
+            continue;
+        };
+        state
+            .drivers
+            .add_plugin_driver(&network.driver, network.scope);
+        for subnet in state.claimed_pools(network) {
+            if let Err(error) = state.pools.claim(subnet) {
+                tracing::warn!(network = %network.name, %subnet, %error, "cannot reserve the subnet of a stored network");
+            }
+        }
+        state.networks.apply(stored);
+    }
+    for (container, sandbox) in store.all::<Sandbox>(SANDBOXES)? {
+        if is_lost(&state, &sandbox, kernel) {
+            store.set::<Sandbox>(SANDBOXES, &container, None)?;
+            continue;
+        }
+        for endpoint in &sandbox.endpoints {
+            state.claim_stored(endpoint);
+        }
+        state.sandboxes.insert(container, sandbox);
+    }
+    load_remote(&mut state, store)?;
+    for network in state.networks.keys() {
+        state.refresh_zone(network);
+    }
+    Ok(state)
+}
+
+/// Reads endpoints on other hosts, so that running containers can reach them before those hosts announce them again. Deletes
+/// those on networks that no container of this host uses.
+fn load_remote(state: &mut State, store: &Records) -> Result<()> {
+    let in_use = |state: &State, key: &str| {
+        let (network, endpoint) = key.split_once('/')?;
+        let in_use = state.is_in_use(network);
+        in_use.then(|| (network.to_owned(), endpoint.to_owned()))
+    };
+    for (key, peer) in store.all::<RemoteEndpoint>(PEERS)? {
+        match in_use(state, &key) {
+            Some((network, endpoint)) => {
+                let remote = state.remote.entry(network).or_default();
+                remote.peers.set(&endpoint, Some(peer));
+            }
+            None => store.set::<RemoteEndpoint>(PEERS, &key, None)?,
+        }
+    }
+    for (key, record) in store.all::<NameRecord>(NAMES)? {
+        match in_use(state, &key) {
+            Some((network, endpoint)) => {
+                state.set_names(&network, &endpoint, Some(record));
+            }
+            None => store.set::<NameRecord>(NAMES, &key, None)?,
+        }
+    }
+    Ok(())
+}
+
+/// Whether the host has been rebooted since the sandbox was created, so that nothing of it is left in the kernel. If a plugin
+/// knows the sandbox, it is kept until the plugin has been told.
+fn is_lost(state: &State, sandbox: &Sandbox, kernel: &dyn KernelNetwork) -> bool {
+    let exists = |ns| kernel.netns_path(&ns).exists();
+    let has_plugin =
+        |network: &Network| state.has_driver_plugin(network) || network.has_ipam_plugin();
+    let networks = sandbox.endpoints.iter().map(|e| state.network(&e.network));
+    !sandbox.ns().is_none_or(exists) && !networks.flatten().any(has_plugin)
+}
+
+/// The pools that networks without a chosen subnet use. IPv6 subnets are from a prefix of this host's own, unless the
+/// administrator has configured others.
+fn default_pools(config: &Config, store: &Records) -> Result<ipam::Pools> {
+    let configured = &config.default_address_pools;
+    let mut pools = match configured.is_empty() {
+        true => ipam::Pools::local(),
+        false => ipam::Pools::new(configured.clone()),
+    };
+    if !configured.iter().any(|pool| pool.base.addr().is_ipv6()) {
+        pools.add_default(ipam::DefaultPool::unique_local(&host_id(store)?));
+    }
+    Ok(pools)
+}
+
+/// A random id of this host, which is stored.
+fn host_id(store: &Records) -> Result<String> {
+    if let Some((_, id)) = store.all(HOST_ID)?.pop() {
+        return Ok(id);
+    }
+    let id = id::random()?;
+    store.set(HOST_ID, "", Some(&id))?;
+    Ok(id)
+}

@@ -1,0 +1,158 @@
+//! Path MTUs and NIC offloads of tunnels.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use async_trait::async_trait;
+use engine_types::Result;
+use netstate::Ns;
+use netstate::ethtool::Offload;
+use path_probe::{Ingress, InnerPath, PathChange, Tunnels};
+
+use super::Controller;
+use super::tunnels::change_tunnels;
+use crate::driver::EncryptingDevices;
+use crate::model::Network;
+use crate::state::State;
+
+impl Controller {
+    /// Measures the path MTU to each node until it is dropped.
+    pub async fn follow_path_mtus(&self, vtep: IpAddr) {
+        let followed = path_probe::follow_path_mtus(self.0.kernel.as_ref(), self, vtep).await;
+        if let Err(error) = followed {
+            tracing::warn!(%vtep, %error, "cannot check the MTU of paths to other nodes: long packets may be lost");
+        }
+    }
+
+    /// Checks whether network cards break tunnelled packets, until all is known or this is dropped.
+    pub async fn follow_offloads(&self) {
+        path_probe::follow_offloads(self.0.kernel.as_ref(), self).await;
+    }
+}
+
+#[async_trait]
+impl Tunnels for Controller {
+    fn nodes(&self, own: IpAddr) -> BTreeMap<IpAddr, u32> {
+        let mut state = self.0.state();
+        let mut nodes = BTreeMap::new();
+        for network in state.all_networks().filter(|n| state.is_in_use(&n.id)) {
+            let Some(mtu) = underlay_mtu(&state, network) else {
+                continue;
+            };
+            let reachable = state.nodes_on(&network.id);
+            for node in reachable.filter(|node| node.is_ipv4() == own.is_ipv4()) {
+                let longest: &mut u32 = nodes.entry(node).or_default();
+                *longest = mtu.max(*longest);
+            }
+        }
+        // A node that comes back is measured again.
+        state.path_mtus.retain(|node, _| nodes.contains_key(node));
+        nodes
+    }
+
+    fn namespaces_to(&self, node: IpAddr) -> BTreeSet<Ns> {
+        let state = self.0.state();
+        let networks = state.networks_to(node);
+        let networks = networks.filter(|n| underlay_mtu(&state, n).is_some());
+        let sandboxes = networks.flat_map(|n| state.endpoints_on(&n.id));
+        let sandboxes = sandboxes.filter_map(|(sandbox, _)| sandbox.ns());
+        let encrypted = encrypting_devices(&state, node).map(|devices| devices.ns);
+        sandboxes.chain(encrypted).collect()
+    }
+
+    fn encrypted_path(&self, node: IpAddr, mtu: u32) -> Option<InnerPath> {
+        let state = self.0.state();
+        let devices = encrypting_devices(&state, node)?;
+        Some(InnerPath {
+            ns: devices.ns,
+            own: state.host.vtep?,
+            mtu: (devices.mtu)(mtu),
+        })
+    }
+
+    fn report_path(&self, change: &PathChange) {
+        let PathChange {
+            node, mtu, former, ..
+        } = *change;
+        let mut state = self.0.state();
+        state.path_mtus.insert(node, mtu);
+        for network in state.networks_to(node) {
+            let Some(full) = underlay_mtu(&state, network).filter(|full| *full > mtu.min(former))
+            else {
+                continue;
+            };
+            let attributes = [
+                ("node".to_owned(), node.to_string()),
+                ("path_mtu".to_owned(), mtu.min(full).to_string()),
+            ];
+            let events = &self.0.events;
+            events.emit_with("path_mtu", network, attributes.into());
+        }
+    }
+
+    fn ingress(&self) -> Option<Ingress> {
+        let state = self.0.state();
+        let sandbox = state.ingress_sandbox()?;
+        let inside = sandbox.endpoints.iter().find(|e| !e.is_gateway)?;
+        let network = state.network(&inside.network).ok()?;
+        let remote = state.remote.get(&network.id).into_iter();
+        let endpoints = remote.flat_map(|remote| {
+            let is_task = |id: &String| {
+                let record = remote.names().get(id);
+                record.is_some_and(|record| !record.service.ingress_ports.is_empty())
+            };
+            remote.peers.iter().filter(move |(id, _)| !is_task(id))
+        });
+        let others = endpoints.filter(|(_, peer)| Some(peer.vtep) != state.host.vtep);
+        let others =
+            others.filter_map(|(_, peer)| Some((peer.destinations.first()?.addr(), peer.mac)));
+        Some(Ingress {
+            ns: sandbox.ns()?,
+            link: inside.ifname.clone(),
+            own: (inside.ips().next()?, inside.mac),
+            others: others.collect(),
+            tunnel: tunnel_devices(&state, network).into_iter().next(),
+        })
+    }
+
+    fn devices(&self) -> Vec<(Ns, String)> {
+        let state = self.0.state();
+        let networks = state.all_networks().filter(|n| state.is_in_use(&n.id));
+        networks.flat_map(|n| tunnel_devices(&state, n)).collect()
+    }
+
+    fn disabled_offload(&self) -> Option<Offload> {
+        self.0.state().host.disabled_offload
+    }
+
+    async fn disable_offload(&self, offload: Option<Offload>) -> Result<()> {
+        change_tunnels(&self.0, |state| state.host.disabled_offload = offload).await
+    }
+
+    fn report_offload(&self, node: IpAddr, offload: Offload) {
+        let action = match offload {
+            Offload::Checksums => "checksum_offload_off",
+            Offload::Segmentation => "segmentation_offload_off",
+        };
+        let attributes = [("node".to_owned(), node.to_string())];
+        let state = self.0.state();
+        if let Some(network) = state.all_networks().find(|n| n.ingress) {
+            let events = &self.0.events;
+            events.emit_with(action, network, attributes.into());
+        }
+    }
+}
+
+fn underlay_mtu(state: &State, network: &Network) -> Option<u32> {
+    state.tunnel_driver(network)?.underlay_mtu(network)
+}
+
+pub(super) fn tunnel_devices(state: &State, network: &Network) -> Vec<(Ns, String)> {
+    let driver = state.tunnel_driver(network);
+    driver.map_or(Vec::new(), |driver| driver.tunnel_devices(network))
+}
+
+fn encrypting_devices(state: &State, node: IpAddr) -> Option<EncryptingDevices> {
+    let mut networks = state.networks_to(node);
+    networks.find_map(|network| state.tunnel_driver(network)?.encrypting_devices(network))
+}

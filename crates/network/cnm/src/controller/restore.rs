@@ -1,0 +1,96 @@
+use std::collections::BTreeSet;
+
+use engine_types::{Error, Result};
+
+use super::Controller;
+use super::peer_exchange::announce_endpoints;
+use super::peers::apply_peers;
+use crate::context::Context;
+use crate::desired::{peer_rows, sandbox_rows};
+use crate::model::Sandbox;
+use crate::plugin::addresses::replay_requests;
+use crate::plugin::endpoints::remove_unfinished;
+use crate::sandbox::legacy_links::update_links;
+use crate::sandbox::ports::{reserve_again, update_port_relay};
+use crate::sandbox::resolver::start_resolver;
+use crate::sandbox::resolver::update_resolver;
+use crate::service::update::update_services;
+
+impl Controller {
+    /// After a restart of the daemon: restores the sandboxes of the containers in `alive` and removes all others.
+    ///
+    /// Running containers lose no packet: nothing is removed from the kernel before all rows have been added again.
+    pub async fn restore(&self, alive: &[String]) -> Result<()> {
+        let context = &self.0;
+        let alive: BTreeSet<_> = alive.iter().map(String::as_str).collect();
+        replay_requests(context);
+        remove_unfinished(context);
+        let sandboxes: Vec<Sandbox> = context.state().sandboxes.values().cloned().collect();
+        let is_alive = |s: &Sandbox| s.is_ingress() || alive.contains(s.spec.container_id.as_str());
+        let (living, dead): (Vec<_>, Vec<_>) = sandboxes.into_iter().partition(is_alive);
+        let mut restored = BTreeSet::new();
+        for sandbox in &living {
+            let networks = sandbox.endpoints.iter().map(|e| e.network.as_str());
+            let first_on: Vec<_> = networks.filter(|id| restored.insert(*id)).collect();
+            restore_sandbox(context, sandbox, &first_on).await;
+        }
+        update_links(context, "").await;
+        let networks: Vec<String> = context.state().networks.keys().cloned().collect();
+        // The first sandbox on a network may have failed, or come without the peers.
+        for network in &networks {
+            let _locks = context
+                .lock_network_rows(std::slice::from_ref(network))
+                .await;
+            let destinations = context.state().destinations(network);
+            apply_peers(context, network, &destinations).await;
+        }
+        update_services(context, &networks).await;
+        for sandbox in dead {
+            let container = &sandbox.spec.container_id;
+            for error in self.sandbox_remove(container).await {
+                tracing::warn!(container, %error, "error while removing the sandbox of a container that has ended");
+            }
+        }
+        if let Err(error) = update_port_relay(context).await {
+            tracing::error!(%error, "published ports that the kernel does not translate are unavailable");
+        }
+        let removed = context.kernel.remove_leftovers().await;
+        let removed = removed.map_err(Error::system)?;
+        tracing::info!(sandboxes = living.len(), removed, "networks restored");
+        Ok(())
+    }
+}
+
+/// On errors the sandbox stays as it is in the kernel: its packets are still forwarded.
+///
+/// The first sandbox on a network brings its peers along: without them, the network's firewall rules would drop their packets.
+async fn restore_sandbox(context: &Context, sandbox: &Sandbox, first_on: &[&str]) {
+    let container = &sandbox.spec.container_id;
+    let needs_resolver = context.state().needs_resolver(sandbox);
+    reserve_again(context, sandbox).await;
+    if let (true, Some(ns)) = (needs_resolver, sandbox.ns())
+        && let Err(error) = start_resolver(context, container, &ns).await
+    {
+        tracing::error!(container, %error, "names cannot be resolved in a container");
+    }
+    let (own, peers) = {
+        let state = context.state();
+        let peers = first_on
+            .iter()
+            .flat_map(|n| peer_rows(&state, n, &state.destinations(n)));
+        (
+            Vec::from_iter(sandbox_rows(&state, sandbox)),
+            Vec::from_iter(peers),
+        )
+    };
+    let mut restored = context.set_rows([&own[..], &peers].concat()).await;
+    if restored.is_err() && !peers.is_empty() {
+        // The kernel may have refused only a peer.
+        restored = context.set_rows(own).await;
+    }
+    if let Err(error) = restored {
+        tracing::error!(container, %error, "cannot restore a sandbox in the kernel");
+    }
+    update_resolver(context, container);
+    announce_endpoints(context);
+}

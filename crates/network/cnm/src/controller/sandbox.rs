@@ -1,0 +1,185 @@
+use std::path::PathBuf;
+
+use engine_types::{Error, Result, id};
+
+use super::Controller;
+use super::connect::detach;
+use super::peer_exchange::announce_endpoints;
+use super::transition::{TransitionScope, transition};
+use crate::context::Context;
+use crate::model::{Endpoint, Mode, Network, Sandbox, SandboxSpec};
+use crate::sandbox::files::write_files;
+use crate::sandbox::legacy_links::update_links;
+use crate::sandbox::resolver::update_resolver;
+use crate::service::update::update_services;
+use crate::state::dns_names;
+use crate::store::SANDBOXES;
+
+/// A sandbox as the engine needs it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SandboxInfo {
+    /// 64 hex digits (`NetworkSettings.SandboxID`)
+    pub id: String,
+    /// File of the network namespace, which the OCI runtime joins. `None`: the host's namespace.
+    pub netns: Option<PathBuf>,
+}
+
+impl Controller {
+    /// Creates the sandbox of a container: its namespace and files. [`Self::connect`] adds endpoints.
+    pub async fn sandbox_create(&self, spec: SandboxSpec) -> Result<SandboxInfo> {
+        let context = &self.0;
+        let container = spec.container_id.clone();
+        let _lock = context.lock_sandbox(&container).await;
+        if context.state().sandboxes.contains_key(&container) {
+            tracing::info!(container, "removing a former sandbox of the container");
+            for error in remove_sandbox(context, &container).await {
+                tracing::warn!(container, %error, "error while removing a former sandbox");
+            }
+        }
+        if let Mode::Container(target) = &spec.mode {
+            shared_sandbox(context, target)?;
+        }
+        let sandbox = Sandbox::new(id::random()?, spec);
+        let scope = TransitionScope {
+            container: &container,
+            networks: Vec::new(),
+            force: false,
+        };
+        transition(context, scope, |_, _| Ok(Some(sandbox))).await?;
+        self.sandbox(&container)
+            .ok_or_else(|| Error::not_found(format!("sandbox for container {container} not found")))
+    }
+
+    /// Disconnects a container from all networks and removes its namespace. Continues after errors and returns them.
+    pub async fn sandbox_remove(&self, container_id: &str) -> Vec<Error> {
+        let _lock = self.0.lock_sandbox(container_id).await;
+        remove_sandbox(&self.0, container_id).await
+    }
+
+    pub fn sandbox(&self, container_id: &str) -> Option<SandboxInfo> {
+        let sandbox = self.0.state().sandboxes.get(container_id).cloned()?;
+        match &sandbox.spec.mode {
+            Mode::Container(target) => shared_sandbox(&self.0, target).ok(),
+            _ => Some(info(&self.0, &sandbox)),
+        }
+    }
+
+    /// Publishes the container's names. Call it when the container runs and is healthy.
+    pub async fn activate(&self, container_id: &str) -> Result<()> {
+        amend(&self.0, container_id, |sandbox| sandbox.active = true).await
+    }
+
+    /// Withdraws the container's names on all hosts. Its connections continue.
+    pub async fn deactivate(&self, container_id: &str) -> Result<()> {
+        amend(&self.0, container_id, |sandbox| sandbox.active = false).await
+    }
+
+    pub async fn rename(&self, container_id: &str, name: &str) -> Result<()> {
+        let rename = |sandbox: &mut Sandbox| {
+            sandbox.spec.container_name = name.to_owned();
+            for endpoint in sandbox.endpoints.iter_mut().filter(|e| !e.is_gateway) {
+                endpoint.names = dns_names(&sandbox.spec, endpoint.settings.aliases.as_deref());
+            }
+        };
+        amend(&self.0, container_id, rename).await
+    }
+
+    /// Replaces the legacy links (`container:alias`) of a running container on the default bridge.
+    pub async fn set_links(&self, container_id: &str, links: Vec<String>) -> Result<()> {
+        let context = &self.0;
+        let bridge = context.state().resolve("bridge")?.id.clone();
+        let change = |sandbox: &mut Sandbox| {
+            let mut endpoints = sandbox.endpoints.iter_mut();
+            if let Some(endpoint) = endpoints.find(|e| e.network == bridge) {
+                endpoint.settings.links = Some(links);
+            }
+        };
+        amend(context, container_id, change).await?;
+        let sandbox = context.state().sandbox(container_id)?.clone();
+        write_files(context, &sandbox)?;
+        update_links(context, container_id).await;
+        Ok(())
+    }
+}
+
+fn info(context: &Context, sandbox: &Sandbox) -> SandboxInfo {
+    SandboxInfo {
+        id: sandbox.id.clone(),
+        netns: sandbox.ns().map(|ns| context.kernel.netns_path(&ns)),
+    }
+}
+
+/// The sandbox of a running container that another one wants to share.
+fn shared_sandbox(context: &Context, target: &str) -> Result<SandboxInfo> {
+    let state = context.state();
+    let running = state.sandboxes.get(target);
+    let running = running.filter(|s| !matches!(s.spec.mode, Mode::Container(_)));
+    let not_running = || {
+        Error::conflict(format!(
+            "cannot join network namespace of a non running container: {target}"
+        ))
+    };
+    Ok(info(context, running.ok_or_else(not_running)?))
+}
+
+async fn remove_sandbox(context: &Context, container: &str) -> Vec<Error> {
+    let sandbox = context.state().sandboxes.get(container).cloned();
+    let Some(sandbox) = sandbox else {
+        return Vec::new();
+    };
+    let scope = TransitionScope {
+        container,
+        networks: sandbox
+            .endpoints
+            .iter()
+            .map(|e| e.network.clone())
+            .collect(),
+        force: true,
+    };
+    // A shared network may be forgotten as soon as its last endpoint on this host is gone.
+    let endpoints: Vec<(Endpoint, Network)> = {
+        let state = context.state();
+        let known = |e: &Endpoint| Some((e.clone(), state.network(&e.network).ok()?.clone()));
+        let endpoints = sandbox.endpoints.iter().filter(|e| !e.is_gateway);
+        endpoints.filter_map(known).collect()
+    };
+    let removed = transition(context, scope, |_, _| Ok(None)).await;
+    for (endpoint, network) in endpoints {
+        if endpoint.attached {
+            detach(context, &network, container).await;
+        }
+        let events = &context.events;
+        events.emit("disconnect", &network, Some(container));
+    }
+    removed.err().into_iter().collect()
+}
+
+/// Changes names of a sandbox. Its endpoints and rows stay the same.
+async fn amend(
+    context: &Context,
+    container: &str,
+    change: impl FnOnce(&mut Sandbox),
+) -> Result<()> {
+    let _lock = context.lock_sandbox(container).await;
+    let networks: Vec<String> = {
+        let mut state = context.state();
+        let before = state.sandbox(container)?;
+        let mut sandbox = before.clone();
+        change(&mut sandbox);
+        if sandbox == *before {
+            return Ok(());
+        }
+        let endpoints = sandbox.endpoints.iter();
+        let networks = endpoints.map(|e| e.network.clone()).collect();
+        context.store.set(SANDBOXES, container, Some(&sandbox))?;
+        state.set_sandbox(container, Some(sandbox));
+        networks
+    };
+    update_services(context, &networks).await;
+    for network in &networks {
+        context.state().refresh_zone(network);
+    }
+    update_resolver(context, container);
+    announce_endpoints(context);
+    Ok(())
+}

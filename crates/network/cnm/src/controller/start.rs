@@ -1,0 +1,121 @@
+use std::sync::Arc;
+
+use engine_types::Result;
+use engine_types::network::CreateOptions;
+use netstate::{KernelNetwork, NetState};
+use tokio::sync::mpsc;
+
+use super::Controller;
+use super::create_network::create_new;
+use super::load::load_state;
+use super::names::follow_names;
+use super::remove_network::remove_local;
+use super::retry::retry_refused;
+use super::tunnels::{kernel_esp, tunnel_source};
+use crate::config::Config;
+use crate::context::Context;
+use crate::desired::network_rows;
+use crate::driver::Driver;
+use crate::events::{Events, NetworkEvent};
+use crate::network::default_bridge::{default_bridge, has_options};
+use crate::plugin::nodes::follow_nodes;
+use crate::ports::Ports;
+use crate::remote::Plugins;
+use crate::resolv_conf::{Overrides, parse_servers};
+use crate::sandbox::resolver::follow_host_resolv_conf;
+use crate::state::Drivers;
+use crate::store::Records;
+
+impl Controller {
+    /// Opens the store, adds the rows of all stored networks to the kernel, and creates the predefined networks. Call
+    /// [`Self::restore`] next, for the sandboxes.
+    pub async fn start(
+        config: Config,
+        netstate: NetState,
+        drivers: Vec<Arc<dyn Driver>>,
+        plugins: Option<Arc<dyn Plugins>>,
+        events: mpsc::UnboundedSender<NetworkEvent>,
+    ) -> Result<Self> {
+        let drivers = Drivers::new(drivers, plugins);
+        Self::start_with(config, Arc::new(netstate), drivers, events).await
+    }
+
+    pub(crate) async fn start_with(
+        config: Config,
+        kernel: Arc<dyn KernelNetwork>,
+        drivers: Drivers,
+        events: mpsc::UnboundedSender<NetworkEvent>,
+    ) -> Result<Self> {
+        let store = Arc::new(Records::open(&config.dir)?);
+        let dns = Overrides {
+            nameservers: parse_servers(&config.dns)?,
+            search: config.dns_search.clone(),
+            options: config.dns_options.clone(),
+        };
+        let ports = Arc::new(Ports::new(kernel.clone()));
+        let mut state = load_state(&config, &store, drivers, ports, kernel.as_ref())?;
+        state.host.tunnel_source = tunnel_source(kernel.as_ref(), state.host.vtep).await?;
+        state.host.kernel_esp = kernel_esp(kernel.as_ref(), state.host.vtep).await?;
+        let context = Context::new(config, dns, kernel, store, Events(events), state);
+        let context = Arc::new(context);
+        let (names, nodes) = (context.names_changed.clone(), context.nodes_changed.clone());
+        tokio::spawn(follow_names(Arc::downgrade(&context), names));
+        tokio::spawn(follow_nodes(Arc::downgrade(&context), nodes));
+        let refused = context.rows_refused.clone();
+        tokio::spawn(retry_refused(Arc::downgrade(&context), refused));
+        tokio::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
+        add_networks_to_kernel(&context).await;
+        create_predefined(&context).await?;
+        Ok(Self(context))
+    }
+}
+
+/// Continues with the other networks if one fails, for example because its parent link is missing.
+async fn add_networks_to_kernel(context: &Context) {
+    let rows: Vec<_> = {
+        let state = context.state();
+        let networks = state.all_networks().map(|n| network_rows(&state, n));
+        networks.filter(|(_, rows)| !rows.is_empty()).collect()
+    };
+    if context.set_rows(rows.clone()).await.is_ok() {
+        return;
+    }
+    for (owner, rows) in rows {
+        if let Err(error) = context.set_rows(vec![(owner.clone(), rows)]).await {
+            tracing::error!(owner, %error, "cannot add a stored network to the kernel");
+        }
+    }
+}
+
+/// Creates `bridge`, `host` and `none`. If the daemon's flags for the default bridge have changed, it is created again, unless
+/// containers use it.
+async fn create_predefined(context: &Context) -> Result<()> {
+    let bridge = default_bridge(context).await?;
+    let stored = context.state().resolve("bridge").ok().cloned();
+    if let Some(stored) = stored {
+        let is_current = bridge.as_ref().is_some_and(|b| has_options(&stored, b));
+        if !is_current && let Err(error) = remove_local(context, &stored.id).await {
+            tracing::warn!(%error, "the default bridge keeps its former settings");
+        }
+    }
+    let simple = |driver: &str| CreateOptions {
+        driver: driver.into(),
+        ..CreateOptions::default()
+    };
+    for (name, options) in [
+        ("bridge", bridge),
+        ("host", Some(simple("host"))),
+        ("none", Some(simple("null"))),
+    ] {
+        let Some(options) = options else { continue };
+        let is_missing = {
+            let state = context.state();
+            let exists = state.all_networks().any(|n| n.name == name);
+            !exists && state.drivers.get(&options.driver).is_ok()
+        };
+        if is_missing {
+            create_new(context, name, options).await?;
+        }
+    }
+    Ok(())
+}

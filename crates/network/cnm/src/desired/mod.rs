@@ -1,0 +1,25 @@
+//! The rows that the kernel should have, as functions of the state. Each row belongs to an owner, such as `endpoint/<id>`.
+
+mod attached;
+mod ended_connections;
+mod ingress;
+mod interface;
+mod legacy_links;
+mod network;
+mod peers;
+mod relayed_ports;
+mod resolver;
+mod route;
+mod rows;
+mod sandbox;
+mod services;
+
+pub(crate) use ended_connections::ended_connections;
+pub(crate) use legacy_links::{LINKS_OWNER, link_rows};
+pub(crate) use network::{network_owner, network_rows};
+pub(crate) use peers::{changed_peer_rows, peer_rows};
+pub(crate) use relayed_ports::relayed_ports;
+pub(crate) use route::route;
+pub(crate) use rows::{Rows, difference};
+pub(crate) use sandbox::sandbox_rows;
+pub(crate) use services::ChangedServices;

@@ -1,0 +1,83 @@
+use std::collections::BTreeMap;
+
+use netstate::OwnerRows;
+
+use super::ingress::ingress_rows;
+use crate::model::Network;
+use crate::state::{DesiredRows, OutOfDate, PortRange, ServiceChanges, ServiceKey, State};
+
+/// Rows of services that have changed, by network. They have to be committed or reverted, depending on whether the kernel
+/// accepts them.
+pub(crate) struct ChangedServices(BTreeMap<String, ServiceChanges>);
+
+impl ChangedServices {
+    /// Works out the rows of services that are out of date on these networks.
+    pub fn find(state: &mut State, networks: &[String]) -> Self {
+        let changes = networks.iter().filter_map(|id| {
+            let out_of_date = state.networks.services_mut(id)?.take_out_of_date();
+            let entry = state.networks.get(id)?;
+            let desired = service_rows(state, &entry.network, &out_of_date);
+            Some((id.clone(), entry.services.changes(out_of_date, desired)))
+        });
+        Self(changes.collect())
+    }
+
+    /// The rows for the kernel; they are returned only once.
+    pub fn take_rows(&mut self) -> Vec<OwnerRows> {
+        self.0.values_mut().flat_map(|c| c.take_rows()).collect()
+    }
+
+    /// The kernel has the rows now. Returns the host's ports that lead into the routing mesh and did not before.
+    pub fn commit(self, state: &mut State) -> Vec<PortRange> {
+        let mut added = Vec::new();
+        for (id, changes) in self.0 {
+            if let Some(services) = state.networks.services_mut(&id) {
+                added.extend(services.commit(changes, &mut state.ingress_ports));
+            }
+        }
+        added
+    }
+
+    /// The kernel has refused the rows.
+    pub fn revert(self, state: &mut State) {
+        for (id, changes) in self.0 {
+            if let Some(services) = state.networks.services_mut(&id) {
+                services.revert(changes);
+            }
+        }
+    }
+}
+
+/// Rows by owner that lead to services from this host. There are none unless this host has an endpoint on the network.
+fn service_rows(
+    state: &State,
+    network: &Network,
+    out_of_date: &OutOfDate,
+) -> BTreeMap<String, DesiredRows> {
+    let local = state.local_tasks(&network.id);
+    let keys = match out_of_date.all {
+        true => state.service_keys(&network.id, &local),
+        false => out_of_date.keys.clone(),
+    };
+    let none = |key: &ServiceKey| (key.owner(&network.id), DesiredRows::default());
+    let mut desired: BTreeMap<_, _> = keys.iter().map(none).collect();
+    let driver = state.tunnel_driver(network);
+    let Some(driver) = driver.filter(|_| !local.endpoints.is_empty()) else {
+        return desired;
+    };
+    if network.ingress {
+        let rows = ingress_rows(state, network, driver, &local, &keys, out_of_date.all);
+        desired.extend(rows);
+        return desired;
+    }
+    for key in &keys {
+        if let ServiceKey::Address(address) = key
+            && let Some(service) = state.service_at(&network.id, &local, *address)
+            && state.reaches(&service)
+        {
+            let rows = driver.service_rows(network, &service, &state.host);
+            desired.insert(key.owner(&network.id), DesiredRows::new(rows));
+        }
+    }
+    desired
+}

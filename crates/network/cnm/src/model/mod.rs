@@ -1,0 +1,19 @@
+//! Plain data: networks, sandboxes, their endpoints and published ports. The store holds exactly this.
+
+mod attached;
+mod endpoint;
+pub(crate) mod interface_options;
+mod mac;
+mod network;
+mod port;
+mod sandbox;
+mod service;
+
+pub use attached::{AttachedInterface, HostLink};
+pub(crate) use endpoint::GivenAddresses;
+pub use endpoint::{Endpoint, Joined, StaticRoute};
+pub use mac::{SHORT_V6, endpoint_mac, short_address};
+pub use network::{GATEWAY_BRIDGE, Network, Pool, Scope, is_predefined};
+pub use port::{Mapping, Publish};
+pub use sandbox::{INGRESS_SANDBOX, Mode, Sandbox, SandboxSpec};
+pub use service::{IngressPort, Service};

@@ -1,0 +1,128 @@
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use engine_types::network::IPAM;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// The bridge that gives containers of overlay networks a default route, and connects the host's ports to the routing mesh.
+pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
+
+/// How far a network reaches, as `docker network ls` shows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scope {
+    #[default]
+    Local,
+    /// Reaches other hosts without a swarm, by means of its driver.
+    Global,
+    Swarm,
+}
+
+impl Scope {
+    const ALL: [Self; 3] = [Self::Local, Self::Global, Self::Swarm];
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|scope| scope.as_str() == text)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Global => "global",
+            Self::Swarm => "swarm",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Network {
+    /// 64 hex digits; a swarm's networks have 25 characters.
+    pub id: String,
+    pub name: String,
+    pub driver: String,
+    /// RFC 3339
+    pub created: String,
+    pub scope: Scope,
+    pub internal: bool,
+    pub attachable: bool,
+    pub ingress: bool,
+    /// Only settings for other networks to copy (`--config-only`): it has no subnets and no endpoints.
+    pub config_only: bool,
+    pub config_from: String,
+    pub enable_ipv4: bool,
+    pub enable_ipv6: bool,
+    pub options: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
+    /// The IPAM settings as the user wrote them. `pools` has the subnets that resulted.
+    pub ipam: IPAM,
+    pub pools: Vec<Pool>,
+    /// UDP port of the swarm's data path.
+    pub vxlan_port: u16,
+    /// Whether hosts send tunnelled packets to each other by IPv6, whose headers leave less room.
+    pub tunnel_v6: bool,
+    /// Address space of the IPAM plugin that the subnets are from.
+    pub address_space: String,
+}
+
+impl disk::json::Record for Network {
+    const FORMAT: u32 = 1;
+}
+
+/// A subnet of a network.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Pool {
+    pub subnet: IpNet,
+    /// Part of the subnet that containers' addresses are allocated from.
+    pub range: Option<IpNet>,
+    pub gateway: Option<IpAddr>,
+    /// Reserved addresses by name (`--aux-address`).
+    #[serde(default)]
+    pub aux: BTreeMap<String, IpAddr>,
+    /// VXLAN network identifier.
+    #[serde(default)]
+    pub vni: Option<u32>,
+    /// The user chose the subnet, so users may choose containers' addresses, too.
+    #[serde(default)]
+    pub chosen: bool,
+    /// The pool's id at the IPAM plugin.
+    #[serde(default)]
+    pub id: Option<String>,
+}
+
+impl Pool {
+    /// The gateway of containers' default routes. It can be another machine, which Docker's users name as an auxiliary address.
+    pub fn default_gateway(&self) -> Option<IpAddr> {
+        let name = match self.subnet {
+            IpNet::V4(_) => "DefaultGatewayIPv4",
+            IpNet::V6(_) => "DefaultGatewayIPv6",
+        };
+        self.aux.get(name).copied().or(self.gateway)
+    }
+}
+
+impl Network {
+    /// Finds the pool that contains `address`, and its position.
+    pub fn pool_of(&self, address: &IpAddr) -> Option<(usize, &Pool)> {
+        let mut pools = self.pools.iter().enumerate();
+        pools.find(|(_, pool)| pool.subnet.contains(address))
+    }
+
+    pub fn option(&self, key: &str) -> Option<&str> {
+        self.options.get(key).map(String::as_str)
+    }
+
+    pub fn is_predefined(&self) -> bool {
+        is_predefined(&self.name)
+    }
+
+    pub fn has_ipam_plugin(&self) -> bool {
+        !self.config_only && !matches!(self.ipam.driver.as_str(), "default" | "null")
+    }
+}
+
+/// Whether this is the name of a network that always exists: `bridge`, `host` or `none`.
+pub fn is_predefined(name: &str) -> bool {
+    matches!(name, "bridge" | "host" | "none" | "default")
+}

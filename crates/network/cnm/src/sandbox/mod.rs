@@ -1,0 +1,9 @@
+//! Operations on sandboxes: endpoints, files, resolvers, published ports.
+
+pub(crate) mod announce;
+pub(crate) mod endpoint;
+pub(crate) mod files;
+pub(crate) mod inspect;
+pub(crate) mod legacy_links;
+pub(crate) mod ports;
+pub(crate) mod resolver;

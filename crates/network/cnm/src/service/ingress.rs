@@ -1,0 +1,106 @@
+//! The routing mesh on this host: sockets that reserve its ports, connection tracking, and the proxy for PROXY headers.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use netstate::{ConntrackFilter, Ns};
+
+use crate::context::Context;
+use crate::model::Sandbox;
+use crate::ports::open_all;
+use crate::state::PortRange;
+
+const ANY: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+    IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+];
+
+/// Updates the mesh after services on these networks have changed. `new_ports` are the host's ports that now lead into it.
+pub(crate) async fn update_ingress(
+    context: &Context,
+    networks: &[String],
+    new_ports: Vec<PortRange>,
+) {
+    redirect_udp(context, &new_ports).await;
+    for port in new_ports {
+        reserve(context, port).await;
+    }
+    let is_about_ingress = {
+        let state = context.state();
+        let is_ingress = |n: &String| state.network(n).is_ok_and(|n| n.ingress);
+        networks.iter().any(is_ingress)
+    };
+    if is_about_ingress {
+        let needed = context.state().needs_proxy();
+        keep_proxy(context, needed).await;
+    }
+}
+
+/// Deletes connection tracking entries of UDP ports, so that clients that keep sending reach the mesh.
+async fn redirect_udp(context: &Context, ports: &[PortRange]) {
+    let udp = ports.iter().filter(|(protocol, ..)| protocol == "udp");
+    let filters = udp
+        .flat_map(|(_, first, last)| ANY.map(|any| ConntrackFilter::UdpPorts(any, *first, *last)));
+    let filters: Vec<_> = filters.collect();
+    if !filters.is_empty() {
+        end_ingress_connections(context, filters.clone()).await;
+        end_connections(context, Ns::Host, filters).await;
+    }
+}
+
+/// Reserves ports on the host. As with Docker, the mesh takes precedence over another program that has a port already.
+async fn reserve(context: &Context, port: PortRange) {
+    // If the mesh has only IPv6, a program may still use the port with IPv4.
+    let at = {
+        let state = context.state();
+        let inside = state.ingress_sandbox().and_then(|s| s.endpoints.first());
+        ANY[usize::from(inside.is_some_and(|e| e.ipv4.is_none()))]
+    };
+    let (protocol, first, last) = port.clone();
+    let open = move || open_all(&protocol, at, first, last);
+    let sockets = match context.run_in(&Ns::Host, open).await {
+        Ok(Ok(sockets)) => sockets,
+        Ok(Err((taken, error))) => {
+            tracing::warn!(port = taken, %error, "a service's published port is in use by another program, which gets no more connections");
+            Vec::new()
+        }
+        Err(error) => {
+            tracing::warn!(port = first, %error, "cannot reserve a service's published port");
+            Vec::new()
+        }
+    };
+    context.state().ingress_ports.hold(&port, sockets);
+}
+
+/// Ends connections through the mesh to addresses that no longer exist, so that clients reach other tasks when they try again.
+pub(crate) async fn end_connections_to(context: &Context, network: &str, gone: &[IpAddr]) {
+    let is_ingress = context.state().network(network).is_ok_and(|n| n.ingress);
+    if is_ingress {
+        let filters = gone.iter().copied().map(ConntrackFilter::Address);
+        end_ingress_connections(context, filters.collect()).await;
+    }
+}
+
+async fn end_ingress_connections(context: &Context, filters: Vec<ConntrackFilter>) {
+    let ns = context.state().ingress_sandbox().and_then(Sandbox::ns);
+    if let Some(ns) = ns {
+        end_connections(context, ns, filters).await;
+    }
+}
+
+async fn end_connections(context: &Context, ns: Ns, filters: Vec<ConntrackFilter>) {
+    if let Err(error) = context.kernel.delete_conntrack(ns, filters).await {
+        tracing::debug!(%error, "cannot delete connection tracking entries of the routing mesh");
+    }
+}
+
+/// Starts or stops the process that adds PROXY headers to connections through the mesh.
+pub(crate) async fn keep_proxy(context: &Context, needed: bool) {
+    let Some(proxy) = &context.config.proxy_relay else {
+        return;
+    };
+    let ns = context.state().ingress_sandbox().and_then(Sandbox::ns);
+    let sandbox = ns.map(|ns| context.kernel.netns_path(&ns));
+    if let Err(error) = proxy.keep(sandbox, needed).await {
+        tracing::error!(%error, "cannot start the proxy for PROXY headers: trying again every second");
+    }
+}

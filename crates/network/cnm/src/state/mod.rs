@@ -1,0 +1,35 @@
+//! This host's state in memory, and queries that need no I/O.
+//!
+//! [`State`] is defined in `contents.rs`; the queries are its methods, in modules by subject.
+
+mod addresses;
+mod contents;
+mod drivers;
+mod gateway;
+mod ingress_ports;
+mod legacy_links;
+mod lookup;
+mod names;
+mod networks;
+mod peers;
+mod pools;
+mod publish_paths;
+mod remote_endpoints;
+mod resolver;
+mod sandboxes;
+mod service_tracker;
+mod services;
+
+pub(crate) use contents::State;
+pub(crate) use drivers::{Drivers, driver_not_found};
+pub(crate) use ingress_ports::{IngressPorts, PortRange};
+pub(crate) use legacy_links::parse_links;
+pub(crate) use lookup::unresolved;
+pub(crate) use names::dns_names;
+#[cfg(test)]
+pub(crate) use networks::NetworkEntry;
+pub(crate) use networks::Networks;
+pub(crate) use pools::choose_gateways;
+pub(crate) use resolver::RunningResolver;
+pub(crate) use service_tracker::{DesiredRows, OutOfDate, ServiceChanges, ServiceKey};
+pub(crate) use services::LocalTasks;

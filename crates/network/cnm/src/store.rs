@@ -1,0 +1,196 @@
+//! State that outlives the daemon, in two databases.
+//!
+//! * `networks.redb` holds what the user created. It is synced to disk.
+//! * `live.redb` describes what is in the kernel now: sandboxes with their endpoints, peers and names of other hosts. None of
+//!   it survives a reboot, so the page cache is enough and connecting a container costs no fsync.
+//!
+//! Invariant: a file or an entry that cannot be read keeps the daemon from starting. Going on without it would remove running
+//! containers' interfaces, as no record asks for them. The one exception: a `live.redb` that a power cut has damaged is
+//! replaced, because nothing that it described survives a reboot.
+
+use std::marker::PhantomData;
+use std::path::Path;
+
+use disk::{Database, Entries, Format, Options, Problem, Table};
+use engine_types::{Error, Result};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use crate::locks::NetworkLock;
+use crate::model::Network;
+
+/// Id to network. Private, so that all writes go through [`Records::set_network`].
+const NETWORKS: Table = Table::new("networks");
+/// Container id to sandbox.
+pub(crate) const SANDBOXES: Table = Table::new("sandboxes");
+/// `<network>/<endpoint>` to a peer.
+pub(crate) const PEERS: Table = Table::new("peers");
+/// `<network>/<endpoint>` to its names.
+pub(crate) const NAMES: Table = Table::new("names");
+/// A random name of this host, under an empty key.
+pub(crate) const HOST_ID: Table = Table::new("host-id");
+/// The tunnel's address, under an empty key.
+pub(crate) const VTEP: Table = Table::new("vtep");
+/// The kernel's id of the boot in which `live.redb` was last opened, under an empty key.
+const BOOT: Table = Table::new("boot");
+
+/// Format of `networks.redb`. In format 1, a network's options repeated the VXLAN identifiers of its pools.
+const SAVED: Format = Format {
+    oldest: 1,
+    current: 2,
+    migrate: |transaction, _from| disk::rewrite_json(transaction, NETWORKS, remove_vxlan_ids),
+};
+
+/// Format of `live.redb`. Format 1 had a peer's `address` and `address_v6` where format 2 has `destinations`.
+const LIVE: Format = Format {
+    oldest: 1,
+    current: 2,
+    migrate: |transaction, _from| disk::rewrite_json(transaction, PEERS, destinations_of_peer),
+};
+
+pub(crate) struct Records {
+    networks: Database,
+    live: Database,
+}
+
+/// A network, or its absence, as it is on the disk. The networks in memory change by nothing else.
+///
+/// It is not `Send`, so it cannot be kept across an `await` or leave the thread that has written it.
+pub(crate) struct StoredNetwork(String, Option<Network>, PhantomData<*const ()>);
+
+impl StoredNetwork {
+    pub fn network(&self) -> Option<&Network> {
+        self.1.as_ref()
+    }
+
+    pub fn into_parts(self) -> (String, Option<Network>) {
+        (self.0, self.1)
+    }
+}
+
+impl Records {
+    pub fn open(dir: &Path) -> Result<Self> {
+        let failed = |e: std::io::Error| Error::system(format!("create {}: {e}", dir.display()));
+        std::fs::create_dir_all(dir).map_err(failed)?;
+        let options = Options {
+            format: SAVED,
+            ..Options::default()
+        };
+        let networks = Database::open(&dir.join("networks.redb"), options);
+        let networks = networks.map_err(Error::system)?;
+        let boot = boot_id()?;
+        let stored: Vec<(_, String)> = read(&networks, BOOT)?;
+        let rebooted = !stored.iter().any(|(_, id)| *id == boot);
+        let live = open_live(&dir.join("live.redb"), rebooted)?;
+        if rebooted {
+            let set = networks.set_json(BOOT, "", Some(&boot));
+            set.map_err(Error::system)?;
+        }
+        Ok(Self { networks, live })
+    }
+
+    fn database(&self, table: Table) -> &Database {
+        match [NETWORKS, HOST_ID].contains(&table) {
+            true => &self.networks,
+            false => &self.live,
+        }
+    }
+
+    /// `None` deletes. Fields of the former entry that this version does not know are kept.
+    pub fn set<T: Serialize + DeserializeOwned>(
+        &self,
+        table: Table,
+        key: &str,
+        value: Option<&T>,
+    ) -> Result<()> {
+        let json = value.map(serde_json::to_vec).transpose();
+        let json = json.map_err(|e| Error::system(format!("encode the record {key}: {e}")))?;
+        let written = self.database(table).write(|transaction| {
+            let mut rows = transaction.open_table(table.definition())?;
+            let former = rows.remove(key)?.map(|former| former.value().to_vec());
+            let json = match (json, former) {
+                (Some(json), Some(former)) => disk::json::keep_unknown::<T>(json, &former),
+                (Some(json), None) => json,
+                (None, _) => return Ok(()),
+            };
+            rows.insert(key, json.as_slice())?;
+            Ok(())
+        });
+        written.map_err(Error::system)
+    }
+
+    /// Writes or deletes a network, and waits for the disk.
+    pub fn set_network(
+        &self,
+        lock: &NetworkLock,
+        network: Option<Network>,
+    ) -> Result<StoredNetwork> {
+        self.set(NETWORKS, lock.id(), network.as_ref())?;
+        Ok(StoredNetwork(lock.id().to_owned(), network, PhantomData))
+    }
+
+    pub fn networks(&self) -> Result<Vec<StoredNetwork>> {
+        let stored = |(id, network)| StoredNetwork(id, Some(network), PhantomData);
+        Ok(self.all(NETWORKS)?.into_iter().map(stored).collect())
+    }
+
+    pub fn all<T: DeserializeOwned>(&self, table: Table) -> Result<Vec<(String, T)>> {
+        read(self.database(table), table)
+    }
+}
+
+fn read<T: DeserializeOwned>(database: &Database, table: Table) -> Result<Vec<(String, T)>> {
+    let entries = database.entries(table).and_then(Entries::json);
+    entries.map_err(Error::system)
+}
+
+fn open_live(path: &Path, rebooted: bool) -> Result<Database> {
+    let options = Options {
+        format: LIVE,
+        synced: false,
+        ..Options::default()
+    };
+    let open = || {
+        let mut live = Database::open(path, options)?;
+        if rebooted {
+            live.verify()?;
+        }
+        Ok(live)
+    };
+    match open() {
+        Err(disk::Error {
+            problem: Problem::Damaged(reason),
+            ..
+        }) if rebooted => {
+            tracing::warn!(path = %path.display(), reason, "records of sandboxes from before the reboot are damaged: starting without them");
+            let failed = |e| Error::system(format!("remove {}: {e}", path.display()));
+            std::fs::remove_file(path).map_err(failed)?;
+            Database::open(path, options).map_err(Error::system)
+        }
+        other => other.map_err(Error::system),
+    }
+}
+
+fn remove_vxlan_ids(network: &mut Value) {
+    let pools = network["pools"].as_array();
+    let has_ids = pools.is_some_and(|pools| pools.iter().any(|pool| pool["vni"].is_u64()));
+    if has_ids && let Some(options) = network["options"].as_object_mut() {
+        options.remove("com.docker.network.driver.overlay.vxlanid_list");
+    }
+}
+
+fn destinations_of_peer(peer: &mut Value) {
+    let addresses = [&peer["address"], &peer["address_v6"]];
+    let addresses = addresses.into_iter().filter_map(Value::as_str);
+    // The prefix length is that of the subnet.
+    let addresses = addresses.filter_map(|a| a.parse::<ipnet::IpNet>().ok());
+    let destinations: Vec<_> = addresses.map(|a| ipnet::IpNet::from(a.addr())).collect();
+    peer["destinations"] = json!(destinations);
+}
+
+fn boot_id() -> Result<String> {
+    const PATH: &str = "/proc/sys/kernel/random/boot_id";
+    let id = std::fs::read_to_string(PATH);
+    let id = id.map_err(|e| Error::system(format!("read {PATH}: {e}")))?;
+    Ok(id.trim().to_owned())
+}

@@ -1,0 +1,98 @@
+//! The interface to the network controller.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use async_trait::async_trait;
+use engine_types::Result;
+use engine_types::pontoon::Encryption;
+use ipnet::IpNet;
+use netstate::{Ns, Row};
+use peers::RemoteEndpoint;
+
+/// What the network controller knows that a diagnosis needs.
+#[async_trait]
+pub trait Networks: Send + Sync {
+    /// The sandbox that a container's packets leave from: its own, or the one that it shares. `None` if it does not run.
+    fn sandbox(&self, container: &str) -> Option<Sandbox>;
+    /// The route from that sandbox to an address, by the network that the address is on, else by the one that gives the default
+    /// route. `None` if there is neither.
+    fn route(&self, container: &str, to: IpAddr) -> Option<Route>;
+    /// How packets of an encrypted network get to another host. The error says why they do not.
+    async fn encryption(&self, host: IpAddr) -> Result<Encryption>;
+}
+
+#[derive(Clone, Debug)]
+pub struct Sandbox {
+    /// Name of the container that owns the sandbox, without slash.
+    pub name: String,
+    /// `None` if it is the host's.
+    pub ns: Option<Ns>,
+    pub has_resolver: bool,
+    /// Endpoints on networks that the user chose; the one on the gateway bridge is not among them.
+    pub endpoints: Vec<Endpoint>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    pub network_id: String,
+    /// Name of the network.
+    pub network: String,
+    pub addresses: Vec<IpAddr>,
+    /// All subnets of the network.
+    pub subnets: Vec<IpNet>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// Name of the network.
+    pub network: String,
+    pub driver: String,
+    /// The network connects containers of several hosts.
+    pub multi_host: bool,
+    /// It encrypts their packets between the hosts.
+    pub encrypted: bool,
+    /// The sandbox's own addresses on the network, with the subnet's prefix length.
+    pub from: Vec<IpNet>,
+    pub to: Destination,
+    /// The address to reach. For a service's virtual IP, the address of one of its backends.
+    pub address: IpAddr,
+    /// Number of the service's backends, if the address asked for is a virtual IP.
+    pub backends: Option<usize>,
+    /// The network's containers cannot reach each other: their bridge ports are isolated.
+    pub isolated: bool,
+    /// Whether the network's packets between hosts can take the [fast path](Row::FastPath), or why not. `None` without tunnels.
+    pub fast_path: Option<Result<(), &'static str>>,
+    /// Kernel objects that the path needs.
+    pub rows: BTreeSet<Row>,
+}
+
+/// Who has the address.
+#[derive(Clone, Debug)]
+pub enum Destination {
+    /// A container on this host, by name.
+    Local(String),
+    /// An endpoint on another host.
+    Remote(RemoteEndpoint),
+    /// The network's gateway.
+    Gateway,
+    /// An address outside the network.
+    Outside,
+    /// Nobody, as far as is known.
+    Unknown,
+}
+
+/// A container that the engine knows, running or not.
+#[derive(Clone, Copy, Debug)]
+pub struct Container<'a> {
+    pub id: &'a str,
+    /// Name without slash.
+    pub name: &'a str,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'a> {
+    Container(Container<'a>),
+    /// A name or an address.
+    Named(&'a str),
+}

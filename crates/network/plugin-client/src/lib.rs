@@ -1,0 +1,35 @@
+//! Docker's plugin protocol, as a client: calls network, IPAM, volume and authorization plugins.
+//!
+//! ```text
+//!   cnm ── remote::{Plugins, NetworkPlugin, IpamPlugin} ──► Plugins ── discovery ──► *.sock, *.spec, *.json
+//!                                                             │ activates each plugin once
+//!                                                             ▼
+//!                                         NetworkDriver, IpamDriver ── POST /Service.Method ──► plugin
+//! ```
+//!
+//! A plugin is somebody else's program. It may be slow, dead, wrong or malicious. So every call has a time limit, every
+//! answer has a size limit and is validated, and no plugin has to wait for another one.
+//!
+//! The crate `plugin-server` is the other side: our bridge driver and address pools as a plugin of another engine.
+//!
+//! This crate does not start plugins, store anything about them, or decide about their networks.
+#![forbid(unsafe_code)]
+
+mod address;
+mod authorization;
+mod client;
+mod discovery;
+pub mod fuzzing;
+mod ipam;
+mod network;
+pub mod options;
+mod registry;
+mod tls;
+mod volume;
+pub mod wire;
+
+pub use authorization::{Authorization, Exchange, Step};
+pub use network::parse_assigned;
+pub use registry::{Plugins, default_dirs};
+pub use tls::TlsConfig;
+pub use volume::{PluginVolume, VolumeDriver};

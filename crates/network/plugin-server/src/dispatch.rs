@@ -1,0 +1,105 @@
+//! Calls the method that a request names.
+
+use engine_types::{Error, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::leases::Leases;
+use super::state::Server;
+use plugin_client::wire;
+use plugin_client::wire::ipam::{AddressRequest, ReleasePool, RequestPool};
+use plugin_client::wire::network::{
+    Capabilities, CreateEndpoint, CreateNetwork, EndpointRequest, Join,
+};
+use plugin_client::wire::network::{GwAllocCheck, NetworkRequest};
+
+pub(super) enum Answer {
+    Done(Value),
+    Refused(Error),
+    /// The request is malformed.
+    Malformed(String),
+    UnknownMethod,
+}
+
+pub(super) async fn call(server: &Server, method: &str, body: &[u8]) -> Answer {
+    macro_rules! with {
+        ($call:expr) => {
+            match read(body) {
+                Ok(request) => answer($call(request).await),
+                Err(why) => Answer::Malformed(why),
+            }
+        };
+    }
+    match method {
+        "Plugin.Activate" => {
+            server.leases.handle_activation().await;
+            Answer::Done(json!({ "Implements": ["NetworkDriver", "IpamDriver"] }))
+        }
+        "IpamDriver.GetCapabilities" => answer(Ok(Leases::capabilities())),
+        "IpamDriver.GetDefaultAddressSpaces" => answer(Ok(Leases::address_spaces())),
+        "IpamDriver.RequestPool" => with!(async |request: RequestPool| {
+            server.leases.request_pool(&request, &cnm::routes()).await
+        }),
+        "IpamDriver.ReleasePool" => {
+            with!(async |request: ReleasePool| server.leases.release_pool(&request.id).await)
+        }
+        "IpamDriver.RequestAddress" => {
+            with!(async |request: AddressRequest| server.leases.request_address(&request).await)
+        }
+        "IpamDriver.ReleaseAddress" => {
+            with!(async |request: AddressRequest| server.leases.release_address(&request).await)
+        }
+        "NetworkDriver.GetCapabilities" => answer(Ok(Capabilities {
+            scope: "local".into(),
+            connectivity_scope: "local".into(),
+            gw_alloc_checker: true,
+        })),
+        "NetworkDriver.GwAllocCheck" => {
+            with!(async |request: GwAllocCheck| server.check_gateway(&request))
+        }
+        "NetworkDriver.CreateNetwork" => {
+            with!(async |request: CreateNetwork| server.create_network(&request).await)
+        }
+        "NetworkDriver.DeleteNetwork" => {
+            with!(async |request: NetworkRequest| server.delete_network(&request.network).await)
+        }
+        "NetworkDriver.CreateEndpoint" => {
+            with!(async |request: CreateEndpoint| server.create_endpoint(&request).await)
+        }
+        "NetworkDriver.DeleteEndpoint" => {
+            with!(async |request: EndpointRequest| server.delete_endpoint(&request.endpoint).await)
+        }
+        "NetworkDriver.EndpointOperInfo" => {
+            with!(async |request: EndpointRequest| server.endpoint_info(&request.endpoint).await)
+        }
+        "NetworkDriver.Join" => with!(async |request: Join| server.join(&request).await),
+        "NetworkDriver.Leave" => {
+            with!(async |request: EndpointRequest| server.leave(&request.endpoint).await)
+        }
+        "NetworkDriver.ProgramExternalConnectivity" => {
+            with!(async |request: EndpointRequest| server.publish_ports(&request).await)
+        }
+        "NetworkDriver.RevokeExternalConnectivity" => {
+            with!(async |request: EndpointRequest| server.revoke_ports(&request.endpoint).await)
+        }
+        // About other nodes, which do not concern networks with local scope.
+        "NetworkDriver.DiscoverNew" | "NetworkDriver.DiscoverDelete" => Answer::Done(json!({})),
+        "NetworkDriver.AllocateNetwork" | "NetworkDriver.FreeNetwork" => Answer::Refused(
+            Error::invalid("this driver supports only networks with --scope local"),
+        ),
+        _ => Answer::UnknownMethod,
+    }
+}
+
+fn read<T: DeserializeOwned>(body: &[u8]) -> std::result::Result<T, String> {
+    wire::parse_object(body).map_err(|e| format!("invalid request: {e}"))
+}
+
+fn answer<T: Serialize>(done: Result<T>) -> Answer {
+    match done.and_then(|answer| serde_json::to_value(answer).map_err(Error::system)) {
+        Ok(Value::Null) => Answer::Done(json!({})),
+        Ok(value) => Answer::Done(value),
+        Err(error) => Answer::Refused(error),
+    }
+}

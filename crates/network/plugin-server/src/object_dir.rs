@@ -1,0 +1,64 @@
+//! Stores objects as JSON files in a directory. Each file is written atomically.
+
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use disk::Survives;
+use disk::json::{self, Record};
+use engine_types::{Error, Result};
+
+/// A directory with one object per file, named after the object's id. The caller must validate ids.
+pub(super) struct ObjectDir<T> {
+    dir: PathBuf,
+    survives: Survives,
+    object: PhantomData<fn(T)>,
+}
+
+impl<T: Record> ObjectDir<T> {
+    pub fn open(dir: PathBuf, survives: Survives) -> Result<Self> {
+        disk::create_dirs(&dir, 0o700).map_err(|e| failed("create", &dir, e))?;
+        Ok(Self {
+            dir,
+            survives,
+            object: PhantomData,
+        })
+    }
+
+    /// Reads all objects. A file that cannot be read is skipped with a warning, so that it does not affect the others.
+    pub fn all(&self) -> Result<Vec<T>> {
+        let mut all = Vec::new();
+        for entry in fs::read_dir(&self.dir).map_err(|e| failed("read", &self.dir, e))? {
+            let path = entry.map_err(|e| failed("read", &self.dir, e))?.path();
+            if path.extension().is_none_or(|e| e != "json") {
+                continue;
+            }
+            let read = fs::read(&path).and_then(|text| Ok(json::decode(&text)?));
+            match read {
+                Ok(object) => all.push(object),
+                Err(error) => {
+                    tracing::warn!(path = %path.display(), %error, "skipping a file that cannot be read");
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    pub fn write(&self, id: &str, object: &T) -> Result<()> {
+        let path = self.path(id);
+        json::save(&path, object, self.survives).map_err(|e| failed("write", &path, e))
+    }
+
+    pub fn remove(&self, id: &str) -> Result<()> {
+        let path = self.path(id);
+        disk::remove_file(&path, self.survives).map_err(|e| failed("remove", &path, e))
+    }
+
+    fn path(&self, id: &str) -> PathBuf {
+        self.dir.join(format!("{id}.json"))
+    }
+}
+
+fn failed(what: &str, path: &Path, error: io::Error) -> Error {
+    Error::system(format!("cannot {what} {}: {error}", path.display()))
+}

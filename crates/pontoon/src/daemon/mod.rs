@@ -1,0 +1,293 @@
+//! `pontoon daemon`: starts the parts of the engine, each after the parts that it uses.
+//!
+//! ```text
+//!   part            what it is for                                          module or crates
+//!   ─────────────   ─────────────────────────────────────────────────────   ──────────────────────────
+//!   settings        flags and daemon.json                                   settings
+//!   instance lock   keeps a second daemon out                               instance_lock
+//!   API sockets     clients can connect, and wait until startup is done     listen
+//!   kernel          links, addresses, routes, nftables                      netstate
+//!   networks        networks, sandboxes, published ports, DNS               cnm, drivers, plugin, relay
+//!   cluster store   overlay networks without a swarm                        kv_networks, kv
+//!   mesh            shares networks with other hosts without managers       mesh, tunnel
+//!   engine          containers, images, volumes                             engine
+//!   cluster         this node in a swarm: services, tasks, overlays         cluster, swarm, gossip
+//!   API servers     Docker's API, answered by the three parts above         engine_api
+//! ```
+//!
+//! Each part first restores what it managed before the daemon was last stopped. Containers keep running meanwhile.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail};
+use arc_swap::ArcSwap;
+use clap::ArgMatches;
+use engine_api::{Backend, SystemInfo};
+use sd_notify::NotifyState;
+use tokio::net::TcpListener;
+use tracing::{info, warn};
+
+mod api_servers;
+mod cluster_store;
+mod docker_info;
+mod engine_config;
+mod flannel;
+mod mesh;
+mod reload;
+mod signals;
+mod subnet_lease;
+
+use self::api_servers::ApiServers;
+use self::engine_config::engine_config;
+use self::reload::Reload;
+use self::signals::{Request, Signals};
+use crate::files::{PidFile, create_root};
+use crate::identity::{ENGINE_VERSION, KERNEL_MARK};
+use crate::instance_lock::{self, InstanceLock};
+use crate::logging::LogLevel;
+use crate::settings::Settings;
+use crate::{listen, logging, systemd, ulimits};
+
+pub fn run(matches: &ArgMatches) -> Result<()> {
+    if matches.get_flag("version") {
+        println!("Docker version {ENGINE_VERSION}, build pontoon");
+        return Ok(());
+    }
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let mut settings = Settings::read(matches)?;
+    if matches.get_one::<bool>("validate") == Some(&true) {
+        settings.refuse_mistakes()?;
+        println!("configuration OK");
+        return Ok(());
+    }
+    if !rustix::process::geteuid().is_root() {
+        bail!("the daemon needs to be started with root privileges");
+    }
+    let log_level = logging::start(&settings.log_level, settings.log_json)?;
+    for warning in &settings.warnings {
+        warn!("{warning}");
+    }
+    for mistake in &settings.mistakes {
+        warn!("ignoring a setting: {mistake}");
+    }
+    ulimits::raise_open_files(&mut settings.container_defaults.ulimits)?;
+    // Containers must be able to read files like /etc/hosts, whatever umask the daemon was started with.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    let threads = std::thread::available_parallelism().map_or(2, |n| n.get().clamp(2, 4));
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        .build()?;
+    runtime.block_on(serve(&settings, matches, log_level))
+}
+
+async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -> Result<()> {
+    let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
+    let mut signals = Signals::register()?;
+    crate::data_root::claim(data_root)?;
+    create_root(exec_root)?;
+    let _pid_file = PidFile::create(&settings.pidfile)?;
+    let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;
+    instance_lock::check_dockerd()?;
+    instance_lock::check_other_containers(data_root, exec_root)?;
+    let balanced_cgroup =
+        engine::unified_cgroup(&settings.cgroup_parent).filter(|cgroup| lock.lock_cgroup(cgroup));
+    let mut listeners = Vec::new();
+    for host in &settings.hosts {
+        listeners.extend(listen::listen(host, &settings.group).await?);
+    }
+    let metrics = match &settings.metrics_address {
+        Some(address) => {
+            let listener = TcpListener::bind(address).await;
+            Some(listener.with_context(|| format!("cannot serve metrics at {address}"))?)
+        }
+        None => None,
+    };
+
+    let settings = &tokio::select! {
+        settings = subnet_lease::apply(settings.clone()) => settings?,
+        // It may wait for the store for a long time.
+        () = signals.stop() => return Ok(()),
+    };
+    let kernel = start_kernel(settings, balanced_cgroup).await?;
+    flannel::follow(settings, &kernel).await?;
+    let events = engine::Events::new();
+    let plugins = Arc::new(plugin_client::Plugins::new(settings.plugin_dirs.clone()));
+    let names = settings.authorization_plugins.clone();
+    let authorization = plugin_client::Authorization::new(plugins.clone(), names).await;
+    let authorization = authorization.context("invalid authorization plugin")?;
+    let networks = start_networks(settings, kernel.clone(), plugins.clone(), &events).await?;
+    let system = SystemInfo::gather(docker_info::shown_settings(settings))?;
+    // Before the containers, which may need these networks.
+    let mesh = mesh::start(settings, &networks, kernel).await?;
+    let cluster_store = match &settings.cluster_store {
+        Some(store) => Some(cluster_store::start(store, &system, &networks).await?),
+        None => None,
+    };
+    let engine = start_engine(settings, &networks, plugins, events).await?;
+    let swarm_labels = Arc::new(ArcSwap::from_pointee(settings.labels.clone()));
+    let cluster = start_cluster(settings, swarm_labels.clone(), &engine, &networks).await?;
+    let backend = Backend {
+        engine: engine.clone(),
+        networks,
+        cluster: cluster.clone(),
+        mesh,
+        system: Arc::new(ArcSwap::from_pointee(system)),
+        authorization,
+    };
+    if let Some(listener) = metrics {
+        tokio::spawn(engine_api::serve_metrics(listener, backend.clone()));
+    }
+    let mut api = ApiServers::start(listeners, settings.tls.as_ref(), &backend);
+    systemd::start_watchdog();
+    systemd::notify(NotifyState::Ready);
+    info!(version = ENGINE_VERSION, hosts = ?settings.hosts, "daemon is ready");
+
+    let mut reload = Reload {
+        matches,
+        settings: settings.clone(),
+        log_level,
+        backend,
+        swarm_labels,
+        cluster_store,
+    };
+    loop {
+        tokio::select! {
+            request = signals.next() => match request {
+                Request::Stop => break,
+                Request::Reload => {
+                    systemd::notify(NotifyState::Reloading);
+                    reload.run().await;
+                    systemd::notify(NotifyState::Ready);
+                }
+            },
+            ended = api.unexpected_end() => return ended,
+        }
+    }
+    systemd::notify(NotifyState::Stopping);
+    api.stop().await;
+    cluster.shutdown().await;
+    if let Some(member) = reload.cluster_store {
+        member.shutdown().await;
+    }
+    engine.shutdown().await;
+    let sockets = settings.hosts.iter();
+    for path in sockets.filter_map(|host| host.strip_prefix("unix://")) {
+        let _ = std::fs::remove_file(path);
+    }
+    Ok(())
+}
+
+/// `balanced_cgroup`: where to attach the programs that balance connections of containers to services.
+async fn start_kernel(
+    settings: &Settings,
+    balanced_cgroup: Option<PathBuf>,
+) -> Result<netstate::NetState> {
+    let config = netstate::Config {
+        netns_dir: settings.exec_root.join("netns"),
+        mark: KERNEL_MARK.into(),
+        cgroup: balanced_cgroup,
+    };
+    let kernel = netstate::NetState::start(config).await;
+    let kernel = kernel.context("cannot manage the kernel's network state")?;
+    let guards = drivers::forwarding_guards(&settings.firewall, drivers::Engine::Pontoon);
+    let guarded = kernel.guard_forwarding(guards).await;
+    guarded.context("cannot restrict IP forwarding to containers")?;
+    Ok(kernel)
+}
+
+async fn start_networks(
+    settings: &Settings,
+    kernel: netstate::NetState,
+    plugins: Arc<plugin_client::Plugins>,
+    events: &engine::Events,
+) -> Result<cnm::Controller> {
+    let relay_arguments =
+        logging::process_arguments("relay", &settings.log_level, settings.log_json);
+    let config = cnm::Config {
+        dir: settings.data_root.join("network"),
+        bridge: settings.bridge.clone(),
+        mtu: settings.mtu,
+        default_address_pools: settings.address_pools.clone(),
+        excluded: settings.excluded_subnets.clone(),
+        dns: settings.dns.clone(),
+        dns_options: settings.dns_options.clone(),
+        dns_search: settings.dns_search.clone(),
+        host_gateway: settings.host_gateway.clone(),
+        firewall: settings.firewall.clone(),
+        default_binding: settings.publish_address,
+        fast_path: settings.fast_path,
+        docker_esp: settings.docker_esp,
+        network_options: settings.network_options.clone(),
+        labels: settings.labels.clone(),
+        proxy_relay: Some(Arc::new(userland_proxy::ProxySupervisor::start(
+            relay_arguments.clone(),
+        ))),
+        port_relay: settings.userland_proxy.then(|| {
+            let socket = settings.exec_root.join("ports.sock");
+            Arc::new(userland_proxy::PortSupervisor::start(
+                socket,
+                relay_arguments,
+            )) as _
+        }),
+    };
+    let (sender, mut network_events) = tokio::sync::mpsc::unbounded_channel::<cnm::NetworkEvent>();
+    let networks =
+        cnm::Controller::start(config, kernel, drivers::all(), Some(plugins), sender).await;
+    let networks = networks.context("cannot restore the networks")?;
+    let events = events.clone();
+    tokio::spawn(async move {
+        while let Some(e) = network_events.recv().await {
+            events.publish("network", e.action, &e.network_id, e.attributes, e.scope);
+        }
+    });
+    Ok(networks)
+}
+
+async fn start_engine(
+    settings: &Settings,
+    networks: &cnm::Controller,
+    plugins: Arc<plugin_client::Plugins>,
+    events: engine::Events,
+) -> Result<engine::Engine> {
+    let config = engine_config(settings);
+    let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
+    engine.context("cannot restore the containers")
+}
+
+async fn start_cluster(
+    settings: &Settings,
+    engine_labels: Arc<ArcSwap<Vec<String>>>,
+    engine: &engine::Engine,
+    networks: &cnm::Controller,
+) -> Result<swarm_node::Cluster> {
+    let swarm_store = settings.swarm_store.as_ref().map(|store| {
+        let opened = kv::open(&store.location, &store.options);
+        anyhow::Ok(swarm_node::ExternalStore {
+            location: store.location.to_string(),
+            store: opened.context("cannot use --swarm-store")?,
+        })
+    });
+    let tunnel = |socket: &str| {
+        Arc::new(tunnel::supervise(
+            settings.exec_root.join(socket),
+            logging::process_arguments("tunnel", &settings.log_level, settings.log_json),
+        ))
+    };
+    let config = swarm_node::Config {
+        swarm_store: swarm_store.transpose()?,
+        dir: settings.data_root.join("swarm"),
+        exec_root: settings.exec_root.clone(),
+        default_advertise_addr: settings.swarm_advertise_addr.clone(),
+        engine_labels,
+        generic_resources: settings.generic_resources.clone(),
+        engine_version: ENGINE_VERSION.into(),
+        tunnels: swarm_node::Tunnels {
+            to_pontoon: tunnel("tunnel.sock"),
+            to_docker: tunnel("docker-tunnel.sock"),
+        },
+    };
+    let cluster = swarm_node::Cluster::start(config, engine.clone(), networks.clone()).await;
+    cluster.context("cannot restore this node's swarm membership")
+}

@@ -1,0 +1,260 @@
+//! The daemon's settings: flags and daemon.json, merged and checked like dockerd does.
+//!
+//! ```text
+//!   flags ──────► Options (text, by key) ──► Settings (typed and checked)
+//!   daemon.json ─►        ▲                      ▲
+//!       file, flags       │ options              │ network, containers, registries, tls
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use clap::ArgMatches;
+use cnm::driver::Firewall;
+use engine_types::swarm::GenericResource;
+use ipnet::IpNet;
+
+mod cluster_store;
+mod containers;
+mod file;
+pub mod flags;
+mod mesh;
+mod network;
+mod options;
+mod problems;
+pub mod proxies;
+mod registries;
+mod swarm_store;
+mod tls;
+
+pub use self::cluster_store::ClusterStore;
+use self::flags::{FLAGS, Flag, Support};
+pub use self::mesh::Mesh;
+pub use self::network::SubnetLease;
+use self::options::Options;
+use self::problems::Problems;
+pub use self::swarm_store::SwarmStore;
+pub use self::tls::Tls;
+use crate::listen;
+
+/// The first one that exists counts: beside Docker, Pontoon has settings of its own.
+const CONFIG_FILES: [&str; 2] = ["/etc/pontoon/daemon.json", "/etc/docker/daemon.json"];
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub data_root: PathBuf,
+    pub exec_root: PathBuf,
+    pub pidfile: PathBuf,
+    /// Where the API listens: `unix:///path`, `tcp://host:port` or `fd://`.
+    pub hosts: Vec<String>,
+    /// For all TCP sockets of the API.
+    pub tls: Option<Tls>,
+    /// Where to serve `/metrics`.
+    pub metrics_address: Option<String>,
+    /// Group that may use the unix socket.
+    pub group: String,
+    pub debug: bool,
+    pub log_level: String,
+    pub log_json: bool,
+    pub bridge: cnm::DefaultBridge,
+    pub mtu: u32,
+    pub address_pools: Vec<ipam::DefaultPool>,
+    pub excluded_subnets: Vec<IpNet>,
+    pub dns: Vec<String>,
+    pub dns_options: Vec<String>,
+    pub dns_search: Vec<String>,
+    pub host_gateway: Vec<IpAddr>,
+    pub firewall: Firewall,
+    /// Host address of published ports that name none.
+    pub publish_address: IpAddr,
+    /// Run a process that forwards published ports which the kernel cannot translate.
+    pub userland_proxy: bool,
+    /// Carry packets between hosts past bridges and VXLAN devices.
+    pub fast_path: bool,
+    pub docker_esp: bool,
+    /// Default options of new networks, by driver.
+    pub network_options: BTreeMap<String, BTreeMap<String, String>>,
+    pub labels: Vec<String>,
+    pub generic_resources: Vec<GenericResource>,
+    pub cgroup_parent: String,
+    /// OCI runtimes, name to path.
+    pub runtimes: BTreeMap<String, String>,
+    pub default_runtime: String,
+    pub container_defaults: engine::Defaults,
+    pub seccomp_profile: String,
+    pub registries: registry::Settings,
+    pub transfers: engine::Transfers,
+    pub plugin_dirs: Vec<PathBuf>,
+    pub authorization_plugins: Vec<String>,
+    pub device_specs: Vec<PathBuf>,
+    pub subnet_lease: Option<SubnetLease>,
+    pub swarm_advertise_addr: Option<String>,
+    pub swarm_store: Option<SwarmStore>,
+    /// Shares networks with other hosts without a swarm.
+    pub cluster_store: Option<ClusterStore>,
+    pub mesh: Option<Mesh>,
+    /// Problems to log once the log is open.
+    pub warnings: Vec<String>,
+    /// Invalid values that the daemon starts without.
+    pub mistakes: Vec<String>,
+}
+
+impl Settings {
+    pub fn read(matches: &ArgMatches) -> Result<Self> {
+        let mut options = flags::given(matches);
+        let config_file = options.value("config-file");
+        let must_exist = config_file.is_some();
+        let existing = CONFIG_FILES
+            .into_iter()
+            .find(|path| Path::new(path).exists());
+        let path = config_file.unwrap_or_else(|| existing.unwrap_or_default().into());
+        let mut warnings = file::merge(&mut options, Path::new(&path), must_exist)
+            .with_context(|| format!("unable to configure the Docker daemon with file {path}"))?;
+        warnings.extend(check_support(&options)?);
+        Self::parse(&options, warnings)
+    }
+
+    /// Fails if there are mistakes. For `--validate` and reloading, where that takes no host down.
+    pub fn refuse_mistakes(&self) -> Result<()> {
+        if !self.mistakes.is_empty() {
+            bail!("{}", self.mistakes.join("; "));
+        }
+        Ok(())
+    }
+
+    fn parse(options: &Options, warnings: Vec<String>) -> Result<Self> {
+        let mut problems = Problems {
+            warnings,
+            mistakes: Vec::new(),
+        };
+        // As in dockerd, an empty value stands for the default.
+        let text = |key, default: &str| options.non_empty(key).unwrap_or_else(|| default.into());
+        let debug = options.bool("debug", false);
+        let runtimes = containers::runtimes(options)?;
+        let default_runtime = text("default-runtime", "runc");
+        if !runtimes.contains_key(&default_runtime) {
+            bail!("specified default runtime '{default_runtime}' does not exist");
+        }
+        let labels = options.list("labels");
+        if let Some(label) = labels.iter().find(|label| !label.contains('=')) {
+            bail!("bad attribute format: {label}");
+        }
+        Ok(Self {
+            data_root: options.path("data-root", &text("graph", "/var/lib/pontoon")),
+            exec_root: options.path("exec-root", "/run/pontoon"),
+            pidfile: options.path("pidfile", "/run/pontoon.pid"),
+            hosts: hosts(options)?,
+            tls: tls::read(options).context("invalid TLS configuration")?,
+            metrics_address: options.non_empty("metrics-addr"),
+            group: options.value("group").unwrap_or_else(|| "docker".into()),
+            debug,
+            log_level: log_level(&text("log-level", "info"), debug)?,
+            log_json: match text("log-format", "text").as_str() {
+                "text" => false,
+                "json" => true,
+                other => bail!("invalid log format: {other}"),
+            },
+            bridge: network::default_bridge(options)?,
+            mtu: network::mtu(options)?,
+            address_pools: network::address_pools(options)?,
+            excluded_subnets: network::excluded_subnets(options)?,
+            dns: options.comma_list("dns"),
+            dns_options: options.list("dns-opts"),
+            dns_search: options.list("dns-search"),
+            host_gateway: network::host_gateway(options)?,
+            firewall: network::firewall(options)?,
+            publish_address: network::publish_address(options)?,
+            userland_proxy: options.bool("userland-proxy", true),
+            fast_path: network::fast_path(options)?,
+            docker_esp: network::docker_esp(options)?,
+            network_options: network::default_network_options(options)?,
+            labels,
+            generic_resources: swarm_node::generic_resources(
+                &options.list("node-generic-resources"),
+            )?,
+            cgroup_parent: text("cgroup-parent", "/pontoon"),
+            runtimes,
+            default_runtime,
+            container_defaults: containers::defaults(options, &mut problems)?,
+            seccomp_profile: options
+                .non_empty("seccomp-profile")
+                .unwrap_or_else(|| "builtin".into()),
+            registries: registries::registries(options, &mut problems),
+            transfers: registries::transfers(options, &mut problems),
+            plugin_dirs: match options.list("plugin-dirs") {
+                none if none.is_empty() => plugin_client::default_dirs(),
+                dirs => dirs.into_iter().map(PathBuf::from).collect(),
+            },
+            authorization_plugins: options.list("authorization-plugins"),
+            device_specs: match options.list("cdi-spec-dirs") {
+                none if none.is_empty() => ["/etc/cdi", "/var/run/cdi"].map(PathBuf::from).into(),
+                // An empty name switches them off.
+                dirs => dirs
+                    .iter()
+                    .filter(|dir| !dir.is_empty())
+                    .map(PathBuf::from)
+                    .collect(),
+            },
+            subnet_lease: network::subnet_lease(options)?,
+            swarm_advertise_addr: options.non_empty("swarm-default-advertise-addr"),
+            swarm_store: swarm_store::swarm_store(options)?,
+            cluster_store: cluster_store::cluster_store(options)?,
+            mesh: mesh::read(options)?,
+            warnings: problems.warnings,
+            mistakes: problems.mistakes,
+        })
+    }
+}
+
+/// Refuses options that the daemon cannot honour, and returns a warning for each that it ignores.
+fn check_support(options: &Options) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for flag in FLAGS.iter().filter(|flag| options.is_set(flag.key_name())) {
+        match flag.support {
+            Support::Full => {}
+            _ if is_switched_off(flag, options) => {}
+            Support::Ignored(why) => {
+                warnings.push(format!("--{} has no effect: {why}", flag.name));
+            }
+            Support::Refused(why) => bail!("--{} is not supported: {why}", flag.name),
+        }
+    }
+    Ok(warnings)
+}
+
+/// Whether the option has the value that switches the feature off in dockerd, such as `--tls=false`.
+fn is_switched_off(flag: &Flag, options: &Options) -> bool {
+    let values = options.list(flag.key_name());
+    let is_off = |value: &String| matches!(value.as_str(), "" | "0" | "false");
+    values.iter().all(is_off)
+}
+
+fn hosts(options: &Options) -> Result<Vec<String>> {
+    let mut hosts = options.list("hosts");
+    let has_tls = tls::is_enabled(options);
+    if hosts.is_empty() {
+        // dockerd's defaults.
+        hosts.push(if has_tls { "tcp://localhost" } else { "" }.into());
+    }
+    let port = if has_tls { "2376" } else { "2375" };
+    let hosts = hosts.iter().map(|host| listen::complete(host, port));
+    let unique: BTreeSet<String> = hosts.collect::<Result<_>>()?;
+    Ok(unique.into_iter().collect())
+}
+
+fn log_level(text: &str, debug: bool) -> Result<String> {
+    let lower = text.to_lowercase();
+    let level = match lower.as_str() {
+        "info" if debug => "debug",
+        level @ ("trace" | "debug" | "info" | "error") => level,
+        "warn" | "warning" => "warn",
+        "fatal" | "panic" => "error",
+        _ => bail!("invalid logging level: {text}"),
+    };
+    Ok(level.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,294 @@
+//! Creates, updates and removes services.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use raft_store::{Kind, State};
+use swarm_wire::pb;
+use swarm_wire::pb::port_config::PublishMode;
+use swarm_wire::pb::service_spec::Mode;
+use swarm_wire::pb::task_spec::Runtime;
+use swarm_wire::pb::update_status::UpdateState;
+use tonic::Status;
+
+use super::refusal::Refusal;
+use super::{Control, spec};
+use crate::allocator::check_addresses;
+use crate::ext::{NetworkExt, ServiceExt};
+use crate::id::new_id;
+
+impl Control {
+    pub async fn create_service(&self, spec: pb::ServiceSpec) -> Result<Arc<pb::Service>, Status> {
+        spec::check(&spec)?;
+        let id = new_id();
+        self.update(|tx| {
+            let state = tx.state();
+            check_against(state, &spec, "")?;
+            let service = pb::Service {
+                id: id.clone(),
+                spec: Some(spec.clone()),
+                spec_version: Some(pb::Version::default()),
+                job_status: match spec.mode {
+                    Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)) => Some(next_job(0)),
+                    _ => None,
+                },
+                ..Default::default()
+            };
+            tx.create(service).map_err(|error| {
+                let name = spec.name();
+                let text = format!("{error}: service {name} already exists");
+                Refusal::name_taken(error, text)
+            })
+        })
+        .await?;
+        self.service(&id)
+    }
+
+    /// Updates a service that the caller has seen at `version` (see [`is_current`]). `rollback` restores the previous spec and ignores
+    /// `spec`.
+    pub async fn update_service(
+        &self,
+        id: &str,
+        version: u64,
+        spec: pb::ServiceSpec,
+        rollback: bool,
+    ) -> Result<Arc<pb::Service>, Status> {
+        if !rollback {
+            spec::check(&spec)?;
+        }
+        self.update(|tx| {
+            let mut service = tx
+                .state()
+                .services
+                .get(id)
+                .ok_or_else(|| unknown(id))?
+                .as_ref()
+                .clone();
+            if !is_current(&service, version) {
+                return Err(raft_store::Error::OutOfSequence.into());
+            }
+            let current = service.spec.clone().unwrap_or_default();
+            if rollback {
+                roll_back(&mut service, current)?;
+                let mut spec = service.spec.iter();
+                spec.try_for_each(|spec| check_addresses(tx.state(), spec, id))
+                    .map_err(Refusal::invalid)?;
+            } else {
+                check_transition(&current, &spec)?;
+                check_against(tx.state(), &spec, id)?;
+                service.previous_spec = Some(current);
+                service.previous_spec_version = service.spec_version;
+                service.spec = Some(spec.clone());
+                service.spec_version = service.meta.and_then(|meta| meta.version);
+                service.update_status = None;
+            }
+            if let Some(status) = &mut service.job_status {
+                *status = next_job(status.job_iteration.map_or(0, |version| version.index + 1));
+            }
+            Ok(tx.update(service)?)
+        })
+        .await?;
+        self.service(id)
+    }
+
+    pub async fn remove_service(&self, id: &str) -> Result<(), Status> {
+        self.update(|tx| tx.remove(Kind::Service, id).map_err(|_| unknown(id)))
+            .await
+    }
+
+    fn service(&self, id: &str) -> Result<Arc<pb::Service>, Status> {
+        let service = self.view().services.get(id).cloned();
+        service.ok_or_else(|| unknown(id).into())
+    }
+}
+
+/// Whether the service's spec is still the one that a client has seen at `version`. The leader may have changed other fields since,
+/// such as addresses or the progress of an update.
+fn is_current(service: &pb::Service, version: u64) -> bool {
+    let index = |version: Option<pb::Version>| version.map_or(0, |version| version.index);
+    let present = index(service.meta.and_then(|meta| meta.version));
+    // The service's version before the last change of its spec. After a rollback this is an older one.
+    let before_spec = index(service.spec_version);
+    let status = service.update_status.as_ref().map(pb::UpdateStatus::state);
+    let rolled_back = matches!(
+        status,
+        Some(
+            UpdateState::RollbackStarted
+                | UpdateState::RollbackPaused
+                | UpdateState::RollbackCompleted
+        )
+    );
+    version == present || !rolled_back && (before_spec + 1..present).contains(&version)
+}
+
+fn next_job(iteration: u64) -> pb::JobStatus {
+    pb::JobStatus {
+        job_iteration: Some(pb::Version { index: iteration }),
+        last_execution: Some(SystemTime::now().into()),
+    }
+}
+
+fn unknown(id: &str) -> Refusal {
+    Refusal::not_found(format!("service {id} not found"))
+}
+
+fn roll_back(service: &mut pb::Service, current: pb::ServiceSpec) -> Result<(), Refusal> {
+    let Some(previous) = service.previous_spec.replace(current) else {
+        let id = &service.id;
+        return Err(Refusal::precondition(format!(
+            "service {id} does not have a previous spec"
+        )));
+    };
+    service.spec = Some(previous);
+    std::mem::swap(
+        &mut service.spec_version,
+        &mut service.previous_spec_version,
+    );
+    service.update_status = Some(pb::UpdateStatus {
+        state: UpdateState::RollbackStarted.into(),
+        message: "manually requested rollback".into(),
+        started_at: Some(SystemTime::now().into()),
+        completed_at: None,
+    });
+    Ok(())
+}
+
+/// Refuses changes that an update cannot make.
+fn check_transition(old: &pb::ServiceSpec, new: &pb::ServiceSpec) -> Result<(), Refusal> {
+    let networks = |spec: &pb::ServiceSpec| {
+        spec.task
+            .as_ref()
+            .map(|task| task.networks.clone())
+            .unwrap_or_default()
+    };
+    if old.networks != new.networks && networks(old) == networks(new) {
+        return Err(Refusal::unimplemented(
+            "networks must be migrated to TaskSpec before being changed",
+        ));
+    }
+    let mode = |spec: &pb::ServiceSpec| spec.mode.as_ref().map(std::mem::discriminant);
+    if mode(old) != mode(new) {
+        return Err(Refusal::unimplemented("service mode change is not allowed"));
+    }
+    match old.name() == new.name() {
+        true => Ok(()),
+        false => Err(Refusal::unimplemented("renaming services is not supported")),
+    }
+}
+
+/// Checks a spec against the other objects. `own` is the id of the service if it exists already.
+fn check_against(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(), Refusal> {
+    let task_networks = spec.task.iter().flat_map(|task| &task.networks);
+    for config in spec.networks.iter().chain(task_networks) {
+        let network = state
+            .networks
+            .get(&config.target)
+            .ok_or_else(|| Refusal::not_found(format!("network {} not found", config.target)))?;
+        if network.is_ingress() {
+            return Err(Refusal::invalid(format!(
+                "Service cannot be explicitly attached to the ingress network {:?}",
+                network.name()
+            )));
+        }
+    }
+    check_addresses(state, spec, own).map_err(Refusal::invalid)?;
+    check_ports(state, spec, own)?;
+    if spec.needs_ingress() && !state.networks.values().any(|network| network.is_ingress()) {
+        return Err(Refusal::precondition(
+            "service needs ingress network, but no ingress network is present",
+        ));
+    }
+    let Some(Runtime::Container(container)) =
+        spec.task.as_ref().and_then(|task| task.runtime.as_ref())
+    else {
+        return Ok(());
+    };
+    let name = |annotations: &Option<pb::Annotations>| annotations.as_ref().map(|a| a.name.clone());
+    check_exist(
+        "secret",
+        container.secrets.iter().map(|reference| {
+            let secret = state.secrets.get(&reference.secret_id);
+            let found = secret.and_then(|secret| name(&secret.spec.as_ref()?.annotations));
+            (reference.secret_name.as_str(), found)
+        }),
+    )?;
+    check_exist(
+        "config",
+        container.configs.iter().map(|reference| {
+            let config = state.configs.get(&reference.config_id);
+            let found = config.and_then(|config| name(&config.spec.as_ref()?.annotations));
+            (reference.config_name.as_str(), found)
+        }),
+    )
+}
+
+/// Checks that each reference has the id and the name of an existing object.
+fn check_exist<'a>(
+    kind: &str,
+    references: impl Iterator<Item = (&'a str, Option<String>)>,
+) -> Result<(), Refusal> {
+    let missing = references.filter(|(name, found)| found.as_deref() != Some(name));
+    let missing: Vec<_> = missing.map(|(name, _)| name).collect();
+    let plural = if missing.len() == 1 { "" } else { "s" };
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(Refusal::invalid(format!(
+            "{kind}{plural} not found: {}",
+            missing.join(", ")
+        ))),
+    }
+}
+
+/// Checks that no other service uses the ports. Two services may publish the same port in host mode; the scheduler then puts them on
+/// different nodes.
+fn check_ports(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(), Refusal> {
+    let published = |ports: &[pb::PortConfig]| -> BTreeSet<(bool, i32, u32)> {
+        let chosen = ports.iter().filter(|port| port.published_port != 0);
+        chosen
+            .map(|port| {
+                (
+                    port.publish_mode() == PublishMode::Ingress,
+                    port.protocol,
+                    port.published_port,
+                )
+            })
+            .collect()
+    };
+    let wanted = published(
+        spec.endpoint
+            .as_ref()
+            .map_or(&[], |endpoint| &endpoint.ports),
+    );
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    for service in state.services.values().filter(|service| service.id != own) {
+        let planned = service
+            .endpoint_spec()
+            .map_or(&[][..], |endpoint| &endpoint.ports);
+        let actual = service
+            .endpoint
+            .as_ref()
+            .map_or(&[][..], |endpoint| &endpoint.ports);
+        for (on_ingress, protocol, port) in published(planned).into_iter().chain(published(actual))
+        {
+            let wanted_on_ingress = wanted.contains(&(true, protocol, port));
+            let wanted_on_host = wanted.contains(&(false, protocol, port));
+            if !(wanted_on_ingress || on_ingress && wanted_on_host) {
+                continue;
+            }
+            let kind = if on_ingress {
+                "an ingress port"
+            } else {
+                "a host-published port"
+            };
+            return Err(Refusal::invalid(format!(
+                "port '{port}' is already in use by service '{}' ({}) as {kind}",
+                service.name(),
+                service.id
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Decides whether a node whose certificate has expired may come back: a user has to approve it. See [`expired`].
+
+use std::sync::Arc;
+
+use raft_store::Tx;
+use tonic::Status;
+use tracing::warn;
+
+use crate::ca::expired::{self, APPROVED, LABEL, WAITING};
+use crate::manager::access::removed;
+use crate::manager::grpc_store::{ClusterStore, store_status};
+
+/// Fails unless the node's return was approved, and the request is signed with the key of its last certificate. Notes that the node
+/// waits for an approval.
+pub(super) async fn check_approval(
+    cluster: &ClusterStore,
+    node_id: &str,
+    csr: &[u8],
+) -> Result<(), Status> {
+    let state = cluster.view();
+    let node = state.nodes.get(node_id).ok_or_else(|| removed(node_id))?;
+    let last = node.certificate.as_ref().map(|last| &*last.certificate);
+    if !expired::has_key_of(csr, last.unwrap_or_default()) {
+        return Err(Status::permission_denied(format!(
+            "the request is not signed with the key of the last certificate of node {node_id}"
+        )));
+    }
+    let annotations = node.spec.as_ref().and_then(|s| s.annotations.as_ref());
+    match annotations.and_then(|a| a.labels.get(LABEL)).map(|s| &**s) {
+        Some(APPROVED) => return Ok(()),
+        Some(WAITING) => {}
+        _ => {
+            let wait = |tx: &mut Tx| {
+                let node = tx.state().nodes.get(node_id).cloned();
+                let mut node = Arc::unwrap_or_clone(node.ok_or_else(|| removed(node_id))?);
+                let annotations = node
+                    .spec
+                    .get_or_insert_default()
+                    .annotations
+                    .get_or_insert_default();
+                annotations.labels.insert(LABEL.into(), WAITING.into());
+                tx.update(node).map_err(store_status)
+            };
+            cluster.update(wait).await?;
+            warn!(
+                node.id = node_id,
+                "a node wants to come back whose certificate has expired: to allow it, run `pontoon swarm approve {node_id}`"
+            );
+        }
+    }
+    Err(Status::failed_precondition(format!(
+        "the certificate of this node has expired. To let it come back, run on a manager: pontoon swarm approve {node_id}"
+    )))
+}

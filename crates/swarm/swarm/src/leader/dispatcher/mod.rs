@@ -1,0 +1,276 @@
+//! The gRPC service `Dispatcher`: sessions with nodes, their heartbeats, the tasks assigned to them, and the states they report.
+
+mod assignment_stream;
+pub(super) mod assignments;
+mod changes;
+mod liveness;
+pub(super) mod node_sessions;
+pub(super) mod node_status;
+mod ready_nodes;
+mod session_stream;
+mod sessions;
+pub(super) mod status_reports;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raft_store::State;
+use swarm_wire::pb;
+use swarm_wire::pb::node_status::State as NodeState;
+use swarm_wire::pb::update_task_status_request::TaskStatusUpdate;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use tracing::{debug, info};
+
+use self::assignment_stream::dispatcher_stopped;
+use self::node_sessions::NodeSessions;
+use self::ready_nodes::{ReadyNode, ReadyNodes};
+use self::session_stream::must_disconnect;
+use self::sessions::Sessions;
+use self::status_reports::Reports;
+use super::background::{Background, end_stream};
+use crate::ext::NodeExt;
+use crate::id::new_id;
+use crate::manager::access::{Caller, caller};
+use crate::manager::grpc_store::ClusterStore;
+
+pub(super) use self::node_status::mark_nodes_unknown;
+
+pub(crate) const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(super) struct Dispatcher {
+    cluster: ClusterStore,
+    sessions: Arc<Sessions>,
+    ready_nodes: ReadyNodes,
+    reports: Arc<Reports>,
+    background: Background,
+}
+
+impl Dispatcher {
+    /// Waits for all nodes in the store to open a session. Those that do not within some heartbeats are marked as down.
+    pub fn start(cluster: ClusterStore, manager_id: &str, background: Background) -> Self {
+        let reports = Arc::new(Reports::default());
+        background.spawn(status_reports::run(
+            cluster.store.clone(),
+            manager_id.to_owned(),
+            reports.clone(),
+            background.clone(),
+        ));
+
+        let ready_nodes = ReadyNodes::start(cluster.clone(), &background);
+
+        let state = cluster.view();
+        let period = heartbeat_period(&state, &cluster.cluster_id);
+        let mut nodes = NodeSessions::default();
+        for node in state.nodes.values() {
+            let down = node.state() == NodeState::Down;
+            nodes.restore(Instant::now(), &node.id, down, period);
+        }
+        let sessions = Arc::new(Sessions::new(nodes));
+        background.spawn(liveness::run(
+            cluster.clone(),
+            sessions.clone(),
+            background.clone(),
+        ));
+        background.spawn({
+            let (store, sessions) = (cluster.store.clone(), sessions.clone());
+            let background = background.clone();
+            async move { changes::run(store, &sessions, background).await }
+        });
+        Self {
+            cluster,
+            sessions,
+            ready_nodes,
+            reports,
+            background,
+        }
+    }
+
+    /// Continues the session that the node names, if it is open, or opens a new one. Marks the node as READY.
+    async fn register(
+        &self,
+        caller: &Caller,
+        request: pb::SessionRequest,
+    ) -> Result<String, Status> {
+        let state = self.cluster.view();
+        if !state.nodes.contains_key(&caller.node_id) {
+            return Err(Status::not_found("node not found"));
+        }
+        let session_id = {
+            let mut nodes = self.sessions.lock();
+            match nodes.check(&caller.node_id, &request.session_id) {
+                Ok(()) => request.session_id,
+                Err(_) => {
+                    let session_id = new_id();
+                    let period = heartbeat_period(&state, &self.cluster.cluster_id);
+                    nodes.register(Instant::now(), &caller.node_id, session_id.clone(), period)?;
+                    session_id
+                }
+            }
+        };
+        self.sessions.notify(&caller.node_id);
+        let node = ReadyNode {
+            id: caller.node_id.clone(),
+            addr: self.node_addr(caller),
+            description: request.description,
+        };
+        self.ready_nodes.store(node).await?;
+        info!(node.id = caller.node_id, addr = %caller.addr, "node opened a session");
+        Ok(session_id)
+    }
+}
+
+impl Dispatcher {
+    /// The address at which other nodes find a node. A manager's own agent calls from the same host, perhaps over loopback: then it
+    /// is the one that the manager advertises.
+    fn node_addr(&self, caller: &Caller) -> IpAddr {
+        let group = self.cluster.store.status();
+        let group = group.borrow();
+        let mut members = group.members.values();
+        members
+            .find(|member| member.node_id == caller.node_id)
+            .and_then(|member| member.addr.parse::<SocketAddr>().ok())
+            .map_or(caller.addr, |advertised| advertised.ip())
+    }
+}
+
+/// A node that is silent for so long is down.
+pub(super) fn down_after(state: &State, cluster_id: &str) -> Duration {
+    heartbeat_period(state, cluster_id) * node_sessions::GRACE
+}
+
+fn heartbeat_period(state: &State, cluster_id: &str) -> Duration {
+    let cluster = state.clusters.get(cluster_id);
+    cluster
+        .and_then(|cluster| cluster.spec.as_ref()?.dispatcher.as_ref()?.heartbeat_period)
+        .and_then(|period| Duration::try_from(period).ok())
+        .filter(|period| !period.is_zero())
+        .unwrap_or(DEFAULT_HEARTBEAT)
+}
+
+type Stream<T> = ReceiverStream<Result<T, Status>>;
+
+#[tonic::async_trait]
+impl pb::dispatcher_server::Dispatcher for Dispatcher {
+    type SessionStream = Stream<pb::SessionMessage>;
+    type TasksStream = Stream<pb::TasksMessage>;
+    type AssignmentsStream = Stream<pb::AssignmentsMessage>;
+
+    async fn session(
+        &self,
+        request: Request<pb::SessionRequest>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let caller = caller(&request)?;
+        let session_id = self.register(&caller, request.into_inner()).await?;
+        let (sink, stream) = mpsc::channel(1);
+        let dispatcher = self.clone();
+        self.background.spawn(async move {
+            let messages = session_stream::run(
+                &dispatcher.cluster,
+                &dispatcher.sessions,
+                &caller.node_id,
+                &session_id,
+                &sink,
+            );
+            let ended = dispatcher.background.until_stopping(messages).await;
+            let ended = ended.unwrap_or_else(|| Some(must_disconnect()));
+            debug!(node.id = caller.node_id, ?ended, "session stream ended");
+            if let Some(status) = ended {
+                end_stream(&sink, status).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn heartbeat(
+        &self,
+        request: Request<pb::HeartbeatRequest>,
+    ) -> Result<Response<pb::HeartbeatResponse>, Status> {
+        let caller = caller(&request)?;
+        let session_id = request.into_inner().session_id;
+        // Vary the period by 10 %, so that not all nodes send their heartbeats at the same time.
+        let period = heartbeat_period(&self.cluster.view(), &self.cluster.cluster_id)
+            .mul_f64(rand::random_range(0.9..1.1));
+        self.sessions
+            .lock()
+            .heartbeat(Instant::now(), &caller.node_id, &session_id, period)?;
+        Ok(Response::new(pb::HeartbeatResponse {
+            period: swarm_wire::prost_types::Duration::try_from(period).ok(),
+        }))
+    }
+
+    async fn update_task_status(
+        &self,
+        request: Request<pb::UpdateTaskStatusRequest>,
+    ) -> Result<Response<pb::UpdateTaskStatusResponse>, Status> {
+        let caller = caller(&request)?;
+        let mut request = request.into_inner();
+        self.sessions
+            .lock()
+            .check(&caller.node_id, &request.session_id)?;
+        let state = self.cluster.view();
+        let assigned =
+            |report: &TaskStatusUpdate| state.tasks.get(&report.task_id).map(|task| &task.node_id);
+        if request
+            .updates
+            .iter()
+            .any(|report| assigned(report).is_some_and(|node_id| *node_id != caller.node_id))
+        {
+            return Err(Status::permission_denied(
+                "cannot update a task not assigned this node",
+            ));
+        }
+        // The others were removed.
+        request.updates.retain(|report| assigned(report).is_some());
+        match self.reports.add(request.updates) {
+            true => Ok(Response::new(pb::UpdateTaskStatusResponse {})),
+            false => Err(dispatcher_stopped()),
+        }
+    }
+
+    async fn update_volume_status(
+        &self,
+        _: Request<pb::UpdateVolumeStatusRequest>,
+    ) -> Result<Response<pb::UpdateVolumeStatusResponse>, Status> {
+        Err(Status::unimplemented(
+            "cluster volumes are not supported by this manager",
+        ))
+    }
+
+    async fn tasks(
+        &self,
+        _: Request<pb::TasksRequest>,
+    ) -> Result<Response<Self::TasksStream>, Status> {
+        Err(Status::unimplemented(
+            "Tasks was replaced by Assignments in Docker 1.13",
+        ))
+    }
+
+    async fn assignments(
+        &self,
+        request: Request<pb::AssignmentsRequest>,
+    ) -> Result<Response<Self::AssignmentsStream>, Status> {
+        let caller = caller(&request)?;
+        let session_id = request.into_inner().session_id;
+        self.sessions.lock().check(&caller.node_id, &session_id)?;
+        let (sink, stream) = mpsc::channel(1);
+        let dispatcher = self.clone();
+        self.background.spawn(async move {
+            let messages = assignment_stream::run(
+                &dispatcher.cluster,
+                &dispatcher.sessions,
+                &caller.node_id,
+                &session_id,
+                &sink,
+            );
+            let ended = dispatcher.background.until_stopping(messages).await;
+            if let Some(status) = ended.unwrap_or_else(|| Some(dispatcher_stopped())) {
+                end_stream(&sink, status).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+}

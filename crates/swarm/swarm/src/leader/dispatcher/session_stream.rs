@@ -1,0 +1,108 @@
+//! The stream of a session: the node's own object, the managers, the encryption keys and the root CA.
+
+use std::sync::Arc;
+
+use raft_store::{State, Status as Group};
+use swarm_wire::pb;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::sessions::Sessions;
+use crate::manager::access;
+use crate::manager::grpc_store::ClusterStore;
+
+const MANAGER_WEIGHT: i64 = 10;
+
+/// Sends a message whenever something in it has changed, until the session ends. Returns the status to end the stream with, or
+/// `None` if the node has closed it.
+pub async fn run(
+    cluster: &ClusterStore,
+    sessions: &Sessions,
+    node_id: &str,
+    session_id: &str,
+    sink: &mpsc::Sender<Result<pb::SessionMessage, Status>>,
+) -> Option<Status> {
+    let mut changed = sessions.subscribe_node(node_id);
+    let mut group = cluster.store.status();
+    let mut sent: Option<Contents> = None;
+    loop {
+        changed.mark_unchanged();
+        if let Err(ended) = sessions.lock().check(node_id, session_id) {
+            return Some(ended);
+        }
+        let managers = managers(&group.borrow_and_update());
+        let Some(next) = Contents::of(&cluster.view(), &cluster.cluster_id, node_id, managers)
+        else {
+            sessions.lock().remove(node_id);
+            return Some(access::removed(node_id));
+        };
+        if !sent.is_some_and(|sent| sent.is_same(&next)) {
+            sink.send(Ok(next.message(session_id))).await.ok()?;
+        }
+        sent = Some(next);
+        tokio::select! {
+            _ = changed.changed() => {}
+            _ = group.changed() => {}
+            () = sink.closed() => return None,
+        }
+    }
+}
+
+/// Tells a node to look for another manager.
+pub fn must_disconnect() -> Status {
+    Status::aborted("node must disconnect")
+}
+
+fn managers(group: &Group) -> Vec<pb::WeightedPeer> {
+    let members = group.members.values();
+    members
+        .map(|member| pb::WeightedPeer {
+            peer: Some(pb::Peer {
+                node_id: member.node_id.clone(),
+                addr: member.addr.clone(),
+            }),
+            weight: MANAGER_WEIGHT,
+        })
+        .collect()
+}
+
+/// The objects that a message is made of. Each message contains everything.
+struct Contents {
+    node: Arc<pb::Node>,
+    cluster: Arc<pb::Cluster>,
+    managers: Vec<pb::WeightedPeer>,
+}
+
+impl Contents {
+    /// Returns `None` if the node is not in the store.
+    fn of(
+        state: &State,
+        cluster_id: &str,
+        node_id: &str,
+        managers: Vec<pb::WeightedPeer>,
+    ) -> Option<Self> {
+        Some(Self {
+            node: state.nodes.get(node_id)?.clone(),
+            cluster: state.clusters.get(cluster_id)?.clone(),
+            managers,
+        })
+    }
+
+    /// Whether no object was changed. The streams are woken far more often than that.
+    fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.node, &other.node)
+            && Arc::ptr_eq(&self.cluster, &other.cluster)
+            && self.managers == other.managers
+    }
+
+    fn message(&self, session_id: &str) -> pb::SessionMessage {
+        let root_ca = self.cluster.root_ca.as_ref();
+        pb::SessionMessage {
+            session_id: session_id.to_owned(),
+            node: Some(pb::Node::clone(&self.node)),
+            managers: self.managers.clone(),
+            network_bootstrap_keys: self.cluster.network_bootstrap_keys.clone(),
+            root_ca: root_ca.map(|ca| ca.ca_cert.clone()).unwrap_or_default(),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Who answers the calls for the leader: the leader's work on this manager, or the manager that leads.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::HttpBody as _;
+use axum::extract::Request;
+use futures_util::StreamExt as _;
+use http_body_util::{BodyStream, StreamBody};
+use raft_store::Store;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::Response;
+
+use super::forwarded::{REDIRECT, set_origin};
+use super::peers::Peers;
+use crate::ca::certificate::Subject;
+use crate::ca::{Identity, MANAGER};
+use crate::leader::Leader;
+use crate::tls::listen::TlsClient;
+
+/// How long a call waits for a leader to be elected. Nodes give up after 5 s.
+const ELECTION: Duration = Duration::from_secs(4);
+
+#[derive(Clone)]
+pub(crate) struct Leadership {
+    leader: watch::Sender<Option<Arc<Leader>>>,
+    store: Store,
+    peers: Peers,
+    /// Who calls when this manager calls itself.
+    own: TlsClient,
+    /// Cancelled when this manager stops.
+    stop: CancellationToken,
+}
+
+enum Route {
+    Here(Arc<Leader>),
+    There(u64),
+}
+
+impl Leadership {
+    pub fn new(store: Store, peers: Peers, identity: &Identity, stop: CancellationToken) -> Self {
+        let own = TlsClient {
+            addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            subject: Some(Subject {
+                node_id: identity.node_id.clone(),
+                role: MANAGER.to_owned(),
+                cluster_id: identity.cluster_id.clone(),
+            }),
+        };
+        Self {
+            leader: watch::Sender::default(),
+            store,
+            peers,
+            own,
+            stop,
+        }
+    }
+
+    pub fn begin(&self, leader: Leader) {
+        self.leader.send_replace(Some(Arc::new(leader)));
+    }
+
+    /// Stops the leader's work, if this manager leads.
+    pub async fn end(&self) {
+        if let Some(leader) = self.leader.send_replace(None) {
+            leader.stop().await;
+        }
+    }
+
+    /// Returns when this manager does the leader's work.
+    pub async fn wait(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.leader.subscribe().wait_for(Option::is_some).await;
+    }
+
+    async fn route(&self) -> Result<Route, Status> {
+        let (mut here, mut status) = (self.leader.subscribe(), self.store.status());
+        let found = async {
+            loop {
+                if let Some(leader) = &*here.borrow_and_update() {
+                    return Some(Route::Here(leader.clone()));
+                }
+                let (me, leader) = {
+                    let status = status.borrow_and_update();
+                    (status.raft_id, status.leader)
+                };
+                if leader != 0 && leader != me {
+                    return Some(Route::There(leader));
+                }
+                tokio::select! {
+                    _ = here.changed() => {}
+                    changed = status.changed() => changed.ok()?,
+                }
+            }
+        };
+        let found = tokio::time::timeout(ELECTION, found).await;
+        found.ok().flatten().ok_or_else(|| no_leader(&self.store))
+    }
+
+    /// Answers a gRPC call that only the leader can answer.
+    pub async fn call(self, request: Request) -> Response<Body> {
+        let answer = match self.route().await {
+            Ok(Route::Here(leader)) => return leader.call(request).await,
+            Ok(Route::There(leader)) => self.forward(leader, request).await,
+            Err(status) => Err(status),
+        };
+        answer.unwrap_or_else(Status::into_http)
+    }
+
+    async fn forward(&self, leader: u64, mut request: Request) -> Result<Response<Body>, Status> {
+        if request.headers().contains_key(REDIRECT) {
+            // Each of two managers takes the other one for the leader.
+            return Err(Status::resource_exhausted(
+                "more than one redirect to leader from: this manager",
+            ));
+        }
+        let caller = request.extensions().get::<TlsClient>().cloned();
+        set_origin(request.headers_mut(), caller.as_ref().unwrap_or(&self.own))?;
+        let mut channel = self.peers.channel(leader).await?;
+        let answer = async {
+            std::future::poll_fn(|context| Service::poll_ready(&mut channel, context)).await?;
+            Service::<_>::call(&mut channel, request.map(Body::new)).await
+        };
+        let answer = answer.await.map_err(|error: tonic::transport::Error| {
+            self.peers.disconnected(leader);
+            Status::unavailable(format!("the leader cannot be reached: {error}"))
+        })?;
+        // A stream ends when this manager stops, so that the node looks for another one at once.
+        let stopped = self.stop.clone().cancelled_owned();
+        Ok(answer.map(|body| {
+            // A refusal has only headers, and Go's clients read its status only if they end the stream.
+            if body.is_end_stream() {
+                return body;
+            }
+            let frames = BodyStream::new(body).take_until(stopped);
+            Body::new(StreamBody::new(frames))
+        }))
+    }
+
+    /// A channel for this manager's own calls to whoever leads.
+    pub fn client(&self) -> ToLeader {
+        ToLeader(self.clone())
+    }
+}
+
+pub(super) fn no_leader(store: &Store) -> Status {
+    let status = store.status().borrow().clone();
+    if let Some(problem) = status.problem.filter(|_| status.is_external) {
+        return Status::unavailable(problem);
+    }
+    Status::unknown(
+        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.",
+    )
+}
+
+/// The transport of gRPC clients in this process that talk to the leader.
+#[derive(Clone)]
+pub(crate) struct ToLeader(Leadership);
+
+impl Service<tonic::codegen::http::Request<Body>> for ToLeader {
+    type Response = Response<Body>;
+    type Error = std::convert::Infallible;
+    type Future = tonic::codegen::BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(
+        &mut self,
+        _: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Result<(), Self::Error>> {
+        std::task::Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: tonic::codegen::http::Request<Body>) -> Self::Future {
+        let mut request = request.map(axum::body::Body::new);
+        request.extensions_mut().insert(self.0.own.clone());
+        let answer = self.0.clone().call(request);
+        Box::pin(async move { Ok(answer.await) })
+    }
+}

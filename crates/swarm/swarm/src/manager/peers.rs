@@ -1,0 +1,192 @@
+//! Connections to the other managers. They carry Raft's messages, and the calls that only the leader can answer.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use raft_store::{Error, Key, Message, Store};
+use swarm_wire::pb;
+use swarm_wire::pb::raft_client::RaftClient;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+use tracing::{info, warn};
+
+use crate::ca::{Identity, MANAGER};
+use crate::rpc::{status_text, with_deadline};
+use crate::tls::dial::connect;
+
+/// Messages that wait for one manager. Raft sends again what does not fit.
+const QUEUE: usize = 512;
+
+/// A large snapshot takes a while.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone)]
+pub(crate) struct Peers(Arc<Inner>);
+
+struct Inner {
+    identity: Identity,
+    store: Store,
+    /// By raft id.
+    links: Mutex<HashMap<u64, Connection>>,
+}
+
+#[derive(Default)]
+struct Connection {
+    queue: Option<mpsc::Sender<Message>>,
+    channel: Option<Channel>,
+    reachable: bool,
+}
+
+impl Peers {
+    pub fn new(identity: Identity, store: Store) -> Self {
+        Self(Arc::new(Inner {
+            identity,
+            store,
+            links: Mutex::default(),
+        }))
+    }
+
+    fn links(&self) -> MutexGuard<'_, HashMap<u64, Connection>> {
+        self.0.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the last message has reached the manager with this raft id.
+    pub fn is_reachable(&self, raft_id: u64) -> bool {
+        self.links()
+            .get(&raft_id)
+            .is_some_and(|link| link.reachable)
+    }
+
+    /// Returns a channel to a manager. It is shared until it breaks.
+    pub async fn channel(&self, raft_id: u64) -> Result<Channel, Status> {
+        let open = self.links().get(&raft_id).and_then(|l| l.channel.clone());
+        if let Some(channel) = open {
+            return Ok(channel);
+        }
+        let members = self.0.store.status().borrow().members.clone();
+        let member = members
+            .get(&raft_id)
+            .ok_or_else(|| Status::unavailable("the manager is not a member any more"))?;
+        let client = self.0.identity.live.get().client.clone();
+        let channel = connect(&member.addr, client, MANAGER).await?;
+        self.links().entry(raft_id).or_default().channel = Some(channel.clone());
+        Ok(channel)
+    }
+
+    /// Forgets a channel that has failed.
+    pub fn disconnected(&self, raft_id: u64) {
+        if let Some(link) = self.links().get_mut(&raft_id) {
+            link.channel = None;
+        }
+    }
+
+    /// Sends the store's messages until `stop`.
+    pub async fn run(self, mut messages: mpsc::Receiver<Message>, stop: CancellationToken) {
+        while let Some(Some(message)) = stop.run_until_cancelled(messages.recv()).await {
+            let (to, is_snapshot) = (message.to, message.is_snapshot);
+            let queue = {
+                let mut links = self.links();
+                let queue = &mut links.entry(to).or_default().queue;
+                queue
+                    .get_or_insert_with(|| {
+                        let (queue, receiver) = mpsc::channel(QUEUE);
+                        let sending = self.clone().send_to(to, receiver);
+                        tokio::spawn(stop.clone().run_until_cancelled_owned(sending));
+                        queue
+                    })
+                    .clone()
+            };
+            if queue.try_send(message).is_err() {
+                self.0.store.report(to, is_snapshot, false);
+            }
+        }
+    }
+
+    /// Sends messages to one manager, in order. Ends when the manager was removed.
+    async fn send_to(self, to: u64, mut queue: mpsc::Receiver<Message>) {
+        let store = &self.0.store;
+        while let Some(message) = queue.recv().await {
+            let is_snapshot = message.is_snapshot;
+            let sent = self.send(message).await;
+            store.report(to, is_snapshot, sent.is_ok());
+            let before = {
+                let mut links = self.links();
+                let link = links.entry(to).or_default();
+                std::mem::replace(&mut link.reachable, sent.is_ok())
+            };
+            match sent {
+                Ok(()) if before => {}
+                Ok(()) => info!(manager = format!("{to:x}"), "manager is reachable"),
+                Err(status) => {
+                    if before {
+                        let error = status_text(&status);
+                        warn!(manager = format!("{to:x}"), error, "manager is unreachable");
+                    }
+                    self.disconnected(to);
+                    // Those that waited meanwhile are out of date.
+                    while let Ok(late) = queue.try_recv() {
+                        store.report(to, late.is_snapshot, false);
+                    }
+                }
+            }
+            if store.status().borrow().removed.contains(&to) {
+                self.links().remove(&to);
+                return;
+            }
+        }
+    }
+
+    /// Tells another manager the key with which the leader will encrypt the external store. Returns when it is stored there.
+    pub async fn send_shared_key(&self, to: u64, key: &Key) -> Result<(), Status> {
+        let mut client = RaftClient::new(self.channel(to).await?);
+        let request = with_deadline(pb::ProcessRaftMessageRequest {
+            message: Vec::new(),
+            store_key: key.bytes().to_vec(),
+        });
+        let sent = timeout(
+            crate::rpc::RPC_TIMEOUT,
+            client.process_raft_message(request),
+        );
+        let late = |_| Status::deadline_exceeded("the manager does not answer");
+        sent.await.map_err(late)?.map(drop)
+    }
+
+    async fn send(&self, message: Message) -> Result<(), Status> {
+        let mut client = RaftClient::new(self.channel(message.to).await?);
+        let late = |_| Status::deadline_exceeded("the manager does not answer");
+        let sent = if message.is_snapshot {
+            let parts = message
+                .parts
+                .into_iter()
+                .map(|message| pb::StreamRaftMessageRequest { message });
+            let sent = client.stream_raft_message(tokio_stream::iter(parts));
+            let sent = timeout(SNAPSHOT_TIMEOUT, sent).await.map_err(late)?;
+            sent.map(drop)
+        } else {
+            let message = message.parts.into_iter().next().unwrap_or_default();
+            let request = with_deadline(pb::ProcessRaftMessageRequest {
+                message,
+                store_key: Vec::new(),
+            });
+            let sent = timeout(
+                crate::rpc::RPC_TIMEOUT,
+                client.process_raft_message(request),
+            );
+            sent.await.map_err(late)?.map(drop)
+        };
+        match sent {
+            Err(status)
+                if status.code() == Code::NotFound
+                    && status.message() == Error::Removed.to_string() =>
+            {
+                self.0.store.report_removed();
+                Ok(())
+            }
+            sent => sent,
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The gRPC server on port 2377. Every manager answers `Health`, `Raft` and `Watch`; calls to all other services go to the leader.
+
+use axum::extract::Request;
+use swarm_wire::pb;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
+use tracing::error;
+
+use super::access::{self, MANAGERS};
+use super::connections;
+use super::gate::Gate;
+use super::grpc_store::ClusterStore;
+use super::health::Health;
+use super::leadership::Leadership;
+use super::raft_service::RaftService;
+use super::watch_service::WatchService;
+use crate::ca::Identity;
+
+/// SwarmKit's messages have up to 4 MiB.
+const MAX_RAFT_MESSAGE: usize = 8 << 20;
+
+pub(super) struct Server {
+    stop: CancellationToken,
+    serving: JoinHandle<()>,
+}
+
+impl Server {
+    /// Serves all that a manager does.
+    pub fn start(
+        listener: TcpListener,
+        identity: &Identity,
+        cluster: &ClusterStore,
+        leadership: Leadership,
+    ) -> Self {
+        use pb::health_server::HealthServer;
+        use pb::raft_server::RaftServer;
+        use pb::watch_server::WatchServer;
+
+        let managers = access::require(cluster, MANAGERS);
+        let raft = RaftService {
+            cluster: cluster.clone(),
+            identity: identity.clone(),
+        };
+        let raft = RaftServer::new(raft).max_decoding_message_size(MAX_RAFT_MESSAGE);
+        let raft = InterceptedService::new(raft, managers.clone());
+        let watch =
+            WatchServer::with_interceptor(WatchService(cluster.store.clone()), managers.clone());
+        let services = Routes::new(HealthServer::with_interceptor(Health, managers))
+            .add_service(raft)
+            .add_service(watch)
+            .into_axum_router()
+            .fallback(move |request: Request| leadership.clone().call(request));
+        let store = Some(cluster.store.clone());
+        let gate = Gate::new(services.into(), cluster.cluster_id.clone(), store);
+        let following = gate.clone().follow_blacklist(cluster.clone());
+        let server = Self::serve(listener, identity, gate);
+        tokio::spawn(server.stop.clone().run_until_cancelled_owned(following));
+        server
+    }
+
+    /// Serves only `Health`. The leader asks for it before it takes a new manager into the group.
+    pub fn start_joining(listener: TcpListener, identity: &Identity) -> Self {
+        let cluster_id = identity.cluster_id.clone();
+        let managers = move |request: tonic::Request<()>| {
+            access::check_certificate(access::peer(request.extensions())?, &cluster_id, MANAGERS)?;
+            Ok(request)
+        };
+        let health = pb::health_server::HealthServer::with_interceptor(Health, managers);
+        let gate = Gate::new(Routes::new(health), identity.cluster_id.clone(), None);
+        Self::serve(listener, identity, gate)
+    }
+
+    fn serve(listener: TcpListener, identity: &Identity, gate: Gate) -> Self {
+        let stop = CancellationToken::new();
+        let serving = connections::serve(listener, identity.live.clone(), gate, stop.clone());
+        let serving = tokio::spawn(serving);
+        Self { stop, serving }
+    }
+
+    /// Returns when the port is free. Open calls get a moment to end.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        if let Err(error) = self.serving.await {
+            error!(%error, "the manager's gRPC server failed");
+        }
+    }
+}
