@@ -10,20 +10,19 @@ use rustix::process::Signal;
 
 use crate::paths::dir;
 use crate::process::MARK;
-use crate::run::{collect, enter};
+use crate::run::{collect, enter, program};
 use crate::state::{self, State};
-use crate::{cgroup, mounts, process};
+use crate::{cgroup, logs, mounts, process};
 
 const KILL: Duration = Duration::from_secs(10);
 
-/// Removes the labs of processes that no longer run.
+/// Removes the labs of processes that no longer run, and keeps their logs.
 pub fn sweep() {
     for name in state::names() {
-        if let Ok(State {
-            owner: Some(owner), ..
-        }) = State::load(&name)
-            && !owner.is_alive()
+        if let Ok(state) = State::load(&name)
+            && state.owner.is_some_and(|owner| !owner.is_alive())
         {
+            logs::keep(&state);
             down(&name);
         }
     }
@@ -55,11 +54,15 @@ pub(crate) fn down(lab: &str) {
     }
     unmount_below(&dir(lab));
     cgroup::remove(lab);
-    if let Err(error) = std::fs::remove_dir_all(dir(lab))
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
+    if let Err(error) = remove_tree(&dir(lab)) {
         tracing::warn!(lab, %error, "cannot remove the lab's directory");
     }
+}
+
+/// Removes a directory of any depth. `remove_dir_all` needs stack and a descriptor for each level,
+/// and containers decide how deep their files are.
+pub(crate) fn remove_tree(dir: &Path) -> Result<()> {
+    program(&["rm", "-rf", "--one-file-system", &dir.to_string_lossy()])
 }
 
 pub(crate) fn unmount_below(dir: &Path) {

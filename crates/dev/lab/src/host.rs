@@ -125,7 +125,7 @@ impl Host {
         if let Some(copy) = copy {
             self.boot_from(copy?)?;
         }
-        std::fs::remove_dir_all(self.dir().join("exec"))
+        cleanup::remove_tree(&self.dir().join("exec"))
             .with_context(|| format!("{}: empty the exec root", self.name))
     }
 }

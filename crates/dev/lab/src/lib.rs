@@ -27,10 +27,12 @@ mod daemon;
 mod disk;
 mod host;
 mod image;
+mod logs;
 mod mounts;
 mod paths;
 mod process;
 mod run;
+mod skip;
 mod state;
 mod store_server;
 mod underlay;
@@ -38,8 +40,10 @@ mod underlay;
 pub use cleanup::{leftovers, sweep};
 pub use host::Host;
 pub use image::busybox_tar;
+pub use logs::keep_log;
 pub use paths::ROOT;
 pub use run::Output;
+pub use skip::{missing_client, skip, skip_part};
 pub use store_server::StoreServer;
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -57,15 +61,16 @@ pub struct Lab {
 
 impl Lab {
     /// Starts a lab that ends with this process. `[2, 1]` stands for h1 and h2 on segment 1 and h3 on segment 2.
+    ///
+    /// If the test panics or is killed, the hosts' logs are kept below `target/test-logs/<test>/`.
     pub fn new(hosts_per_segment: &[usize]) -> Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         sweep();
         let pid = std::process::id();
         let name = format!("t{pid}-{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        Self::build(
-            State::new(&name, hosts_per_segment, process::Id::of(pid))?,
-            true,
-        )
+        let mut state = State::new(&name, hosts_per_segment, process::Id::of(pid))?;
+        state.logs = Some(logs::directory());
+        Self::build(state, true)
     }
 
     /// Starts a lab that outlives this process.
@@ -174,8 +179,14 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if self.owned {
-            cleanup::down(&self.state.name);
+        if !self.owned {
+            return;
         }
+        if std::thread::panicking()
+            && let Some(kept) = logs::keep(&self.state)
+        {
+            eprintln!("LOGS: {}", kept.display());
+        }
+        cleanup::down(&self.state.name);
     }
 }

@@ -13,3 +13,15 @@ pub(crate) fn dir(lab: &str) -> PathBuf {
 pub(crate) fn netns(lab: &str, name: &str) -> PathBuf {
     dir(lab).join("netns").join(name)
 }
+
+/// The `target` directory of the source tree.
+pub(crate) fn target() -> PathBuf {
+    let this_crate = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let tree = this_crate.ancestors().nth(3).unwrap_or(this_crate);
+    tree.join("target")
+}
+
+/// A program that `scripts/setup test` installs from conda-forge.
+pub(crate) fn client(package: &str, program: &str) -> PathBuf {
+    target().join(format!("clients/{package}/bin/{program}"))
+}

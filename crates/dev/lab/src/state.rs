@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ pub(crate) struct State {
     pub name: String,
     /// The process whose end also ends the lab.
     pub owner: Option<process::Id>,
+    /// The directory that gets the hosts' logs if the owner fails.
+    #[serde(default)]
+    pub logs: Option<PathBuf>,
     pub hosts: BTreeMap<String, HostState>,
     /// Sets of hosts that are separated from all others.
     pub cuts: Vec<BTreeSet<String>>,
@@ -63,6 +67,7 @@ impl State {
         Ok(Self {
             name: name.to_string(),
             owner,
+            logs: None,
             hosts: hosts.collect(),
             cuts: Vec::new(),
             loss: BTreeMap::new(),

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use crate::paths;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreServer {
     Etcd,
@@ -14,6 +16,18 @@ pub enum StoreServer {
 
 impl StoreServer {
     pub const ALL: [Self; 3] = [Self::Etcd, Self::Consul, Self::ZooKeeper];
+
+    /// Returns the servers that are installed, and reports the others as a skipped part of the test.
+    pub fn installed(kinds: &[Self]) -> Vec<Self> {
+        let mut kinds = kinds.to_vec();
+        if kinds.contains(&Self::Consul)
+            && let Some(reason) = crate::missing_client("consul", "consul")
+        {
+            crate::skip_part(&reason);
+            kinds.retain(|kind| *kind != Self::Consul);
+        }
+        kinds
+    }
 
     /// The store's name in `--cluster-store`.
     pub fn scheme(self) -> &'static str {
@@ -38,10 +52,10 @@ impl StoreServer {
             ),
             // Installed by `scripts/setup test`, as Debian has no package of it.
             Self::Consul => format!(
-                "{}/../../../target/clients/consul/bin/consul agent -server -bootstrap -data-dir={dir} -bind={ip} -client={ip} \
+                "{} agent -server -bootstrap -data-dir={dir} -bind={ip} -client={ip} \
                  -http-port={port} -server-port={second} -serf-lan-port={third} -serf-wan-port=-1 -dns-port=-1 \
                  -disable-host-node-id -hcl 'performance {{ raft_multiplier = 1 }}'",
-                env!("CARGO_MANIFEST_DIR")
+                paths::client("consul", "consul").display()
             ),
             Self::ZooKeeper => format!(
                 "sh -c 'mkdir -p {dir} && printf \"%s\\n\" tickTime=500 dataDir={dir} clientPortAddress={ip} \

@@ -102,10 +102,11 @@ fn full_size_packets_pass_and_nothing_leaves_the_lab() {
 }
 
 #[test]
-fn a_panic_leaves_nothing() {
+fn a_panic_leaves_nothing_but_the_logs() {
     let (send, receive) = std::sync::mpsc::channel();
+    let lab = Lab::new(&[1]).unwrap();
     let panicked = std::thread::spawn(move || {
-        let lab = Lab::new(&[1]).unwrap();
+        write_log(&lab);
         // A process that ignores what can be ignored.
         let mut sleeper = lab.host("h1").unwrap().command("sh");
         let sleeper = sleeper
@@ -119,6 +120,39 @@ fn a_panic_leaves_nothing() {
     let (name, mut sleeper) = receive.recv().unwrap();
     assert!(!sleeper.wait().unwrap().success());
     assert_eq!(leftovers(&name), Vec::<String>::new());
+    assert_log_was_kept("a_panic_leaves_nothing_but_the_logs", &name);
+}
+
+fn write_log(lab: &Lab) {
+    let host = lab.host("h1").unwrap();
+    std::fs::create_dir_all(host.dir()).unwrap();
+    std::fs::write(host.log(), "last words").unwrap();
+}
+
+fn assert_log_was_kept(test: &str, lab: &str) {
+    let tree = env!("CARGO_MANIFEST_DIR");
+    let kept = format!("{tree}/../../../target/test-logs/{test}");
+    let log = std::fs::read_to_string(format!("{kept}/{lab}/h1/daemon.log"));
+    assert_eq!(log.unwrap(), "last words");
+    std::fs::remove_dir_all(kept).unwrap();
+}
+
+#[test]
+fn very_deep_directories_are_removed() {
+    use rustix::fs::{Mode, OFlags, mkdirat, open, openat};
+    let lab = Lab::new(&[1]).unwrap();
+    let host = lab.host("h1").unwrap();
+    std::fs::create_dir_all(host.dir()).unwrap();
+    let mut dir = open(host.dir(), OFlags::DIRECTORY, Mode::empty()).unwrap();
+    for _ in 0..5000 {
+        mkdirat(&dir, "d", Mode::RWXU).unwrap();
+        dir = openat(&dir, "d", OFlags::DIRECTORY, Mode::empty()).unwrap();
+    }
+    drop(dir);
+    // Too small for a call on each level.
+    let small_stack = std::thread::Builder::new().stack_size(256 << 10);
+    let left = small_stack.spawn(|| lab.down()).unwrap().join().unwrap();
+    assert_eq!(left, Vec::<String>::new());
 }
 
 #[test]
@@ -126,11 +160,12 @@ fn labs_of_dead_processes_are_swept() {
     // The child leaves its lab behind as a killed test does; its name comes back on standard output.
     if std::env::var_os("LAB_TEST_CHILD").is_some() {
         let lab = Lab::new(&[1]).unwrap();
+        write_log(&lab);
         println!("lab={}", lab.name());
         std::process::abort();
     }
     let output = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["labs_of_dead_processes_are_swept", "--exact", "--nocapture"])
+        .args(["--exact", "labs_of_dead_processes_are_swept", "--nocapture"])
         .env("LAB_TEST_CHILD", "1")
         .output()
         .unwrap();
@@ -145,7 +180,7 @@ fn labs_of_dead_processes_are_swept() {
     lab::sweep();
     for _ in 0..500 {
         if leftovers(&name).is_empty() {
-            return;
+            return assert_log_was_kept("labs_of_dead_processes_are_swept", &name);
         }
         std::thread::sleep(Duration::from_millis(10));
     }

@@ -123,7 +123,7 @@ impl TestLab {
 }
 
 impl Drop for TestLab {
-    /// Prints the end of each daemon's log if the test failed.
+    /// Prints the end of each daemon's log if the test failed. The lab keeps the whole logs.
     fn drop(&mut self) {
         if self.lab.is_none() || !std::thread::panicking() {
             return;
