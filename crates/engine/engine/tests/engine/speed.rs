@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use crate::world::{in_world, no_network};
 
 #[test]
+#[ignore = "a benchmark: make bench"]
 fn a_container_starts_within_two_seconds() {
     in_world(async |world| {
         let mut times = Vec::new();

@@ -56,7 +56,19 @@ async fn run_agents(store: &Store, service: &str) {
 }
 
 #[tokio::test]
-async fn twenty_replicas_are_scheduled_quickly_and_kept_after_a_restart() {
+async fn twenty_replicas_are_scheduled_and_kept_after_a_restart() {
+    schedule_twenty_replicas_and_restart().await;
+}
+
+#[tokio::test]
+#[ignore = "a benchmark: make bench"]
+async fn twenty_replicas_run_within_a_second() {
+    let took = schedule_twenty_replicas_and_restart().await;
+    assert!(took < Duration::from_secs(1), "{took:?}");
+}
+
+/// Returns the time from the service's creation until all of its tasks run.
+async fn schedule_twenty_replicas_and_restart() -> Duration {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store(dir.path()).await;
     let background = Background::default();
@@ -106,8 +118,8 @@ async fn twenty_replicas_are_scheduled_quickly_and_kept_after_a_restart() {
     all.await.unwrap();
     println!("20 replicas assigned after {:?}", started.elapsed());
     run_agents(&store, &service.id).await;
-    println!("and running after {:?}", started.elapsed());
-    assert!(started.elapsed() < Duration::from_secs(1));
+    let took = started.elapsed();
+    println!("and running after {took:?}");
 
     background.stop().await;
     let before = store.view();
@@ -124,4 +136,5 @@ async fn twenty_replicas_are_scheduled_quickly_and_kept_after_a_restart() {
     );
     background.stop().await;
     store.close().await;
+    took
 }
