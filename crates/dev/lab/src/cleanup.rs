@@ -15,6 +15,7 @@ use crate::state::{self, State};
 use crate::{cgroup, logs, mounts, process};
 
 const KILL: Duration = Duration::from_secs(10);
+const ENDING: Duration = Duration::from_millis(500);
 
 /// Removes the labs of processes that no longer run, and keeps their logs.
 pub fn sweep() {
@@ -128,7 +129,11 @@ impl Scope {
         // A process that is ending has lost its marks, but may still be unmounting.
         let mut killed = Vec::new();
         let quiet = process::wait_until(KILL, || {
-            killed.retain(process::Id::is_alive);
+            // A search reads several files of every process: let the killed ones end first.
+            process::wait_until(ENDING, || {
+                killed.retain(process::Id::is_alive);
+                killed.is_empty()
+            });
             let found = self.processes();
             killed.extend(found.inspect(|process| process.signal(Signal::KILL)));
             killed.is_empty()

@@ -49,6 +49,7 @@ pub use store_server::StoreServer;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail};
+use rustix::mount::MountFlags;
 use state::State;
 
 /// A running lab.
@@ -64,13 +65,32 @@ impl Lab {
     ///
     /// If the test panics or is killed, the hosts' logs are kept below `target/test-logs/<test>/`.
     pub fn new(hosts_per_segment: &[usize]) -> Result<Self> {
+        Self::build(Self::state_of_this_process(hosts_per_segment)?, true)
+    }
+
+    /// [`Self::new`] with the hosts' files on a tmpfs, whatever `/run` is on this machine. On a
+    /// disk, daemons wait for each fsync, and each container's end syncs the whole file system.
+    pub fn in_memory(hosts_per_segment: &[usize]) -> Result<Self> {
+        let state = Self::state_of_this_process(hosts_per_segment)?;
+        // Also below the mount: a sweep in another mount namespace sees only that.
+        state.save()?;
+        let lab = Self { state, owned: true };
+        let dir = paths::dir(lab.name());
+        rustix::mount::mount("lab", dir, "tmpfs", MountFlags::empty(), c"mode=700")
+            .context("cannot mount a tmpfs for the lab")?;
+        lab.state.save()?;
+        underlay::build(&lab.state)?;
+        Ok(lab)
+    }
+
+    fn state_of_this_process(hosts_per_segment: &[usize]) -> Result<State> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         sweep();
         let pid = std::process::id();
         let name = format!("t{pid}-{}", COUNT.fetch_add(1, Ordering::Relaxed));
         let mut state = State::new(&name, hosts_per_segment, process::Id::of(pid))?;
         state.logs = Some(logs::directory());
-        Self::build(state, true)
+        Ok(state)
     }
 
     /// Starts a lab that outlives this process.

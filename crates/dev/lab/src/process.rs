@@ -1,5 +1,6 @@
 //! Finds processes in `/proc`. Their start times distinguish them from later ones with the same number.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -52,13 +53,26 @@ impl Id {
     }
 }
 
-/// All processes but this one.
+/// All processes but this one and the kernel's threads.
 pub(crate) fn all() -> impl Iterator<Item = Id> {
+    let kernel = kernel_threads();
     let entries = std::fs::read_dir("/proc").into_iter().flatten();
     entries
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
         .filter(|pid| *pid != std::process::id())
+        .filter(move |pid| !kernel.contains(pid))
         .filter_map(Id::of)
+}
+
+/// The children of `kthreadd`, which are most processes of a machine. Empty in a PID namespace.
+fn kernel_threads() -> BTreeSet<u32> {
+    let read = |file: &str| std::fs::read_to_string(format!("/proc/2/{file}")).unwrap_or_default();
+    if !read("stat").starts_with("2 (kthreadd) ") {
+        return BTreeSet::new();
+    }
+    let children = read("task/2/children");
+    let pids = children.split_whitespace();
+    pids.filter_map(|pid| pid.parse().ok()).collect()
 }
 
 /// `net:[4026531840]`

@@ -5,7 +5,7 @@ use lab::{Host, Lab};
 
 #[test]
 fn two_docker_hosts_form_a_swarm_and_ping_across() {
-    let lab = Lab::new(&[1, 1]).unwrap();
+    let lab = Lab::in_memory(&[1, 1]).unwrap();
     let (h1, h2) = (lab.host("h1").unwrap(), lab.host("h2").unwrap());
     std::thread::scope(|scope| {
         for host in [&h1, &h2] {

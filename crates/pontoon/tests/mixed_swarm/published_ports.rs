@@ -5,30 +5,42 @@ use std::collections::BTreeSet;
 use crate::common::container::address;
 use crate::common::http_service::{CLIENT_ADDRESS_SERVER, send_requests, set_of};
 use crate::common::mixed_swarm::Engine::{Docker, Pontoon};
-use crate::common::mixed_swarm::{Engine, TIMEOUT, container_of, swarm, wait_for_service};
+use crate::common::mixed_swarm::{TIMEOUT, container_of, swarm, wait_for_service};
 use crate::common::proxy_header;
 use crate::common::swarm::CREATE_SERVICE;
-use crate::common::{Shell as _, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
+use lab::Host;
 
 #[test]
-fn published_port_reaches_tasks_on_a_docker_worker() {
-    assert_published_port_reaches_all_tasks([Pontoon, Docker]);
+fn published_port_and_proxy_headers_reach_tasks_on_a_docker_worker() {
+    let (lab, [ours, dockers]) = swarm([Pontoon, Docker]);
+    assert_published_port_reaches_all_tasks(&lab, &ours, &ours, &dockers);
+    ours.ok("docker service rm web");
+    for host in [&ours, &dockers] {
+        eventually_eq(TIMEOUT, String::new(), || host.ok("docker ps -aq"));
+    }
+    assert_tasks_get_proxy_headers(&lab, &ours);
+    lab.assert_clean();
 }
 
 #[test]
 fn published_port_reaches_all_tasks_with_a_docker_manager() {
-    assert_published_port_reaches_all_tasks([Docker, Pontoon]);
+    let (lab, [dockers, ours]) = swarm([Docker, Pontoon]);
+    assert_published_port_reaches_all_tasks(&lab, &dockers, &ours, &dockers);
+    lab.assert_clean();
 }
 
 /// Connects through the Pontoon node only: Docker's routing mesh needs IPVS, which this kernel does not have.
-fn assert_published_port_reaches_all_tasks(engines: [Engine; 2]) {
-    let (lab, nodes) = swarm(engines);
-    let which = |engine| engines.iter().position(|k| *k == engine).unwrap();
-    let (ours, dockers) = (&nodes[which(Pontoon)], &nodes[which(Docker)]);
-    nodes[0].ok(&format!(
+fn assert_published_port_reaches_all_tasks(
+    lab: &TestLab,
+    manager: &Host,
+    ours: &Host,
+    dockers: &Host,
+) {
+    manager.ok(&format!(
         "{CREATE_SERVICE} --name web -p 8080:80 --mode global {CLIENT_ADDRESS_SERVER}"
     ));
-    wait_for_service(&nodes[0], "web", "2/2");
+    wait_for_service(manager, "web", "2/2");
     let (outside, own) = (lab.outside(), ours.addr.to_string());
     let through = |at: &str| send_requests(&outside, "", at, 8080, 20);
     wait_until(
@@ -62,16 +74,13 @@ fn assert_published_port_reaches_all_tasks(engines: [Engine; 2]) {
         1,
         "no other port"
     );
-    lab.assert_clean();
 }
 
 /// The header version travels in the port's name, which Docker nodes pass on unchanged.
-#[test]
-fn tasks_on_a_docker_worker_get_proxy_headers() {
-    let (lab, [manager, _]) = swarm([Pontoon, Docker]);
+fn assert_tasks_get_proxy_headers(lab: &TestLab, manager: &Host) {
     let options = "--mode global --label pontoon.publish.8080.proxy=v2 --env WANT=v2";
-    proxy_header::create_service(&manager, options);
-    wait_for_service(&manager, "web", "2/2");
+    proxy_header::create_service(manager, options);
+    wait_for_service(manager, "web", "2/2");
     let (outside, own) = (lab.outside(), manager.addr.to_string());
     let mut servers = BTreeSet::new();
     wait_until(
@@ -88,5 +97,4 @@ fn tasks_on_a_docker_worker_get_proxy_headers() {
         let expected = (outside.addr.to_string(), format!("{own}:8080"));
         assert_eq!((answer.version.as_str(), answer.client()), ("v2", expected));
     }
-    lab.assert_clean();
 }
