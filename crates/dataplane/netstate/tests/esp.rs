@@ -81,8 +81,7 @@ fn reaches() -> bool {
 #[test]
 fn packets_pass_only_with_keys() {
     if !netstate::has_esp() {
-        println!("skipped: this kernel has no ESP");
-        return;
+        return lab::skip("this kernel has no ESP");
     }
     isolated(|| async {
         let state = start().await;

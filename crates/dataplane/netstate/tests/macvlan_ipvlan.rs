@@ -236,7 +236,7 @@ fn ipvlan_where_the_kernel_has_it() {
                 "{error}"
             );
             assert_eq!(run(&format!("ls {DIR}")), "");
-            return;
+            return lab::skip("this kernel has no ipvlan: only the error was checked");
         }
         assert!(probe.unwrap());
         for mode in IpvlanMode::ALL {
@@ -297,7 +297,7 @@ fn a_vlan_where_the_kernel_has_it() {
                 ),
                 "{error}"
             );
-            return;
+            return lab::skip("this kernel has no 802.1Q: only the error was checked");
         }
         run(
             "ip link add link far name far.50 type vlan id 50 && ip addr add 10.9.0.1/24 dev far.50 && ip link set far.50 up",

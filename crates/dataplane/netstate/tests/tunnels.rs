@@ -158,7 +158,9 @@ fn check(kind: &'static str, rows: fn(Station, Station) -> Vec<Row>) {
             );
             assert!(error.to_string().ends_with(&missing), "{error}");
             assert!(!try_run(&format!("modinfo {kind}")).0, "the kernel has it");
-            return;
+            return lab::skip(&format!(
+                "this kernel has no {kind}: only the error was checked"
+            ));
         }
         state.set("b", rows(b, a)).await.unwrap();
         run_in("h1", "ping -c1 -W2 10.5.2.0");

@@ -6,9 +6,10 @@
 )]
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,7 +30,7 @@ struct Server {
     kind: StoreServer,
     /// Runs the server.
     line: String,
-    _dir: TempDir,
+    dir: TempDir,
     address: SocketAddr,
     process: Option<Child>,
 }
@@ -50,7 +51,7 @@ impl Server {
         let mut server = Self {
             kind,
             line: change(kind.command(&dir.path().join("data"), address)),
-            _dir: dir,
+            dir,
             address,
             process: None,
         };
@@ -60,20 +61,26 @@ impl Server {
 
     fn run(&mut self) {
         let line = &self.line;
+        let log = File::options().create(true).append(true).open(self.log());
+        let log = log.unwrap();
         let mut command = Command::new("sh");
         command
             .args(["-c", &format!("exec {line}")])
             .process_group(0);
         command
             .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
         self.process = Some(command.spawn().unwrap());
         let begin = Instant::now();
         while TcpStream::connect(self.address).is_err() {
             assert!(begin.elapsed() < Duration::from_secs(30), "{line}");
             std::thread::sleep(Duration::from_millis(50));
         }
+    }
+
+    fn log(&self) -> PathBuf {
+        self.dir.path().join("server.log")
     }
 
     fn stop(&mut self) {
@@ -87,6 +94,9 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.stop();
+        if std::thread::panicking() {
+            lab::keep_log(&self.log(), &format!("{}.log", self.kind.scheme()));
+        }
     }
 }
 
@@ -127,6 +137,9 @@ async fn etcd_v2() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn consul() {
+    if let Some(reason) = lab::missing_client("consul", "consul") {
+        return lab::skip(&reason);
+    }
     check(Backend::Server(Server::start(StoreServer::Consul))).await;
 }
 

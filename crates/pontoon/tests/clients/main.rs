@@ -56,6 +56,9 @@ fn dockerode() {
 /// The shape of a common web application: a built image, a front and a back network, a volume, and services that wait for healthy ones.
 #[test]
 fn compose() {
+    if let Some(reason) = lab::missing_client("compose", "docker-compose") {
+        return lab::skip(&reason);
+    }
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
     let compose = |arguments: &str| {

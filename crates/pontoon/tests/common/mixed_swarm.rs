@@ -229,14 +229,15 @@ fn connectivity_errors_from(
 /// Waits until there are no [`connectivity_errors`] among the network's containers: names take a while to reach all hosts.
 pub fn wait_for_connectivity(hosts: &[Host], network: &str, services: &[&str]) {
     let mut errors = Vec::new();
-    let mut asked = Instant::now();
-    let end = asked + Duration::from_secs(TIMEOUT);
+    let start = Instant::now();
+    let mut asked = start;
+    let end = start + Duration::from_secs(TIMEOUT);
     while Instant::now() < end {
         errors = connectivity_errors(&members(hosts, network), services);
         if errors.is_empty() {
             return;
         }
-        pause(&mut asked);
+        pause(start, &mut asked);
     }
     panic!("after {TIMEOUT} s:\n{}", errors.join("\n"));
 }
@@ -272,8 +273,9 @@ fn network_view(host: &Host, network: &str) -> NetworkView {
 pub fn wait_for_same_view(hosts: &[Host], network: &str) {
     let addresses: BTreeSet<_> = hosts.iter().map(|host| host.addr.to_string()).collect();
     let mut views = Vec::new();
-    let mut asked = Instant::now();
-    let end = asked + Duration::from_secs(TIMEOUT);
+    let start = Instant::now();
+    let mut asked = start;
+    let end = start + Duration::from_secs(TIMEOUT);
     while Instant::now() < end {
         views = hosts
             .iter()
@@ -285,7 +287,7 @@ pub fn wait_for_same_view(hosts: &[Host], network: &str) {
         {
             return;
         }
-        pause(&mut asked);
+        pause(start, &mut asked);
     }
     panic!("after {TIMEOUT} s the nodes see different peers or tasks: {views:#?}");
 }

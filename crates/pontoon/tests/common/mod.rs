@@ -1,7 +1,8 @@
 //! The foundation of all end-to-end tests: a lab with a daemon on each host, driven by the stock `docker` CLI.
 //!
 //! `PONTOON_E2E_ENGINE=docker` runs the same tests against Docker's own daemon (20.10). Where that one behaves differently,
-//! a test asks [`is_docker`] and says why.
+//! a test asks [`is_docker`] and says why. Where it leaves checks out, it calls [`skip_on_docker`] or
+//! [`skip_part_on_docker`].
 #![allow(
     dead_code,
     unused_imports,
@@ -37,6 +38,30 @@ pub fn is_docker() -> bool {
     std::env::var("PONTOON_E2E_ENGINE").is_ok_and(|engine| engine == "docker")
 }
 
+/// Reports the test as skipped if it runs against Docker's own daemon, and returns whether it does.
+#[must_use]
+pub fn skip_on_docker(reason: &str) -> bool {
+    if is_docker() {
+        lab::skip(reason);
+    }
+    is_docker()
+}
+
+/// [`skip_on_docker`] for some checks of a test. The report names the caller's line.
+#[must_use]
+#[track_caller]
+pub fn skip_part_on_docker() -> bool {
+    if is_docker() {
+        let at = std::panic::Location::caller();
+        lab::skip_part(&format!(
+            "Docker 20.10 differs at {}:{}",
+            at.file(),
+            at.line()
+        ));
+    }
+    is_docker()
+}
+
 /// The `pontoon` binary under test: the one of this build, or an optimised one for slow machines.
 pub fn binary() -> PathBuf {
     let other = std::env::var_os("PONTOON_E2E_BINARY").map(PathBuf::from);
@@ -69,7 +94,7 @@ impl TestLab {
 
     pub fn without_daemons(hosts_per_segment: &[usize]) -> Self {
         let lab = Self {
-            lab: Some(Lab::new(hosts_per_segment).unwrap()),
+            lab: Some(Lab::in_memory(hosts_per_segment).unwrap()),
         };
         for host in lab.all_hosts() {
             std::fs::create_dir_all(host.dir()).unwrap();
@@ -225,15 +250,16 @@ pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool)
             start.elapsed() < Duration::from_secs(seconds),
             "not within {seconds} s: {what}"
         );
-        pause(&mut asked);
+        pause(start, &mut asked);
     }
     start.elapsed()
 }
 
-/// Sleeps as long as the last question took: most run a program, and tests share the machine.
-pub fn pause(asked: &mut Instant) {
-    let took = asked.elapsed();
-    std::thread::sleep(took.clamp(Duration::from_millis(20), Duration::from_millis(200)));
+/// Sleeps between two polls of a wait that began at `start`: as long as the last poll took, or a
+/// fifth of the wait so far. Most polls start the `docker` CLI, and tests share the machine.
+pub fn pause(start: Instant, asked: &mut Instant) {
+    let pause = asked.elapsed().max(start.elapsed() / 5);
+    std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(250)));
     *asked = Instant::now();
 }
 
@@ -243,15 +269,16 @@ pub fn eventually_eq<T: PartialEq + Debug>(
     expected: T,
     mut actual: impl FnMut() -> T,
 ) {
-    let mut asked = Instant::now();
-    let end = asked + Duration::from_secs(seconds);
+    let start = Instant::now();
+    let mut asked = start;
+    let end = start + Duration::from_secs(seconds);
     loop {
         let now = actual();
         if now == expected || Instant::now() >= end {
             assert_eq!(now, expected, "after {seconds} s");
             return;
         }
-        pause(&mut asked);
+        pause(start, &mut asked);
     }
 }
 

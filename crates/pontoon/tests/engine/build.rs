@@ -3,7 +3,7 @@
 use lab::Host;
 
 use crate::common::container::run;
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_part_on_docker};
 
 /// Writes files of a build context, `<host's folder>/<folder>/<name>`, and returns the folder.
 fn context(host: &Host, folder: &str, files: &[(&str, &str)]) -> String {
@@ -66,7 +66,7 @@ fn stages_arguments_and_networks() {
     assert_eq!(host.ok(inspect), image);
     let id = host.ok(&build.replace("docker build", "docker build -q"));
     assert!(image.starts_with(&id) && id.len() == 71, "{id}");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let pruned = host.ok("docker builder prune -af");
         assert!(!pruned.ends_with("0B"), "{pruned}");
         assert_eq!(
@@ -111,7 +111,7 @@ fn failures_and_a_killed_client_leave_nothing() {
          sleep 0.1; done; pgrep -fx 'sleep 4321' >/dev/null && kill -9 $client"
     ));
     eventually_eq(10, false, sleeps);
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // Neither the context nor a network is left.
         eventually_eq(10, String::new(), || {
             host.ok(&format!(

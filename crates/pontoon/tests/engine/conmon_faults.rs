@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab, is_docker};
+use crate::common::{Shell as _, TestLab, skip_on_docker};
 
 #[test]
 fn commands_end_although_conmon_hangs_or_dies() {
-    if is_docker() {
+    if skip_on_docker("Docker does not use conmon") {
         return;
     }
     let lab = TestLab::new(&[1]);
@@ -30,13 +30,13 @@ fn commands_end_although_conmon_hangs_or_dies() {
 
 #[test]
 fn a_flooded_log_stays_small_and_others_get_answers() {
+    if skip_on_docker("Docker does not use conmon") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     h1.ok("docker run -d --name flood --log-opt max-size=1m --log-opt max-file=2 busybox yes");
-    let log = match is_docker() {
-        true => return lab.assert_clean(),
-        false => inspect(&h1, "flood", "{{.LogPath}}"),
-    };
+    let log = inspect(&h1, "flood", "{{.LogPath}}");
     for _ in 0..20 {
         let start = Instant::now();
         h1.ok("docker ps");

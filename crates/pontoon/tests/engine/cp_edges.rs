@@ -1,6 +1,6 @@
 //! `docker cp` with links, owners, folders in the way, read-only places, and stopped containers.
 
-use crate::common::{Shell as _, TestLab, is_docker};
+use crate::common::{Shell as _, TestLab, skip_on_docker};
 
 /// Commands and what they print. `$L` lists files in the container with owner, size and target.
 const COPIES: &[(&str, &str)] = &[
@@ -55,8 +55,7 @@ const COPIES: &[(&str, &str)] = &[
 
 #[test]
 fn cp_of_links_owners_folders_and_read_only_places() {
-    if is_docker() {
-        // 20.10 looks up the container's user in the host's list of users.
+    if skip_on_docker("Docker 20.10 looks up the container's user in the host's list of users") {
         return;
     }
     let lab = TestLab::new(&[1]);

@@ -5,7 +5,9 @@ use std::process::Command;
 
 use crate::common::background::Background;
 use crate::common::container::{address, inspect, run};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, is_docker, skip_part_on_docker, wait_until,
+};
 use lab::Host;
 
 /// Path of the engine under test as a program named `dockerd`.
@@ -145,7 +147,7 @@ fn dockerd_flags_take_effect() {
         h1.ok("docker info -f '{{.Swarm.NodeAddr}}'"),
         h1.addr.to_string()
     );
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let proxy = h1.ok("docker info -f '{{.HTTPProxy}}'");
         assert_eq!(proxy, "http://xxxxx:xxxxx@proxy:3128");
         let output = daemon.output();
@@ -307,7 +309,7 @@ fn sigterm_stops_the_daemon_cleanly_and_containers_keep_running() {
     // Docker starts a second daemon with other directories, which would share links and rules with the first.
     let address = address(&h1, "c1", "net");
     let assert_second_daemon_refused = |reason: &str| {
-        if !is_docker() {
+        if !skip_part_on_docker() {
             let other = h1.sh(&command_line_in(&h1.dir().join("other"), &h1, ""));
             assert!(
                 other.status == 1 && other.stderr.contains(reason),
@@ -371,7 +373,7 @@ fn version_help_and_validate_flags() {
     }
     assert!(h1.ok(&format!("{dockerd} --help")).contains("--data-root"));
     // `--validate` is newer than 20.10.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert_eq!(h1.ok(&command_line(&h1, "--validate")), "configuration OK");
         assert_ne!(
             h1.sh(&command_line(&h1, "--validate --log-level loud"))

@@ -5,7 +5,7 @@
 
 use crate::common::container::run;
 use crate::common::error_table::{assert_errors, row};
-use crate::common::{Shell as _, TestLab, footprint, is_docker};
+use crate::common::{Shell as _, TestLab, footprint, skip_part_on_docker};
 use lab::Host;
 
 const NO_CONTAINER: &str = "No such container: nope";
@@ -37,7 +37,7 @@ fn container_commands_fail_like_dockers() {
     run(&h1, "c1", "");
     h1.ok("docker create --name made busybox true");
     let before = footprint(&h1);
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert_unsupported_commands_say_so(&h1);
     }
     assert_errors(

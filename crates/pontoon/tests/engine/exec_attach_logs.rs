@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::common::background::Background;
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, is_docker, skip_part_on_docker, wait_until};
 use lab::Host;
 
 #[test]
@@ -161,7 +161,7 @@ fn hijacked_streams_are_complete_and_end_after_the_exit_code_is_known() {
         stream.read_to_end(&mut Vec::new()).unwrap();
         // 20.10 may be some milliseconds late.
         let state = inspect(&h1, "ends", "{{.State.Status}} {{.State.ExitCode}}");
-        assert!(state == "exited 3" || is_docker(), "{state}");
+        assert!(state == "exited 3" || skip_part_on_docker(), "{state}");
         h1.ok("docker rm -f ends");
     }
 
@@ -171,7 +171,10 @@ fn hijacked_streams_are_complete_and_end_after_the_exit_code_is_known() {
         let (mut stream, first) =
             upgrade(&h1, "/containers/logs/attach?logs=1&stream=1&stdout=1", "");
         // Docker sends both in one packet.
-        assert!(first.ends_with("\r\n\r\n") || is_docker(), "{first:?}");
+        assert!(
+            first.ends_with("\r\n\r\n") || skip_part_on_docker(),
+            "{first:?}"
+        );
         h1.ok("docker start logs");
         let mut output = Vec::new();
         stream.read_to_end(&mut output).unwrap();

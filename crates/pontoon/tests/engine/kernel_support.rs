@@ -2,7 +2,9 @@
 //! virtual machine whose kernel differs from this machine's.
 
 use crate::common::container::{can_ping, inspect, run};
-use crate::common::{Shell as _, TestLab, eventually_eq, footprint, is_docker, wait_until};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, footprint, skip_on_docker, skip_part_on_docker, wait_until,
+};
 use lab::Host;
 
 /// Whether the host has cgroup version 2 alone.
@@ -12,8 +14,7 @@ fn has_cgroup_v2() -> bool {
 
 #[test]
 fn crun_runs_containers_or_reports_why_not() {
-    // Docker would need the runtime in its configuration.
-    if is_docker() {
+    if skip_on_docker("Docker would need crun in its configuration") {
         return;
     }
     let lab = TestLab::new(&[1]);
@@ -22,6 +23,7 @@ fn crun_runs_containers_or_reports_why_not() {
     if has_cgroup_v2() {
         assert_limits_and_lifecycle(&h1, "crun");
     } else {
+        lab::skip("crun needs cgroup v2: only the error was checked");
         // crun rejects hosts that mix cgroup versions 1 and 2: its message reaches the user.
         let refused = h1.sh("docker run -d --name c1 --runtime crun busybox sleep 60");
         assert_eq!(refused.status, 125, "{}", refused.stderr);
@@ -71,7 +73,7 @@ fn assert_limits_and_lifecycle(host: &Host, runtime: &str) {
     assert!(host.ok("docker top c1").contains("sleep 3600"));
     // The container survives its daemon, which finds it again.
     let started = inspect(host, "c1", "{{.State.StartedAt}}");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         host.kill_daemon().unwrap();
         host.restart_daemon().unwrap();
     }

@@ -4,7 +4,9 @@ use std::io::Read;
 use std::os::unix::net::UnixListener;
 
 use crate::common::background::Background;
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, skip_part_on_docker, start_daemon, wait_until,
+};
 use lab::Host;
 
 /// Starts rsyslog on the host. It writes what it gets to `syslog` in the host's folder, and listens in every way: by TLS on
@@ -92,7 +94,7 @@ fn syslog_gets_every_line_by_every_transport_also_those_it_missed() {
     }
     expected.sort();
     eventually_eq(10, expected.join("\n"), || syslog(&h1));
-    if is_docker() {
+    if skip_part_on_docker() {
         return lab.assert_clean();
     }
 

@@ -2,7 +2,9 @@
 
 use crate::common::background::Background;
 use crate::common::container::inspect;
-use crate::common::{Shell as _, TestLab, is_docker, start_daemon, wait_until};
+use crate::common::{
+    Shell as _, TestLab, skip_on_docker, skip_part_on_docker, start_daemon, wait_until,
+};
 
 /// Asserts that these lines count upwards without a gap, and returns the first and the last number.
 fn assert_counts(lines: &str) -> (u32, u32) {
@@ -34,7 +36,7 @@ fn rotated_logs_lose_no_line_also_when_the_daemon_is_killed() {
     h1.ok(&format!(
         "docker run -d --name few --log-opt max-size=20k --log-opt max-file=3 --log-opt compress=true busybox sh -c '{count}'"
     ));
-    if !is_docker() {
+    if !skip_part_on_docker() {
         h1.kill_daemon().unwrap();
         start_daemon(&h1, &[]);
     }
@@ -103,7 +105,7 @@ fn usage(pid: u32) -> (u64, u64) {
 #[test]
 fn five_hundred_idle_followers_cost_little() {
     use std::io::{Read, Write};
-    if is_docker() {
+    if skip_on_docker("the limits are those of Pontoon's daemon") {
         return;
     }
     let lab = TestLab::new(&[1]);

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, swarm_init, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, swarm_init, wait_until};
 
 const PAGE: &str = include_str!("../../../../docs/metrics.md");
 
 #[test]
 fn metrics_are_documented_and_follow_the_engine() {
-    if is_docker() {
+    if skip_on_docker("Docker has other metrics") {
         return;
     }
     let lab = TestLab::with_flags(&[1], &["--metrics-addr", "127.0.0.1:9323"]);

@@ -9,7 +9,7 @@ use crate::common::background::Background;
 use crate::common::container::inspect;
 use crate::common::registry::{Options, Registry};
 use crate::common::{
-    Shell as _, TestLab, binary, connect, eventually_eq, is_docker, swarm_init, wait_until,
+    Shell as _, TestLab, binary, connect, eventually_eq, skip_on_docker, swarm_init, wait_until,
 };
 use lab::Host;
 
@@ -147,7 +147,7 @@ fn build_packages(host: &Host) -> PathBuf {
 
 #[test]
 fn install_use_upgrade_and_remove() {
-    if is_docker() {
+    if skip_on_docker("the packages are Pontoon's") {
         return;
     }
     let lab = TestLab::without_daemons(&[1]);

@@ -1,7 +1,7 @@
 //! `docker run`: exit codes, streams and options.
 
 use crate::common::container::{inspect, run};
-use crate::common::{Differences, Shell as _, TestLab, eventually_eq, is_docker};
+use crate::common::{Differences, Shell as _, TestLab, eventually_eq, skip_part_on_docker};
 
 #[test]
 fn run_passes_on_exit_code_and_streams() {
@@ -119,7 +119,7 @@ fn run_options_take_effect() {
         ("busybox ls /.dockerenv", "/.dockerenv"),
         ("-w /tmp/ busybox pwd", "/tmp"),
     ] {
-        if is_docker() && options.starts_with("--privileged") && !has_all_capabilities() {
+        if options.starts_with("--privileged") && !has_all_capabilities() && skip_part_on_docker() {
             continue; // 20.10 fails here: it grants capabilities that it does not have itself.
         }
         let options = options

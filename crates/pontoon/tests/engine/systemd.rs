@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::common::background::Background;
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab, binary, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
 use lab::Host;
 
 const SERVICE: &str = include_str!("../../../../packaging/debian/pontoon.service");
@@ -41,7 +41,7 @@ fn expect(systemd: &UnixDatagram, message: &str) {
 
 #[test]
 fn sockets_notifications_and_watchdog() {
-    if is_docker() {
+    if skip_on_docker("the systemd units are Pontoon's") {
         return;
     }
     let lab = TestLab::without_daemons(&[1]);
@@ -93,7 +93,7 @@ fn sockets_notifications_and_watchdog() {
 
 #[test]
 fn refuses_to_run_beside_dockerd() {
-    if is_docker() {
+    if skip_on_docker("the systemd units are Pontoon's") {
         return;
     }
     let lab = TestLab::without_daemons(&[1]);

@@ -1,7 +1,7 @@
 //! Devices that their vendors describe in files (CDI): `--device vendor.com/class=name` and `--gpus`.
 
 use crate::common::error_table::error_text;
-use crate::common::{Differences, Shell as _, TestLab, is_docker};
+use crate::common::{Differences, Shell as _, TestLab, skip_on_docker};
 
 const YAML: &str = r#"
 cdiVersion: "0.6.0"
@@ -29,8 +29,7 @@ const JSON: &str = r#"{"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices
 
 #[test]
 fn containers_get_what_a_device_needs() {
-    // Docker 20.10 does not know these files.
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 does not read CDI files") {
         return;
     }
     let specs = tempfile::tempdir().unwrap();

@@ -3,7 +3,7 @@
 use crate::common::container::{inspect, run};
 use crate::common::error_table::error_text;
 use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
-use crate::common::{Shell as _, TestLab, footprint, is_docker};
+use crate::common::{Shell as _, TestLab, footprint, is_docker, skip_part_on_docker};
 use serde_json::json;
 
 #[test]
@@ -44,7 +44,7 @@ fn volumes_of_a_plugin() {
     h1.ok("docker exec c1 sh -c 'echo kept >/data/file'");
     let source = inspect(&h1, "c1", "{{(index .Mounts 0).Source}}");
     assert_eq!(h1.ok(&format!("cat {source}/file")), "kept");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         h1.kill_daemon().unwrap();
         h1.restart_daemon().unwrap();
     }

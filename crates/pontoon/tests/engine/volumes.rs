@@ -8,7 +8,8 @@ use crate::common::background::Background;
 use crate::common::container::{inspect, run};
 use crate::common::error_table::{assert_errors, error_text, row};
 use crate::common::{
-    Differences, Shell as _, TestLab, eventually_eq, footprint, is_docker, wait_until,
+    Differences, Shell as _, TestLab, eventually_eq, footprint, skip_on_docker,
+    skip_part_on_docker, wait_until,
 };
 
 /// Names of the volumes that are mounted on the host.
@@ -50,7 +51,7 @@ fn volumes_are_mounted_while_containers_need_them() {
     );
 
     // The second container sees the files of the first one, also if the daemon was killed between them.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         h1.kill_daemon().unwrap();
         h1.restart_daemon().unwrap();
     }
@@ -60,7 +61,7 @@ fn volumes_are_mounted_while_containers_need_them() {
     assert_eq!(mounted_volumes(&h1), "memory shared");
     // Both ended while there was no daemon.
     let pid = inspect(&h1, "c2", "{{.State.Pid}}");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         h1.kill_daemon().unwrap();
         h1.ok(&format!("kill -KILL {pid}"));
         h1.restart_daemon().unwrap();
@@ -114,8 +115,7 @@ fn volumes_are_mounted_while_containers_need_them() {
 
 #[test]
 fn a_dead_file_server_stops_only_containers_that_need_it() {
-    // Docker waits for ever.
-    if is_docker() {
+    if skip_on_docker("Docker waits forever") {
         return;
     }
     let lab = TestLab::new(&[1]);
@@ -176,8 +176,7 @@ fn a_dead_file_server_stops_only_containers_that_need_it() {
 
 #[test]
 fn parts_of_volumes_and_images_are_mounted() {
-    // Docker 20.10 has neither.
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 mounts neither subpaths nor images") {
         return;
     }
     let lab = TestLab::new(&[1]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use crate::common::background::Background;
-use crate::common::{Shell as _, TestLab, eventually_eq, footprint, is_docker};
+use crate::common::{Shell as _, TestLab, eventually_eq, footprint, skip_on_docker};
 use lab::Host;
 
 /// A command during which the daemon is killed.
@@ -89,8 +89,7 @@ fn assert_consistent(host: &Host, what: &str) {
 
 #[test]
 fn daemon_killed_during_a_change_leaves_consistent_state() {
-    if is_docker() {
-        // 20.10 leaves unfinished changes behind.
+    if skip_on_docker("Docker 20.10 leaves unfinished changes behind") {
         return;
     }
     let lab = TestLab::new(&[1]);

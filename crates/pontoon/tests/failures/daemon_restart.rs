@@ -8,7 +8,7 @@ use crate::common::swarm::{
     node_id, node_states, overlay_namespace, overlay_pair, remove_network, swarm_init,
     wait_for_replicas,
 };
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use lab::Host;
 
 #[test]
@@ -77,7 +77,7 @@ fn containers_keep_running_while_the_daemon_is_down() {
 
 #[test]
 fn swarm_keeps_working_while_daemons_restart() {
-    if is_docker() {
+    if skip_on_docker("Docker's containers end with their daemon") {
         return;
     }
     let (lab, h1, h2) = overlay_pair();
@@ -156,7 +156,7 @@ fn swarm_keeps_working_while_daemons_restart() {
 
 #[test]
 fn swarm_state_that_cannot_be_read_is_kept() {
-    if is_docker() {
+    if skip_on_docker("Docker stores a swarm's state in other files") {
         return;
     }
     let lab = TestLab::new(&[1]);

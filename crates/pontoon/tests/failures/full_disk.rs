@@ -1,11 +1,11 @@
 //! The disk of the daemon's data is full: commands fail with a clear error, and work again once there is space.
 
 use crate::common::container::run;
-use crate::common::{Shell as _, TestLab, is_docker, start_daemon};
+use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon};
 
 #[test]
 fn commands_fail_clearly_on_a_full_disk_and_work_afterwards() {
-    if is_docker() {
+    if skip_on_docker("the errors on a full disk are Pontoon's") {
         return;
     }
     let lab = TestLab::without_daemons(&[1]);

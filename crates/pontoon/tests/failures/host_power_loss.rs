@@ -6,11 +6,11 @@ use crate::common::container::{address, can_ping, inspect, pid, resolve, run};
 use crate::common::swarm::{
     create_overlay, node_states, overlay_pair, remove_network, wait_for_replicas,
 };
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
 #[test]
 fn swarm_recovers_when_all_hosts_lose_power() {
-    if is_docker() {
+    if skip_on_docker("the recovery times are Pontoon's") {
         return;
     }
     let (lab, h1, h2) = overlay_pair();

@@ -4,11 +4,11 @@ use std::fs;
 
 use crate::common::background::Background;
 use crate::common::registry::{Options, Registry};
-use crate::common::{Shell as _, TestLab, binary, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
 
 #[test]
 fn a_pull_goes_on_after_the_daemon_was_killed() {
-    if is_docker() {
+    if skip_on_docker("Docker does not resume a pull after a restart") {
         return;
     }
     let flags = ["--insecure-registry", "198.18.0.0/15"];

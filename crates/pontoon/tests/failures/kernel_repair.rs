@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::common::container::{address, can_ping_without_daemon, pid, resolve};
 use crate::common::swarm::{overlay_namespace, overlay_pair};
-use crate::common::{Shell as _, is_docker, wait_until};
+use crate::common::{Shell as _, skip_on_docker, wait_until};
 use lab::Host;
 
 /// Runs a line of shell in the namespace of the overlay network.
@@ -17,7 +17,7 @@ fn run_in_overlay(host: &Host, line: &str) {
 
 #[test]
 fn deleted_kernel_state_is_restored() {
-    if is_docker() {
+    if skip_on_docker("Docker does not restore kernel state") {
         return;
     }
     let (lab, h1, h2) = overlay_pair();

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::common::container::{address, can_ping};
 use crate::common::many_containers::{for_all, local_addresses, remove, start};
-use crate::common::{Shell as _, TestLab, eventually_eq, footprint, is_docker};
+use crate::common::{Shell as _, TestLab, eventually_eq, footprint, skip_part_on_docker};
 
 const CONTAINERS: usize = 200;
 
@@ -37,7 +37,7 @@ fn two_hundred_containers_start_and_stop_concurrently() {
     });
     println!("{CONTAINERS} containers removed in {:?}", began.elapsed());
     eventually_eq(5, before, || footprint(&h1));
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let drift = h1.json(&format!(
             "{} drift --format json",
             env!("CARGO_BIN_EXE_pontoon")
@@ -49,7 +49,7 @@ fn two_hundred_containers_start_and_stop_concurrently() {
     }
     // Every address is free again: a new container gets the first one.
     h1.ok("docker run -d --name last --network many busybox sleep 3600");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert_eq!(address(&h1, "last", "many"), "10.77.0.2");
     }
     h1.ok("docker rm -f last && docker network rm many");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::common::background::Background;
-use crate::common::{Shell as _, TestLab, eventually_eq, footprint, is_docker};
+use crate::common::{Shell as _, TestLab, eventually_eq, footprint, skip_on_docker};
 use lab::Host;
 
 const COMMANDS: &[&str] = &[
@@ -34,7 +34,7 @@ impl Random {
 
 #[test]
 fn daemon_killed_at_random_moments_leaves_whole_containers_and_images() {
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 leaves unfinished changes behind") {
         return;
     }
     let seed = std::env::var("SEED").map(|seed| seed.parse::<u64>().unwrap());

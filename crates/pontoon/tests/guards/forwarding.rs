@@ -5,7 +5,7 @@ use lab::Host;
 use crate::common::background::Background;
 use crate::common::container::{can_ping, pid, run};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, binary, connect, eventually_eq, is_docker,
+    Shell as _, TestLab, add_ipv6_addresses, binary, connect, eventually_eq, skip_on_docker,
     start_daemon, wait_until,
 };
 
@@ -61,7 +61,7 @@ fn open_ways(neighbour: &Host) -> String {
 
 #[test]
 fn enabling_forwarding_does_not_make_the_host_a_router() {
-    if is_docker() {
+    if skip_on_docker("the forwarding rules are Pontoon's") {
         return;
     }
     let (lab, host, neighbour) = crossing();
@@ -107,7 +107,7 @@ fn enabling_forwarding_does_not_make_the_host_a_router() {
 
 #[test]
 fn a_router_stays_one_and_the_plugin_makes_none() {
-    if is_docker() {
+    if skip_on_docker("the forwarding rules are Pontoon's") {
         return;
     }
     let (lab, host, neighbour) = crossing();
@@ -152,7 +152,7 @@ for source, to in (own, "127.0.0.1"), ("127.0.0.2", gateway), (own, gateway):
 
 #[test]
 fn containers_never_reach_the_hosts_loopback() {
-    if is_docker() {
+    if skip_on_docker("the forwarding rules are Pontoon's") {
         return;
     }
     let lab = TestLab::without_daemons(&[1]);

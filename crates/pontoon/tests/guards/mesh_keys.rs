@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::common::background::Background;
 use crate::common::mesh::{PASSWORD, host_states, mesh_flags, mesh_hosts};
 use crate::common::mesh_protocol_1::OldHost;
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 fn start(host: &Host, program: &std::path::Path, flags: &[String]) -> anyhow::Result<()> {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -67,7 +67,7 @@ impl Pings {
 
 #[test]
 fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let lab = TestLab::without_daemons(&[3]);
@@ -130,7 +130,7 @@ fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
 
 #[test]
 fn password_is_exposed_only_until_the_last_old_host_is_upgraded() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let lab = TestLab::without_daemons(&[2]);

@@ -3,13 +3,13 @@
 use crate::common::background::Background;
 use crate::common::http_service::{Answers, request_command, send_requests, set_of};
 use crate::common::swarm::{CREATE_SERVICE, replicas, update_state, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use crate::published_ports::lab_with_service;
 use lab::Host;
 
 #[test]
 fn no_request_fails_during_scaling_and_updates() {
-    if is_docker() {
+    if skip_on_docker("Docker does not drain connections") {
         return;
     }
     let lab = lab_with_service(2);
@@ -55,7 +55,7 @@ fn no_request_fails_during_scaling_and_updates() {
 
 #[test]
 fn open_connections_continue_while_their_task_drains() {
-    if is_docker() {
+    if skip_on_docker("Docker does not drain connections") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -110,7 +110,7 @@ fn milliseconds_until_signal(manager: &Host, host: &Host, line: &str) -> i64 {
 
 #[test]
 fn task_gets_the_stop_signal_once_no_node_sends_it_connections() {
-    if is_docker() {
+    if skip_on_docker("Docker does not drain connections") {
         return;
     }
     let mut lab = TestLab::swarm(&[2, 1]);
@@ -166,7 +166,7 @@ const PERSISTENT_SERVER: &str = "busybox sh -c \"printf '#!/bin/sh\\nwhile read 
 
 #[test]
 fn persistent_connections_lose_no_request_during_an_update() {
-    if is_docker() {
+    if skip_on_docker("Docker does not drain connections") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -226,7 +226,7 @@ fn persistent_connections_lose_no_request_during_an_update() {
 
 #[test]
 fn requests_avoid_tasks_of_a_lost_node() {
-    if is_docker() {
+    if skip_on_docker("Docker does not drain connections") {
         return;
     }
     let mut lab = lab_with_service(3);

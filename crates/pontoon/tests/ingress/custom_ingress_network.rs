@@ -4,7 +4,7 @@ use crate::common::http_service::{CLIENT_ADDRESS_SERVER, send_requests, set_of};
 use crate::common::swarm::{
     CREATE_SERVICE, network_names, remove_ingress_network, task_on, wait_for_replicas,
 };
-use crate::common::{Shell as _, TestLab, is_docker, swarm_init, swarm_join, wait_until};
+use crate::common::{Shell as _, TestLab, skip_part_on_docker, swarm_init, swarm_join, wait_until};
 
 /// The CLI prints this if the network is an ingress network.
 const WARNING: &str = "WARNING! Before removing the routing-mesh network, make sure all the nodes in your swarm run the same \
@@ -73,7 +73,7 @@ fn routing_mesh_works_on_custom_ingress_and_gwbridge() {
         assert_eq!(sizes, ["1150", "1300"]);
     }
     // Docker's routing mesh needs IPVS, which this kernel does not have.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let outside = lab.outside();
         for host in [&h1, &h2] {
             let own = host.addr.to_string();

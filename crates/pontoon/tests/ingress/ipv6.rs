@@ -5,8 +5,8 @@ use std::time::Instant;
 use crate::common::http_service::{Answers, send_datagram, send_requests, set_of};
 use crate::common::swarm::{CREATE_SERVICE, replicas};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, is_docker, start_daemon, swarm_init,
-    swarm_join, wait_until,
+    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, skip_on_docker, start_daemon,
+    swarm_init, swarm_join, wait_until,
 };
 use crate::published_ports::start_udp_service;
 use lab::Host;
@@ -71,7 +71,7 @@ fn assert_udp_works(nodes: &[Host], client: &Host, at: impl Fn(usize) -> String)
 
 #[test]
 fn published_port_answers_by_ipv6_and_the_task_sees_the_client() {
-    if is_docker() {
+    if skip_on_docker("Docker's routing mesh has no IPv6") {
         return;
     }
     let lab = TestLab::new(&[3]);

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::common::http_service::{CLIENT_ADDRESS_SERVER, HEALTH_CHECK, send_requests};
 use crate::common::swarm::{CREATE_SERVICE, replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use lab::Host;
 
 #[test]
 fn sticky_clients_keep_their_task_and_local_tasks_are_preferred() {
-    // Docker does not have these labels.
-    if is_docker() {
+    if skip_on_docker("Docker has no labels for load balancing") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);

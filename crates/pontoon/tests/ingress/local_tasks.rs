@@ -4,12 +4,12 @@ use super::published_ports::lab_with_service;
 use crate::common::container::{pid, run};
 use crate::common::http_service::send_requests;
 use crate::common::swarm::task_on;
-use crate::common::{Shell as _, is_docker};
+use crate::common::{Shell as _, skip_on_docker};
 use lab::Host;
 
 #[test]
 fn a_task_on_the_node_gets_its_share_directly() {
-    if is_docker() {
+    if skip_on_docker("the direct path to local tasks is Pontoon's") {
         return;
     }
     let lab = lab_with_service(3);

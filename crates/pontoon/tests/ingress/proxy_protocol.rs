@@ -10,8 +10,8 @@ use crate::common::proxy_header::{
 };
 use crate::common::swarm::{CREATE_SERVICE, remove_ingress_network, replicas};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, is_docker, start_daemon, swarm_init,
-    swarm_join, wait_until,
+    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, skip_on_docker, start_daemon,
+    swarm_init, swarm_join, wait_until,
 };
 use lab::Host;
 
@@ -46,7 +46,7 @@ fn update(manager: &Host, options: &str) {
 
 #[test]
 fn header_has_the_clients_address_and_the_destination() {
-    if is_docker() {
+    if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -136,7 +136,7 @@ fn header_has_the_clients_address_and_the_destination() {
 
 #[test]
 fn header_has_ipv6_addresses() {
-    if is_docker() {
+    if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
     }
     let lab = TestLab::new(&[3]);
@@ -193,7 +193,7 @@ impl OpenConnection {
 
 #[test]
 fn relayed_connections_survive_daemon_restart_and_upgrade() {
-    if is_docker() {
+    if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
     }
     let lab = TestLab::swarm(&[2]);
@@ -264,7 +264,7 @@ fn relayed_connections_survive_daemon_restart_and_upgrade() {
 
 #[test]
 fn tasks_get_the_header_version_they_were_created_for_during_updates() {
-    if is_docker() {
+    if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);

@@ -8,7 +8,7 @@ use crate::common::http_service::{
     CLIENT_ADDRESS_SERVER, HEALTH_CHECK, send_datagram, send_requests, set_of,
 };
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
 
 /// Three hosts with the service `web`, published as port 8080. Waits until every node's port reaches all of its tasks.
@@ -52,8 +52,7 @@ pub fn start_udp_service(nodes: &[Host], server: &str) -> Vec<Background> {
 
 #[test]
 fn published_port_answers_on_every_node_and_the_task_sees_the_client() {
-    // Docker's routing mesh needs IPVS, which this kernel does not have.
-    if is_docker() {
+    if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
     }
     let lab = lab_with_service(2);
@@ -95,7 +94,7 @@ fn published_port_answers_on_every_node_and_the_task_sees_the_client() {
 
 #[test]
 fn published_port_answers_while_the_daemon_is_down() {
-    if is_docker() {
+    if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
     }
     let lab = lab_with_service(2);
@@ -113,7 +112,7 @@ fn published_port_answers_while_the_daemon_is_down() {
 
 #[test]
 fn publish_labels_set_bind_address_and_source_address() {
-    if is_docker() {
+    if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -176,7 +175,7 @@ const UDP_SERVER: &str = "perl -MSocket -e 'socket(S,PF_INET,SOCK_DGRAM,17); bin
 
 #[test]
 fn udp_datagrams_are_answered_and_follow_the_tasks() {
-    if is_docker() {
+    if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -228,7 +227,7 @@ fn udp_datagrams_are_answered_and_follow_the_tasks() {
 
 #[test]
 fn node_publishes_more_ports_than_its_file_limit() {
-    if is_docker() {
+    if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
     }
     // Daemons inherit this process's soft limit for open files.

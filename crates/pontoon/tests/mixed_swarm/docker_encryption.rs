@@ -26,7 +26,7 @@ fn kernel_has_esp() -> bool {
         .output();
     let has = output.unwrap().status.success();
     if !has {
-        println!("skipped: this kernel has no ESP");
+        lab::skip("this kernel has no ESP");
     }
     has
 }

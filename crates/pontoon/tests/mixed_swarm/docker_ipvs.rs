@@ -22,7 +22,7 @@ fn kernel_has_ipvs() -> bool {
         .output();
     let has = output.unwrap().status.success();
     if !has {
-        println!("skipped: this kernel has no IPVS");
+        lab::skip("this kernel has no IPVS");
     }
     has
 }

@@ -2,7 +2,7 @@
 
 use crate::common::container::{can_ping, inspect, run};
 use crate::common::error_table::error_text;
-use crate::common::{Shell as _, TestLab, is_docker};
+use crate::common::{Shell as _, TestLab, is_docker, skip_on_docker};
 use lab::Host;
 
 fn subnet(host: &Host, network: &str) -> String {
@@ -59,12 +59,11 @@ fn default_address_pools_avoid_subnets_in_use() {
 
 #[test]
 fn smallest_and_largest_subnets_are_usable() {
+    if skip_on_docker("Docker 20.10 reserves two addresses, even if there are no others") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
-    if is_docker() {
-        // 20.10 reserves two addresses, even if there are no others.
-        return lab.assert_clean();
-    }
     h1.ok("docker network create --subnet 10.91.0.0/31 two && docker network create --subnet 10.91.1.1/32 one");
     run(&h1, "first", "--network two");
     let template =

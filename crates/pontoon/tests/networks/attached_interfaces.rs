@@ -4,7 +4,7 @@ use lab::Host;
 
 use crate::common::container::{can_ping, inspect, pid, run};
 use crate::common::error_table::{assert_errors, row};
-use crate::common::{Shell as _, TestLab, eventually_eq, footprint, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, footprint, skip_on_docker, wait_until};
 
 fn pontoon(host: &Host, arguments: &str) -> String {
     host.ok(&format!("{} {arguments}", env!("CARGO_BIN_EXE_pontoon")))
@@ -16,7 +16,7 @@ fn default_route(host: &Host, container: &str) -> String {
 
 #[test]
 fn attached_interfaces_survive_restarts_and_repairs() {
-    if is_docker() {
+    if skip_on_docker("Docker has no `pontoon attach`") {
         return;
     }
     let lab = TestLab::new(&[2]);

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::common::container::{address, can_ping, inspect, resolve, run, unclaimed_datagrams};
 use crate::common::http_service::{client_address_seen, start_client_address_server};
-use crate::common::{Differences, Shell as _, TestLab, eventually_eq, footprint, is_docker};
+use crate::common::{
+    Differences, Shell as _, TestLab, eventually_eq, footprint, is_docker, skip_part_on_docker,
+};
 
 fn set(addresses: &[&str]) -> BTreeSet<String> {
     addresses.iter().map(ToString::to_string).collect()
@@ -58,7 +60,7 @@ fn containers_on_a_user_defined_bridge_resolve_each_other() {
         assert_eq!(resolve(&h1, "c2", name), expected, "{name}");
     }
     // A container's own hostname resolves only since Docker 25.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert_eq!(resolve(&h1, "c1", "host2"), set(&[&a2]));
     }
     assert!(can_ping(&h1, "c1", "c2") && can_ping(&h1, "c2", "web"));
@@ -310,7 +312,9 @@ fn network_ls_formats_prune_and_events() {
         }
     );
     assert_eq!(list("-f name=gone --no-trunc -q").len(), 64);
-    assert!(list("-f name=gone --format json").contains("\"Name\":\"gone\"") || is_docker());
+    assert!(
+        list("-f name=gone --format json").contains("\"Name\":\"gone\"") || skip_part_on_docker()
+    );
     // Prune keeps networks that are in use, too young, or excluded by their label.
     let prune = |filter: &str| h1.ok(&format!("docker network prune -f {filter} | tail -n +2"));
     assert_eq!(prune("--filter until=1h"), "");

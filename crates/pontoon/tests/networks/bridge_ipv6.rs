@@ -4,13 +4,13 @@ use crate::common::background::Background;
 use crate::common::container::{address_v6, can_ping, inspect, run};
 use crate::common::error_table::{assert_errors, row};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, connect, eventually_eq, is_docker, start_daemon,
+    Shell as _, TestLab, add_ipv6_addresses, connect, eventually_eq, skip_on_docker,
+    skip_part_on_docker, start_daemon,
 };
 
 #[test]
 fn bridge_is_dual_stack_or_ipv6_only() {
-    if is_docker() {
-        // 20.10 has no default pool for IPv6, and no networks without IPv4.
+    if skip_on_docker("Docker 20.10 has no default pool for IPv6, and no networks without IPv4") {
         return;
     }
     let lab = TestLab::new(&[2]);
@@ -122,7 +122,7 @@ fn ipv6_clients_reach_published_ports_of_ipv4_only_containers() {
     };
     assert_served();
     assert_eq!(connect(&h1, "127.0.0.1 8201"), "");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // An open connection and new ones work while the daemon is down, and after it is back.
         let slow = "(sleep 2; echo hello) | busybox nc -w5 fd99::1 8200";
         let slow = Background::start(&h2, &format!("sh -c '{slow}'"));
@@ -145,7 +145,7 @@ fn ipv6_clients_reach_published_ports_of_ipv4_only_containers() {
         "--network dual --sysctl net.ipv6.conf.all.disable_ipv6=1",
     );
     assert_eq!(h1.ok("docker exec off ip -6 -o addr"), "");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let address = "{{.NetworkSettings.Networks.dual.GlobalIPv6Address}}";
         assert_eq!(inspect(&h1, "off", address), "");
         let found = h1.ok("docker exec peer nslookup off; docker exec peer nslookup peer");
@@ -168,7 +168,7 @@ fn ipv6_clients_reach_published_ports_of_ipv4_only_containers() {
 
 #[test]
 fn ports_are_published_for_ipv4_and_ipv6() {
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 has no NAT for IPv6 by default") {
         return;
     }
     let lab = TestLab::new(&[2]);
@@ -207,6 +207,8 @@ fn ports_are_published_for_ipv4_and_ipv6() {
             )],
         );
         h1.ok(&format!("echo 0 > {calls}"));
+    } else {
+        lab::skip_part("this kernel has not loaded br_netfilter");
     }
     for at in ["::1 8080", "::1 20777"] {
         assert!(connect(&h1, at).starts_with("web"), "{at}");

@@ -3,7 +3,9 @@
 use crate::common::container::{address, can_ping, inspect, run};
 use crate::common::error_table::{assert_errors, row};
 use crate::common::http_service::{client_address_seen, start_client_address_server};
-use crate::common::{Shell as _, TestLab, connect, eventually_eq, is_docker};
+use crate::common::{
+    Shell as _, TestLab, connect, eventually_eq, skip_on_docker, skip_part_on_docker,
+};
 use lab::Host;
 
 const MODE: &str = "-o com.docker.network.bridge.gateway_mode_ipv4";
@@ -30,8 +32,7 @@ fn seen_as(host: &Host, container: &str, server: &Host) -> String {
 
 #[test]
 fn gateway_modes_decide_what_is_reachable_and_translated() {
-    if is_docker() {
-        // 20.10 has no gateway modes.
+    if skip_on_docker("Docker 20.10 has no gateway modes") {
         return;
     }
     let lab = TestLab::new(&[2]);
@@ -109,7 +110,7 @@ fn source_address_isolated_mode_and_interface_options() {
     let _server = start_client_address_server(&h2);
     let second = "198.18.1.77";
     h1.ok(&format!("ip addr add {second}/32 dev eth0"));
-    if !is_docker() {
+    if !skip_part_on_docker() {
         h1.ok(&format!("docker network create --subnet 10.81.0.0/24 -o com.docker.network.host_ipv4={second} source"));
         run(&h1, "source", "--network source");
         h2.ok(&format!("ip route add {second}/32 via {}", h1.addr));
@@ -135,7 +136,7 @@ fn source_address_isolated_mode_and_interface_options() {
         h1.ok("docker exec c1 ls /sys/class/net | tr '\\n' ' '"),
         "lan0 lo"
     );
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let sysctl = "com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.log_martians=1";
         h1.ok(&format!("docker network create --subnet 10.85.0.0/24 own && docker network connect --driver-opt {sysctl} --driver-opt com.docker.network.endpoint.ifname=up9 --link-local-ip 169.254.7.7 own c1"));
         assert_eq!(
@@ -206,7 +207,7 @@ fn default_route_uses_the_network_with_the_highest_gateway_priority() {
         route.split(' ').nth(2).unwrap_or_default().to_string()
     };
     assert_eq!(gateway(), "10.91.0.1");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         h1.ok("docker network connect --gw-priority 1 c c1");
         assert_eq!(gateway(), "10.92.0.1");
         h1.ok("docker network connect a c1");

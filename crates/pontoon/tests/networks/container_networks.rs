@@ -1,7 +1,7 @@
 //! Networks and aliases that a container gets when it is created.
 
 use crate::common::container::{inspect, resolve};
-use crate::common::{Shell as _, TestLab, is_docker};
+use crate::common::{Shell as _, TestLab, skip_part_on_docker};
 use lab::Host;
 
 const NETWORKS: &str = "{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}";
@@ -47,7 +47,7 @@ fn container_joins_the_networks_of_its_create_request() {
     let short = inspect(&h1, "c1", "{{.Id}}")[..12].to_owned();
     assert_eq!(resolve(&h1, "c3", &short).len(), 1);
     let aliases = "{{json .NetworkSettings.Networks.front.Aliases}}";
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // Up to API 1.44 the short id is among the aliases.
         assert_eq!(inspect(&h1, "c1", aliases), r#"["first"]"#);
         let old = h1.json("DOCKER_API_VERSION=1.44 docker inspect c1");

@@ -1,7 +1,9 @@
 //! The default bridge and the daemon's flags for it.
 
 use crate::common::container::{address, can_ping, inspect, run};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, is_docker, skip_part_on_docker, start_daemon,
+};
 
 #[test]
 fn daemon_flags_configure_the_default_bridge() {
@@ -38,7 +40,7 @@ fn daemon_flags_configure_the_default_bridge() {
     assert!(!can_ping(&h1, "c1", &h2.addr.to_string()));
     h2.ok(&format!("ip route add 10.50.0.0/24 via {}", h1.addr));
     assert!(can_ping(&h1, "c1", &h2.addr.to_string()));
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert!(
             h1.ok("docker exec c1 cat /etc/hosts")
                 .contains("192.0.2.7\tup")
@@ -102,7 +104,7 @@ fn existing_bridge_or_none_instead_of_docker0() {
         h2.ok("docker network ls --format '{{.Name}}' | sort | tr '\\n' ' '"),
         "host none"
     );
-    if !is_docker() {
+    if !skip_part_on_docker() {
         for network in ["", "--network bridge"] {
             let links = format!("docker run --rm {network} busybox ls /sys/class/net");
             assert_eq!(h2.ok(&links), "lo");

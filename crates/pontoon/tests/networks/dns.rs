@@ -6,7 +6,10 @@ use crate::common::container::{address, pid, run};
 use crate::common::dns_server::{
     DnsServer, dig, dig_short, dig_status, query_time_ms, wait_for_resolver,
 };
-use crate::common::{Differences, Shell as _, TestLab, is_docker, start_daemon, wait_until};
+use crate::common::{
+    Differences, Shell as _, TestLab, is_docker, skip_on_docker, skip_part_on_docker, start_daemon,
+    wait_until,
+};
 use lab::Host;
 
 /// A lab of one host whose daemon starts with this `/etc/resolv.conf`.
@@ -53,7 +56,7 @@ fn answers_of_upstream_servers_are_cached() {
     let cut = dig(&h1, &p1, "+ignore big.world.test TXT");
     assert!(cut.contains(" tc "), "{cut}");
     assert_eq!(dig_status(&h1, &p1, "big.world.test TXT"), "NOERROR 1");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // Containers share the cache, regardless of upper and lower case. Queries without EDNS have entries of their own.
         assert_eq!(
             (before, upstream.queries_for("www.world.test") - before),
@@ -90,7 +93,7 @@ fn answers_of_upstream_servers_are_cached() {
             "{kind}"
         );
     }
-    if !is_docker() {
+    if !skip_part_on_docker() {
         for args in ["c2 TXT", "_http._tcp.c2 SRV", "+tcp c2 HTTPS"] {
             assert_eq!(dig_status(&h1, &p1, args), "NOERROR 0", "{args}");
         }
@@ -113,7 +116,7 @@ fn answers_of_upstream_servers_are_cached() {
 /// Docker keeps using the servers that were configured when the container started.
 #[test]
 fn changes_of_the_hosts_resolv_conf_are_followed() {
-    if is_docker() {
+    if skip_on_docker("Docker does not follow changes of resolv.conf") {
         return;
     }
     let (lab, h1) = lab_with_resolv_conf(outside_nameserver, &[]);
@@ -170,7 +173,7 @@ fn failing_nameservers_cause_little_delay() {
         let output = dig(&h1, &p, "n2.world.test");
         assert!(output.contains("\t192.0.2.2\n"), "{name}: {output}");
         assert!(
-            is_docker() || query_time_ms(&output) < 200,
+            skip_part_on_docker() || query_time_ms(&output) < 200,
             "{name}: {output}"
         );
     }
@@ -208,7 +211,7 @@ fn containers_on_internal_networks_do_not_use_the_hosts_nameservers() {
     let (p1, p2) = (pid(&h1, "c1"), pid(&h1, "c2"));
     // 20.10 does not answer before the client gives up.
     let output = dig_status(&h1, &p1, "www.world.test");
-    assert!(output == "SERVFAIL 0" || is_docker(), "{output}");
+    assert!(output == "SERVFAIL 0" || skip_part_on_docker(), "{output}");
     assert_eq!(upstream.queries_for("www.world.test"), 0);
     assert_eq!(dig_short(&h1, &p1, "server"), at);
     assert_eq!(dig_short(&h1, &p2, "own.inside.test"), "192.0.2.99");
@@ -217,7 +220,7 @@ fn containers_on_internal_networks_do_not_use_the_hosts_nameservers() {
     wait_for_resolver(&h1, &p1);
     h1.ok("docker network disconnect net c1");
     // 20.10 continues to use them.
-    assert!(is_docker() || dig_status(&h1, &p1, "www.world.test") == "SERVFAIL 0");
+    assert!(skip_part_on_docker() || dig_status(&h1, &p1, "www.world.test") == "SERVFAIL 0");
     lab.assert_clean();
 }
 
@@ -257,7 +260,7 @@ fn fifty_containers_send_queries_concurrently() {
         }
     });
     println!("300 answers in {:?}", start.elapsed());
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert_eq!(upstream.queries_for("www.world.test"), 1);
     }
     lab.assert_clean();
@@ -275,7 +278,7 @@ fn forwarding_loop_ends() {
     let outer = DnsServer::start(&h1, "", h1.addr, "--server=10.77.0.2");
     let output = dig_status(&h1, &p, "loop.test");
     // In 20.10 the loop ends when the client gives up.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert_eq!(output, "SERVFAIL 0");
         let queries = (
             inner.queries_for("loop.test"),
@@ -297,7 +300,7 @@ fn nameserver_with_an_ipv6_address() {
     h1.ok("docker network create net");
     run(&h1, "c1", "--network net");
     // 20.10 sends queries from the container's namespace, which has no IPv6.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         assert_eq!(dig_short(&h1, &pid(&h1, "c1"), "six.test"), "192.0.2.6");
         assert_eq!(
             dig_short(&h1, &pid(&h1, "c1"), "+tcp +noedns six.test"),
@@ -353,7 +356,7 @@ fn contents_of_resolv_conf_and_hosts_files() {
             "docker run --rm {options} busybox sh -c \"{conf}\""
         ));
         // 20.10 copies the host's servers unchanged for a container without a network.
-        if !(is_docker() && options.ends_with("none")) {
+        if !(options.ends_with("none") && skip_part_on_docker()) {
             rows.compare(options, expected, &output.stdout);
         }
     }
@@ -379,7 +382,7 @@ fn contents_of_resolv_conf_and_hosts_files() {
             "127.0.0.1\tlocalhost;192.0.2.5\tdb;10.78.0.2\tme;".into(),
         ),
     ] {
-        if !(is_docker() && options.starts_with(no_ipv6)) {
+        if !(options.starts_with(no_ipv6) && skip_part_on_docker()) {
             let line = format!(
                 "docker run --rm --network net --ip 10.78.0.2 -h me {options} busybox sh -c \"{normalize}\""
             );
@@ -393,6 +396,9 @@ fn contents_of_resolv_conf_and_hosts_files() {
     h1.ok("docker network connect net c1 && docker restart -t 0 c1");
     // 20.10 overwrites the file.
     let conf = h1.ok("docker exec c1 cat /etc/resolv.conf");
-    assert!(conf == "nameserver 192.0.2.77" || is_docker(), "{conf}");
+    assert!(
+        conf == "nameserver 192.0.2.77" || skip_part_on_docker(),
+        "{conf}"
+    );
     lab.assert_clean();
 }

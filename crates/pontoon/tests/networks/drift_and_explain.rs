@@ -2,7 +2,7 @@
 
 use crate::common::container::{address, can_ping, inspect, pid, run};
 use crate::common::swarm::{overlay_namespace, run_overlay_pair};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use engine_types::pontoon::{Drift, Explanation, StepState};
 use lab::Host;
 
@@ -71,7 +71,7 @@ fn release_and_wait_for_repair(host: &Host, before: &Drift) {
 fn explain_and_drift_on_one_host() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
-    if is_docker() {
+    if skip_on_docker("Docker has no `pontoon drift`: only the error was checked") {
         let output = h1.sh(&format!("{PONTOON} drift"));
         let text = "pontoon: the daemon has no /pontoon/drift: it is not a pontoon daemon, or an older one\n";
         assert_eq!((output.status, output.stderr.as_str()), (1, text));
@@ -236,7 +236,7 @@ fn explain_and_drift_on_one_host() {
 
 #[test]
 fn explain_across_two_hosts() {
-    if is_docker() {
+    if skip_on_docker("Docker has no `pontoon explain`") {
         return;
     }
     let mut lab = TestLab::swarm(&[2]);

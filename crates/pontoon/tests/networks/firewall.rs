@@ -2,7 +2,7 @@
 
 use crate::common::container::{address, run, unclaimed_datagrams};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, is_docker, wait_until,
+    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, skip_on_docker, wait_until,
 };
 use lab::Host;
 
@@ -47,7 +47,7 @@ table inet admin {{
 
 #[test]
 fn input_rules_apply_to_published_ports_with_policy_host() {
-    if is_docker() {
+    if skip_on_docker("the firewall's settings and chains are Pontoon's") {
         return;
     }
     let lab = TestLab::with_flags(&[2], &["--firewall-policy=host"]);
@@ -101,7 +101,7 @@ fn input_rules_apply_to_published_ports_with_policy_host() {
 
 #[test]
 fn administrators_forward_rules_run_before_ours() {
-    if is_docker() {
+    if skip_on_docker("the firewall's settings and chains are Pontoon's") {
         return;
     }
     let lab = TestLab::with_flags(&[2], &["--bridge-accept-fwmark=0x77/0xff"]);
@@ -166,7 +166,7 @@ table inet containers {{
 
 #[test]
 fn allow_direct_routing_opens_published_ports_at_the_containers_address() {
-    if is_docker() {
+    if skip_on_docker("the firewall's settings and chains are Pontoon's") {
         return;
     }
     let lab = TestLab::with_flags(&[2], &["--allow-direct-routing"]);

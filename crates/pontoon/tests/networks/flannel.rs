@@ -439,6 +439,9 @@ fn ipip_and_wireguard_where_the_kernel_has_them() {
         );
         let probe = h1.sh(&format!("ip link add probe type {backend}"));
         if probe.stderr.contains("Unknown device type") {
+            lab::skip_part(&format!(
+                "this kernel has no {backend}: only the error was checked"
+            ));
             let flags = format!(
                 "--etcd-endpoints={} --subnet-file={}/env",
                 etcd.url(),

@@ -3,7 +3,7 @@
 use crate::common::container::{address, can_ping, inspect, pid, resolve, run};
 use crate::common::dns_server::dig_short;
 use crate::common::error_table::{assert_errors, row};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_part_on_docker};
 use lab::Host;
 
 fn answers(host: &Host, from: &str, at: &str) -> bool {
@@ -62,7 +62,7 @@ fn link_gives_environment_hosts_entry_and_access_without_icc() {
     eventually_eq(3, true, || {
         hosts().contains(&format!("{moved}\tstore dbhost"))
     });
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // In 20.10 only the name follows, and the firewall rule does not.
         eventually_eq(3, true, || answers(&h1, "web", "store 80"));
     }
@@ -131,7 +131,7 @@ fn links_can_be_renamed_inspected_and_removed() {
     assert_eq!(names(), "app data");
     assert!(!hosts().contains("store"), "{}", hosts());
     assert_ne!(h1.sh("docker rm --link app/store").status, 0);
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // Unlike Docker, a container starts again after the target of its link was removed.
         run(&h1, "late", "--link data");
         h1.ok("docker rm -f data && docker restart -t 0 late");
@@ -159,7 +159,7 @@ fn link_on_a_user_defined_network_resolves_for_its_container_only() {
         assert_eq!(&dig_short(&h1, &p1, name), expected, "{name}");
     }
     // In Docker, link aliases are case sensitive.
-    assert!(is_docker() || dig_short(&h1, &p1, "DataBase") == front);
+    assert!(skip_part_on_docker() || dig_short(&h1, &p1, "DataBase") == front);
     assert_eq!(dig_short(&h1, &p2, "+time=1 database"), "");
     h1.ok("docker stop -t 0 db");
     assert_eq!(dig_short(&h1, &p1, "+time=1 database"), "");

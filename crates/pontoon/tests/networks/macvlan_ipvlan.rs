@@ -5,7 +5,9 @@
 use crate::common::background::PingMonitor;
 use crate::common::container::{address, can_ping, inspect, pid, resolve, run};
 use crate::common::error_table::{assert_errors, row};
-use crate::common::{Shell as _, TestLab, footprint, is_docker, wait_until};
+use crate::common::{
+    Shell as _, TestLab, footprint, skip_on_docker, skip_part_on_docker, wait_until,
+};
 use lab::Host;
 
 /// Creates the network `lan` on the lab's first segment, with a range of addresses for each host.
@@ -134,8 +136,7 @@ fn macvlan_modes_and_parent_interfaces() {
 
 #[test]
 fn macvlan_without_a_parent_is_internal() {
-    // Docker uses a dummy device here, which not every kernel has.
-    if is_docker() {
+    if skip_on_docker("Docker needs a dummy device, which not every kernel has") {
         return;
     }
     let lab = TestLab::new(&[1]);
@@ -158,8 +159,7 @@ fn macvlan_without_a_parent_is_internal() {
 
 #[test]
 fn macvlan_interfaces_survive_the_daemon_and_are_restored() {
-    // Docker's containers end with their daemon, and it restores nothing.
-    if is_docker() {
+    if skip_on_docker("Docker's containers end with their daemon, and it restores nothing") {
         return;
     }
     let lab = TestLab::new(&[2]);
@@ -194,9 +194,10 @@ fn ipvlan_containers_reach_the_segment_and_other_hosts() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
     if !kernel_has(&h1, "ipvlan") {
+        lab::skip("this kernel has no ipvlan: only the error was checked");
         let before = footprint(&h1);
         let refusal = "this kernel has no ipvlan devices: load the module ipvlan or use a kernel built with it";
-        if !is_docker() {
+        if !skip_part_on_docker() {
             let create = h1.sh("docker network create -d ipvlan -o parent=eth0 n");
             assert!(
                 create.status == 1 && create.stderr.contains(refusal),
@@ -264,10 +265,11 @@ fn macvlan_parent_can_be_a_vlan_subinterface() {
         ))
     };
     if !kernel_has(&h1, "vlan") {
+        lab::skip("this kernel has no 802.1Q: only the error was checked");
         let error = create(&h1, 64).stderr;
         let refusal =
             "this kernel has no vlan devices: load the module 8021q or use a kernel built with it";
-        assert!(error.contains(refusal) || is_docker(), "{error}");
+        assert!(error.contains(refusal) || skip_part_on_docker(), "{error}");
         assert_eq!(footprint(&h1), before);
         return lab.assert_clean();
     }

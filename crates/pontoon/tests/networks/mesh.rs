@@ -9,7 +9,7 @@ use crate::common::container::{address, can_ping, can_ping_with_size, resolve, r
 use crate::common::many_containers::start_and_remove_many;
 use crate::common::mesh::{host_states, join_mesh, mesh, start_mesh};
 use crate::common::swarm::{change_address, network_names};
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 fn drop_packets_from(host: &Host, other: &Host) {
     host.ok(&format!(
@@ -21,7 +21,7 @@ fn drop_packets_from(host: &Host, other: &Host) {
 
 #[test]
 fn hosts_share_networks_without_managers() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let lab = mesh(&[2, 1]);
@@ -123,7 +123,7 @@ fn hosts_share_networks_without_managers() {
 
 #[test]
 fn hosts_are_relayed_move_and_are_replaced() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let mut lab = TestLab::without_daemons(&[5]);

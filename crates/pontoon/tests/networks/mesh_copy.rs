@@ -4,11 +4,11 @@ use lab::Host;
 
 use crate::common::container::{address, can_ping, run};
 use crate::common::mesh::{host_states, join_mesh, start_mesh};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
 #[test]
 fn copy_of_a_host_joins_as_a_new_one() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let lab = TestLab::without_daemons(&[3]);

@@ -7,7 +7,7 @@ use lab::Host;
 use crate::common::container::{address_v6, can_ping, can_ping_v6, inspect, resolve_v6, run};
 use crate::common::mesh::mesh;
 use crate::common::swarm::network_names;
-use crate::common::{Shell as _, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, eventually_eq, skip_on_docker, wait_until};
 
 const NETWORKS: [&str; 3] = ["any", "both", "six"];
 
@@ -29,7 +29,7 @@ fn wait_for_pings([h1, h2]: &[Host; 2], network: &str) {
 
 #[test]
 fn containers_have_ipv6_addresses() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let lab = mesh(&[1, 1]);

@@ -3,14 +3,14 @@
 use crate::common::container::{inspect, run};
 use crate::common::mesh::join_mesh;
 use crate::common::swarm::network_names;
-use crate::common::{Shell as _, TestLab, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 
 const IDS: &str =
     "{{range $name, $n := .NetworkSettings.Networks}}{{$name}}={{$n.NetworkID}} {{end}}";
 
 #[test]
 fn containers_stay_on_a_network_that_loses_its_name() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let password = "correct horse battery staple";

@@ -4,7 +4,7 @@ use lab::Host;
 
 use crate::common::container::{can_ping, run};
 use crate::common::mesh::{host_states, start_mesh};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
 /// Puts a host behind another one, which translates its address and ports, and lets nobody in.
 fn put_behind(host: &Host, router: &Host) {
@@ -37,7 +37,7 @@ fn translate(router: &Host, options: &str) {
 
 #[test]
 fn hosts_behind_different_routers_reach_each_other() {
-    if is_docker() {
+    if skip_on_docker("Docker has no mesh") {
         return;
     }
     let lab = TestLab::without_daemons(&[5]);

@@ -6,7 +6,8 @@ use crate::common::background::Background;
 use crate::common::container::{address, can_ping, inspect, resolve, run};
 use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
 use crate::common::{
-    Shell as _, TestLab, footprint, is_docker, swarm_init, swarm_join, wait_until,
+    Shell as _, TestLab, footprint, is_docker, skip_on_docker, skip_part_on_docker, swarm_init,
+    swarm_join, wait_until,
 };
 use lab::Host;
 use serde_json::{Value, json};
@@ -398,7 +399,7 @@ fn invalid_plugin_answers_are_reported_and_leave_nothing() {
     ];
     for (method, answer, expected) in table {
         // dockerd accepts most of these answers, and has other error messages.
-        if is_docker() && !matches!(expected, "out of cables") {
+        if expected != "out of cables" && skip_part_on_docker() {
             continue;
         }
         plugin.answer_normally();
@@ -455,7 +456,7 @@ fn invalid_plugin_answers_are_reported_and_leave_nothing() {
         ),
     ];
     for (method, answer, expected) in table {
-        if is_docker() && !matches!(expected, "none left") {
+        if expected != "none left" && skip_part_on_docker() {
             continue;
         }
         plugin.answer_normally();
@@ -470,7 +471,7 @@ fn invalid_plugin_answers_are_reported_and_leave_nothing() {
         assert_eq!(footprint(&h1), before, "{method} {answer:?}");
     }
     plugin.answer_normally();
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // The plugin gives out an address twice.
         h1.ok(&format!("docker network create --ipam-driver {name} twice"));
         plugin.fake(
@@ -490,8 +491,7 @@ fn invalid_plugin_answers_are_reported_and_leave_nothing() {
 
 #[test]
 fn hanging_or_dead_plugin_blocks_only_its_own_networks() {
-    if is_docker() {
-        // dockerd waits forever.
+    if skip_on_docker("Docker waits forever") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -544,7 +544,7 @@ fn hanging_or_dead_plugin_blocks_only_its_own_networks() {
 fn restarted_daemon_restores_plugin_endpoints() {
     let dir = tempfile::tempdir().unwrap();
     let (lab, h1) = lab_with_plugins(&dir);
-    if is_docker() {
+    if skip_part_on_docker() {
         // Docker's containers end with their daemon.
         return lab.assert_clean();
     }

@@ -4,7 +4,9 @@ use crate::common::background::Background;
 use crate::common::container::{address, inspect, run, unclaimed_datagrams};
 use crate::common::error_table::{assert_errors, row};
 use crate::common::http_service::{CLIENT_ADDRESS_SERVER, client_address_seen};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_for_listener};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, skip_on_docker, skip_part_on_docker, wait_for_listener,
+};
 use lab::Host;
 
 #[test]
@@ -26,7 +28,7 @@ fn server_sees_the_clients_address() {
     let gateway = "10.71.0.1";
     assert_eq!(seen(&h1, "127.0.0.1"), gateway);
     let local = seen(&h1, &own);
-    assert!(local == own || is_docker(), "{local}");
+    assert!(local == own || skip_part_on_docker(), "{local}");
     // A container on the same network is seen as the gateway, one on another network with its own address.
     assert_eq!(
         client_address_seen(&h1, "docker exec near", &own, 8080),
@@ -36,7 +38,7 @@ fn server_sees_the_clients_address() {
         client_address_seen(&h1, "docker exec web", &own, 8080),
         gateway
     );
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let far = address(&h1, "far", "two");
         assert_eq!(client_address_seen(&h1, "docker exec far", &own, 8080), far);
     }
@@ -52,8 +54,7 @@ fn server_sees_the_clients_address() {
 
 #[test]
 fn port_ranges_take_one_firewall_element_each() {
-    if is_docker() {
-        // 20.10 starts a proxy for each port, which takes longer than `Shell::sh` allows.
+    if skip_on_docker("Docker 20.10 starts a proxy for each port, which takes too long") {
         return;
     }
     let lab = TestLab::new(&[2]);
@@ -170,7 +171,7 @@ fn engine_chooses_free_host_ports() {
     wait_for_listener(&h1, 9500);
     let refused = h1.sh("docker run --rm -p 9500:80 busybox true").stderr;
     assert!(refused.contains("address already in use"), "{refused}");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         run(&h1, "sctp", "-p 9600:80/sctp");
         assert!(
             h1.ok("nft list map ip pontoon ports")

@@ -5,7 +5,8 @@ use crate::common::container::run;
 use crate::common::error_table::{assert_errors, error_text, row};
 use crate::common::swarm::wait_for_replicas;
 use crate::common::{
-    Differences, Shell as _, TestLab, footprint, is_docker, swarm_init, swarm_join, wait_until,
+    Differences, Shell as _, TestLab, footprint, skip_part_on_docker, swarm_init, swarm_join,
+    wait_until,
 };
 
 const NOT_PART: &str = "This node is not part of a swarm";
@@ -186,7 +187,7 @@ fn commands_on_a_manager_fail_like_dockers() {
     h1.ok("docker service create --no-resolve-image --detach --name used --network ov busybox sleep 600");
     h1.ok("docker network create loc");
     run(&h1, "c1", "--network att --ip 10.99.7.50");
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // On Docker's networks each node uses an address, too, so a network of this size could have no container.
         h1.ok("docker network create -d overlay --attachable --subnet 10.99.8.0/30 tiny");
         run(&h1, "c2", "--network tiny");
@@ -259,7 +260,7 @@ fn commands_on_a_manager_fail_like_dockers() {
             row("docker swarm unlock", 1, "Error: swarm is not locked"),
         ],
     );
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let start = std::time::Instant::now();
         assert_errors(
             &h1,

@@ -5,14 +5,14 @@ use engine_types::pontoon::EncryptedPath;
 use super::encryption_keys::encryption;
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{address, can_ping, pid, run};
-use crate::common::{Shell as _, TestLab, binary, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, wait_until};
 
 /// Seconds to wait for anything: enough for an emulated machine.
 const TIMEOUT: u64 = 90;
 
 #[test]
 fn a_node_changes_to_dockers_esp_format_and_back() {
-    if is_docker() {
+    if skip_on_docker("Docker has only its own ESP format") {
         return;
     }
     let lab = TestLab::swarm(&[2]);
@@ -43,10 +43,12 @@ fn a_node_changes_to_dockers_esp_format_and_back() {
 
     h2.kill_daemon().unwrap();
     start_daemon(h2, &["--esp-format=docker"]);
-    wait_for(match netstate::has_esp() {
-        true => EncryptedPath::Kernel,
-        false => EncryptedPath::Esp,
-    });
+    if netstate::has_esp() {
+        wait_for(EncryptedPath::Kernel);
+    } else {
+        lab::skip_part("this kernel has no ESP: only ESP in user space was checked");
+        wait_for(EncryptedPath::Esp);
+    }
 
     // Neither a restart nor a new key costs a packet.
     let monitor = PingMonitor::start(h1, "c1", &a2);

@@ -7,7 +7,7 @@ use lab::Host;
 use crate::common::container::{address, can_ping_without_daemon, pid};
 use crate::common::error_table::error_text;
 use crate::common::swarm::{node_id, node_states, run_overlay_pair, swarm_init, swarm_join};
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 /// Starts the daemon of a host whose clock is ahead by `offset` (`+3h`).
 fn start_in_future(host: &Host, offset: &str) {
@@ -28,7 +28,7 @@ fn swarm_error(host: &Host) -> String {
 
 #[test]
 fn node_with_an_expired_certificate_comes_back_once_it_is_approved() {
-    if is_docker() {
+    if skip_on_docker("Docker cannot renew an expired certificate") {
         return;
     }
     let lab = TestLab::new(&[3]);

@@ -5,7 +5,7 @@ use lab::{Host, StoreServer};
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{address, can_ping, resolve, run};
 use crate::common::many_containers::start_and_remove_many;
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 
 /// The store's server and the flags with which daemons use it.
 pub struct Store {
@@ -67,7 +67,7 @@ fn names_gone(host: &Host, from: &str, name: &str) {
 /// Hosts come, fail and return, and so does the store.
 #[test]
 fn etcd() {
-    if is_docker() {
+    if skip_on_docker("Pontoon's layout of the store is not Docker's") {
         return;
     }
     let mut lab = TestLab::without_daemons(&[2, 1]);
@@ -175,12 +175,12 @@ fn remove_all(hosts: &[&Host]) {
 /// The same daemons move from one store to the other.
 #[test]
 fn consul_and_zookeeper() {
-    if is_docker() {
+    if skip_on_docker("Pontoon's layout of the store is not Docker's") {
         return;
     }
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
-    for kind in [StoreServer::Consul, StoreServer::ZooKeeper] {
+    for kind in StoreServer::installed(&[StoreServer::Consul, StoreServer::ZooKeeper]) {
         let mut store = Store::new(kind, &h1);
         store.start_daemon(&h1);
         store.start_daemon(&h2);

@@ -1,7 +1,7 @@
 //! Packets of overlay networks pass by bridge and VXLAN device.
 
 use crate::common::container::{address, can_ping, pid, run};
-use crate::common::{Shell as _, TestLab, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
 
 const PONTOON: &str = env!("CARGO_BIN_EXE_pontoon");
@@ -18,7 +18,7 @@ fn through_devices(host: &Host) -> u64 {
 
 #[test]
 fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
-    if is_docker() {
+    if skip_on_docker("Docker has no fast path") {
         return;
     }
     let lab = TestLab::swarm(&[1, 1]);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::common::container::{address, run};
 use crate::common::swarm::{CREATE_SERVICE, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
 /// The range is outside `--ip-range`, from which all others get their addresses.
 const CREATE_NETWORK: &str = "docker network create -d overlay --attachable --subnet 10.99.7.0/24 --ip-range 10.99.7.128/25 att";
 
 #[test]
 fn task_keeps_its_address_when_its_node_is_cut_off_and_when_it_returns() {
-    if is_docker() {
+    if skip_on_docker("Docker has no fixed addresses for tasks") {
         return;
     }
     let mut lab = TestLab::swarm(&[2, 1]);
@@ -61,7 +61,7 @@ fn task_keeps_its_address_when_its_node_is_cut_off_and_when_it_returns() {
 
 #[test]
 fn each_replica_of_a_stack_has_its_own_address_through_updates() {
-    if is_docker() {
+    if skip_on_docker("Docker has no fixed addresses for tasks") {
         return;
     }
     let lab = TestLab::swarm(&[2]);

@@ -7,12 +7,12 @@ use crate::common::container::{address, can_ping_without_daemon, pid, run};
 use crate::common::swarm::{
     change_address, create_overlay, node_id, node_states, swarm_init, swarm_join_by_route,
 };
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use lab::Host;
 
 #[test]
 fn containers_reach_each_other_again_soon_after_a_node_s_address_has_changed() {
-    if is_docker() {
+    if skip_on_docker("Docker's nodes do not follow a change of their address") {
         return;
     }
     let lab = TestLab::new(&[2, 1]);
@@ -50,7 +50,7 @@ fn containers_reach_each_other_again_soon_after_a_node_s_address_has_changed() {
 
 #[test]
 fn managers_are_found_at_their_new_addresses() {
-    if is_docker() {
+    if skip_on_docker("Docker's nodes do not follow a change of their address") {
         return;
     }
     let lab = TestLab::new(&[3]);

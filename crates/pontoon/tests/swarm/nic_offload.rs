@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use crate::common::container::{address, run};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
 
 /// Matches VXLAN packets. A rule that named their port would suspend the fast path, which a real card does not.
@@ -85,7 +85,7 @@ fn lab_with_offload(offload: &str) -> (TestLab, [Host; 2], String) {
 
 #[test]
 fn broken_checksum_offload_is_detected_and_switched_off() {
-    if is_docker() {
+    if skip_on_docker("Docker does not detect broken NIC offload") {
         return;
     }
     let (lab, [h1, h2], peer) = lab_with_offload(CHECKSUMS);
@@ -134,7 +134,7 @@ fn broken_checksum_offload_is_detected_and_switched_off() {
 
 #[test]
 fn node_that_drops_udp_does_not_change_checksum_offload() {
-    if is_docker() {
+    if skip_on_docker("Docker does not detect broken NIC offload") {
         return;
     }
     let lab = TestLab::swarm(&[2]);
@@ -156,7 +156,7 @@ fn node_that_drops_udp_does_not_change_checksum_offload() {
 
 #[test]
 fn broken_segmentation_offload_is_detected_and_switched_off() {
-    if is_docker() {
+    if skip_on_docker("Docker does not detect broken NIC offload") {
         return;
     }
     let (lab, [h1, h2], peer) = lab_with_offload(SEGMENTATION);

@@ -8,7 +8,9 @@ use crate::common::error_table::{assert_errors, row};
 use crate::common::mixed_swarm::Engine::{Docker, Pontoon};
 use crate::common::mixed_swarm::{TIMEOUT, swarm, wait_for_service};
 use crate::common::swarm::{CREATE_SERVICE, network_names, node_id, task_on};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, skip_part_on_docker, start_daemon, wait_until,
+};
 use lab::Host;
 
 /// Creates the config-only network `lan-part`: a range of addresses on the lab's first segment.
@@ -51,6 +53,7 @@ fn ipvlan_connects_services_of_all_nodes_or_reports_why_not() {
         assert_services_share_segment("ipvlan", &nodes);
         return lab.assert_clean();
     }
+    lab::skip("this kernel has no ipvlan: only the error was checked");
     // Managers do not know other nodes' kernels: a task reports the error when its node creates the network.
     nodes.iter().for_each(create_config_network);
     h1.ok("docker network create -d ipvlan --scope swarm --config-from lan-part lan");
@@ -61,7 +64,7 @@ fn ipvlan_connects_services_of_all_nodes_or_reports_why_not() {
         "this kernel has no ipvlan devices: load the module ipvlan or use a kernel built with it";
     let errors = "docker service ps --no-trunc --format '{{.Error}}' web";
     wait_until(TIMEOUT, refusal, || {
-        is_docker() || h1.ok(errors).contains(refusal)
+        skip_part_on_docker() || h1.ok(errors).contains(refusal)
     });
     lab.assert_clean();
 }
@@ -158,7 +161,7 @@ fn swarm_scoped_bridge_exists_on_each_node() {
         let task = task_on(node, "web");
         run(node, "c1", "--network inner");
         let own = address(node, &task, "inner");
-        if !is_docker() {
+        if !skip_part_on_docker() {
             // In 20.10 services resolve only on networks that connect nodes.
             eventually_eq(TIMEOUT, [own].into(), || resolve(node, "c1", "web"));
         }
@@ -175,7 +178,7 @@ fn swarm_scoped_bridge_exists_on_each_node() {
         node.ok("docker rm -f c1");
     }
     // A restarted daemon keeps the network and its addresses.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let task = task_on(&h2, "web");
         let own = address(&h2, &task, "inner");
         h2.kill_daemon().unwrap();
@@ -213,7 +216,7 @@ fn invalid_node_local_networks_are_refused() {
         )],
     );
     // Docker creates all of these networks except the second, and ignores their settings.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let shared = "the nodes of a swarm share the addresses of a macvlan network: give each node its part by a network made there with --config-only, and name that with --config-from";
         assert_errors(
             &h1,

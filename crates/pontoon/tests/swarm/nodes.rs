@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::common::container::{can_ping, can_ping_with_size, run};
 use crate::common::swarm::{CREATE_SERVICE, network_names, node_id, node_states, remove_network};
 use crate::common::{
-    Differences, Shell as _, TestLab, eventually_eq, is_docker, swarm_init, wait_until,
+    Differences, Shell as _, TestLab, eventually_eq, skip_part_on_docker, swarm_init, wait_until,
 };
 
 #[test]
@@ -182,7 +182,7 @@ fn manager_behind_nat_is_reached_by_its_public_address() {
         can_ping(&h1, "c1", "c2") && can_ping(&h2, "c2", "c1")
     });
     assert!(can_ping_with_size(&h1, "c1", "c2", 1400) && can_ping_with_size(&h2, "c2", "c1", 1400));
-    if !is_docker() {
+    if !skip_part_on_docker() {
         let own = "docker node inspect -f '{{.Status.Addr}} {{.ManagerStatus.Addr}}' self";
         assert_eq!(h1.ok(own), format!("{public} {public}:2377"));
         h1.restart_daemon().unwrap();

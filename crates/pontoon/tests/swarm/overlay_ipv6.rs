@@ -9,7 +9,8 @@ use crate::common::error_table::{assert_errors, row};
 use crate::common::http_service::{HOSTNAME_SERVER, responders, send_requests};
 use crate::common::swarm::{CREATE_SERVICE, task_on, virtual_ips, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, is_docker, start_daemon, wait_until,
+    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, skip_on_docker, start_daemon,
+    wait_until,
 };
 use lab::Host;
 
@@ -41,8 +42,7 @@ fn neighbour_solicitations(host: &Host, pid: &str) -> String {
 
 #[test]
 fn containers_on_all_hosts_reach_each_other_by_ipv6() {
-    // Docker assigns IPv6 addresses, but does not announce them to other nodes.
-    if is_docker() {
+    if skip_on_docker("Docker assigns IPv6 addresses, but does not announce them to other nodes") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -118,7 +118,7 @@ fn containers_on_all_hosts_reach_each_other_by_ipv6() {
 
 #[test]
 fn service_has_a_virtual_ip_for_ipv4_and_ipv6() {
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -175,7 +175,7 @@ fn service_has_a_virtual_ip_for_ipv4_and_ipv6() {
 
 #[test]
 fn swarm_works_between_hosts_with_ipv6_addresses() {
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
     }
     let lab = TestLab::new(&[2]);
@@ -229,7 +229,7 @@ fn swarm_works_between_hosts_with_ipv6_addresses() {
 /// `--advertise-addr` and `--data-path-addr` are of different address families.
 #[test]
 fn data_path_can_use_another_address_family_than_the_managers() {
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
     }
     let lab = TestLab::new(&[2]);

@@ -10,13 +10,13 @@ use crate::common::dns_server::dig_status;
 use crate::common::error_table::{assert_errors, row};
 use crate::common::http_service::{HOSTNAME_SERVER, responders};
 use crate::common::swarm::{CREATE_SERVICE, task_on, virtual_ips, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 use crate::overlay_ipv6::wait_for_ipv6_connectivity;
 use lab::Host;
 
 #[test]
 fn ipv6_only_overlay_connects_containers_and_services() {
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);
@@ -142,7 +142,7 @@ fn ipv6_only_overlay_connects_containers_and_services() {
 
 #[test]
 fn overlay_with_several_subnets_of_each_family() {
-    if is_docker() {
+    if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
     }
     let lab = TestLab::swarm(&[2, 1]);

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use crate::common::container::{address, can_ping, can_ping_with_size, resolve, run};
 use crate::common::swarm::{network_names, remove_network};
 use crate::common::{
-    Differences, Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until,
+    Differences, Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, start_daemon,
+    wait_until,
 };
 use lab::Host;
 
@@ -150,8 +151,7 @@ fn containers_on_an_attachable_overlay_reach_each_other_across_hosts() {
 
 #[test]
 fn network_name_takes_precedence_over_an_id_prefix() {
-    // Docker attaches the container to the local network instead.
-    if is_docker() {
+    if skip_on_docker("Docker attaches the container to the local network instead") {
         return;
     }
     let lab = TestLab::swarm(&[2]);

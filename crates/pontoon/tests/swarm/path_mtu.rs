@@ -2,7 +2,7 @@
 
 use crate::common::container::{address, address_v6, pid, run};
 use crate::common::swarm::{CREATE_SERVICE, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
 
 /// Length of the headers of an echo request, for IPv4 and IPv6.
@@ -30,7 +30,7 @@ fn echo(from: &Host, pid: &str, to: &str, size: u32) -> String {
 
 #[test]
 fn large_packets_between_containers_are_not_lost() {
-    if is_docker() {
+    if skip_on_docker("Docker does not probe the path MTU") {
         return;
     }
     let mut lab = TestLab::swarm(&[2, 1]);
@@ -125,7 +125,7 @@ fn large_packets_between_containers_are_not_lost() {
 
 #[test]
 fn senders_on_encrypted_networks_learn_the_path_mtu() {
-    if is_docker() {
+    if skip_on_docker("Docker does not probe the path MTU") {
         return;
     }
     let mut lab = TestLab::swarm(&[1, 1]);
@@ -160,7 +160,7 @@ fn senders_on_encrypted_networks_learn_the_path_mtu() {
 /// The paths from the client to the node and from the node to the task have a small MTU.
 #[test]
 fn large_packets_through_the_routing_mesh_are_not_lost() {
-    if is_docker() {
+    if skip_on_docker("Docker does not probe the path MTU") {
         return;
     }
     let mut lab = TestLab::swarm(&[2, 1]);

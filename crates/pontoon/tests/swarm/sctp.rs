@@ -6,7 +6,7 @@ use crate::common::background::Background;
 use crate::common::container::{address, pid, resolve, run};
 use crate::common::http_service::{Answers, set_of};
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, is_docker, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 use lab::Host;
 
 const PORT: u16 = 9000;
@@ -20,7 +20,7 @@ fn kernel_has_sctp() -> bool {
         .status();
     let has = has.unwrap().success();
     if !has {
-        println!("skipped: this kernel has no SCTP sockets");
+        lab::skip("this kernel has no SCTP sockets");
     }
     has
 }
@@ -66,8 +66,7 @@ fn send_messages(
 
 #[test]
 fn sctp_published_port_of_a_container() {
-    if !kernel_has_sctp() || is_docker() {
-        // Docker publishes SCTP ports, but hides the client's address.
+    if !kernel_has_sctp() || skip_on_docker("Docker hides the client's address") {
         return;
     }
     let lab = TestLab::new(&[2]);
@@ -114,7 +113,7 @@ fn lab_with_service(options: &str) -> (TestLab, Vec<Background>) {
 
 #[test]
 fn sctp_to_a_services_virtual_ip() {
-    if !kernel_has_sctp() || is_docker() {
+    if !kernel_has_sctp() || skip_on_docker("the test expects Pontoon's load balancer") {
         return;
     }
     let (lab, servers) = lab_with_service("");
@@ -144,7 +143,7 @@ fn sctp_to_a_services_virtual_ip() {
 
 #[test]
 fn sctp_through_the_routing_mesh() {
-    if !kernel_has_sctp() || is_docker() {
+    if !kernel_has_sctp() || skip_on_docker("the test expects Pontoon's load balancer") {
         return;
     }
     let (lab, servers) = lab_with_service(&format!(

@@ -1,12 +1,11 @@
 //! What is secret in a swarm is on no disk in the clear, and only root can read the files with keys.
 
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, is_docker};
+use crate::common::{Shell as _, TestLab, skip_on_docker};
 
 #[test]
 fn secrets_are_on_no_disk_in_the_clear() {
-    // Docker keeps its managers' log in another place.
-    if is_docker() {
+    if skip_on_docker("Docker keeps its managers' log in another place") {
         return;
     }
     let lab = TestLab::swarm(&[2]);

@@ -1,7 +1,10 @@
 //! Options of `docker service create`, as the task's container sees them.
 
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Differences, Shell as _, TestLab, eventually_eq, is_docker, swarm_init};
+use crate::common::{
+    Differences, Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker,
+    skip_part_on_docker, swarm_init,
+};
 
 #[test]
 fn options_reach_the_container() {
@@ -82,7 +85,7 @@ fn options_reach_the_container() {
     }
     let volume = "docker volume inspect -f '{{.Labels.x}}' v-1";
     differences.compare(volume, "y", &h1.ok(volume));
-    if !is_docker() {
+    if !skip_part_on_docker() {
         differences.compare_json(
             &container,
             [
@@ -138,7 +141,7 @@ fn windows_options_are_refused_by_the_task() {
 /// The CLI only reserves a number of a kind. With Docker's managers, a resource reserved by name never finds a node.
 #[test]
 fn resources_are_reserved_by_name() {
-    if is_docker() {
+    if skip_on_docker("with Docker's managers, a resource reserved by name never finds a node") {
         return;
     }
     let flags = [

@@ -6,7 +6,7 @@ use crate::common::background::Background;
 use crate::common::container::{can_ping, pid, resolve, run};
 use crate::common::http_service::{HOSTNAME_SERVER, responders};
 use crate::common::swarm::{CREATE_SERVICE, task_on, update_state, virtual_ips, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
 
 /// The service's virtual IP on the network `app`.
@@ -39,8 +39,7 @@ fn lab_with_service() -> TestLab {
 
 #[test]
 fn virtual_ip_reaches_all_tasks_from_every_host() {
-    // Docker's load balancer needs IPVS, which this kernel does not have.
-    if is_docker() {
+    if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;
     }
     let lab = lab_with_service();
@@ -83,7 +82,7 @@ fn virtual_ip_reaches_all_tasks_from_every_host() {
 
 #[test]
 fn no_connection_fails_during_scaling_and_updates() {
-    if is_docker() {
+    if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;
     }
     let lab = lab_with_service();
@@ -131,7 +130,7 @@ fn no_connection_fails_during_scaling_and_updates() {
 
 #[test]
 fn balance_labels_choose_tasks() {
-    if is_docker() {
+    if skip_on_docker("Docker has no labels for load balancing") {
         return;
     }
     let lab = lab_with_service();
@@ -186,7 +185,7 @@ fn balance_labels_choose_tasks() {
 
 #[test]
 fn virtual_ip_works_while_the_daemon_is_down() {
-    if is_docker() {
+    if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;
     }
     let lab = lab_with_service();

@@ -6,7 +6,9 @@ use crate::common::container::{address, can_ping, resolve};
 use crate::common::swarm::{
     CREATE_SERVICE, network_names, node_id, replicas, task_on, update_state, wait_for_replicas,
 };
-use crate::common::{Differences, Shell as _, TestLab, eventually_eq, is_docker, wait_until};
+use crate::common::{
+    Differences, Shell as _, TestLab, eventually_eq, skip_part_on_docker, wait_until,
+};
 use lab::Host;
 
 #[test]
@@ -180,7 +182,7 @@ fn placement_constraints_container_options_and_logs() {
     ));
     h1.ok(&format!("{CREATE_SERVICE} --name says --hostname its-name -w /tmp --user nobody -l a=b --container-label c=d --restart-condition none \
                     busybox sh -c 'hostname; pwd; id -un; echo done'"));
-    if !is_docker() {
+    if !skip_part_on_docker() {
         // `logs -f` of a task ends with the task; in Docker it does not.
         let task = h1.ok("docker service ps -q says");
         let followed = format!("timeout 30 docker service logs --raw -f {task}");

@@ -2,7 +2,8 @@
 
 use crate::common::swarm::task_on;
 use crate::common::{
-    Shell as _, TestLab, connect, eventually_eq, is_docker, swarm_init, swarm_join, wait_until,
+    Shell as _, TestLab, connect, eventually_eq, skip_part_on_docker, swarm_init, swarm_join,
+    wait_until,
 };
 use lab::Host;
 
@@ -53,7 +54,7 @@ fn stacks_deploy_update_and_remove() {
     assert_eq!(h1.ok(info), "1");
 
     // Docker's routing mesh needs IPVS, which this kernel does not have.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         for (port, expected) in [
             (5000, "redis"),
             (5001, "db"),
@@ -100,7 +101,7 @@ fn stacks_deploy_update_and_remove() {
     );
 
     // Docker fails here: it uses the old networks, which are being removed.
-    if !is_docker() {
+    if !skip_part_on_docker() {
         h1.ok(&format!(
             "docker stack rm voting && {}",
             deploy_command("voting")

@@ -5,7 +5,7 @@ use lab::{Host, StoreServer};
 use crate::common::etcd::Etcd;
 use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join_as, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, is_docker, start_daemon, swarm_init, wait_until,
+    Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, swarm_init, wait_until,
 };
 use crate::external_store::Store;
 
@@ -36,7 +36,7 @@ fn refusal(host: &Host, line: &str) -> String {
 
 #[test]
 fn managers_need_nothing_but_etcd() {
-    if is_docker() {
+    if skip_on_docker("Docker's managers have no external store") {
         return;
     }
     let lab = TestLab::without_daemons(&[3]);
@@ -132,12 +132,12 @@ fn managers_need_nothing_but_etcd() {
 
 #[test]
 fn consul_and_zookeeper() {
-    if is_docker() {
+    if skip_on_docker("Docker's managers have no external store") {
         return;
     }
     let lab = TestLab::without_daemons(&[3]);
     let [h1, h2, h3] = lab.hosts();
-    for kind in [StoreServer::Consul, StoreServer::ZooKeeper] {
+    for kind in StoreServer::installed(&[StoreServer::Consul, StoreServer::ZooKeeper]) {
         let store = Store::new(kind, &h3);
         let flag = format!("--swarm-store={}", store.location());
         for host in [&h1, &h2] {

@@ -6,7 +6,7 @@ use lab::Host;
 
 use super::encryption_failures::{capture, packets, send, vxlan_packet};
 use crate::common::container::{can_ping, pid, run};
-use crate::common::{Shell as _, TestLab, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, wait_until};
 
 /// Fields of a [`vxlan_packet`].
 const VNI: Range<usize> = 4..7;
@@ -22,7 +22,7 @@ fn with(packet: &[u8], field: Range<usize>, value: &[u8]) -> Vec<u8> {
 
 #[test]
 fn strangers_and_spoofed_macs_do_not_reach_containers() {
-    if is_docker() {
+    if skip_on_docker("Docker does not check who sends VXLAN packets") {
         return;
     }
     let lab = TestLab::swarm(&[3]);
@@ -83,7 +83,7 @@ fn strangers_and_spoofed_macs_do_not_reach_containers() {
 
 #[test]
 fn container_cannot_send_with_the_mac_of_another() {
-    if is_docker() {
+    if skip_on_docker("Docker does not check who sends VXLAN packets") {
         return;
     }
     let lab = TestLab::swarm(&[2]);
