@@ -1,16 +1,16 @@
 //! Chooses addresses for containers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cnm::{SharedNetwork, Subnet};
 use engine_types::network::IPAMConfig;
 use engine_types::{Error, Result};
+use ipam::Addresses;
 use ipnet::IpNet;
 use kv::Expected;
 use peers::LocalEndpoints;
 
-use crate::catalog::free_addresses;
 use crate::errors;
 use crate::reservations::{Reservations, is_abandoned, key, used_places};
 
@@ -179,6 +179,16 @@ impl Reservations {
         }
         Ok(None)
     }
+}
+
+/// The addresses of a subnet that containers may get, as far as the network's settings say.
+fn free_addresses(subnet: IpNet, config: &IPAMConfig) -> Addresses {
+    let mut addresses = Addresses::new(subnet, config.ip_range.parse().ok());
+    let reserved = config.auxiliary_addresses.iter().flat_map(BTreeMap::values);
+    for address in reserved.filter_map(|text| text.parse::<IpAddr>().ok()) {
+        let _ = addresses.claim(address);
+    }
+    addresses
 }
 
 fn with_prefix(address: IpAddr, subnet: &Subnet) -> Result<IpNet> {

@@ -82,7 +82,8 @@ impl ControlPlane for StoreControlPlane {
     async fn create(&self, name: &str, options: CreateOptions) -> Result<String> {
         self.check_registered().await?;
         let id = id::random()?;
-        let add = |catalog: &mut Catalog| catalog.add(&id, name, &options);
+        let avoid = self.0.networks.excluded_subnets();
+        let add = |catalog: &mut Catalog| catalog.add(&id, name, &options, avoid);
         let (version, catalog) = Catalog::update(&*self.0.store, add).await?;
         self.0.set_catalog(version, catalog, false);
         Ok(id)

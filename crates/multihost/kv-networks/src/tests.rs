@@ -319,12 +319,14 @@ fn networks_get_subnets_and_vnis_of_their_own() {
         }),
         ..CreateOptions::default()
     };
-    catalog.add("1", "one", &CreateOptions::default()).unwrap();
     catalog
-        .add("2", "two", &with_subnet("10.0.1.0/24", true))
+        .add("1", "one", &CreateOptions::default(), &[])
         .unwrap();
     catalog
-        .add("3", "three", &CreateOptions::default())
+        .add("2", "two", &with_subnet("10.0.1.0/24", true), &[])
+        .unwrap();
+    catalog
+        .add("3", "three", &CreateOptions::default(), &[])
         .unwrap();
     let subnets = |id: &str| {
         let subnets = catalog.0[id].subnets.iter();
@@ -335,12 +337,12 @@ fn networks_get_subnets_and_vnis_of_their_own() {
     assert_eq!(subnets("2")[0], "10.0.1.0/24 10.0.1.1 4097");
     assert!(subnets("2")[1].ends_with("::1 0"), "{:?}", subnets("2"));
     assert_eq!(subnets("3"), ["10.0.2.0/24 10.0.2.1 4098"]);
-    let again = catalog.add("4", "one", &CreateOptions::default());
+    let again = catalog.add("4", "one", &CreateOptions::default(), &[]);
     assert_eq!(
         again.unwrap_err().message,
         "network with name one already exists"
     );
-    let overlap = catalog.add("4", "four", &with_subnet("10.0.0.0/16", false));
+    let overlap = catalog.add("4", "four", &with_subnet("10.0.0.0/16", false), &[]);
     assert_eq!(
         overlap.unwrap_err().message,
         "Pool overlaps with other one on this address space"
@@ -349,9 +351,23 @@ fn networks_get_subnets_and_vnis_of_their_own() {
         options: Some([("encrypted".into(), String::new())].into()),
         ..CreateOptions::default()
     };
-    let refused = catalog.add("4", "four", &encrypted).unwrap_err();
+    let refused = catalog.add("4", "four", &encrypted, &[]).unwrap_err();
     assert!(refused.message.contains("cannot be encrypted"), "{refused}");
     assert_eq!(catalog.0.len(), 3);
+}
+
+#[test]
+fn stores_do_not_share_an_ipv6_prefix() {
+    let options = CreateOptions {
+        enable_ipv6: Some(true),
+        ..CreateOptions::default()
+    };
+    let [one, other] = ["1", "2"].map(|id| {
+        let mut catalog = Catalog::default();
+        catalog.add(id, "first", &options, &[]).unwrap();
+        catalog.0[id].subnets[1].subnet
+    });
+    assert_ne!(one, other);
 }
 
 #[tokio::test]
@@ -366,7 +382,7 @@ async fn list_of_networks_keeps_the_fields_of_newer_hosts_and_refuses_their_form
     };
     let add = |id| {
         Catalog::update(&store, move |list| {
-            list.add(id, id, &CreateOptions::default())
+            list.add(id, id, &CreateOptions::default(), &[])
         })
     };
     put(&newer).await;

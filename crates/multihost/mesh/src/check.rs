@@ -2,12 +2,12 @@
 //! files and devices here.
 
 use anyhow::{Result, ensure};
+use ipam::vxlan::VNIS;
 
 use crate::records::{Network, Records};
 
 /// No host changes a record so often.
 const MAX_COUNT: u64 = 1 << 48;
-const MAX_VNI: u32 = (1 << 24) - 1;
 
 /// Fails if the records cannot be merged with `known`.
 pub fn check(news: &Records, known: &Records) -> Result<()> {
@@ -22,7 +22,7 @@ pub fn check(news: &Records, known: &Records) -> Result<()> {
         let is_usable = is_name(&network.name)
             && record.rings.len() == network.subnets.len()
             && record.rings.iter().all(|ring| ring.transfers() < MAX_COUNT)
-            && network.subnets.iter().all(|subnet| subnet.vni <= MAX_VNI);
+            && network.subnets.iter().all(|s| s.vni <= *VNIS.end());
         ensure!(is_usable, "unusable record of network {id}");
         let known = known.networks.get(id).filter(|known| !known.removed);
         let is_same = |known: &Network| known.network.subnets == network.subnets;

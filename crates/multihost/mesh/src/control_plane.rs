@@ -94,7 +94,6 @@ impl ControlPlane for MeshControlPlane {
         let networks = records.live_networks().map(|(id, record)| {
             let mut shown = record.network.inspect(Scope::Global);
             shown.name = records.network_name(id);
-            shown.ipam.config = Some(record.network.ipam.clone());
             shown
         });
         Ok(networks.collect())

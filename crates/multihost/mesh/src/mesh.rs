@@ -10,7 +10,6 @@ use cnm::ControlPlane;
 use cnm::model::Scope;
 use engine_types::Error;
 use engine_types::pontoon::{MeshHost, MeshHostState};
-use ipnet::IpNet;
 use netstate::NetState;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -35,8 +34,6 @@ pub struct Config {
     /// Keeps the packet keys while the daemon restarts. It belongs on a file system in memory.
     pub key_file: PathBuf,
     pub host_name: String,
-    /// Subnets that new networks must not overlap.
-    pub excluded: Vec<IpNet>,
     pub tunnel: tunnel::Supervisor,
 }
 
@@ -79,7 +76,7 @@ impl Mesh {
         let (sender, running) = watch::channel(None);
         let plane = MeshControlPlane {
             running: running.clone(),
-            excluded: config.excluded,
+            excluded: around.networks.excluded_subnets().to_vec(),
         };
         let plane: Arc<dyn ControlPlane> = Arc::new(plane);
         around

@@ -73,7 +73,7 @@ pub struct SharedNetwork {
     pub subnets: Vec<Subnet>,
     /// If each node creates the network itself: the local network whose settings it uses.
     pub config_from: String,
-    /// If each node creates the network itself: the subnets that the user chose.
+    /// The settings of each subnet, with its range and auxiliary addresses.
     pub ipam: Vec<IPAMConfig>,
     /// UDP port of the data path.
     pub vxlan_port: u16,

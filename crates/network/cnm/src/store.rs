@@ -175,7 +175,7 @@ fn remove_vxlan_ids(network: &mut Value) {
     let pools = network["pools"].as_array();
     let has_ids = pools.is_some_and(|pools| pools.iter().any(|pool| pool["vni"].is_u64()));
     if has_ids && let Some(options) = network["options"].as_object_mut() {
-        options.remove("com.docker.network.driver.overlay.vxlanid_list");
+        options.remove(ipam::vxlan::IDS_OPTION);
     }
 }
 

@@ -1,9 +1,10 @@
 //! Driver options (`-o`): their names, and values parsed as Docker parses them.
 
 use cnm::model::Network;
+use cnm::model::option::ENCRYPTED;
+pub use cnm::model::option::{ENABLE_IPV4, ENABLE_IPV6, MTU, MULTICAST};
 use engine_types::{Error, Result};
 
-pub const MTU: &str = "com.docker.network.driver.mtu";
 pub const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 pub const ENABLE_ICC: &str = "com.docker.network.bridge.enable_icc";
 pub const ENABLE_MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
@@ -16,14 +17,10 @@ pub const TRUSTED: &str = "com.docker.network.bridge.trusted_host_interfaces";
 pub const HOST_IPV4: &str = "com.docker.network.host_ipv4";
 pub const HOST_IPV6: &str = "com.docker.network.host_ipv6";
 pub const IFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
-pub const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
-pub const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 pub const PARENT: &str = "parent";
 pub const MACVLAN_MODE: &str = "macvlan_mode";
 pub const IPVLAN_MODE: &str = "ipvlan_mode";
 pub const IPVLAN_FLAG: &str = "ipvlan_flag";
-/// Pontoon's own: broadcasts and multicasts reach the containers on all hosts.
-pub const MULTICAST: &str = "pontoon.multicast";
 
 /// The smallest MTU that IPv6 allows (RFC 8200).
 pub const MIN_IPV6_MTU: u32 = 1280;
@@ -51,7 +48,7 @@ pub fn boolean(network: &Network, key: &str, default: bool) -> Result<bool> {
 
 /// Whether packets between hosts are encrypted. As in Docker, the option's value does not matter.
 pub fn is_encrypted(network: &Network) -> bool {
-    network.option("encrypted").is_some()
+    network.option(ENCRYPTED).is_some()
 }
 
 /// The MTU option. `None` if it is absent or 0.

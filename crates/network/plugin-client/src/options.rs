@@ -1,15 +1,13 @@
 //! The `Options` of calls to network drivers, which also contain the published ports. The keys are Docker's.
 
-use cnm::model::SandboxSpec;
-use cnm::model::{Endpoint, Mapping, Network};
+pub use cnm::model::option::{ENABLE_IPV4, ENABLE_IPV6};
+use cnm::model::{Endpoint, Mapping, Network, SandboxSpec};
 use serde_json::{Map, Value, json};
 
 use crate::wire::network::{PortBinding, TransportPort};
 
 pub const GENERIC: &str = "com.docker.network.generic";
 pub const INTERNAL: &str = "com.docker.network.internal";
-pub const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
-pub const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 const EXPOSED: &str = "com.docker.network.endpoint.exposedports";
 pub const PORTMAP: &str = "com.docker.network.portmap";
 

@@ -37,7 +37,6 @@ pub async fn start(
             .nodename()
             .to_string_lossy()
             .into_owned(),
-        excluded: settings.excluded_subnets.clone(),
         tunnel: tunnel::supervise(socket, arguments),
     };
     let mesh = Mesh::start(config, networks.clone(), kernel).await;

@@ -26,4 +26,5 @@ mod mesh_nat;
 mod network_plugins;
 mod pontoon_plugin;
 mod published_ports;
+mod shared_networks;
 mod tunnel;

@@ -1,11 +1,9 @@
 //! Accessors for the stored objects, because almost every field of their protobuf types is optional.
 
+use ipam::vxlan;
 use swarm_wire::pb;
 use swarm_wire::pb::ipam_config::AddressFamily;
 use swarm_wire::prost_types;
-
-/// The driver option with an overlay network's VNIs, one for each subnet.
-pub const VXLAN_IDS: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// `<service>.<slot>.<task>`; tasks of a global service have their node in place of the slot.
 pub fn task_name(task: &pb::Task) -> String {
@@ -18,7 +16,7 @@ pub fn task_name(task: &pb::Task) -> String {
 }
 
 /// Whether this is an IPv6 config. Docker's managers do not store the family, so the subnet is checked, too.
-pub fn is_v6(config: &pb::IpamConfig) -> bool {
+fn is_v6(config: &pb::IpamConfig) -> bool {
     config.subnet.contains(':') || config.family() == AddressFamily::Ipv6
 }
 
@@ -224,7 +222,10 @@ impl NetworkExt for pb::Network {
             return false;
         };
         let v4 = ipam.configs.iter().filter(|c| !is_v6(c)).count();
-        let vnis = state.options.get(VXLAN_IDS).map_or("", String::as_str);
+        let vnis = state
+            .options
+            .get(vxlan::IDS_OPTION)
+            .map_or("", String::as_str);
         !self.is_node_local() && (v4 == 0 || vnis.split(',').count() < v4)
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engine_types::{Error, ErrorKind, Result};
+use ipnet::IpNet;
 use peers::{NameRecord, RemoteEndpoint};
 
 use super::Controller;
@@ -27,6 +28,11 @@ impl Controller {
             Some(plane) => planes.insert(scope, plane),
             None => planes.remove(&scope),
         };
+    }
+
+    /// The subnets that new networks get only if the user chooses them (`--exclude-subnet`).
+    pub fn excluded_subnets(&self) -> &[IpNet] {
+        &self.0.config.excluded
     }
 
     /// Fails if another control plane keeps this host from joining a swarm.
@@ -144,7 +150,13 @@ fn is_current(state: &State, id: &str, managed: Option<&Network>) -> Result<bool
         return Ok(known.is_some());
     };
     state.driver(network)?.validate(network, &[])?;
-    if known.is_some_and(|known| known != network) && state.is_in_use(id) {
+    // The IPAM settings are only shown, and older releases have stored fewer of them.
+    let differs = |known: &Network| {
+        let mut known = known.clone();
+        known.ipam.clone_from(&network.ipam);
+        known != *network
+    };
+    if known.is_some_and(differs) && state.is_in_use(id) {
         return Err(Error::forbidden(format!(
             "network {} cannot change while it has endpoints here",
             network.name

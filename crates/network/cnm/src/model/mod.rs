@@ -13,7 +13,7 @@ pub use attached::{AttachedInterface, HostLink};
 pub(crate) use endpoint::GivenAddresses;
 pub use endpoint::{Endpoint, Joined, StaticRoute};
 pub use mac::{SHORT_V6, endpoint_mac, short_address};
-pub use network::{GATEWAY_BRIDGE, Network, Pool, Scope, is_predefined};
+pub use network::{GATEWAY_BRIDGE, Network, Pool, Scope, is_predefined, option};
 pub use port::{Mapping, Publish};
 pub use sandbox::{INGRESS_SANDBOX, Mode, Sandbox, SandboxSpec};
 pub use service::{IngressPort, Service};

@@ -8,6 +8,16 @@ use serde::{Deserialize, Serialize};
 /// The bridge that gives containers of overlay networks a default route, and connects the host's ports to the routing mesh.
 pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
+/// Names of the driver options (`-o`) that are read outside of the drivers as well.
+pub mod option {
+    pub const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
+    pub const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
+    pub const ENCRYPTED: &str = "encrypted";
+    pub const MTU: &str = "com.docker.network.driver.mtu";
+    /// Pontoon's own: broadcasts and multicasts reach the containers on all hosts.
+    pub const MULTICAST: &str = "pontoon.multicast";
+}
+
 /// How far a network reaches, as `docker network ls` shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -6,14 +6,13 @@ use engine_types::network::{
     ConfigReference, EndpointResource, IPAM, IPAMConfig, Inspect, ServiceInfo, Task,
 };
 use engine_types::{ErrorKind, Result, Time, reference};
+use ipam::vxlan;
 use ipnet::IpNet;
 use peers::NameRecord;
 
 use crate::context::Context;
 use crate::model::{Endpoint, Network, Pool, Sandbox, Scope};
 use crate::state::{State, unresolved};
-
-pub(crate) const VXLAN_IDS: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// Finds a network of this host or of a control plane, in any scope or in one. Full ids and names take precedence over
 /// beginnings of ids.
@@ -87,10 +86,9 @@ fn is_placeholder(network: &Inspect) -> bool {
 
 pub(crate) fn inspect(network: &Network) -> Inspect {
     let mut options = network.options.clone();
-    let vnis = network.pools.iter().filter_map(|pool| pool.vni);
-    let vnis: Vec<String> = vnis.map(|vni| vni.to_string()).collect();
+    let vnis = vxlan::format_ids(network.pools.iter().filter_map(|pool| pool.vni));
     if !vnis.is_empty() {
-        options.insert(VXLAN_IDS.into(), vnis.join(","));
+        options.insert(vxlan::IDS_OPTION.into(), vnis);
     }
     Inspect {
         name: network.name.clone(),

@@ -6,11 +6,10 @@ use engine_types::network::{CreateOptions, IPAM};
 use engine_types::{Error, Result, Time};
 
 use super::filter::parse_bool;
+use crate::model::option::{ENABLE_IPV4, ENABLE_IPV6};
 use crate::model::{Network, Scope};
 use crate::state::State;
 
-const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
-const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 const CONFIG_ONLY_FIELDS: &str = "configuration network can only contain network specific fields. Network operator fields like [ ingress | internal | attachable | scope ] are not supported.";
 
 pub(crate) fn name_in_use(name: &str) -> Error {

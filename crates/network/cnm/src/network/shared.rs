@@ -1,23 +1,94 @@
-//! Converts a control plane's description of a network to this host's model.
+//! Shared networks: from a request to a control plane's description, and from that to this host's
+//! model.
 
 use std::collections::BTreeMap;
 
 use engine_types::network::{ConfigReference, CreateOptions, IPAM, IPAMConfig, Inspect};
+use engine_types::{Error, Result, Time};
+use ipam::{Policy, Request, SubnetRequest, Taken, plan_network, vxlan};
 
-use super::inspect::{VXLAN_IDS, inspect};
-use crate::control_plane::SharedNetwork;
+use super::inspect::inspect;
+use crate::control_plane::{SharedNetwork, Subnet};
 use crate::model::{Network, Pool, Scope};
 
 impl SharedNetwork {
+    /// Plans a new network beside the `existing` ones.
+    pub fn plan<'a>(
+        id: &str,
+        name: &str,
+        options: CreateOptions,
+        existing: impl Iterator<Item = &'a Self>,
+        policy: &Policy,
+    ) -> Result<Self> {
+        let mut taken = Taken::default();
+        for subnet in existing.flat_map(|network| &network.subnets) {
+            taken.subnets.push(subnet.subnet);
+            taken.vnis.insert(subnet.vni);
+        }
+        let ipam = options.ipam.unwrap_or_default();
+        let configs = ipam.config.unwrap_or_default();
+        let subnets = configs.iter().map(|config| SubnetRequest {
+            subnet: &config.subnet,
+            range: &config.ip_range,
+            gateway: &config.gateway,
+            reserved: config.auxiliary_addresses.as_ref(),
+        });
+        let request = Request {
+            ipam_driver: &ipam.driver,
+            ipv4: options.enable_ipv4.unwrap_or(true),
+            ipv6: options.enable_ipv6.unwrap_or(false),
+            subnets: subnets.collect(),
+            options: options.options.as_ref(),
+        };
+        let plan = plan_network(&request, &taken, policy).map_err(|error| match error {
+            ipam::Error::Overlap => Error::forbidden(error),
+            _ => Error::invalid(error),
+        })?;
+        let described = plan.subnets.iter().map(|planned| {
+            let subnet = Subnet {
+                subnet: planned.subnet,
+                gateway: Some(planned.gateway),
+                vni: planned.vni.unwrap_or(0),
+            };
+            let config = ipam_config(&subnet, planned.requested.and_then(|n| configs.get(n)));
+            (subnet, config)
+        });
+        let (subnets, ipam) = described.unzip();
+        Ok(Self {
+            id: id.to_owned(),
+            name: name.to_owned(),
+            driver: options.driver,
+            created: Time::now().0,
+            internal: options.internal,
+            attachable: options.attachable,
+            enable_ipv6: request.ipv6,
+            labels: options.labels.unwrap_or_default(),
+            options: options.options.unwrap_or_default(),
+            subnets,
+            ipam,
+            vxlan_port: vxlan::DEFAULT_PORT,
+            ..Self::default()
+        })
+    }
+
     /// The network as `docker network inspect` shows it, for `ControlPlane::list`.
     pub fn inspect(&self, scope: Scope) -> Inspect {
         inspect(&managed_network(self.clone(), scope, false))
     }
 }
 
+/// Completes the user's settings for a subnet, if there are any.
+fn ipam_config(subnet: &Subnet, given: Option<&IPAMConfig>) -> IPAMConfig {
+    IPAMConfig {
+        subnet: subnet.subnet.trunc().to_string(),
+        gateway: subnet.gateway.map(|g| g.to_string()).unwrap_or_default(),
+        ..given.cloned().unwrap_or_default()
+    }
+}
+
 /// A network whose addresses the control plane allocates.
 pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bool) -> Network {
-    let pools = shared.subnets.into_iter().map(|subnet| Pool {
+    let pools = shared.subnets.iter().map(|subnet| Pool {
         subnet: subnet.subnet.trunc(),
         range: None,
         gateway: subnet.gateway,
@@ -27,14 +98,13 @@ pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bo
         id: None,
     });
     let pools: Vec<Pool> = pools.collect();
-    let config = |pool: &Pool| IPAMConfig {
-        subnet: pool.subnet.to_string(),
-        gateway: pool.gateway.map(|g| g.to_string()).unwrap_or_default(),
-        ..IPAMConfig::default()
+    let config = |subnet: &Subnet| {
+        let is_given = |config: &&IPAMConfig| config.subnet.parse() == Ok(subnet.subnet);
+        ipam_config(subnet, shared.ipam.iter().find(is_given))
     };
     let mut options = shared.options;
     // The pools have the VXLAN identifiers.
-    options.remove(VXLAN_IDS);
+    options.remove(vxlan::IDS_OPTION);
     Network {
         id: shared.id,
         name: shared.name,
@@ -51,7 +121,7 @@ pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bo
         ipam: IPAM {
             driver: "default".into(),
             options: None,
-            config: Some(pools.iter().map(config).collect()),
+            config: Some(shared.subnets.iter().map(config).collect()),
         },
         pools,
         vxlan_port: shared.vxlan_port,

@@ -48,13 +48,7 @@ impl ControlPlane for Managers {
             id: id.into(),
             name: name.into(),
             scope: "swarm".into(),
-            options: Some(
-                [(
-                    crate::network::inspect::VXLAN_IDS.to_owned(),
-                    "4097".to_owned(),
-                )]
-                .into(),
-            ),
+            options: Some([(ipam::vxlan::IDS_OPTION.to_owned(), "4097".to_owned())].into()),
             ..Inspect::default()
         };
         let known = [
@@ -117,6 +111,28 @@ pub fn task(ip: &str, service: &str) -> ConnectRequest {
         }),
         ..to_at("o", ip)
     }
+}
+
+/// Release 16a60e5 stored a shared network without its range.
+#[tokio::test]
+async fn an_overlay_in_use_learns_its_ip_range() {
+    let world = World::new().await;
+    let c = &world.controller;
+    let mut network = overlay("o", false);
+    c.add_shared_network(network.clone()).await.unwrap();
+    let a = world.run("a", &[]).await.unwrap();
+    c.connect(&a, task("10.0.9.130", "web")).await.unwrap();
+    network.ipam = vec![engine_types::network::IPAMConfig {
+        subnet: "10.0.9.0/24".into(),
+        ip_range: "10.0.9.128/25".into(),
+        ..Default::default()
+    }];
+    c.add_shared_network(network.clone()).await.unwrap();
+    let shown = c.inspect("o", false, "").await.unwrap();
+    assert_eq!(shown.ipam.config.unwrap()[0].ip_range, "10.0.9.128/25");
+    network.subnets[0].vni += 1;
+    let refused = c.add_shared_network(network).await.err().unwrap();
+    assert!(refused.message.contains("cannot change"), "{refused}");
 }
 
 #[tokio::test]

@@ -13,14 +13,12 @@ use super::{encryption, fast_path, firewall, mtu, service_address};
 use crate::options;
 use crate::rows::{addresses, link, skip_address_detection, sysctl, veth};
 
-/// The port that IANA assigned to VXLAN, like Docker.
-const DEFAULT_VXLAN_PORT: u16 = 4789;
 const MULTICAST: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4));
 
 pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
     let ns = namespace(network);
     let vxlan_port = match network.vxlan_port {
-        0 => DEFAULT_VXLAN_PORT,
+        0 => ipam::vxlan::DEFAULT_PORT,
         port => port,
     };
     let mtu = Some(mtu::inner(network));

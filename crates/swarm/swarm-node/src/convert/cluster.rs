@@ -44,7 +44,7 @@ pub fn cluster_info(cluster: &pb::Cluster) -> swarm::ClusterInfo {
         default_addr_pool: some(&cluster.default_address_pool),
         subnet_size: cluster.subnet_size,
         data_path_port: if cluster.vxlanudp_port == 0 {
-            4789
+            ipam::vxlan::DEFAULT_PORT.into()
         } else {
             cluster.vxlanudp_port
         },

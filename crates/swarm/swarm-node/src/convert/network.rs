@@ -5,13 +5,11 @@ use std::net::IpAddr;
 
 use cnm::{SharedNetwork, Subnet};
 use engine_types::{Error, Result, network, swarm};
+use ipam::vxlan;
 use ipnet::IpNet;
 use swarm_wire::pb;
 
 use super::common::{annotations_json, driver_json, driver_pb, each, meta_json, time_json};
-
-/// Driver option with the VNIs of a network's subnets, comma-separated, in the order of the subnets.
-const VNI_LIST: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// A network as the API shows it inside a task.
 pub(super) fn network_json(n: &pb::Network) -> swarm::Network {
@@ -46,6 +44,15 @@ fn ipam_json(ipam: Option<&pb::IpamOptions>) -> Option<swarm::IPAMOptions> {
     })
 }
 
+fn config_json(config: &pb::IpamConfig) -> network::IPAMConfig {
+    network::IPAMConfig {
+        subnet: config.subnet.clone(),
+        ip_range: config.range.clone(),
+        gateway: config.gateway.clone(),
+        auxiliary_addresses: Some(config.reserved.clone()).filter(|r| !r.is_empty()),
+    }
+}
+
 /// A network as `docker network ls` and `inspect` show it on a manager.
 pub fn inspect_json(n: &pb::Network) -> network::Inspect {
     let spec = n.spec.clone().unwrap_or_default();
@@ -78,17 +85,7 @@ pub fn inspect_json(n: &pb::Network) -> network::Inspect {
                 ipam_driver.name
             },
             options: None,
-            config: Some(
-                ipam.configs
-                    .iter()
-                    .map(|c| network::IPAMConfig {
-                        subnet: c.subnet.clone(),
-                        ip_range: c.range.clone(),
-                        gateway: c.gateway.clone(),
-                        auxiliary_addresses: None,
-                    })
-                    .collect(),
-            ),
+            config: Some(ipam.configs.iter().map(config_json).collect()),
         },
         internal: spec.internal,
         attachable: spec.attachable,
@@ -163,17 +160,11 @@ pub fn swarm_network(n: &pb::Network, vxlan_port: u32) -> Result<SharedNetwork> 
     let annotations = spec.annotations.unwrap_or_default();
     let bad = |what: String| Error::invalid(format!("network {}: {what}", annotations.name));
     let state = n.driver_state.clone().unwrap_or_default();
-    let vnis: Vec<u32> = match state.options.get(VNI_LIST) {
-        Some(list) => list
-            .split(',')
-            .map(|vni| {
-                vni.trim()
-                    .parse()
-                    .map_err(|_| bad(format!("invalid VNI \"{vni}\"")))
-            })
-            .collect::<Result<_>>()?,
-        None => Vec::new(),
-    };
+    let vnis = state
+        .options
+        .get(vxlan::IDS_OPTION)
+        .map_or("", String::as_str);
+    let vnis = vxlan::parse_ids(vnis).map_err(|error| bad(error.to_string()))?;
     let configs = n
         .ipam
         .as_ref()
@@ -218,19 +209,11 @@ pub fn swarm_network(n: &pb::Network, vxlan_port: u32) -> Result<SharedNetwork> 
         options: state.options.into_iter().collect::<BTreeMap<_, _>>(),
         subnets,
         config_from: config_from.unwrap_or_default(),
-        ipam: configs
-            .iter()
-            .map(|c| network::IPAMConfig {
-                subnet: c.subnet.clone(),
-                ip_range: c.range.clone(),
-                gateway: c.gateway.clone(),
-                auxiliary_addresses: Some(c.reserved.clone()).filter(|r| !r.is_empty()),
-            })
-            .collect(),
+        ipam: configs.iter().map(config_json).collect(),
         vxlan_port: u16::try_from(vxlan_port)
             .ok()
             .filter(|p| *p != 0)
-            .unwrap_or(4789),
+            .unwrap_or(vxlan::DEFAULT_PORT),
     })
 }
 
@@ -268,7 +251,7 @@ mod tests {
             }),
             driver_state: Some(pb::Driver {
                 name: "overlay".into(),
-                options: [(VNI_LIST.to_owned(), vnis.to_owned())].into(),
+                options: [(vxlan::IDS_OPTION.to_owned(), vnis.to_owned())].into(),
             }),
             ..Default::default()
         }

@@ -46,7 +46,6 @@ impl Tunnels {
 
 /// UDP port of encrypted packets, the one for ESP in UDP (RFC 3948).
 const PORT: u16 = 4500;
-const DEFAULT_VXLAN_PORT: u16 = 4789;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The swarm's keys for packets between hosts; the first encrypts.
@@ -196,7 +195,7 @@ fn configs(
         netns: Some(tunnel.netns.clone()),
         listen,
         vxlan_port: Some(match tunnel.vxlan_port {
-            0 => DEFAULT_VXLAN_PORT,
+            0 => ipam::vxlan::DEFAULT_PORT,
             port => port,
         }),
         framing,

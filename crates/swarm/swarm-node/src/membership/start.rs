@@ -151,6 +151,7 @@ impl LocalNode {
             listen: addresses.listen,
             advertise: addresses.advertise,
             external: self.config.swarm_store.clone(),
+            excluded: self.networks.excluded_subnets().to_vec(),
         }
     }
 

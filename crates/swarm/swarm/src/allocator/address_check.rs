@@ -32,7 +32,7 @@ pub fn check_addresses(state: &State, spec: &pb::ServiceSpec, own: &str) -> Resu
         ));
     }
     let replicas = usize::try_from(mode.replicas).unwrap_or(usize::MAX);
-    let mut networks = allocate_all(state);
+    let mut networks = allocate_all(state, &[]);
     for Fixed {
         network: id,
         option,

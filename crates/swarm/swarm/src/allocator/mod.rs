@@ -22,6 +22,7 @@ mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use raft_store::{Change, Error, Kind, Object};
 use swarm_wire::pb;
 
@@ -33,7 +34,8 @@ use subnets::{Holder, Networks};
 pub(crate) use address_check::check_addresses;
 pub(crate) use addresses::attachment_addresses;
 pub(crate) use fixed::reserved as reserved_addresses;
-pub(crate) use network_check::check_network;
+pub(crate) use network_check::{check_first_network, check_network};
+pub(crate) use subnets::request as network_request;
 
 #[derive(Default)]
 pub struct Allocator {
@@ -143,14 +145,10 @@ impl Allocator {
     }
 
     fn network_changed(&mut self, network: &pb::Network) {
-        if !network.is_allocated() {
+        if network.is_allocated() {
+            self.networks.reserve(network);
+        } else {
             self.pending.networks.insert(network.id.clone());
-        } else if let Err(reason) = self.networks.allocate(network) {
-            tracing::error!(
-                network = network.id,
-                reason,
-                "failed to reserve the subnets and VNIs of a stored network"
-            );
         }
     }
 
@@ -176,11 +174,12 @@ impl Allocator {
         (self.networks.usage(), self.ports.usage())
     }
 
-    pub fn run(&mut self, pass: &mut Pass) -> Result<(), Error> {
+    /// `avoid`: subnets that new networks do not get by default.
+    pub fn run(&mut self, pass: &mut Pass, avoid: &[IpNet]) -> Result<(), Error> {
         if self.networks.take_released() | self.ports.take_released() {
             self.pending.append(&mut self.failed);
         }
-        self.allocate_networks(pass)?;
+        self.allocate_networks(pass, avoid)?;
         self.allocate_services(pass)?;
         self.allocate_tasks(pass)?;
         self.allocate_nodes(pass)

@@ -1,5 +1,6 @@
 //! Checks whether a requested network could be allocated.
 
+use ipnet::IpNet;
 use raft_store::State;
 use swarm_wire::pb;
 
@@ -7,16 +8,33 @@ use super::subnets::Networks;
 use crate::ext::NetworkExt;
 
 /// Checks before a network is created that it can be allocated in addition to the existing ones.
-pub fn check_network(state: &State, spec: &pb::NetworkSpec) -> Result<(), String> {
+pub fn check_network(
+    state: &State,
+    spec: &pb::NetworkSpec,
+    avoid: &[IpNet],
+) -> Result<(), ipam::Error> {
     let network = pb::Network {
         spec: Some(spec.clone()),
         ..Default::default()
     };
-    allocate_all(state).allocate(&network).map(drop)
+    allocate_all(state, avoid)
+        .allocate(&network, avoid)
+        .map(drop)
+}
+
+/// Checks before a cluster is created that its first network can be allocated.
+pub fn check_first_network(
+    cluster: &pb::Cluster,
+    network: &pb::Network,
+    avoid: &[IpNet],
+) -> Result<(), ipam::Error> {
+    let mut networks = Networks::default();
+    networks.set_pools(cluster);
+    networks.allocate(network, avoid).map(drop)
 }
 
 /// Returns the networks with their subnets and gateways, without any other address.
-pub fn allocate_all(state: &State) -> Networks {
+pub fn allocate_all(state: &State, avoid: &[IpNet]) -> Networks {
     let mut networks = Networks::default();
     for cluster in state.clusters.values() {
         networks.set_pools(cluster);
@@ -24,11 +42,14 @@ pub fn allocate_all(state: &State) -> Networks {
     // Networks that are not allocated yet may have their subnets in the spec.
     let (allocated, pending): (Vec<_>, Vec<_>) =
         state.networks.values().partition(|n| n.is_allocated());
-    for network in allocated.into_iter().chain(pending) {
-        if let Err(reason) = networks.allocate(network) {
+    for network in allocated {
+        networks.reserve(network);
+    }
+    for network in pending {
+        if let Err(reason) = networks.allocate(network, avoid) {
             tracing::debug!(
                 network = network.id,
-                reason,
+                %reason,
                 "ignored a network that cannot be allocated"
             );
         }

@@ -1,5 +1,6 @@
 //! Allocates new networks.
 
+use ipnet::IpNet;
 use raft_store::Error;
 
 use super::Allocator;
@@ -8,7 +9,11 @@ use crate::pass::Pass;
 
 impl Allocator {
     /// Allocates the ingress network first, then the others by age.
-    pub(super) fn allocate_networks(&mut self, pass: &mut Pass) -> Result<(), Error> {
+    pub(super) fn allocate_networks(
+        &mut self,
+        pass: &mut Pass,
+        avoid: &[IpNet],
+    ) -> Result<(), Error> {
         let state = pass.state().clone();
         let pending = std::mem::take(&mut self.pending.networks);
         let mut networks: Vec<_> = pending
@@ -26,10 +31,10 @@ impl Allocator {
             if network.is_allocated() {
                 continue;
             }
-            match self.networks.allocate(network) {
+            match self.networks.allocate(network, avoid) {
                 Ok(allocated) => pass.update(allocated)?,
                 Err(reason) => {
-                    tracing::warn!(network = network.id, reason, "failed to allocate a network");
+                    tracing::warn!(network = network.id, %reason, "failed to allocate a network");
                     self.failed.networks.insert(network.id.clone());
                 }
             }

@@ -16,6 +16,7 @@ mod service_status;
 mod services;
 mod spec;
 
+use ipnet::IpNet;
 use raft_store::{Kind, State, Store, Tx};
 use tonic::Status;
 
@@ -29,18 +30,25 @@ pub struct Control {
     store: Store,
     /// With which an external CA knows this manager.
     own: Option<Live>,
+    excluded: Vec<IpNet>,
 }
 
 impl Control {
     pub fn new(store: Store) -> Self {
-        Self { store, own: None }
+        Self {
+            store,
+            own: None,
+            excluded: Vec::new(),
+        }
     }
 
-    /// Uses external CAs with these credentials.
-    pub(crate) fn with_credentials(self, own: Live) -> Self {
+    /// Uses external CAs with these credentials, and gives no network an `excluded` subnet.
+    pub(crate) fn for_leader(store: Store, own: Live, excluded: Vec<IpNet>) -> Self {
+        let own = Some(own);
         Self {
-            own: Some(own),
-            ..self
+            store,
+            own,
+            excluded,
         }
     }
 

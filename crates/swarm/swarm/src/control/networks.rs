@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use raft_store::{Kind, State};
 use swarm_wire::pb;
 use tonic::Status;
 
 use super::refusal::Refusal;
 use super::{Control, names};
-use crate::allocator::check_network;
-use crate::ext::{NetworkExt, ServiceExt, TaskExt, is_v6};
+use crate::allocator::{check_network, network_request};
+use crate::ext::{NetworkExt, ServiceExt, TaskExt};
 use crate::id::new_id;
 
 const PREDEFINED: &str = "com.docker.swarm.predefined";
@@ -38,7 +37,7 @@ impl Control {
                 ..Default::default()
             };
             tx.create(network)?;
-            check_network(&before, &spec).map_err(cannot_allocate)
+            check_network(&before, &spec, &self.excluded).map_err(cannot_allocate)
         })
         .await?;
         let network = self.view().networks.get(&id).cloned();
@@ -125,10 +124,10 @@ fn check_unused(state: &State, id: &str) -> Result<(), Refusal> {
 }
 
 /// Returns libnetwork's error code for an allocation error.
-fn cannot_allocate(reason: String) -> Refusal {
-    match reason == ipam::Error::Overlap.to_string() {
-        true => Refusal::denied(reason),
-        false => Refusal::invalid(reason),
+fn cannot_allocate(error: ipam::Error) -> Refusal {
+    match error {
+        ipam::Error::Overlap => Refusal::denied(error.to_string()),
+        _ => Refusal::invalid(error.to_string()),
     }
 }
 
@@ -149,28 +148,14 @@ fn check(spec: &pb::NetworkSpec) -> Result<(), Refusal> {
     if let Some(driver) = &spec.driver_config {
         check_driver(&driver.name, spec.ingress)?;
     }
-    let Some(ipam) = &spec.ipam else {
-        return Ok(());
-    };
-    match ipam.driver.as_ref().map(|driver| driver.name.as_str()) {
-        None => {}
-        Some("") => {
-            return Err(Refusal::invalid(
-                "driver name: if driver is specified name is required",
-            ));
-        }
-        Some(name) if name.eq_ignore_ascii_case("default") => {}
-        Some(name) => return Err(Refusal::invalid(format!("plugin {name} not supported"))),
+    let ipam_driver = spec.ipam.as_ref().and_then(|ipam| ipam.driver.as_ref());
+    if ipam_driver.is_some_and(|driver| driver.name.is_empty()) {
+        return Err(Refusal::invalid(
+            "driver name: if driver is specified name is required",
+        ));
     }
-    ipam.configs.iter().try_for_each(check_config)?;
-    let v4 = ipam.configs.iter().find(|c| !is_v6(c));
-    match v4.filter(|_| spec.ipv4_disabled) {
-        Some(config) => Err(Refusal::invalid(format!(
-            "ipam configuration: IPv4 is disabled, and {} is a subnet of it",
-            config.subnet
-        ))),
-        None => Ok(()),
-    }
+    let subnets = network_request(spec).chosen_subnets();
+    subnets.map(drop).map_err(cannot_allocate)
 }
 
 fn check_driver(name: &str, ingress: bool) -> Result<(), Refusal> {
@@ -189,42 +174,4 @@ fn check_driver(name: &str, ingress: bool) -> Result<(), Refusal> {
             "legacy plugin {name} of type NetworkDriver is not supported in swarm mode"
         ))),
     }
-}
-
-/// Checks an IPAM config. Without a subnet, one of the default pools is used.
-fn check_config(config: &pb::IpamConfig) -> Result<(), Refusal> {
-    let invalid = |text: String| Refusal::invalid(format!("ipam configuration: {text}"));
-    let named = [&config.range, &config.gateway]
-        .into_iter()
-        .any(|text| !text.is_empty());
-    if config.subnet.is_empty() && !named {
-        return Ok(());
-    }
-    let subnet = &config.subnet;
-    let net: IpNet = subnet
-        .parse()
-        .map_err(|_| invalid(format!("invalid subnet {subnet}")))?;
-    if !config.range.is_empty() {
-        let range = &config.range;
-        let parsed: IpNet = range
-            .parse()
-            .map_err(|_| invalid(format!("invalid range {range}")))?;
-        if !net.contains(&parsed.addr()) {
-            return Err(invalid(format!(
-                "subnet {subnet} does not contain range {range}"
-            )));
-        }
-    }
-    if !config.gateway.is_empty() {
-        let gateway = &config.gateway;
-        let parsed = gateway
-            .parse()
-            .map_err(|_| invalid(format!("invalid gateway {gateway}")))?;
-        if !net.contains::<&std::net::IpAddr>(&parsed) {
-            return Err(invalid(format!(
-                "subnet {subnet} does not contain gateway {gateway}"
-            )));
-        }
-    }
-    Ok(())
 }

@@ -31,6 +31,7 @@ mod simulation;
 use std::future::Future;
 
 use axum::extract::Request;
+use ipnet::IpNet;
 use swarm_wire::pb;
 use tonic::codegen::Service;
 use tonic::codegen::http::Response;
@@ -64,12 +65,17 @@ impl Leader {
         cluster: ClusterStore,
         identity: &Identity,
         peers: Peers,
+        excluded: &[IpNet],
     ) -> Result<Self, raft_store::Error> {
         cluster.store.update(dispatcher::mark_nodes_unknown).await?;
 
         let background = Background::default();
         let dispatcher = Dispatcher::start(cluster.clone(), &identity.node_id, background.clone());
-        background.spawn(reconciler::run(cluster.store.clone(), background.clone()));
+        background.spawn(reconciler::run(
+            cluster.store.clone(),
+            excluded.to_vec(),
+            background.clone(),
+        ));
         background.spawn(roles::run(
             cluster.clone(),
             peers.clone(),
@@ -89,7 +95,7 @@ impl Leader {
         ));
         info!(node.id = identity.node_id, "leading the swarm");
         Ok(Self {
-            services: services(&cluster, identity, peers, dispatcher, &background),
+            services: services(&cluster, identity, peers, dispatcher, excluded, &background),
             background,
         })
     }
@@ -118,6 +124,7 @@ fn services(
     identity: &Identity,
     peers: Peers,
     dispatcher: Dispatcher,
+    excluded: &[IpNet],
     background: &Background,
 ) -> Routes {
     use pb::control_server::ControlServer;
@@ -131,10 +138,9 @@ fn services(
         Certificates::new(cluster.clone(), identity.live.clone(), background.clone());
     let attachments = Attachments::new(cluster.clone(), background.clone());
     let logs = Logs::new(cluster.clone(), background.clone());
-    let control = ControlService::new(
-        Control::new(cluster.store.clone()).with_credentials(identity.live.clone()),
-        peers,
-    );
+    let own = identity.live.clone();
+    let control = Control::for_leader(cluster.store.clone(), own, excluded.to_vec());
+    let control = ControlService::new(control, peers);
     let membership = Membership {
         store: cluster.store.clone(),
         identity: identity.clone(),

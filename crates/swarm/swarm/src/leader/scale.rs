@@ -192,7 +192,11 @@ async fn measure(nodes: usize, tasks: usize, networks: usize) {
     let created = store.update(|tx| create_cluster(tx, nodes, networks)).await;
     created.unwrap();
     let background = Background::default();
-    background.spawn(reconciler::run(store.clone(), background.clone()));
+    background.spawn(reconciler::run(
+        store.clone(),
+        Vec::new(),
+        background.clone(),
+    ));
     let cluster = ClusterStore {
         store: store.clone(),
         cluster_id: "cluster".into(),

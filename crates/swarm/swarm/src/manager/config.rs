@@ -1,6 +1,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ipnet::IpNet;
 use raft_store::External;
 
 #[derive(Clone, Debug)]
@@ -12,4 +13,6 @@ pub struct Config {
     pub advertise: SocketAddr,
     /// Where the managers keep their objects, if not themselves. It has to be the same for all.
     pub external: Option<External>,
+    /// Subnets that new networks do not get by default while this manager leads.
+    pub excluded: Vec<IpNet>,
 }

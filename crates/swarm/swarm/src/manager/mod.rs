@@ -40,6 +40,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use raft_store::{External, Start, State, Store};
 use swarm_wire::pb;
 use swarm_wire::pb::logs_client::LogsClient;
@@ -184,7 +185,13 @@ impl Manager {
         tasks.spawn(stop.clone().run_until_cancelled_owned(succession));
         let moved = moved::run(store.clone(), identity.clone(), config.advertise);
         tasks.spawn(stop.clone().run_until_cancelled_owned(moved));
-        let following = follow_elections(cluster, identity.clone(), peers, leadership.clone());
+        let following = follow_elections(
+            cluster,
+            identity.clone(),
+            peers,
+            leadership.clone(),
+            config.excluded.clone(),
+        );
         tasks.spawn(stop.clone().run_until_cancelled_owned(following));
         if store.status().borrow().leads && timeout(START, leadership.wait()).await.is_err() {
             manager.stop().await;
@@ -310,6 +317,7 @@ async fn follow_elections(
     identity: Identity,
     peers: Peers,
     leadership: Leadership,
+    excluded: Vec<IpNet>,
 ) {
     let mut status = cluster.store.status();
     // Of the office that is held now.
@@ -325,7 +333,7 @@ async fn follow_elections(
         }
         let mut failed = false;
         if elected.is_some() && term.is_none() {
-            match Leader::start(cluster.clone(), &identity, peers.clone()).await {
+            match Leader::start(cluster.clone(), &identity, peers.clone(), &excluded).await {
                 Ok(leader) => {
                     leadership.begin(leader);
                     term = elected;

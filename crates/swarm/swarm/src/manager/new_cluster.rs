@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use ipam::{DefaultPool, vxlan};
 use raft_store::{Start, Tx};
 use swarm_wire::pb;
 
 use super::config::Config;
 use super::error::Error;
 use super::open_store;
+use crate::allocator::check_first_network;
 use crate::ca::root::{DEFAULT_EXPIRY, Request, RootCa};
 use crate::ca::token;
 use crate::ca::{Identity, Lock, UnlockKey};
@@ -21,9 +23,6 @@ use crate::leader::shared_key;
 use crate::network_keys;
 
 const PREDEFINED: &str = "com.docker.swarm.predefined";
-const DEFAULT_POOL: &str = "10.0.0.0/8";
-const DEFAULT_SUBNET_SIZE: u32 = 24;
-const DEFAULT_VXLAN_PORT: u32 = 4789;
 
 /// Settings of a new cluster and its first node. Zero and empty values stand for the defaults.
 #[derive(Clone, Debug)]
@@ -59,6 +58,12 @@ pub(super) async fn create(config: &Config, init: &Init) -> Result<Identity, Err
     )?;
     let node = manager_node(&node_id, init, certificate);
     let networks = networks();
+    let [ingress, ..] = &networks;
+    check_first_network(&cluster, ingress, &config.excluded).map_err(|error| {
+        Error::Other(format!(
+            "cannot create the ingress network: {error}: choose another pool with --default-addr-pool"
+        ))
+    })?;
 
     identity.save()?;
     let first = Start::First {
@@ -87,7 +92,7 @@ fn create_private_dir(dir: &Path) -> Result<(), Error> {
 
 fn cluster(id: &str, init: &Init, root: &RootCa) -> pb::Cluster {
     let pools = match init.default_addr_pool.is_empty() {
-        true => vec![DEFAULT_POOL.into()],
+        true => vec![DefaultPool::swarm().base.to_string()],
         false => init.default_addr_pool.clone(),
     };
     pb::Cluster {
@@ -104,8 +109,8 @@ fn cluster(id: &str, init: &Init, root: &RootCa) -> pb::Cluster {
             ..Default::default()
         }),
         default_address_pool: pools,
-        subnet_size: non_zero_or(init.subnet_size, DEFAULT_SUBNET_SIZE),
-        vxlanudp_port: non_zero_or(init.data_path_port, DEFAULT_VXLAN_PORT),
+        subnet_size: non_zero_or(init.subnet_size, DefaultPool::swarm().size.into()),
+        vxlanudp_port: non_zero_or(init.data_path_port, vxlan::DEFAULT_PORT.into()),
         ..Default::default()
     }
 }
@@ -145,7 +150,7 @@ fn manager_node(id: &str, init: &Init, certificate: pb::Certificate) -> pb::Node
             ..Default::default()
         }),
         certificate: Some(certificate),
-        vxlanudp_port: non_zero_or(init.data_path_port, DEFAULT_VXLAN_PORT),
+        vxlanudp_port: non_zero_or(init.data_path_port, vxlan::DEFAULT_PORT.into()),
         ..Default::default()
     }
 }

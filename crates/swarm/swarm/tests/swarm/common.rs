@@ -45,6 +45,7 @@ pub fn config(dir: &TempDir, listen: SocketAddr) -> Config {
         listen,
         advertise: listen,
         external: None,
+        excluded: Vec::new(),
     }
 }
 

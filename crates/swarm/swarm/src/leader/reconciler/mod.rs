@@ -12,6 +12,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use ipnet::IpNet;
 use raft_store::{Error, State, Store};
 
 use super::background::Background;
@@ -36,15 +37,24 @@ pub struct Reconciler {
     scheduler: Scheduler,
     /// It is not known whether the last pass was committed.
     unconfirmed: bool,
+    /// Subnets that new networks do not get by default.
+    excluded: Vec<IpNet>,
 }
 
 impl Reconciler {
+    fn new(excluded: Vec<IpNet>) -> Self {
+        Self {
+            excluded,
+            ..Self::default()
+        }
+    }
+
     /// Writes the changes that bring the state closer to the desired one. Returns when to run again even if nothing changes.
     /// Call [`Self::confirm`] once the transaction is committed.
     pub fn run(&mut self, pass: &mut Pass) -> Result<Option<SystemTime>, Error> {
         if self.unconfirmed {
             // Addresses and ports that were given out in a transaction that failed are free: start over from the state.
-            *self = Self::default();
+            *self = Self::new(std::mem::take(&mut self.excluded));
         }
         self.unconfirmed = true;
         for round in 0..MAX_ROUNDS {
@@ -57,7 +67,7 @@ impl Reconciler {
             self.seen = state;
             let writes = pass.tx.writes();
             self.orchestrator.run(pass)?;
-            self.allocator.run(pass)?;
+            self.allocator.run(pass, &self.excluded)?;
             self.scheduler.run(pass)?;
             if pass.tx.writes() == writes {
                 return Ok(self.orchestrator.next_run());
@@ -79,9 +89,9 @@ impl Reconciler {
 }
 
 /// Runs a pass after every commit, and when a delay is over.
-pub(super) async fn run(store: Store, background: Background) {
+pub(super) async fn run(store: Store, excluded: Vec<IpNet>, background: Background) {
     let mut changed = store.changed();
-    let mut reconciler = Reconciler::default();
+    let mut reconciler = Reconciler::new(excluded);
     loop {
         let committed = store
             .update(|tx| {

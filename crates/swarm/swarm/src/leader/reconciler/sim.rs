@@ -293,7 +293,7 @@ pub fn check(state: &State) {
         if let Some(list) = network
             .driver_state
             .as_ref()
-            .and_then(|d| d.options.get(crate::ext::VXLAN_IDS))
+            .and_then(|d| d.options.get(ipam::vxlan::IDS_OPTION))
         {
             for vni in list.split(',') {
                 assert_eq!(

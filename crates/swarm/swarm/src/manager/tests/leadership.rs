@@ -107,6 +107,7 @@ pub(super) async fn second(swarm: &Swarm, dir: &TempDir) -> Manager {
         listen: LOOPBACK,
         advertise: LOOPBACK,
         external: swarm.manager.0.external.clone(),
+        excluded: Vec::new(),
     };
     Manager::join(config, identity.await.unwrap(), &managers)
         .await

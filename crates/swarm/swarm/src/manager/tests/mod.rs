@@ -45,6 +45,7 @@ impl Swarm {
             listen: LOOPBACK,
             advertise: LOOPBACK,
             external,
+            excluded: Vec::new(),
         };
         let init = Init {
             spec: pb::ClusterSpec::default(),

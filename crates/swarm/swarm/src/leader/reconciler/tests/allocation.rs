@@ -64,7 +64,7 @@ fn networks_get_the_same_subnets_as_from_docker() {
     sim.network("first", |_| {});
     sim.network("named", |spec| {
         subnet(spec, "10.99.7.0/24");
-        let options = [(crate::ext::VXLAN_IDS.to_owned(), "9000".to_owned())];
+        let options = [(ipam::vxlan::IDS_OPTION.to_owned(), "9000".to_owned())];
         spec.driver_config = Some(pb::Driver {
             name: "overlay".into(),
             options: options.into(),
@@ -81,7 +81,7 @@ fn networks_get_the_same_subnets_as_from_docker() {
         let network = &sim.state.networks[id];
         let configs = &network.ipam.as_ref().unwrap().configs;
         let state = network.driver_state.as_ref().unwrap();
-        let vni = state.options.get(crate::ext::VXLAN_IDS).cloned();
+        let vni = state.options.get(ipam::vxlan::IDS_OPTION).cloned();
         let config = configs
             .first()
             .map(|c| (c.subnet.clone(), c.gateway.clone()));
@@ -287,7 +287,7 @@ fn dual_stack_network_allocates_addresses_of_both_families() {
         .unwrap()
         .options;
     assert!(
-        !options[crate::ext::VXLAN_IDS].contains(','),
+        !options[ipam::vxlan::IDS_OPTION].contains(','),
         "one link for both"
     );
     let addresses = |service: &str| sim.running(service)[0].networks[0].addresses.clone();
@@ -342,7 +342,7 @@ fn networks_with_ipv6_only_or_several_subnets_are_supported() {
     let allocated = |id: &str| {
         let network = sim.state.networks[id].as_ref().clone();
         let configs = network.ipam.unwrap().configs;
-        let vnis = &network.driver_state.unwrap().options[crate::ext::VXLAN_IDS];
+        let vnis = &network.driver_state.unwrap().options[ipam::vxlan::IDS_OPTION];
         (configs.len(), vnis.split(',').count())
     };
     assert_eq!((allocated("only"), allocated("many")), ((1, 1), (4, 1)));
