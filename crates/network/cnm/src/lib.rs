@@ -16,7 +16,7 @@
 //! | folder or file | contains |
 //! |---|---|
 //! | `model` | plain data: networks, sandboxes, endpoints, ports, services |
-//! | `driver.rs`, `remote.rs` | what network drivers and plugins have to implement |
+//! | `driver.rs`, `plugin/client.rs` | what network drivers and plugins have to implement |
 //! | `control_plane.rs` | the interface to whatever manages networks that several hosts share |
 //! | `state` | this host's state in memory, and queries that need no I/O |
 //! | `desired` | the rows that follow from the state |
@@ -58,10 +58,9 @@ mod kernel;
 mod locks;
 pub mod model;
 mod network;
-mod plugin;
+pub mod plugin;
 pub mod ports;
 mod relay;
-pub mod remote;
 mod resolv_conf;
 mod sandbox;
 mod service;

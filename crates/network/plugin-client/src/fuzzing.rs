@@ -1,6 +1,6 @@
 //! Internals that the fuzz targets need. Not for other users.
 
-use cnm::remote::{Answer, Assigned, GivenPool};
+use cnm::plugin::{Answer, Assigned, GivenPool};
 use ipnet::IpNet;
 
 use crate::wire::{self, parse_answer};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use async_trait::async_trait;
 use cnm::model::Scope;
-use cnm::remote::{AddressRequest, GivenPool, IpamPlugin, PoolRequest, Purpose};
+use cnm::plugin::{AddressRequest, GivenPool, IpamPlugin, PoolRequest, Purpose};
 use engine_types::{Error, Result};
 use ipnet::IpNet;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use async_trait::async_trait;
 use cnm::model::SandboxSpec;
 use cnm::model::{Endpoint, Joined, Mapping, Network, Pool, Scope, StaticRoute};
-use cnm::remote::{Answer, Assigned, NetworkPlugin, Node};
+use cnm::plugin::{Answer, Assigned, NetworkPlugin, Node};
 use engine_types::{Error, Result};
 use ipnet::IpNet;
 use netstate::Mac;

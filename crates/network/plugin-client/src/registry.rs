@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cnm::driver::Driver;
 use cnm::model::Scope;
-use cnm::remote::{IpamPlugin, NetworkPlugin};
+use cnm::plugin::{IpamPlugin, NetworkPlugin};
 use engine_types::{Error, Result};
 
 use crate::client::{Client, DEFAULT_TIMEOUT};
@@ -156,7 +156,7 @@ fn not_implemented(name: &str, what: &str) -> Error {
 }
 
 #[async_trait]
-impl cnm::remote::Plugins for Plugins {
+impl cnm::plugin::Plugins for Plugins {
     fn driver(&self, name: &str, scope: Scope) -> Arc<dyn Driver> {
         Arc::new(drivers::Remote::new(name, scope))
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cnm::model::Scope;
-use cnm::remote::Plugins as _;
+use cnm::plugin::Plugins as _;
 use engine_types::ErrorKind;
 use plugin_client::Plugins;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

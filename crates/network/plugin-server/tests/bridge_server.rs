@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cnm::model::{Endpoint, Network, Pool, Publish, SandboxSpec};
-use cnm::remote::{NetworkPlugin, Plugins as _};
+use cnm::plugin::{NetworkPlugin, Plugins as _};
 use common::{isolated, run, try_run};
 use netstate::{Mac, NetState};
 use plugin_client::Plugins;

@@ -110,7 +110,8 @@ fn all_control_planes_plan_networks_alike() {
         let flags: Vec<_> = flags.iter().chain(&excluded).map(String::as_str).collect();
         start_daemon(host, &flags);
         if plane == "swarm" {
-            let refused = host.sh("docker swarm init --advertise-addr eth0 --default-addr-pool 10.0.0.0/16");
+            let refused =
+                host.sh("docker swarm init --advertise-addr eth0 --default-addr-pool 10.0.0.0/16");
             let names_cause = refused.stderr.contains("--exclude-subnet");
             differences.compare("excluded pool", "true", &names_cause.to_string());
             host.sh("docker swarm leave --force");

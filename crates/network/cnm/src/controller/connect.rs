@@ -17,7 +17,7 @@ use crate::endpoint_settings::{fail_if_any, faults, static_addresses, with_addre
 use crate::locks::NetworkHold;
 use crate::model::{GATEWAY_BRIDGE, Network, Sandbox, Scope, is_predefined};
 use crate::network::inspect;
-use crate::plugin::addresses::{release_addresses, request_addresses};
+use crate::plugin;
 use crate::sandbox::announce::announce_address;
 use crate::sandbox::endpoint::{check_join, check_not_connected, new_endpoint};
 use crate::state::State;
@@ -232,12 +232,12 @@ async fn join(
             false => fail_if_any(&faults(Some(network), &network.name, settings)),
         }
     };
-    if network.has_ipam_plugin() {
-        // Before the plugin is asked.
+    {
+        // Before any address is requested, and again under the network's lock.
         let state = context.state();
         check(&state, state.sandbox(container)?, &request.settings)?;
     }
-    let given = request_addresses(context, network, container, &request.settings).await?;
+    let given = plugin::request_addresses(context, network, container, &request.settings).await?;
     let joined = transition(context, scope, |state, _| {
         let mut sandbox = state.sandbox(container)?.clone();
         check(state, &sandbox, &request.settings)?;
@@ -250,7 +250,7 @@ async fn join(
     });
     let joined = joined.await;
     if let (Err(_), Some(given)) = (&joined, &given) {
-        release_addresses(context, network, &given.addresses).await;
+        plugin::release_addresses(context, network, &given.addresses).await;
     }
     joined
 }

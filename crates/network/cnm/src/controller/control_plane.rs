@@ -16,7 +16,7 @@ use crate::locks::{NetworkHold, lock};
 use crate::model::{Network, Scope};
 use crate::network::settings::add_defaults;
 use crate::network::shared::{managed_network, per_node_options};
-use crate::plugin::lookup::find_driver;
+use crate::plugin;
 use crate::state::State;
 use crate::store::{NAMES, PEERS};
 
@@ -114,7 +114,7 @@ pub(super) async fn add_shared(
 ) -> Result<NetworkHold> {
     let locks = &context.network_locks;
     let hold = locks.hold(&shared.id);
-    find_driver(context, &shared.driver).await?;
+    plugin::find_driver(context, &shared.driver).await?;
     let capability = context.state().drivers.get(&shared.driver)?.capability();
     let managed = (capability.scope != Scope::Local).then(|| {
         let tunnel_v6 = context.state().host.has_v6_tunnel();

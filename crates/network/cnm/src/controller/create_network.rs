@@ -1,9 +1,11 @@
+use std::sync::Arc;
+
 use engine_types::network::{CreateOptions, CreateResponse};
 use engine_types::{Error, ErrorKind, Result, id};
-use ipnet::IpNet;
 
 use super::Controller;
 use crate::context::Context;
+use crate::control_plane::ControlPlane;
 use crate::locks::NetworkLock;
 use crate::model::{Network, Scope, is_predefined};
 use crate::network::host_subnets::reserved_subnets;
@@ -13,12 +15,42 @@ use crate::network::settings::{
     add_defaults, check_name, check_shared, copy_config, name_in_use, new_network, requested_scope,
 };
 use crate::network::subnets::allocate_subnets;
-use crate::plugin::lookup::{delete_network, find_driver, ipam_plugin, network_plugin};
-use crate::plugin::pools::{release_pools, request_pools};
-use crate::remote::NetworkPlugin;
+use crate::plugin;
 
 const NOT_A_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
 const WORKER: &str = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
+const NO_SWARM: &str = "cannot create a swarm scoped network when swarm is not active";
+
+/// Who creates a network and keeps its record.
+enum Owner {
+    /// This host. A plugin may share the network by its own means: then the scope is global.
+    Host(Scope),
+    /// The managers of a swarm or, with global scope, a key-value store or a mesh.
+    ControlPlane(Scope, Arc<dyn ControlPlane>),
+}
+
+impl Owner {
+    /// Fails if the network belongs to a swarm of which this node is not a manager.
+    fn of(context: &Context, options: &CreateOptions) -> Result<Self> {
+        let has_global_plane = context.control_plane(Scope::Global).is_some();
+        let driver_scope = context
+            .state()
+            .drivers
+            .get(&options.driver)?
+            .capability()
+            .scope;
+        let scope = requested_scope(options, driver_scope, has_global_plane)?;
+        if scope == Scope::Local || (scope, driver_scope) == (Scope::Global, Scope::Global) {
+            return Ok(Self::Host(scope));
+        }
+        match context.control_plane(scope) {
+            Some(plane) if plane.is_manager() => Ok(Self::ControlPlane(scope, plane)),
+            _ if options.driver == "overlay" => Err(Error::forbidden(NOT_A_MANAGER)),
+            Some(_) => Err(Error::forbidden(WORKER)),
+            None => Err(Error::forbidden(NO_SWARM)),
+        }
+    }
+}
 
 impl Controller {
     /// Creates a network on this host or, if it is shared, through its control plane.
@@ -36,65 +68,17 @@ impl Controller {
             return Err(Error::invalid("invalid name: name is empty"));
         }
         add_defaults(&context.config.network_options, &mut options)?;
-        let ipv6 = options.enable_ipv6.unwrap_or(false);
-        find_driver(context, &options.driver).await?;
-        let has_global_plane = context.control_plane(Scope::Global).is_some();
-        let (scope, is_plugins) = {
-            let state = context.state();
-            let scope = requested_scope(&state, &options, has_global_plane)?;
-            let driver = state.drivers.get(&options.driver)?.capability();
-            (scope, scope == Scope::Global && driver.scope == scope)
-        };
-        let plane = context.control_plane(scope).filter(|_| !is_plugins);
-        let is_manager = plane.as_ref().is_some_and(|plane| plane.is_manager());
-        if scope == Scope::Swarm {
-            if !is_manager && options.driver == "overlay" {
-                return Err(Error::forbidden(NOT_A_MANAGER));
-            }
-            check_shared(&context.state(), name, &mut options)?;
-            if !is_manager {
-                return Err(Error::forbidden(match plane {
-                    Some(_) => WORKER,
-                    None => "cannot create a swarm scoped network when swarm is not active",
-                }));
-            }
-        }
-        if scope == Scope::Global && is_manager {
-            check_shared(&context.state(), name, &mut options)?;
-        }
-        ipam_check::check(options.ipam.as_ref(), ipv6)?;
-        for (_, plane) in context.control_planes() {
-            let shared = match plane.is_manager() {
-                true => plane.list().await,
-                false => continue,
-            };
-            match shared {
-                Ok(shared) if shared.iter().any(|n| n.name == name) => {
-                    return Err(name_in_use(name));
-                }
-                // Networks of this host do not need it, and for its own it will say so again.
-                Err(error) if error.kind != ErrorKind::Unavailable => return Err(error),
-                _ => {}
-            }
-        }
-        let id = match plane.filter(|_| is_manager) {
-            Some(plane) => {
-                // Removed networks of the same scope are no obstacle: they only wait for their last tasks on this node.
-                let in_use = |n: &Network| n.name == name && n.scope != scope;
-                if context.state().all_networks().any(in_use) {
-                    return Err(name_in_use(name));
-                }
-                let driver = options.driver.clone();
-                let id = plane.create(name, options).await?;
-                if scope == Scope::Global {
-                    emit_shared(context, "create", &id, name, driver);
-                }
-                id
-            }
-            None => {
+        plugin::find_driver(context, &options.driver).await?;
+        let id = match Owner::of(context, &options)? {
+            Owner::Host(scope) => {
+                check_request(context, name, &options).await?;
+                options.scope = scope.as_str().into();
                 let network = create_new(context, name, options).await?;
                 context.events.emit("create", &network, None);
                 network.id
+            }
+            Owner::ControlPlane(scope, plane) => {
+                create_shared(context, plane.as_ref(), scope, name, options).await?
             }
         };
         Ok(CreateResponse {
@@ -102,6 +86,45 @@ impl Controller {
             warning: String::new(),
         })
     }
+}
+
+/// Checks the IPAM settings, and that no control plane has a network with this name.
+async fn check_request(context: &Context, name: &str, options: &CreateOptions) -> Result<()> {
+    ipam_check::check(options.ipam.as_ref(), options.enable_ipv6.unwrap_or(false))?;
+    let planes = context.control_planes().into_iter();
+    for (_, plane) in planes.filter(|(_, plane)| plane.is_manager()) {
+        match plane.list().await {
+            Ok(shared) if shared.iter().any(|n| n.name == name) => return Err(name_in_use(name)),
+            // Networks of this host do not need it, and for its own it will say so again.
+            Err(error) if error.kind != ErrorKind::Unavailable => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Lets a control plane create a network, and returns its id.
+async fn create_shared(
+    context: &Context,
+    plane: &dyn ControlPlane,
+    scope: Scope,
+    name: &str,
+    mut options: CreateOptions,
+) -> Result<String> {
+    check_shared(&context.state(), name, &mut options)?;
+    check_request(context, name, &options).await?;
+    // Removed networks of the same scope are no obstacle: they only wait for their last tasks on
+    // this node.
+    let in_use = |n: &Network| n.name == name && n.scope != scope;
+    if context.state().all_networks().any(in_use) {
+        return Err(name_in_use(name));
+    }
+    let driver = options.driver.clone();
+    let id = plane.create(name, options).await?;
+    if scope == Scope::Global {
+        emit_shared(context, "create", &id, name, driver);
+    }
+    Ok(id)
 }
 
 /// Reports a change of a global network. The managers of a swarm report those of theirs themselves.
@@ -140,59 +163,43 @@ pub(super) async fn create_local(
     name: &str,
     mut options: CreateOptions,
 ) -> Result<Network> {
-    let avoid = reserved_subnets(context).await;
     let mut network = {
         let state = context.state();
         check_name(&state, name)?;
-        let config_from = copy_config(&state, &mut options)?;
-        let mut network = Network {
-            config_from,
+        Network {
+            config_from: copy_config(&state, &mut options)?,
             ..new_network(lock.id().to_owned(), name, options)
-        };
-        let driver_scope = state.capability(&network).map(|c| c.scope);
-        let is_global = driver_scope == Some(Scope::Global) && !network.config_only;
-        if network.scope == Scope::Local && is_global {
-            network.scope = Scope::Global;
         }
-        network
     };
-    let plugin = network_plugin(context, &network).await?;
-    let mut created = allocate(context, &mut network, plugin.as_deref(), &avoid).await;
-    if let (Ok(()), Some(plugin)) = (&created, &plugin) {
-        created = plugin.create_network(&network).await;
-    }
-    if created.is_ok() {
-        created = install(context, lock, &network).await;
-        if created.is_err()
-            && let Err(error) = delete_network(context, &network).await
-        {
-            tracing::warn!(network = name, %error, "cannot delete a network from its plugin after its creation failed");
-        }
-    }
+    let created = allocate_and_install(context, lock, &mut network).await;
     if created.is_err() {
         release_subnets(context, &network).await;
     }
     created.map(|()| network)
 }
 
-async fn allocate(
+/// On failure `network` has the subnets that have to be released.
+async fn allocate_and_install(
     context: &Context,
+    lock: &NetworkLock,
     network: &mut Network,
-    plugin: Option<&dyn NetworkPlugin>,
-    avoid: &[IpNet],
 ) -> Result<()> {
-    let skip_gateway = match plugin {
-        Some(plugin) => plugin.skips_gateway(network).await?,
-        None => (false, false),
-    };
-    if let Some(ipam) = ipam_plugin(context, network).await? {
-        request_pools(network, ipam.as_ref(), skip_gateway).await?;
+    let avoid = reserved_subnets(context).await;
+    let skip_gateway = plugin::skips_gateway(context, network).await?;
+    plugin::request_pools(context, network, skip_gateway).await?;
+    allocate_subnets(&mut context.state(), network, &avoid, skip_gateway)?;
+    plugin::create_network(context, network).await?;
+    let installed = install(context, lock, network).await;
+    if installed.is_err()
+        && let Err(error) = plugin::delete_network(context, network).await
+    {
+        tracing::warn!(network = network.name, %error, "cannot delete a network from its plugin after its creation failed");
     }
-    allocate_subnets(&mut context.state(), network, avoid, skip_gateway)
+    installed
 }
 
 /// Releases the subnets of a network on this host and at its IPAM plugin.
 pub(super) async fn release_subnets(context: &Context, network: &Network) {
     context.state().release_pools(network);
-    release_pools(context, network).await;
+    plugin::release_pools(context, network).await;
 }

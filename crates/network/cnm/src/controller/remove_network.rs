@@ -11,7 +11,7 @@ use crate::model::{Network, Scope};
 use crate::network::filter::PruneFilter;
 use crate::network::inspect;
 use crate::network::install::{remove_from_kernel, restore_in_kernel};
-use crate::plugin::lookup::delete_network;
+use crate::plugin;
 
 impl Controller {
     /// Removes a network that nothing uses.
@@ -84,7 +84,7 @@ pub(super) async fn remove_local(context: &Context, id: &str) -> Result<NetworkL
     let lock = context.network_locks.exclusive(id).await;
     let network = unused(context, id)?;
     remove_from_kernel(context, id).await?;
-    let mut removed = delete_network(context, &network).await;
+    let mut removed = plugin::delete_network(context, &network).await;
     if removed.is_ok() {
         removed = context.commit_network(&lock, None).await;
     }

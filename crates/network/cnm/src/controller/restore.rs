@@ -8,8 +8,7 @@ use super::peers::apply_peers;
 use crate::context::Context;
 use crate::desired::{peer_rows, sandbox_rows};
 use crate::model::Sandbox;
-use crate::plugin::addresses::replay_requests;
-use crate::plugin::endpoints::remove_unfinished;
+use crate::plugin;
 use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::ports::{reserve_again, update_port_relay};
 use crate::sandbox::resolver::start_resolver;
@@ -23,8 +22,8 @@ impl Controller {
     pub async fn restore(&self, alive: &[String]) -> Result<()> {
         let context = &self.0;
         let alive: BTreeSet<_> = alive.iter().map(String::as_str).collect();
-        replay_requests(context);
-        remove_unfinished(context);
+        plugin::replay_requests(context);
+        plugin::remove_unfinished(context);
         let sandboxes: Vec<Sandbox> = context.state().sandboxes.values().cloned().collect();
         let is_alive = |s: &Sandbox| s.is_ingress() || alive.contains(s.spec.container_id.as_str());
         let (living, dead): (Vec<_>, Vec<_>) = sandboxes.into_iter().partition(is_alive);

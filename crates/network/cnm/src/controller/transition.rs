@@ -24,8 +24,7 @@ use crate::desired::{
     ChangedServices, Rows, changed_peer_rows, difference, ended_connections, sandbox_rows,
 };
 use crate::model::{GATEWAY_BRIDGE, Sandbox};
-use crate::plugin::addresses::release_difference;
-use crate::plugin::endpoints::{change_gateway, join_new, leave_removed, needs_gateway_bridge};
+use crate::plugin;
 use crate::sandbox::endpoint::settle_gateway_endpoint;
 use crate::sandbox::files::write_files;
 use crate::sandbox::legacy_links::update_links;
@@ -90,9 +89,7 @@ async fn apply(
     old_rows: Rows,
 ) -> Result<()> {
     let container = scope.container;
-    if join_new(context, container, before).await? {
-        settle_plugin_gateway(context, container).await?;
-    }
+    join_plugins(context, container, before).await?;
     prepare_host(context, container).await?;
     let (changes, services) = {
         let mut state = context.state();
@@ -111,13 +108,17 @@ async fn apply(
     }
     let new_ports = services.commit(&mut context.state());
     update_ingress(context, &scope.networks, new_ports).await;
-    applied = applied.and(change_gateway(context, container, before).await);
+    applied = applied.and(plugin::change_gateway(context, container, before).await);
     applied.and(update_port_relay(context).await)
 }
 
-/// After a plugin has answered, the sandbox may need `docker_gwbridge` for its default route, or no longer need it.
-async fn settle_plugin_gateway(context: &Context, container: &str) -> Result<()> {
-    let needs_bridge = needs_gateway_bridge(&context.state(), container);
+/// Lets plugins create and join their new endpoints. After their answers, the sandbox may need
+/// `docker_gwbridge` for its default route, or no longer need it.
+async fn join_plugins(context: &Context, container: &str, before: Option<&Sandbox>) -> Result<()> {
+    if !plugin::join_new(context, container, before).await? {
+        return Ok(());
+    }
+    let needs_bridge = plugin::needs_gateway_bridge(&context.state(), container);
     if needs_bridge {
         ensure_gateway_bridge(context).await?;
     }
@@ -187,7 +188,7 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
             end_connections_to(context, network, &gone).await;
         }
     }
-    leave_removed(context, before, after, false).await;
+    plugin::leave_removed(context, before, after, false).await;
     {
         let mut state = context.state();
         state.release_difference(before, after);
@@ -200,7 +201,7 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
     }
     update_resolver(context, container);
     announce_endpoints(context);
-    release_difference(context, before, after).await;
+    plugin::release_difference(context, before, after).await;
     update_links(context, container).await;
 }
 
@@ -231,10 +232,10 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
     if let Err(error) = context.set_rows(changes).await {
         tracing::error!(container, %error, "cannot undo a failed change of a sandbox in the kernel");
     }
-    if let Err(error) = change_gateway(context, container, failed.as_ref()).await {
+    if let Err(error) = plugin::change_gateway(context, container, failed.as_ref()).await {
         tracing::warn!(container, %error, "cannot restore the former default route at its plugin");
     }
-    leave_removed(context, failed.as_ref(), before.as_ref(), true).await;
+    plugin::leave_removed(context, failed.as_ref(), before.as_ref(), true).await;
     let new_ports = {
         let mut state = context.state();
         state.release_difference(failed.as_ref(), before.as_ref());

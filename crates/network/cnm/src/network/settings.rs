@@ -62,8 +62,8 @@ pub(crate) fn add_defaults(
 /// Returns the scope that the options ask for. With a control plane for global networks, those that would need a swarm are
 /// global instead.
 pub(crate) fn requested_scope(
-    state: &State,
     options: &CreateOptions,
+    driver_scope: Scope,
     has_global_plane: bool,
 ) -> Result<Scope> {
     let has_operator_fields =
@@ -71,7 +71,6 @@ pub(crate) fn requested_scope(
     if options.config_only && has_operator_fields {
         return Err(Error::forbidden(CONFIG_ONLY_FIELDS));
     }
-    let driver_scope = state.drivers.get(&options.driver)?.capability().scope;
     let scope = match options.scope.as_str() {
         "" | "global" if driver_scope == Scope::Swarm && has_global_plane => Scope::Global,
         "" => driver_scope,
@@ -206,10 +205,7 @@ pub(crate) fn new_network(id: String, name: &str, options: CreateOptions) -> Net
             false => options.driver,
         },
         created: Time::now().0,
-        scope: match options.scope.as_str() {
-            "swarm" => Scope::Swarm,
-            _ => Scope::Local,
-        },
+        scope: Scope::parse(&options.scope).unwrap_or_default(),
         internal: options.internal,
         attachable: options.attachable,
         ingress: options.ingress,

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use engine_types::{ErrorKind, Result};
+use engine_types::Result;
 
+use super::client::{IpamPlugin, NetworkPlugin, Plugins};
 use crate::context::Context;
 use crate::model::Network;
-use crate::remote::{IpamPlugin, NetworkPlugin, Plugins};
 use crate::state::driver_not_found;
 
 fn plugins(context: &Context, name: &str) -> Result<Arc<dyn Plugins>> {
@@ -53,17 +53,4 @@ pub(crate) async fn ipam_plugin(
     }
     let name = &network.ipam.driver;
     plugins(context, name)?.ipam(name).await.map(Some)
-}
-
-/// Tells the plugin that a network is removed. Succeeds if the plugin is no longer installed.
-pub(crate) async fn delete_network(context: &Context, network: &Network) -> Result<()> {
-    match network_plugin(context, network).await {
-        Ok(Some(plugin)) => plugin.delete_network(&network.id).await,
-        Ok(None) => Ok(()),
-        Err(error) if error.kind == ErrorKind::NotFound => {
-            tracing::warn!(network = %network.name, %error, "removing a network whose plugin is not installed");
-            Ok(())
-        }
-        Err(error) => Err(error),
-    }
 }

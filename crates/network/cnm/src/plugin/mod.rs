@@ -1,7 +1,28 @@
-//! Calls to network and IPAM plugins when networks and endpoints are created and removed.
+//! Network and IPAM plugins: their interface, and the calls to them when networks and endpoints are
+//! created and removed.
+//!
+//! The controller takes the same steps for every network. Each function here does nothing for a
+//! network that has no plugin.
 
-pub(crate) mod addresses;
-pub(crate) mod endpoints;
-pub(crate) mod lookup;
-pub(crate) mod nodes;
-pub(crate) mod pools;
+mod addresses;
+mod client;
+mod endpoints;
+mod lookup;
+mod networks;
+mod nodes;
+
+pub(crate) use addresses::{
+    release_addresses, release_difference, replay_requests, request_addresses,
+};
+pub use client::{
+    AddressRequest, Answer, Assigned, GivenPool, IpamPlugin, NetworkPlugin, Node, Plugins,
+    PoolRequest, Purpose,
+};
+pub(crate) use endpoints::{
+    change_gateway, join_new, leave_removed, needs_gateway_bridge, remove_unfinished,
+};
+pub(crate) use lookup::find_driver;
+pub(crate) use networks::{
+    create_network, delete_network, release_pools, request_pools, skips_gateway,
+};
+pub(crate) use nodes::follow_nodes;

@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::client::Node;
 use super::lookup::find_network_plugin;
 use crate::context::Context;
-use crate::remote::Node;
 
 /// Tells plugins about changes whenever `changed` is notified. Ends when the context is dropped.
 pub(crate) async fn follow_nodes(context: Weak<Context>, changed: Arc<Notify>) {

@@ -8,7 +8,7 @@ use peers::RemoteEndpoint;
 
 use super::State;
 use crate::model::Network;
-use crate::remote::Node;
+use crate::plugin::Node;
 
 impl State {
     /// The peer on another host behind which an address is.

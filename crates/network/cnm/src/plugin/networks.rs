@@ -1,23 +1,55 @@
-//! Requests subnets from IPAM plugins.
+//! Tells network plugins about networks, and requests their subnets from IPAM plugins.
 
 use std::net::IpAddr;
 
 use engine_types::network::IPAMConfig;
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 
-use super::lookup::ipam_plugin;
+use super::client::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
+use super::lookup::{ipam_plugin, network_plugin};
 use crate::context::Context;
 use crate::model::{Network, Pool};
-use crate::remote::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
+
+/// Returns for IPv4 and IPv6 whether the network's plugin needs no gateway address.
+pub(crate) async fn skips_gateway(context: &Context, network: &Network) -> Result<(bool, bool)> {
+    match network_plugin(context, network).await? {
+        Some(plugin) => plugin.skips_gateway(network).await,
+        None => Ok((false, false)),
+    }
+}
+
+/// Tells the plugin about a new network, which has its subnets.
+pub(crate) async fn create_network(context: &Context, network: &Network) -> Result<()> {
+    match network_plugin(context, network).await? {
+        Some(plugin) => plugin.create_network(network).await,
+        None => Ok(()),
+    }
+}
+
+/// Tells the plugin that a network is removed. Succeeds if the plugin is no longer installed.
+pub(crate) async fn delete_network(context: &Context, network: &Network) -> Result<()> {
+    match network_plugin(context, network).await {
+        Ok(Some(plugin)) => plugin.delete_network(&network.id).await,
+        Ok(None) => Ok(()),
+        Err(error) if error.kind == ErrorKind::NotFound => {
+            tracing::warn!(network = %network.name, %error, "removing a network whose plugin is not installed");
+            Ok(())
+        }
+        Err(error) => Err(error),
+    }
+}
 
 /// Requests pools, gateways and reserved addresses for a network. On failure `network` has what the plugin gave until then.
 /// `skip_gateway` says for IPv4 and IPv6 whether the network needs no gateway address.
 pub(crate) async fn request_pools(
+    context: &Context,
     network: &mut Network,
-    ipam: &dyn IpamPlugin,
     skip_gateway: (bool, bool),
 ) -> Result<()> {
+    let Some(ipam) = ipam_plugin(context, network).await? else {
+        return Ok(());
+    };
     network.address_space = ipam.address_space(network.scope).await?;
     let configs = network.ipam.config.clone().unwrap_or_default();
     for (v6, enabled, skip) in [
@@ -30,7 +62,7 @@ pub(crate) async fn request_pools(
             wanted.push(IPAMConfig::default());
         }
         for config in wanted.iter().filter(|_| enabled) {
-            request_pool(network, ipam, config, v6, skip).await?;
+            request_pool(network, ipam.as_ref(), config, v6, skip).await?;
         }
     }
     Ok(())

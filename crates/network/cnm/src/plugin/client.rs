@@ -1,4 +1,5 @@
-//! Remote drivers: network and IPAM plugins, which run in processes of their own.
+//! The interface to network and IPAM plugins (remote drivers), which run in processes of their own.
+//! The crate `plugin-client` implements it.
 //!
 //! A plugin does I/O, so it is not a [`Driver`]. Its answers are stored with the network and the endpoint. From then on the
 //! driver that [`Plugins::driver`] returns derives rows from them like any other.
