@@ -1,4 +1,4 @@
-//! The queue of messages to gossip, and the timing of gossip rounds.
+//! The queue of messages to gossip, and the timing and targets of gossip rounds.
 //!
 //! As in memberlist, each message is sent a number of times that grows with the logarithm of the cluster size, the least
 //! sent messages go first, and a newer message about the same subject replaces the older one.
@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use rand::{rngs::StdRng, seq::SliceRandom};
 
 /// memberlist's `RetransmitMult`.
 const RETRANSMIT_MULT: u32 = 4;
@@ -172,6 +173,14 @@ impl GossipSchedule {
 fn retransmit_limit(nodes: usize) -> u32 {
     let scaled = RETRANSMIT_MULT * ((nodes + 1) as f64).log10().ceil() as u32;
     scaled.max(MIN_TRANSMITS)
+}
+
+/// Returns up to `count` random elements of `from`.
+pub fn pick<T>(rng: &mut StdRng, mut from: Vec<T>, count: usize) -> Vec<T> {
+    let rest = from.len().saturating_sub(count);
+    // `partial_shuffle` puts the chosen elements at the end.
+    let _ = from.partial_shuffle(rng, count);
+    from.split_off(rest)
 }
 
 #[cfg(test)]

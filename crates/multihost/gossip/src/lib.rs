@@ -23,7 +23,6 @@ mod broadcast;
 mod handle;
 mod model;
 mod networkdb;
-mod pick;
 pub mod records;
 mod runner;
 mod swim;

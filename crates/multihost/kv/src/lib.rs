@@ -21,7 +21,6 @@
 #![forbid(unsafe_code)]
 
 mod consul;
-mod entry;
 mod error;
 mod etcd;
 mod etcd_v2;
@@ -30,20 +29,30 @@ mod keys;
 mod lease;
 mod location;
 mod memory;
-mod open;
 mod options;
 mod store;
 mod tls;
 mod watch;
 mod zookeeper;
 
-pub use entry::{Entry, Expected};
+use std::sync::Arc;
+
 pub use error::{Error, Result};
+pub use keys::{Entry, Expected};
 pub use lease::Lease;
 pub use location::{Kind, Location};
 pub use memory::Memory;
-pub use open::open;
 pub use options::{Login, Options};
 pub use store::Store;
 pub use tls::{Identity, Tls};
 pub use watch::{Event, Watch};
+
+/// Opens a store. Connects only when needed, so that a store that is down is no error here.
+pub fn open(location: &Location, options: &Options) -> Result<Arc<dyn Store>> {
+    Ok(match location.kind {
+        Kind::Etcd => Arc::new(etcd::Etcd::new(location, options)?),
+        Kind::EtcdV2 => Arc::new(etcd_v2::EtcdV2::new(location, options)?),
+        Kind::Consul => Arc::new(consul::Consul::new(location, options)?),
+        Kind::ZooKeeper => Arc::new(zookeeper::ZooKeeper::new(location, options)?),
+    })
+}

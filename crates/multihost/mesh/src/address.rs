@@ -1,8 +1,10 @@
-//! The hosts' addresses and ports.
+//! The hosts' ids, addresses and ports.
 
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
 
 /// The port of both connections (TCP) and tunnel (UDP), like weave's.
 pub const PORT: u16 = 6783;
@@ -23,4 +25,14 @@ pub fn address(number: u16) -> Ipv4Addr {
 /// Whether this is an address in the mesh.
 pub fn is_inside(address: IpAddr) -> bool {
     IpNet::V4(subnet()).contains(&address)
+}
+
+/// A random number that a host keeps for as long as it has its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HostId(pub u64);
+
+impl fmt::Display for HostId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
 }

@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
+use crate::address::HostId;
 use crate::handshake::{Stream, Tls, explain, export};
-use crate::host_id::HostId;
 use crate::member::Wanted;
 use crate::records::Records;
 

@@ -15,9 +15,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{debug, info, warn};
 
-use crate::address::{PORT, address};
+use crate::address::{HostId, PORT, address};
 use crate::connection::{Connection, Hello, Message};
-use crate::host_id::HostId;
 use crate::known::Known;
 use crate::node::Node;
 use crate::records::Records;

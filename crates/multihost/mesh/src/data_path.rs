@@ -15,9 +15,8 @@ use tokio::time::sleep;
 use tracing::warn;
 use tunnel::{Framing, KeyKind, PairKey, PeerStatus};
 
-use crate::address::{PORT, VXLAN_PORT, address, is_inside};
+use crate::address::{HostId, PORT, VXLAN_PORT, address, is_inside};
 use crate::device;
-use crate::host_id::HostId;
 use crate::node::Node;
 use crate::records::Records;
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use anyhow::{Result, bail};
 use cnm::SharedNetwork;
 
+use crate::address::HostId;
 use crate::connection::Message;
-use crate::host_id::HostId;
 use crate::known::Known;
 use crate::member::Member;
 use crate::records::Records;

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tunnel::{KeyKind, PairKey, PeerStatus};
 
-use crate::host_id::HostId;
+use crate::address::HostId;
 use crate::records::Records;
 use crate::secret::{HostKey, PublicKey, Secret};
 

@@ -42,7 +42,6 @@ mod device;
 mod extensible;
 pub mod fuzzing;
 mod handshake;
-mod host_id;
 mod keyring;
 mod known;
 mod maintenance;

@@ -61,7 +61,7 @@ async fn take_over(node: &Node) -> Result<bool> {
     agreed.map(|_| taken)
 }
 
-async fn all_agree(node: &Node) -> Result<BTreeSet<crate::host_id::HostId>> {
+async fn all_agree(node: &Node) -> Result<BTreeSet<crate::address::HostId>> {
     let mut agreed = BTreeSet::from([node.id]);
     loop {
         // An answer can bring news of hosts that this one did not know.

@@ -9,8 +9,8 @@ use cnm::SharedNetwork;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::address::HostId;
 use crate::check::check;
-use crate::host_id::HostId;
 use crate::offsets::Layout;
 use crate::records::{Host, Network, Records};
 use crate::ring::Ring;

@@ -90,8 +90,8 @@ mod tests {
     #[test]
     fn subnets_of_a_mesh_do_not_overlap() {
         let network = create(&["10.9.0.0/24"], false, &Records::default()).unwrap();
-        let mut member = crate::member::Member::new(crate::host_id::HostId(1), Records::default());
-        member.add_network(network, &[crate::host_id::HostId(1)]);
+        let mut member = crate::member::Member::new(crate::address::HostId(1), Records::default());
+        member.add_network(network, &[crate::address::HostId(1)]);
         let error = create(&["10.9.0.0/16"], false, member.records()).unwrap_err();
         assert!(error.message.contains("overlaps"), "{error}");
     }

@@ -9,10 +9,9 @@ use std::time::Instant;
 use anyhow::Result;
 use tokio::sync::{Notify, watch};
 
-use crate::address::{address, is_inside};
+use crate::address::{HostId, address, is_inside};
 use crate::connection::{Hello, PROTOCOL};
 use crate::handshake::Tls;
-use crate::host_id::HostId;
 use crate::keyring::Keyring;
 use crate::member::Member;
 use crate::records::{Host, Records};

@@ -12,8 +12,8 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+use crate::address::HostId;
 use crate::extensible::{UnknownFields, readable};
-use crate::host_id::HostId;
 use crate::ring::Ring;
 use crate::secret::PublicKey;
 

@@ -8,9 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::address::{PORT, address};
+use crate::address::{HostId, PORT, address};
 use crate::connection::{Connection, Hello, Message};
-use crate::host_id::HostId;
 use crate::node::Node;
 
 const LIFETIME: Duration = Duration::from_secs(600);

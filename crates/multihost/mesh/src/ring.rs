@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host_id::HostId;
+use crate::address::HostId;
 
 /// Owners of all addresses, by the first address of each span. A span ends where the next one begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::host_id::HostId;
+use crate::address::HostId;
 use crate::member::{Denied, Member, Wanted};
 use crate::records::Records;
 

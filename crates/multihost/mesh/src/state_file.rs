@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use disk::{Survives, json};
 use serde::{Deserialize, Serialize};
 
-use crate::host_id::HostId;
+use crate::address::HostId;
 use crate::records::Records;
 use crate::secret::HostKey;
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::host_id::HostId;
+use crate::address::HostId;
 use crate::known::Known;
 use crate::member::{Member, Wanted};
 use crate::records::Records;

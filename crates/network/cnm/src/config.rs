@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use crate::driver::Firewall;
-use crate::relay::{PortRelay, ProxyRelay};
+use crate::userland_proxy::{PortRelay, ProxyRelay};
 
 #[derive(Clone, Debug)]
 pub struct Config {

@@ -13,13 +13,16 @@ use crate::config::Config;
 use crate::control_plane::ControlPlane;
 use crate::encrypted_tunnel::EncryptedTunnel;
 use crate::events::Events;
-use crate::kernel::run_in;
 use crate::locks::{NetworkLock, NetworkLocks, PerId, lock};
 use crate::model::{Network, Scope};
-use crate::relay::RelayedPort;
 use crate::resolv_conf::Overrides;
 use crate::state::State;
 use crate::store::{Records, SANDBOXES};
+use crate::userland_proxy::RelayedPort;
+
+/// The networks of this host. Clones are handles to the same ones.
+#[derive(Clone)]
+pub struct Controller(pub(crate) Arc<Context>);
 
 pub(crate) struct Context {
     pub config: Config,
@@ -195,6 +198,7 @@ impl Context {
         ns: &Ns,
         f: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        run_in(self.kernel.as_ref(), ns, f).await
+        let result = netstate::run_in(self.kernel.as_ref(), ns, f).await;
+        result.map_err(Error::system)
     }
 }

@@ -54,18 +54,17 @@ mod encrypted_tunnel;
 mod endpoint_settings;
 mod events;
 pub mod fuzzing;
-mod kernel;
 mod locks;
 pub mod model;
 mod network;
 pub mod plugin;
 pub mod ports;
-mod relay;
 mod resolv_conf;
 mod sandbox;
 mod service;
 mod state;
 mod store;
+mod userland_proxy;
 
 pub use config::{Config, DefaultBridge};
 pub use control_plane::{ControlPlane, SharedNetwork, Subnet};
@@ -76,7 +75,9 @@ pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;
 pub use locks::NetworkHold;
 pub use network::host_subnets::routes;
-pub use relay::{HEADER_BITS, PortRelay, ProxyRelay, RelayedPort, mark, mark_for, proxy_port};
+pub use userland_proxy::{
+    HEADER_BITS, PortRelay, ProxyRelay, RelayedPort, mark, mark_for, proxy_port,
+};
 
 #[cfg(test)]
 mod tests;

@@ -2,9 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::mac::Mac;
+use super::identifiers::{Mac, Ns};
 use super::macvlan_ipvlan::{IpvlanFlag, IpvlanMode, MacvlanMode, Parent};
-use super::namespace::Ns;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Link {

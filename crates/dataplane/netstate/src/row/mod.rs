@@ -4,11 +4,10 @@
 //! would.
 
 mod esp;
+mod identifiers;
 pub mod key;
 mod link;
-mod mac;
 mod macvlan_ipvlan;
-mod namespace;
 pub mod nft;
 pub mod nft_text;
 mod route;
@@ -21,10 +20,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 pub use esp::{EspKey, EspPolicy};
+pub use identifiers::{Mac, Ns};
 pub use link::{BridgePort, Link, LinkKind, VethPeer};
-pub use mac::Mac;
 pub use macvlan_ipvlan::{IpvlanFlag, IpvlanMode, MacvlanMode, Parent};
-pub use namespace::Ns;
 pub use route::{Nexthop, NexthopGroup, Route};
 pub use wireguard::{SecretKey, WireGuard, WireGuardPeer};
 

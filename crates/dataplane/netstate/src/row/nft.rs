@@ -1,7 +1,6 @@
 //! nftables objects as rows. A declared table belongs to this crate entirely: whatever others add to it is removed.
 
-use super::mac::Mac;
-use super::namespace::Ns;
+use super::identifiers::{Mac, Ns};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {

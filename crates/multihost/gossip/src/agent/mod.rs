@@ -18,10 +18,9 @@ use bytes::Bytes;
 use rand::{RngExt, rngs::StdRng};
 
 use crate::{
-    broadcast::{GossipSchedule, Round},
+    broadcast::{GossipSchedule, Round, pick},
     model::{Confirmations, Event, Peer, Stats},
     networkdb::{NetworkDb, StreamRequest},
-    pick::pick,
     swim::{Action, Swim},
     wire::{self, compound, crypto::Keyring, message::Message, networkdb::Presence, packet},
 };

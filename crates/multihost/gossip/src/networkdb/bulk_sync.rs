@@ -16,8 +16,8 @@ use rand::{RngExt, rngs::StdRng};
 
 use super::state::{Network, NetworkDb, StreamRequest};
 use crate::{
+    broadcast::pick,
     model::Event,
-    pick::pick,
     wire::networkdb::{
         BulkSyncMessage, Change, MessageType, NetworkEvent, Presence, compound, wrap,
     },

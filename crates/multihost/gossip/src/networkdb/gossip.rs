@@ -10,8 +10,7 @@ use rand::rngs::StdRng;
 
 use super::state::{Network, NetworkDb, StreamRequest};
 use crate::{
-    broadcast::Round,
-    pick::pick,
+    broadcast::{Round, pick},
     wire::{
         networkdb::{Presence, TableEvent, compound},
         packet::UDP_BUFFER_SIZE,

@@ -7,7 +7,7 @@ use std::{
 
 use rand::rngs::StdRng;
 
-use crate::pick::pick;
+use crate::broadcast::pick;
 
 #[derive(Debug)]
 pub struct ReturnedNodes {

@@ -9,7 +9,7 @@ use super::{
     suspicion::Suspicion,
 };
 use crate::{
-    pick::pick,
+    broadcast::pick,
     wire::{
         kind,
         message::{Accusation, Alive, NodeState, State},

@@ -31,7 +31,7 @@ use std::{net::SocketAddr, time::Instant};
 use rand::rngs::StdRng;
 
 use crate::{
-    pick::pick,
+    broadcast::pick,
     wire::message::{Message, NodeState, State},
 };
 use state::DEAD_RETENTION;

@@ -12,7 +12,7 @@ use super::{
     state::{Action, Member, Swim},
 };
 use crate::{
-    pick::pick,
+    broadcast::pick,
     wire::{
         kind,
         message::{IndirectPing, Ping, State, encode_ack, encode_nack},

@@ -8,7 +8,6 @@ use path_probe::Tunnels as _;
 
 use super::Controller;
 use super::paths::tunnel_devices;
-use crate::kernel::run_in;
 use crate::network::inspect;
 
 #[derive(Debug, Default)]
@@ -75,7 +74,7 @@ impl Controller {
         for (ns, links) in links {
             // Not /proc/net: that is the namespace of the process, and this thread has another one.
             let read = || std::fs::read_to_string("/proc/thread-self/net/dev");
-            let Ok(Ok(text)) = run_in(self.0.kernel.as_ref(), &ns, read).await else {
+            let Ok(Ok(text)) = self.0.run_in(&ns, read).await else {
                 // The container has just ended.
                 continue;
             };

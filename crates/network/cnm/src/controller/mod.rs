@@ -8,7 +8,6 @@ mod diagnosis;
 mod drift;
 mod encryption;
 mod gateway_bridge;
-mod handle;
 mod ingress;
 mod load;
 mod metrics;
@@ -27,7 +26,8 @@ mod tunnels;
 
 pub use attach::AttachRequest;
 pub use connect::ConnectRequest;
-pub use handle::Controller;
 pub use metrics::{Interface, Metrics};
 pub use netstate::Traffic;
 pub use sandbox::SandboxInfo;
+
+pub use crate::context::Controller;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 
-use engine_types::Result;
+use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Ns};
 
 use super::Controller;
@@ -11,7 +11,6 @@ use super::encryption::update_encrypted_tunnel;
 use super::gateway_bridge::ensure_gateway_bridge;
 use crate::context::Context;
 use crate::desired::{peer_rows, sandbox_rows};
-use crate::kernel::run_in;
 use crate::service::update::update_services;
 use crate::state::State;
 use crate::store::VTEP;
@@ -69,16 +68,18 @@ pub(super) async fn tunnel_source(
         return Ok(None);
     };
     let is_own = move || UdpSocket::bind((vtep, 0)).is_ok();
-    let is_own = run_in(kernel, &Ns::Host, is_own).await?;
+    let is_own = netstate::run_in(kernel, &Ns::Host, is_own).await;
+    let is_own = is_own.map_err(Error::system)?;
     Ok(Some(vtep).filter(|_| is_own))
 }
 
 /// Whether the kernel can encrypt packets to hosts with Docker's daemon. It is only asked if there can be such hosts.
 pub(super) async fn kernel_esp(kernel: &dyn KernelNetwork, vtep: Option<IpAddr>) -> Result<bool> {
-    match vtep {
-        Some(_) => run_in(kernel, &Ns::Host, netstate::has_esp).await,
-        None => Ok(false),
+    if vtep.is_none() {
+        return Ok(false);
     }
+    let has_esp = netstate::run_in(kernel, &Ns::Host, netstate::has_esp).await;
+    has_esp.map_err(Error::system)
 }
 
 /// Changes a setting of all tunnels, and applies the rows that follow from it.

@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 
 use crate::model::Mapping;
 use crate::ports::{PublishPath, PublishPaths};
-use crate::relay::RelayedPort;
 use crate::state::State;
+use crate::userland_proxy::RelayedPort;
 
 /// Published ports that the kernel does not translate, so that a process has to forward their connections.
 pub(crate) fn relayed_ports(state: &State) -> BTreeSet<RelayedPort> {

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use explain::{Destination, Route};
 use netstate::{Link, Row};
 
-use super::network::network_rows;
 use super::peers::peer_rows;
+use super::rows::network_rows;
 use super::sandbox::sandbox_rows;
 use crate::model::{Network, Sandbox};
 use crate::state::{ServiceKey, State};

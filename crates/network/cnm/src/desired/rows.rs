@@ -3,6 +3,9 @@ use std::collections::BTreeMap;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netstate::{OwnerRows, Row};
 
+use crate::model::Network;
+use crate::state::State;
+
 /// Rows by owner.
 pub(crate) type Rows = BTreeMap<String, Vec<Row>>;
 
@@ -25,4 +28,19 @@ pub(super) fn default_route(v6: bool) -> IpNet {
         false => Ipv4Net::default().into(),
         true => Ipv6Net::default().into(),
     }
+}
+
+pub(crate) fn network_owner(id: &str) -> String {
+    format!("network/{id}")
+}
+
+/// Rows of a network itself. Those of on-demand networks are part of each endpoint's.
+pub(crate) fn network_rows(state: &State, network: &Network) -> OwnerRows {
+    let rows = match state.driver(network) {
+        Ok(driver) if !driver.capability().on_demand && !network.config_only => {
+            driver.network_rows(network, &state.host)
+        }
+        _ => Vec::new(),
+    };
+    (network_owner(&network.id), rows)
 }

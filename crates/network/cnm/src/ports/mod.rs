@@ -20,7 +20,6 @@ use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Ns};
 
 use crate::driver::Firewall;
-use crate::kernel::run_in;
 use crate::model::{Mapping, Publish};
 use requests::PortRequest;
 use sockets::{check_localhost_answers, ephemeral_range, error_text, has_ipv6};
@@ -49,6 +48,15 @@ impl Ports {
     }
 
     /// The guard must not be held across an await.
+    /// Runs `f` in the host's network namespace.
+    async fn on_host<T: Send + 'static>(
+        &self,
+        f: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        let result = netstate::run_in(self.kernel.as_ref(), &Ns::Host, f).await;
+        result.map_err(Error::system)
+    }
+
     fn table(&self) -> MutexGuard<'_, PortTable> {
         self.table.lock().unwrap_or_else(|e| e.into_inner())
     }
@@ -64,7 +72,7 @@ impl Ports {
     ) -> Result<Vec<Mapping>> {
         let (mut all, mut new) = (Vec::new(), Vec::new());
         let may_need_ipv6 = paths[1].is_some() && ports.iter().any(|port| port.host_ip.is_empty());
-        let ipv6 = may_need_ipv6 && run_in(self.kernel.as_ref(), &Ns::Host, has_ipv6).await?;
+        let ipv6 = may_need_ipv6 && self.on_host(has_ipv6).await?;
         for mut request in PortRequest::all(ports, paths, firewall, ipv6)? {
             let kept = current.iter().filter(|m| request.is_met_by(m));
             let kept: Vec<_> = kept.cloned().collect();
@@ -120,11 +128,11 @@ impl Ports {
         let mut wanted = request.at(None).into_iter();
         let localhost = wanted.find(|m| m.host_ip == Ipv6Addr::LOCALHOST);
         if localhost.is_some_and(|mapping| !is_relayed(&mapping, paths)) {
-            run_in(self.kernel.as_ref(), &Ns::Host, check_localhost_answers).await??;
+            self.on_host(check_localhost_answers).await??;
         }
         let range = match request.host {
             Some((first, last)) => first..=last,
-            None => run_in(self.kernel.as_ref(), &Ns::Host, ephemeral_range).await?,
+            None => self.on_host(ephemeral_range).await?,
         };
         let mut last_error = None;
         let mut skip = *range.start();
@@ -180,9 +188,7 @@ impl Ports {
                 continue;
             };
             let (protocol, ip) = (mapping.protocol.clone(), mapping.host_ip);
-            let opened = run_in(self.kernel.as_ref(), &Ns::Host, move || {
-                open_all(&protocol, ip, first, last)
-            });
+            let opened = self.on_host(move || open_all(&protocol, ip, first, last));
             match opened.await? {
                 // The port is free. The relay binds it itself.
                 Ok(_) if is_relayed(mapping, paths) => {}

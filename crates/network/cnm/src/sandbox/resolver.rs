@@ -14,7 +14,6 @@ use tokio::runtime::Handle;
 
 use super::files::resolv_conf;
 use crate::context::Context;
-use crate::kernel::run_in;
 use crate::model::{Sandbox, Scope};
 use crate::resolv_conf::{RESOLVER, Rendered, ResolvConf};
 use crate::state::{RunningResolver, State, parse_links};
@@ -171,7 +170,7 @@ impl Dialer {
             true => &Ns::Host,
             false => &self.ns,
         };
-        let job = run_in(self.kernel.as_ref(), ns, move || open(upstream.addr));
+        let job = netstate::run_in(self.kernel.as_ref(), ns, move || open(upstream.addr));
         self.runtime.block_on(job).map_err(io::Error::other)?
     }
 }

@@ -2,14 +2,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dns::Caches;
+use arc_swap::ArcSwap;
+use dns::{Caches, Resolver, View};
 use ipam::Pools;
 
 use super::drivers::Drivers;
 use super::ingress_ports::IngressPorts;
 use super::networks::Networks;
 use super::remote_endpoints::RemoteEndpoints;
-use super::resolver::RunningResolver;
 use crate::driver::Host;
 use crate::model::Sandbox;
 use crate::ports::Ports;
@@ -38,4 +38,14 @@ pub(crate) struct State {
     pub caches: Caches,
     /// See [`crate::Config::host_gateway`].
     pub host_gateway: Vec<IpAddr>,
+}
+
+/// The resolver of a sandbox. Dropping it stops it.
+pub(crate) struct RunningResolver {
+    pub _resolver: Resolver,
+    /// What it answers from. Replaced when the sandbox's networks change.
+    pub view: Arc<ArcSwap<View>>,
+    /// The ports that it listens on in the sandbox.
+    pub udp_port: u16,
+    pub tcp_port: u16,
 }

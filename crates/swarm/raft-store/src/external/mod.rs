@@ -18,7 +18,6 @@
 mod keys;
 mod log;
 mod manager;
-mod member;
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,15 +32,14 @@ use tokio::time::timeout;
 
 use self::keys::Keys;
 use self::log::{Log, failed};
-use self::manager::Manager;
+use self::manager::{Manager, leader_dir};
 use crate::applied::Shared;
 use crate::error::Error;
 use crate::message::{MemberChange, Message};
 use crate::runner::Input;
 use crate::status::Status;
 
-pub use self::member::Member;
-use self::member::leader_dir;
+pub use self::manager::Member;
 
 /// How long a manager may take to give up the lead.
 const STOP: Duration = Duration::from_secs(2);

@@ -20,7 +20,6 @@ mod proxy_protocol;
 mod published_port;
 mod return_path;
 mod sandbox;
-mod table;
 mod task;
 
 pub use published_port::rows as port_rows;

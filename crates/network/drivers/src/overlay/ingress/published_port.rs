@@ -7,7 +7,7 @@ use cnm::driver::IngressRows;
 use cnm::model::{Endpoint, IngressPort};
 use netstate::Ns;
 
-use super::table::ingress_table;
+use super::sandbox::ingress_table;
 use super::{balancing, masquerade, proxy_protocol};
 
 /// `outside`: the ingress sandbox's endpoint on `docker_gwbridge`.

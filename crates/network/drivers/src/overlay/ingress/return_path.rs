@@ -15,7 +15,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netstate::nft::{Base, BaseKind, Family, Field, Hook, Statement, Table, Value, Word};
 use netstate::{Ns, Route, Row};
 
-use super::table;
+use super::sandbox::TABLE;
 use crate::nftables::{IpTable, base, chain_rows, differs, priority};
 use crate::rows::sysctl;
 
@@ -98,7 +98,7 @@ fn destination_mac_rows(endpoint: &Endpoint, ns: &Ns) -> Vec<Row> {
     let table = Table {
         ns: ns.clone(),
         family: Family::Netdev,
-        name: table::NAME.into(),
+        name: TABLE.into(),
     };
     let egress = Base {
         device: Some(endpoint.ifname.clone()),

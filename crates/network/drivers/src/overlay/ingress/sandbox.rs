@@ -5,15 +5,21 @@ use ipnet::IpNet;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value};
 use netstate::{Ns, Row};
 
-use super::table::ingress_table;
 use super::{balancing, masquerade, proxy_protocol};
-use crate::nftables::{ACCEPT, DROP, base, equals, not_in_subnet, priority};
+use crate::nftables::{ACCEPT, DROP, IpTable, base, equals, not_in_subnet, priority};
 use crate::overlay::mtu;
 use crate::rows::sysctl;
+
+/// The nftables table for ingress, in ingress sandboxes and in tasks' namespaces.
+pub const TABLE: &str = "pontoon-mesh";
 
 const TCP_HEADER: u32 = 20;
 /// Headers of IPv4 and IPv6.
 const IP_HEADERS: [u32; 2] = [20, 40];
+
+pub fn ingress_table(ns: &Ns, v6: bool) -> IpTable {
+    IpTable::new(ns.clone(), TABLE, v6)
+}
 
 /// `inside`: the sandbox's endpoint on the ingress network. `outside`: the one on `docker_gwbridge`.
 pub fn rows(network: &Network, inside: &Endpoint, outside: &Endpoint, ns: &Ns) -> Vec<Row> {

@@ -7,13 +7,13 @@ use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value};
 use netstate::{Ns, Row};
 
 use super::return_path;
-use super::table::ingress_table;
+use super::sandbox::ingress_table;
 use crate::nftables::{
     ACCEPT, DROP, IpTable, PortMap, base, equals, in_set, in_subnet, merge_ranges, not_in_subnet,
     port_entries, priority, protocol_number,
 };
 
-/// The table for requests with a source address from the ingress network. All others are in the [mesh table](super::table).
+/// The table for requests with a source address from the ingress network. All others are in the [mesh table](super::sandbox::TABLE).
 const FROM_INGRESS_TABLE: &str = "pontoon-mesh-near";
 /// Protocols and ports that the task listens on.
 const LISTENING: &str = "targets";

@@ -18,8 +18,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::warn;
 
 use super::log::{Log, failed};
-use super::member::{Member, leader_dir};
 use crate::error::Error;
+use crate::key::Key;
 use crate::message::Message;
 use crate::runner::{Input, Reply};
 use crate::settings::limits;
@@ -28,6 +28,19 @@ use crate::status::Status;
 const TICK: Duration = Duration::from_secs(1);
 /// How long a leader that hands over lets others be faster.
 const HAND_OVER: Duration = Duration::from_secs(3);
+
+/// Has one key: `id`, the Raft id of the manager that leads.
+pub fn leader_dir(cluster_id: &str) -> String {
+    format!("{cluster_id}/leader")
+}
+
+/// Which manager this is, and of which swarm.
+pub struct Member {
+    pub cluster_id: String,
+    pub node_id: String,
+    /// The managers' shared key. While it is being replaced, there is another one.
+    pub keys: Vec<Key>,
+}
 
 pub struct Manager {
     store: Arc<dyn kv::Store>,

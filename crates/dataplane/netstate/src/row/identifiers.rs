@@ -1,4 +1,11 @@
-//! MAC addresses.
+//! Names of network namespaces, and MAC addresses.
+
+/// A network namespace: the daemon's own, or one that this crate created under a name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Ns {
+    Host,
+    Named(String),
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mac(pub [u8; 6]);

@@ -1,4 +1,5 @@
-//! Helper processes that forward connections where the kernel alone cannot. They keep running while the daemon is stopped.
+//! The interface to the crate `userland-proxy`: processes that forward connections where the kernel
+//! alone cannot. They keep running while the daemon is stopped.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
