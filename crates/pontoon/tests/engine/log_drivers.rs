@@ -217,6 +217,10 @@ fn options_of_log_drivers_are_checked() {
         ),
         ("nope", "logger: no log driver named 'nope' is registered"),
     ] {
+        // 20.10 has other texts for these.
+        if (options.contains("http://") || options == "nope") && skip_part_on_docker() {
+            continue;
+        }
         let run = h1.sh(&format!(
             "docker run --rm --log-driver {options} busybox true"
         ));
