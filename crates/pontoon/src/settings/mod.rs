@@ -103,15 +103,19 @@ pub struct Settings {
 
 impl Settings {
     pub fn read(matches: &ArgMatches) -> Result<Self> {
+        Self::read_with_defaults(matches, CONFIG_FILES)
+    }
+
+    /// Reads the flags and `--config-file`, or else the first of the default files that exists.
+    fn read_with_defaults(matches: &ArgMatches, defaults: [&str; 2]) -> Result<Self> {
         let mut options = flags::given(matches);
         let config_file = options.value("config-file");
         let must_exist = config_file.is_some();
-        let existing = CONFIG_FILES
-            .into_iter()
-            .find(|path| Path::new(path).exists());
-        let path = config_file.unwrap_or_else(|| existing.unwrap_or_default().into());
-        let mut warnings = file::merge(&mut options, Path::new(&path), must_exist)
+        let mut warnings = Vec::new();
+        let path = config_file.unwrap_or_else(|| default_file(defaults, &mut warnings).into());
+        let without_effect = file::merge(&mut options, Path::new(&path), must_exist)
             .with_context(|| format!("unable to configure the Docker daemon with file {path}"))?;
+        warnings.extend(without_effect);
         warnings.extend(check_support(&options)?);
         Self::parse(&options, warnings)
     }
@@ -205,6 +209,22 @@ impl Settings {
             warnings: problems.warnings,
             mistakes: problems.mistakes,
         })
+    }
+}
+
+/// Chooses between Pontoon's and Docker's `daemon.json`, and warns if one hides the other.
+fn default_file<'a>([own, dockers]: [&'a str; 2], warnings: &mut Vec<String>) -> &'a str {
+    match [own, dockers].map(|path| std::fs::canonicalize(path).ok()) {
+        [None, None] => "",
+        [None, Some(_)] => dockers,
+        [Some(first), Some(second)] if first != second => {
+            warnings.push(format!(
+                "{dockers} is ignored because {own} exists: put Pontoon's settings into {own}, or \
+                 choose a file with --config-file"
+            ));
+            own
+        }
+        [Some(_), _] => own,
     }
 }
 

@@ -15,6 +15,32 @@ fn error(args: &[&str], file: Option<&str>) -> String {
 }
 
 #[test]
+fn warns_if_one_default_file_hides_the_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let [own, dockers] = ["own", "dockers"].map(|name| format!("{}/{name}", dir.path().display()));
+    let read = |args: &[&str]| {
+        let matches = flags::command().get_matches_from([&["daemon"], args].concat());
+        let settings = Settings::read_with_defaults(&matches, [&own, &dockers]).unwrap();
+        (settings.mtu, settings.warnings)
+    };
+    assert_eq!(read(&["--mtu=1200"]), (1200, vec![]));
+    std::fs::write(&dockers, r#"{"mtu":1300}"#).unwrap();
+    assert_eq!(read(&[]), (1300, vec![]));
+
+    std::fs::write(&own, r#"{"mtu":1400}"#).unwrap();
+    let (mtu, warnings) = read(&[]);
+    assert_eq!((mtu, warnings.len()), (1400, 1));
+    assert!(warnings[0].starts_with(&format!("{dockers} is ignored because {own} exists")));
+    assert_eq!(read(&["--config-file", &dockers]), (1300, vec![]));
+
+    std::fs::remove_file(&dockers).unwrap();
+    assert_eq!(read(&[]), (1400, vec![]));
+    // Two names of one file hide nothing.
+    std::os::unix::fs::symlink(&own, &dockers).unwrap();
+    assert_eq!(read(&[]), (1400, vec![]));
+}
+
+#[test]
 fn merges_file_and_flags() {
     let file = r#"{"hosts":["unix:///a"],"debug":true,"default-address-pools":[{"base":"10.9.0.0/16","size":24}],"mtu":1400}"#;
     let s = read(&["--label", "a=b", "--iptables=false"], Some(file)).unwrap();
