@@ -9,6 +9,7 @@ use registry::Registries;
 use tokio::sync::watch;
 
 use crate::config::Config;
+use crate::database::{CONTAINERS, Records, Write};
 use crate::error::Doing;
 use crate::events::Events;
 use crate::image::download::Downloads;
@@ -20,7 +21,6 @@ use crate::runtime::oci::Runtimes;
 use crate::state::container::Container;
 use crate::state::containers::Containers;
 use crate::state::exec::Exec;
-use crate::store::{CONTAINERS, Records, Write};
 use crate::volume::store::Volumes;
 
 /// A handle on the engine; clones share one engine.

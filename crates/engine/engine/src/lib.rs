@@ -1,24 +1,40 @@
 //! Containers, exec, logs, events and images of this host.
 //!
-//!     engine-api, cluster
-//!            │
-//!        ┌───▼────┐  sandboxes  ┌─────┐
-//!        │ Engine ├────────────►│ cnm │     crate `registry`: pull and push
-//!        └┬──┬───┬┘             └─────┘
-//!   store │  │   │ conmon + OCI runtime (programs, one conmon per container and exec)
-//!         ▼  ▼   ▼
-//!      redb  layers on overlayfs  ── <data-root>
-//!                 bundles, streams ── <exec-root>
+//! ```text
+//!   engine-api, swarm-node
+//!          │
+//!      ┌───▼────┐  sandboxes  ┌─────┐
+//!      │ Engine ├────────────►│ cnm │     crate `registry`: pull and push
+//!      └┬──┬───┬┘             └─────┘
+//!       │  │   │ conmon + OCI runtime (programs, one conmon per container and exec)
+//!       ▼  ▼   ▼
+//!    redb  layers on overlayfs  ── <data-root>
+//!               bundles, streams ── <exec-root>
+//! ```
 //!
 //! Running containers take precedence over what is stored: at start the engine looks for live conmons and takes over their
 //! containers. So it can be stopped, replaced or killed at any moment without affecting a container.
 //!
 //! It knows nothing of services: a swarm task is a container that somebody else names, connects and restarts.
+//!
+//! # Where to start reading
+//!
+//! * **`docker run`**: `container/create.rs` stores the container, `container/start.rs` runs it, and
+//!   `network/sandbox.rs` asks `cnm` for its network namespace.
+//! * **Volumes**: `volume/mount_points.rs` decides the mounts and `container/filesystem.rs` fills new
+//!   volumes. At each start, `volume/mounting.rs` mounts them and `spec/mounts.rs` passes them on.
+//! * **`docker pull`**: `image/pull.rs` gets the manifest. For each layer, `image/download.rs` writes
+//!   a file that `archive/unpack.rs` reads while it grows.
+//! * **`docker build`**: `build/mod.rs` runs buildah in a sandbox (`build/sandbox.rs`). Each step
+//!   passes `build/confinement.rs`, which is buildah's OCI runtime.
+//! * **Logs**: conmon writes them (`log/files.rs`, `log/rotation.rs`). `log/reader.rs` serves
+//!   `docker logs`, and `log/forward/forwarder.rs` the drivers that send them elsewhere.
 
 mod archive;
 mod build;
 mod config;
 mod container;
+mod database;
 mod disk_usage;
 mod duration;
 mod engine;
@@ -41,7 +57,6 @@ mod sockets;
 mod spec;
 mod startup;
 mod state;
-mod store;
 mod streams;
 mod volume;
 

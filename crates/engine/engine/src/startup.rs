@@ -8,6 +8,7 @@ use plugin_client::Plugins;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;
+use crate::database::Records;
 use crate::engine::{Engine, Inner};
 use crate::error::Doing;
 use crate::events::Events;
@@ -19,7 +20,6 @@ use crate::metrics::Metrics;
 use crate::runtime::cgroup;
 use crate::runtime::oci::Runtimes;
 use crate::state::containers::Containers;
-use crate::store::Records;
 use crate::volume::sources;
 use crate::volume::store::Volumes;
 
@@ -98,7 +98,7 @@ impl Engine {
     pub async fn shutdown(&self) {
         self.inner.closing.send_replace(true);
         if let Err(error) = self.inner.store.close().await {
-            tracing::error!(%error, "failed to close the container store");
+            tracing::error!(%error, "failed to close the engine's database");
         }
         let containers = self.inner.containers.all();
         if containers.iter().all(|c| c.process().is_none()) {

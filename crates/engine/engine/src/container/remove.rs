@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use engine_types::{Error, Filters, Result};
 
+use crate::database::{CONTAINERS, Write};
 use crate::engine::Engine;
 use crate::error::{blocking, lock};
 use crate::files::directory::remove_dir;
@@ -12,7 +13,6 @@ use crate::filter::{labels_allowed, seconds, until};
 use crate::metrics::Action;
 use crate::runtime::signal;
 use crate::state::container::Container;
-use crate::store::{CONTAINERS, Write};
 
 impl Engine {
     pub async fn remove(&self, id: &str, force: bool, volumes: bool) -> Result<()> {

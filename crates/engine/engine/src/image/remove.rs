@@ -9,8 +9,8 @@ use engine_types::{Error, Result};
 use super::file::Image;
 use super::reference::{Reference, repository};
 use super::store::Images;
+use crate::database::{IMAGES, REFERENCES, Write};
 use crate::error::lock;
-use crate::store::{IMAGES, REFERENCES, Write};
 
 /// A container that was created from an image.
 #[derive(Clone, Debug)]

@@ -10,8 +10,8 @@ use sha2::{Digest, Sha256};
 use super::file::{Image, ImageFile};
 use super::layers::Layers;
 use super::reference::{Reference, is_hex, is_id, repository};
+use crate::database::{IMAGES, REFERENCES, Records, Write};
 use crate::error::{Doing, lock};
-use crate::store::{IMAGES, REFERENCES, Records, Write};
 
 #[derive(Default)]
 pub(super) struct State {

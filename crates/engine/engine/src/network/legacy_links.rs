@@ -9,7 +9,7 @@ use std::sync::Arc;
 use engine_types::{Error, PortSet, Result};
 
 use crate::engine::{Engine, Inner};
-use crate::model::link::{legacy, parse};
+use crate::model::legacy_link::{legacy, parse};
 use crate::model::record::{NetworkMode, Record};
 use crate::state::container::Container;
 

@@ -11,7 +11,7 @@ use engine_types::{Error, PortSet, Result};
 use super::reference::explain;
 use crate::engine::{Engine, Inner};
 use crate::metrics::Action;
-use crate::model::link;
+use crate::model::legacy_link;
 use crate::model::record::{NetworkMode, Record};
 use crate::state::container::Container;
 
@@ -33,7 +33,7 @@ impl Inner {
                     // Without a default bridge, the container only has a loopback interface.
                     continue;
                 }
-                let links = link::legacy(&record).to_vec();
+                let links = legacy_link::legacy(&record).to_vec();
                 request.settings.links = Some(links).filter(|links| !links.is_empty());
             }
             let network = request.network.clone();

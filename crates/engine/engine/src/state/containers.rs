@@ -8,7 +8,7 @@ use engine_types::{Error, Result};
 use super::container::Container;
 use crate::error::lock;
 use crate::image::reference::is_hex;
-use crate::model::link;
+use crate::model::legacy_link;
 use crate::model::record::Record;
 
 /// All containers of this host, by id and by name.
@@ -103,9 +103,9 @@ impl Containers {
 
     /// The containers that `record` links to on the default bridge, each with its alias. Removed ones are left out.
     pub fn linked(&self, record: &Record) -> Vec<(Arc<Container>, String)> {
-        let links = link::legacy(record)
+        let links = legacy_link::legacy(record)
             .iter()
-            .filter_map(|link| link::parse(link).ok());
+            .filter_map(|link| legacy_link::parse(link).ok());
         links
             .filter_map(|(child, alias)| Some((self.find(child).ok()?, alias.to_owned())))
             .collect()

@@ -83,7 +83,7 @@ impl Records {
         let (done, wait) = oneshot::channel();
         let sent = self.jobs.send(Job { writes, done, last });
         async move {
-            let stopped = || Error::system("the container store has stopped");
+            let stopped = || Error::system("the engine's database has stopped");
             sent.map_err(|_| stopped())?;
             wait.await.map_err(|_| stopped())?
         }
@@ -97,9 +97,9 @@ fn run(database: Database, queue: &mpsc::Receiver<Job>) {
             return;
         };
         let jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
-        let result = commit(open, &jobs).doing("write to the container store");
+        let result = commit(open, &jobs).doing("write to the engine's database");
         if let Err(error) = &result {
-            tracing::error!(%error, "failed to write to the container store");
+            tracing::error!(%error, "failed to write to the engine's database");
         }
         if jobs.iter().any(|job| job.last) {
             database = None;
