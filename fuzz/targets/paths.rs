@@ -1,4 +1,4 @@
-//! Fuzz target for the `paths` crate. No input may cause a panic.
+//! Fuzz target for the `path-probe` crate. No input may cause a panic.
 
 use path_probe::{fuzzing, icmp};
 

@@ -1,4 +1,4 @@
-//! Fuzz target for the `subnet` crate. No content of the store may cause a panic, or rows that the kernel cannot have.
+//! Fuzz target for the `flannel` crate. No content of the store may cause a panic, or rows that the kernel cannot have.
 
 use flannel::fuzzing;
 use netstate::Row;

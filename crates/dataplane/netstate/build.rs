@@ -44,7 +44,7 @@ fn compile(source: &Path, object: &Path) -> Result<(), Box<dyn Error>> {
         )
         .into()),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            Err("clang is missing, which compiles the BPF programs: install clang and libbpf-dev (or run scripts/setup build)".into())
+            Err("clang is missing, which compiles the eBPF programs: install clang and libbpf-dev (or run scripts/setup build)".into())
         }
         Err(error) => Err(format!("cannot run clang: {error}").into()),
     }

@@ -51,7 +51,7 @@ fn refuse_dockers(root: &Path) -> Result<()> {
     if in_use.is_some() {
         bail!(
             "{shown} is also Docker's data root, and {sign} is Docker's: set another --data-root, or \
-             move Docker's containers (the folders with a config.v2.json) and its swarm folder out of \
+             move Docker's containers (the directories with a config.v2.json) and its swarm directory out of \
              this one. Nothing was changed"
         );
     }

@@ -1,7 +1,7 @@
 //! Manages the kernel's network state: callers declare what should exist, and this crate makes it so and keeps it so.
 //!
 //! ```text
-//!  owner ── set(rows) ──► Desired ── changes ──► apply ──► rtnetlink, nftables, sysctls, BPF maps
+//!  owner ── set(rows) ──► Desired ── changes ──► apply ──► rtnetlink, nftables, sysctls, eBPF maps
 //!                            ▲                                │
 //!                            │ compare and repair:            ▼
 //!                            │ every 30 s, and after ◄──── kernel
@@ -19,8 +19,18 @@
 //!
 //! It makes no decisions: names, addresses and policies come from the callers. It does not touch what others created. To
 //! recognise its own objects, it marks them: links have an alias, addresses, routes and neighbours a protocol number, rules a
-//! comment, nftables tables a name prefix, and named namespaces a directory of their own. Two daemons on one host need
-//! different directories, and marks of which neither is a prefix of the other.
+//! comment, nftables tables a name prefix, and named namespaces a directory of their own. Each user of
+//! the crate (the daemon, `pontoon plugin`, `pontoon subnet`) has its own mark. Two daemons would have
+//! the same one, so only one runs in a network namespace.
+//!
+//! # Why it has its own netlink code
+//!
+//! The crate speaks rtnetlink, nftables, conntrack, XFRM and generic netlink over one small blocking
+//! socket type, which is opened inside a namespace and sends many messages in one system call.
+//! `netlink-packet-route` covers only the first of these, and the usual nftables crate runs `nft`.
+//! Rows are converted straight to messages and back, so a library's types would be a third form in
+//! between. The tests check the messages against the kernel. The price: `nft` cannot load every rule
+//! that it lists from our tables.
 //!
 //! # From `set` to a netlink message
 //!
@@ -29,6 +39,12 @@
 //! 3. `apply/sequence.rs`: the order in which the kinds of rows are changed.
 //! 4. `apply/entries.rs` (or `links.rs`, `nftables.rs`, …): collects the messages of a namespace and checks the answers.
 //! 5. `rtnetlink/route.rs` (or `address.rs`, `link.rs`, …): builds the message.
+//!
+//! # Somebody deletes a rule or route of ours
+//!
+//! 1. `reconciler/events.rs` gets the kernel's notification.
+//! 2. `reconciler/heal.rs` compares the namespace with its rows (`drift.rs`, `nftables/diff.rs`).
+//! 3. `apply/` restores what is missing.
 
 mod apply;
 mod bpf;

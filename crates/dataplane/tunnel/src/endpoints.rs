@@ -3,7 +3,7 @@
 //! A path is an address: the peer's own, or that of another host, which passes the packets on. An address is only used once
 //! the peer has answered a ping there, so a wrong or forged one does no harm. Pings go to
 //!
-//! * the address in use, every three seconds, which also keeps the way through a NAT open;
+//! * the address in use, every three seconds, which is also the keepalive for NAT;
 //! * all other addresses of the peer while none of its own is in use;
 //! * some hosts that could pass packets on, while no address answers.
 

@@ -1,7 +1,7 @@
 //! ESP packets (RFC 4303) with AES-GCM (RFC 4106).
 //!
 //! ```text
-//!   SPI (4)  sequence number (4)  IV (8)  data …  padding  its length (1)  next header (1)  check value (16)
+//!   SPI (4)  sequence number (4)  IV (8)  data …  padding  its length (1)  next header (1)  ICV (16)
 //!   ├──────── authenticated ───┤          ├─────────────── encrypted ───────────────────┤
 //! ```
 //!

@@ -23,7 +23,7 @@ impl Framing {
     /// `former` is the framing before a change of the configuration.
     pub fn new(config: &Config, former: Option<&Self>) -> Result<Self> {
         let former_esp = former.and_then(|former| match former {
-            Self::EspUdp(mesh) => Some(mesh),
+            Self::EspUdp(esp) => Some(esp),
             _ => None,
         });
         let port = config.vxlan_port;
@@ -47,7 +47,7 @@ impl Framing {
     pub fn send(&self, packet: &mut [u8], offload: &Offload, out: &mut Outgoing, socket: &Udp) {
         match self {
             Self::Plain(plain) => plain.send(packet, offload, out, socket),
-            Self::EspUdp(mesh) => mesh.send(packet, offload, out, socket),
+            Self::EspUdp(esp) => esp.send(packet, offload, out, socket),
             Self::DockerEsp(esp) => esp.send(packet, offload, out, socket),
         }
     }
@@ -64,7 +64,7 @@ impl Framing {
     ) -> Option<Range<usize>> {
         match self {
             Self::Plain(plain) => plain.receive(buffer, datagram),
-            Self::EspUdp(mesh) => mesh.receive(buffer, datagram, from, now, reply),
+            Self::EspUdp(esp) => esp.receive(buffer, datagram, from, now, reply),
             Self::DockerEsp(esp) => esp.receive(buffer, datagram),
         }
     }
@@ -73,7 +73,7 @@ impl Framing {
     pub fn poll(&self, socket: &Udp) {
         match self {
             Self::Plain(_) => {}
-            Self::EspUdp(mesh) => mesh.poll(socket),
+            Self::EspUdp(esp) => esp.poll(socket),
             Self::DockerEsp(esp) => esp.poll(),
         }
     }
@@ -81,7 +81,7 @@ impl Framing {
     pub fn status(&self) -> Status {
         match self {
             Self::Plain(_) => Status::default(),
-            Self::EspUdp(mesh) => mesh.status(),
+            Self::EspUdp(esp) => esp.status(),
             Self::DockerEsp(esp) => esp.status(),
         }
     }

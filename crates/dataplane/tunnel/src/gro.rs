@@ -1,4 +1,4 @@
-//! Joins consecutive TCP packets of a stream into a long one before they are written to a TUN device, which saves most of the
+//! GRO: merges consecutive TCP packets of a stream into one before they are written to a TUN device, which saves most of the
 //! kernel's work for them. Their data stays where it was received; the kernel gathers it.
 
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Cuts the long packets of a TUN device into packets that fit into the network.
+//! GSO: splits the large packets of a TUN device into packets that fit the MTU.
 
 use crate::checksum::Sum;
 use crate::layout::{Layout, MAX_HEADERS, TCP, UDP, number};
@@ -13,7 +13,7 @@ const CWR: u8 = 0x80;
 pub enum Checksums {
     Complete,
     /// A checksum field holds the sum over the pseudo header, as between the kernel and network devices that complete it. Only for
-    /// receivers that recognise such packets (see `merge`), and if something else protects them on their way.
+    /// receivers that recognise such packets (see `gro`), and if something else protects them on their way.
     Unfinished {
         vxlan_port: Option<u16>,
     },

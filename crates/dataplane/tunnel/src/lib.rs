@@ -2,18 +2,27 @@
 //! restarts.
 //!
 //! ```text
-//!   TUN device ──► cut long packets ──► frame ──► UDP, many datagrams in one call ──► other hosts
-//!              ◄── join packets ◄────── check ◄──
+//!   TUN device ──► split (GSO) ──► frame, encrypt ───────────────► UDP ──► other hosts
+//!              ◄── merge (GRO) ◄── check ICV and replay window ◄──     ◄──
 //! ```
 //!
-//! The kernel passes packets of up to 64 KiB through the device, and takes and returns as much in one call of the UDP socket.
-//! So there is one system call for dozens of packets, not two for each.
+//! With GSO and GRO, the device and the UDP socket each pass up to 64 KiB at once. So there is one
+//! system call for dozens of packets, not two for each.
 //!
 //! Each core has a queue of the device, a socket and a thread. `docs/speed.md` says what limits them.
 //!
 //! A [`Supervisor`] sends the process its complete [`Config`] whenever it changes; [`serve`] is the process. The TUN device
 //! with its addresses and routes belongs to the caller, who declares it to `netstate`. It exists without the process, and
 //! packets are dropped then.
+//!
+//! | file | job |
+//! |---|---|
+//! | `pump.rs` | moves packets between the device and the socket |
+//! | `gso.rs`, `gro.rs` | segmentation and receive offload |
+//! | `esp_udp/`, `docker_esp/`, `plain.rs` | framings: ESP in UDP, Docker's ESP, flannel's `udp` |
+//! | `esp.rs`, `replay.rs`, `keys.rs` | AES-GCM, replay protection, keys |
+//! | `endpoints.rs` | keepalives, NAT hole punching, and relays for hosts behind symmetric NAT |
+//! | `handover.rs` | takes over from the former process at an upgrade |
 
 mod checksum;
 mod cipher;

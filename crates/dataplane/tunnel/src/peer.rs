@@ -1,4 +1,4 @@
-//! Another host of a mesh: its keys, its paths, and what has been exchanged with it.
+//! Another host of a mesh or swarm: its keys, its paths, and what has been exchanged with it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};

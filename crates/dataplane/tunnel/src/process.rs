@@ -175,8 +175,8 @@ impl Tunnel {
             return Ok(());
         }
         self.started = Instant::now();
-        if let (true, Framing::EspUdp(mesh)) = (self.is_successor, &**self.framing.load()) {
-            mesh.begin_handover(self.started.into_std());
+        if let (true, Framing::EspUdp(esp)) = (self.is_successor, &**self.framing.load()) {
+            esp.begin_handover(self.started.into_std());
         }
         for (tun, udp) in self.ends.drain(..) {
             let (port, framing) = (self.config.vxlan_port, self.framing.clone());

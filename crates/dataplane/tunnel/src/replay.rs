@@ -1,4 +1,4 @@
-//! Recognises packets that somebody has recorded and sends again.
+//! Replay protection: a sliding window of the packet numbers that were received.
 
 /// How much later than newer ones a packet may arrive. One of a sender's threads can wait milliseconds for a core with packets that
 /// have their numbers already, while the others go on.

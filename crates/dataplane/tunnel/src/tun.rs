@@ -74,7 +74,7 @@ impl Tun {
             match netstate::attach_tun_offload(index) {
                 Ok(()) => joins_vxlan = true,
                 Err(error) => {
-                    tracing::info!(device, %error, "cannot attach BPF programs: TCP through the tunnel will be slower")
+                    tracing::info!(device, %error, "cannot attach eBPF programs: TCP through the tunnel will be slower")
                 }
             }
         }

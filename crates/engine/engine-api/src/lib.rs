@@ -8,12 +8,12 @@
 //!  │            │  one handler per route: parameters, a call, JSON or a stream routes::*
 //!  └─────┬──────┘  attach, exec: the connection becomes the process's streams  hijack, framing, detach
 //!        ▼
-//!  engine (containers, images, volumes) · cnm (networks) · cluster (swarm)
+//!  engine (containers, images, volumes) · cnm (networks) · swarm-node (swarm)
 //! ```
 //!
 //! This crate only does what HTTP and clients of different API versions need: parameters, status codes, stream formats, defaults of
-//! older versions. The crates below decide what a request means. Requests that they do not support yet (build, checkpoints …) fail with
-//! status 501 and a message that says so.
+//! older versions. The crates below decide what a request means. Requests for what Pontoon lacks
+//! (BuildKit, checkpoints …) fail with status 501 and a message that says so.
 
 #![forbid(unsafe_code)]
 

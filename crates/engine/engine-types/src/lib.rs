@@ -9,8 +9,10 @@
 //! | slice, map | | `null` if unset |
 //! | `omitempty` | | left out if empty |
 //!
-//! [`Error`] is here because all crates report errors as Docker does. This crate has no other behaviour: what a request does is up to
-//! `engine`, `cnm` and `cluster`, and HTTP to `engine-api`.
+//! The crate also has what several crates need in order to read requests and fail as Docker does:
+//! [`Error`], ids and look-up by name ([`id`]), image references ([`mod@reference`]), [`Filters`], and
+//! Go's rules for JSON ([`from_json`]). It does no I/O: what a request does is up to `engine`, `cnm`
+//! and `swarm-node`, and HTTP to `engine-api`.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
 //! Pontoon's additions to the API, below `/pontoon/`: differences between desired and actual kernel state, the diagnosis of
-//! connectivity, interfaces beside those of networks, join tokens that end, and the hosts of a mesh.
+//! connectivity, interfaces beside those of networks, join tokens that expire, and the hosts of a mesh.
 
 use std::collections::BTreeMap;
 

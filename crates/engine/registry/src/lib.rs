@@ -1,12 +1,14 @@
 //! A client for image registries (OCI distribution API, which Docker calls "registry API v2").
 //!
-//!     engine ──► Registries ──► Repository ──► registry-1.docker.io, a mirror, localhost:5000 …
-//!                (settings)     (one name at
-//!                               one endpoint)
+//! ```text
+//!   engine ──► Registries ──► Repository ──► registry-1.docker.io, a mirror, localhost:5000 …
+//!              (settings)     (one name at
+//!                             one endpoint)
+//! ```
 //!
 //! It transfers manifests and blobs, and knows nothing of layers on disk.
 //!
-//! Why not `oci-client`: it can neither go on with a broken download, nor try mirrors in turn, nor report the progress of an
+//! Why not `oci-client`: it can neither resume a broken download, nor try mirrors in turn, nor report the progress of an
 //! upload, and its errors lose the registry's code, from which Docker's messages are made. What is left without these is a
 //! few requests on `reqwest`, which brings proxies, redirects and connection pools.
 

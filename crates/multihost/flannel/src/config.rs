@@ -124,7 +124,7 @@ pub enum WireGuardMode {
 
 #[derive(Debug, Error)]
 pub enum ConfigError {
-    #[error("the network configuration is no valid JSON")]
+    #[error("the network configuration is not valid JSON")]
     Json(#[from] serde_json::Error),
     #[error("the network configuration has no {0}")]
     Missing(&'static str),
@@ -318,7 +318,7 @@ mod tests {
                 r#"{"Network":"10.5.0.0/16","Backend":{"Type":"ipsec"}}"#,
                 "backend ipsec is not supported: use wireguard, which encrypts too",
             ),
-            ("[", "the network configuration is no valid JSON"),
+            ("[", "the network configuration is not valid JSON"),
         ] {
             assert_eq!(
                 NetworkConfig::parse(text).unwrap_err().to_string(),

@@ -7,12 +7,14 @@
 //!         subnets/<others> ─► agent ─► peers ─► rows: routes, neighbours, tunnel device ─► netstate
 //! ```
 //!
-//! `agent`, `own_lease`, `peers` and `discovery` do the I/O; the other modules are functions of their arguments. The keys and values in etcd, the names of devices
+//! `agent`, `own_lease`, `peers` and `discovery` do the I/O; the other modules are functions of their
+//! arguments. A peer is another host. `discovery` tells an engine on this host which senders its
+//! firewall has to accept. The keys and values in etcd, the names of devices
 //! and the files are flannel's.
 //!
 //! # What it does not do
 //!
-//! It does not run containers or their bridge: the container engine gets its address range from [`env`]. It gives no names to
+//! It does not run containers or their bridge: the container engine gets its address range from [`mod@env`]. It gives no names to
 //! containers and does not separate them from each other. Like `flanneld`, it leaves it to the engine to enable IP forwarding:
 //! only the engine knows which packets are containers'.
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! Gossip between the nodes of a swarm on port 7946: who is alive, which node runs which container, and what the
+//! Gossip between the nodes of a swarm or mesh on port 7946: who is alive, which node runs which container, and what the
 //! containers are called. Speaks the protocols of memberlist and NetworkDB, so Docker's nodes and ours form one cluster.
 //!
 //! ```text
@@ -13,8 +13,8 @@
 //! [`agent::Agent`] is a state machine without sockets, clock or randomness of its own (it gets a seed). So a hundred agents
 //! form a deterministic cluster in one process: see `tests/simulation.rs`. [`Gossip`] runs an agent on a thread of its own.
 //!
-//! This crate does not interpret entries (`cluster` does), store anything on disk, or distribute keys (the swarm's
-//! dispatcher does, see [`Gossip::set_keys`]).
+//! This crate does not interpret entries (`peer-gossip` does), store anything on disk, or distribute
+//! keys (a swarm's dispatcher or a mesh does, see [`Gossip::set_keys`]).
 
 #![forbid(unsafe_code)]
 

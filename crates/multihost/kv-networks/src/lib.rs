@@ -18,6 +18,12 @@
 //! While the store is down, hosts keep what they know, so packets and names go on working. What has to write to the store
 //! fails at once.
 //!
+//! # A container joins a network
+//!
+//! 1. `control_plane.rs`: `attach` reserves its address (`reservations.rs`), and `cnm` connects it.
+//! 2. `exchange.rs` writes the endpoint to the store.
+//! 3. On the other hosts, `follow_network` in `exchange.rs` passes it to `cnm`.
+//!
 //! # What it does not do
 //!
 //! It does not speak the protocols of stores (`kv`), does not move packets (`drivers`, `netstate`), and cannot share networks

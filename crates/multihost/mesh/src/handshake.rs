@@ -84,7 +84,7 @@ impl Tls {
         let is_host = hello.server_name() == Some(SERVER_NAME);
         let is_current = hello.alpn().into_iter().flatten().any(|name| name == ALPN);
         if !is_host {
-            bail!("it is no host of a mesh");
+            bail!("it is not a mesh host");
         }
         if !is_current {
             if !allow_protocol_1 {

@@ -3,19 +3,19 @@
 //! ```text
 //!   docker network create · docker run --network                         pontoon mesh ls · rm
 //!                │                                                            │
-//!          control_plane ──────────► node ◄── upkeep                        mesh
+//!          control_plane ──────────► node ◄── maintenance                   mesh
 //!                                    │  │
-//!          member (no I/O) ◄─────────┘  └──► links ◄──── TLS on TCP 6783 ────► other hosts
+//!          member (no I/O) ◄─────────┘  └──► connections ◄── TLS on TCP 6783 ──► other hosts
 //!          │ records: hosts, networks
 //!          └ ring: who owns which addresses
 //!
-//!          underlay ──► crate `tunnel` ◄──── ESP on UDP 6783, direct or relayed ────► other hosts
+//!          data_path ──► crate `tunnel` ◄─── ESP on UDP 6783, direct or relayed ────► other hosts
 //!                         mesh0, with an address for each host: 240.67.x.y
 //!                           └ above it, as in a swarm: VXLAN, and gossip for peers and names
 //! ```
 //!
-//! * **All hosts know all hosts and networks.** They send each other what the other one lacks (`records`), over connections that
-//!   both sides prove the password for (`handshake`).
+//! * **All hosts know all hosts and networks.** These records are a CRDT (`records`): hosts send each
+//!   other what the other one lacks, after both have proved the password (`handshake`).
 //! * **Packet keys come from TLS connections** between each two hosts, and are replaced every ten
 //!   minutes (`keyring`, `rekey`).
 //! * **Each host gives out its own addresses only.** A new network's addresses are divided among the hosts that are connected. A
@@ -28,6 +28,17 @@
 //! Invariant: what a host has told others is on its disk.
 //!
 //! Invariant: the addresses of a removed host are only taken over when every other host has agreed.
+//!
+//! # Where to start reading
+//!
+//! * **A new network**: `control_plane.rs`, then `change` in `node.rs`, which writes it to the disk
+//!   before `connections.rs` tells the others.
+//! * **A container's address**: `attach` in `control_plane.rs`, then `allocate` in `member.rs`. If
+//!   none is free, `ask` in `connections.rs` reaches `give` in another host's `member.rs`.
+//! * **Packet keys**: `handshake.rs`, `rekey.rs`, `keyring.rs`, and `data_path.rs` hands them to
+//!   the tunnel.
+//!
+//! # What it does not do
 //!
 //! This crate does not encrypt or relay packets (`tunnel` does), and does not know containers (`cnm` does).
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! Exchanges peers and names with other hosts by gossip, for a swarm and for a mesh.
+//! Exchanges endpoints and names with other hosts by gossip, for a swarm and for a mesh.
 //!
 //! ```text
 //!   cnm: LocalEndpoints ──► published: changes of entries ──► gossip ◄──► other nodes (Pontoon or Docker)

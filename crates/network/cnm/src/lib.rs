@@ -1,7 +1,7 @@
 //! The Container Network Model on this host: networks, sandboxes and endpoints.
 //!
 //! ```text
-//!   engine, HTTP API, cluster
+//!   engine, HTTP API, swarm-node
 //!        │ create, inspect, sandbox_create, connect …        │ other hosts: PeerExchange
 //!        ▼                                                   ▼
 //!    controller ──► network · sandbox · service · plugin      operations, which do not know each other
@@ -13,7 +13,7 @@
 //!      store                zones ──► dns::Resolver
 //! ```
 //!
-//! | folder or file | contains |
+//! | directory or file | contains |
 //! |---|---|
 //! | `model` | plain data: networks, sandboxes, endpoints, ports, services |
 //! | `driver.rs`, `plugin/client.rs` | what network drivers and plugins have to implement |

@@ -23,6 +23,9 @@
 //! * Replies of upstreams are cached, including negative ones (RFC 2308).
 //!
 //! This crate does not validate DNSSEC, and it does not decide which names exist: `cnm` does.
+//!
+//! `cnm` opens the sockets in each container's namespace, and redirects 127.0.0.11:53 to them with
+//! nftables rules (its `desired/resolver.rs`).
 #![forbid(unsafe_code)]
 
 mod answer;

@@ -1,10 +1,10 @@
 //! How the routing mesh scales with the number of services. Each service has ten tasks and one published port.
 //!
-//! `cargo bench -p drivers --bench mesh`, as root. A controller with the real drivers runs in new namespaces. The client has a
+//! `cargo bench -p drivers --bench ingress`, as root. A controller with the real drivers runs in new namespaces. The client has a
 //! namespace of its own, and the tasks of all services share ten sandboxes. The columns:
 //!
 //! * the time until all services are in the kernel
-//! * new TCP connections per second to a container's published port, and through the mesh to up to 100 services in turn
+//! * new TCP connections per second to a container's published port, and through the routing mesh to up to 100 services in turn
 //! * the time from a task's record to the kernel, when a task is added or removed
 //! * memory per service in the kernel and in this process
 //!
@@ -48,7 +48,7 @@ fn main() {
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).unwrap();
     println!(
-        "services   programmed   container, conn/s      mesh, conn/s           ratio   one change, ms           kernel/service   process/service"
+        "services   programmed   container, conn/s      ingress, conn/s        ratio   one change, ms           kernel/service   process/service"
     );
     // The last run repeats the first, to show whether the machine became slower meanwhile.
     for services in [1, 100, 1_000, 10_000, 1] {
@@ -96,7 +96,7 @@ async fn measure(services: u16) {
         resident().saturating_sub(process),
     );
 
-    let (mut direct, mut mesh, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut direct, mut ingress, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let connect = async |ports: Vec<u16>| {
             let (at, rate) = (ns("client"), move || rate(&ports));
@@ -105,7 +105,7 @@ async fn measure(services: u16) {
         let d = connect(vec![CONTAINER_PORT]).await;
         let m = connect(ports.clone()).await;
         direct.push(d);
-        mesh.push(m);
+        ingress.push(m);
         ratios.push(m / d);
     }
     let mut changes = Vec::new();
@@ -122,7 +122,7 @@ async fn measure(services: u16) {
         "{services:>8}   {:>7.0} ms   {:>20}   {:>20}   {:>5.2}   {:>20}   {:>12.0} B   {:>13.0} B",
         programmed.as_secs_f64() * 1e3,
         spread(&mut direct, 0),
-        spread(&mut mesh, 0),
+        spread(&mut ingress, 0),
         median(&mut ratios),
         spread(&mut changes, 2),
         each(kernel),

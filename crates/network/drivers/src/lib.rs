@@ -13,6 +13,17 @@
 //!
 //! Nothing here does I/O, reads a clock or keeps state, so a driver's test is a snapshot of its rows. `cnm` allocates
 //! addresses, names and host ports, and sets the default route and the resolver.
+//!
+//! # Where to start reading
+//!
+//! | subject | file |
+//! |---|---|
+//! | published ports (`-p 8080:80`): elements of nftables maps for DNAT | `bridge/published_ports.rs` |
+//! | the host does not become a router | `bridge/firewall/transit.rs` |
+//! | VXLAN between hosts, and who may send it | `overlay/links.rs`, `overlay/firewall.rs` |
+//! | the eBPF fast path | `overlay/fast_path.rs` |
+//! | load balancing of a service's virtual IP | `overlay/service_address.rs` |
+//! | the routing mesh | `overlay/ingress/` |
 #![forbid(unsafe_code)]
 
 mod bridge;

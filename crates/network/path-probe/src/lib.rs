@@ -1,4 +1,4 @@
-//! Checks the paths that tunnels take between hosts: how long a packet may be, and whether NIC offloads work.
+//! Checks the paths that tunnels take between hosts: their MTU, and whether NIC offloads work.
 //!
 //! ```text
 //!   Tunnels ── nodes ──►  path_mtu   ── echo requests of different sizes ──►  other nodes
@@ -11,7 +11,7 @@
 //!
 //! - [`follow_path_mtus`] measures the path MTU to each node. Where packets of full size are lost, senders in containers learn
 //!   which size arrives, even if no router reports it.
-//! - [`follow_offloads`] finds network cards that send wrong checksums or segments for tunnelled packets, and disables that
+//! - [`follow_offloads`] finds NICs whose checksum or segmentation offload (GSO) breaks tunnelled packets, and disables that
 //!   offload on the tunnel devices.
 //!
 //! # What it does not do

@@ -5,12 +5,12 @@
 //!   LocalEndpoints ── announce ──►  PeerExchange  ── gossip, a store, a mesh … ──►
 //!          News    ◄── next ──────                ◄───────────────────────────────
 //!           │
-//!           ├─ RemoteEndpoint: its tunnel address and MAC                            ──► PeerTable
-//!           └─ NameRecord  what it is called, and which service it is a task of
+//!           ├─ RemoteEndpoint  where a container is: its host and MAC address ──► PeerTable
+//!           └─ NameRecord      what it is called, and which service it is a task of
 //! ```
 //!
-//! [`PeerExchange`] is the trait for the protocol that carries this data; a swarm's gossip implements it. The types here do not
-//! depend on the protocol.
+//! [`PeerExchange`] is the trait for the protocol that carries this data; `peer-gossip` and `kv-networks`
+//! implement it. The types here do not depend on the protocol.
 //!
 //! This crate does no I/O, and does not decide what follows from the news: `cnm` does.
 #![forbid(unsafe_code)]

@@ -65,7 +65,7 @@ impl VolumeDriver {
         match path.is_absolute() {
             true => Ok(path),
             false => {
-                let why = format!("mount point {mountpoint:?} is no absolute path");
+                let why = format!("mount point {mountpoint:?} is not an absolute path");
                 Err(self.0.invalid_answer(method, &why).into())
             }
         }

@@ -70,7 +70,7 @@ impl Server {
 
     pub(super) async fn forget_flows(&self, flows: Vec<ConntrackFilter>) {
         if let Err(error) = self.kernel.delete_conntrack(Ns::Host, flows).await {
-            tracing::debug!(%error, "failed to remove stale connection tracking entries");
+            tracing::debug!(%error, "failed to remove stale conntrack entries");
         }
     }
 }

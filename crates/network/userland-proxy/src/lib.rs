@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Both translations are nftables rules, so the relay knows nothing of ports, tasks or networks. It learns from the socket
-//! which address the client connected to, and from the host's connection tracking which address the client has, even if the
+//! which address the client connected to, and from the host's conntrack table which address the client has, even if the
 //! host has translated it since. [`ProxySupervisor`] starts the process when a port needs it, finds it again after a restart
 //! of the daemon, and stops it when no port does.
 //!

@@ -13,13 +13,13 @@ const PATH: &str = "/pontoon/join-tokens";
 
 pub fn command() -> Command {
     let create = Command::new("create")
-        .about("Create a join token that ends, and print it")
+        .about("Create a join token that expires, and print it")
         .arg(
             Arg::new("role")
                 .long("role")
                 .default_value("worker")
                 .value_parser(["worker", "manager"])
-                .help("What nodes join as"),
+                .help("Role of the nodes that join with it"),
         )
         .arg(
             Arg::new("ttl")
@@ -38,7 +38,7 @@ pub fn command() -> Command {
                 .help("How many nodes can join with it"),
         );
     let token = Command::new("token")
-        .about("Manage join tokens that end after some time and a number of nodes")
+        .about("Manage join tokens that expire after some time or a number of uses")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(create.arg(host_arg()))
@@ -51,19 +51,24 @@ pub fn command() -> Command {
         .subcommand(
             Command::new("rm")
                 .about("Remove a join token: no node can join with it any more")
-                .arg(Arg::new("id").value_name("ID").required(true))
+                .arg(
+                    Arg::new("id")
+                        .value_name("ID")
+                        .required(true)
+                        .help("Id of the token"),
+                )
                 .arg(host_arg()),
         );
     Command::new("swarm")
-        .about("Manage what Docker's swarms do not have")
+        .about("Swarm commands that docker swarm does not have")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(token)
         .subcommand(
             Command::new("rotate-keys")
-                .about("Replace the keys of gossip and encrypted networks, because somebody may know them")
+                .about("Rotate the keys of gossip and encrypted networks now, for example after a leak")
                 .long_about(
-                    "Replace the keys of gossip and encrypted networks, because somebody may know them.\n\n\
+                    "Rotate the keys of gossip and encrypted networks now, for example after a leak.\n\n\
                      The nodes get one new key after the other, so that no packet is lost. Half a minute later, the present keys \
                      are useless. This also happens when a node is removed; one key is replaced every 12 hours anyway.",
                 )
@@ -71,8 +76,8 @@ pub fn command() -> Command {
         )
         .subcommand(
             Command::new("approve")
-                .about("Let a node come back whose certificate expired while it was switched off")
-                .arg(Arg::new("node").value_name("NODE").required(true))
+                .about("Let a node rejoin whose certificate expired while it was offline")
+                .arg(Arg::new("node").value_name("NODE").required(true).help("Name or id of the node"))
                 .arg(host_arg()),
         )
 }

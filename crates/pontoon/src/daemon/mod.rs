@@ -7,11 +7,11 @@
 //!   instance lock   keeps a second daemon out                               instance_lock
 //!   API sockets     clients can connect, and wait until startup is done     listen
 //!   kernel          links, addresses, routes, nftables                      netstate
-//!   networks        networks, sandboxes, published ports, DNS               cnm, drivers, plugin, relay
+//!   networks        networks, sandboxes, published ports, DNS               cnm, drivers, plugin_client, userland_proxy
 //!   cluster store   overlay networks without a swarm                        kv_networks, kv
 //!   mesh            shares networks with other hosts without managers       mesh, tunnel
 //!   engine          containers, images, volumes                             engine
-//!   cluster         this node in a swarm: services, tasks, overlays         cluster, swarm, gossip
+//!   cluster         this node in a swarm: services, tasks, overlays         swarm_node, swarm, gossip
 //!   API servers     Docker's API, answered by the three parts above         engine_api
 //! ```
 //!

@@ -12,7 +12,10 @@ use super::proxies::mask_credentials;
 
 /// Keys that are no flags, and why they have no effect.
 const IGNORED_KEYS: &[(&str, &str)] = &[
-    ("builder", "there is no image builder"),
+    (
+        "builder",
+        "it configures BuildKit, and images are built with buildah",
+    ),
     (
         "deprecated-key-path",
         "the engine's id is kept in its data root",

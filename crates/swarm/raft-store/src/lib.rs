@@ -18,6 +18,14 @@
 //! * The Raft core is the crate `raft`, a port of the one in Docker's managers. Only `replica` and `log` know it.
 //!
 //! What it does not do: validate objects (`swarm::control` does), or connect to other managers (`swarm::manager` does).
+//!
+//! # Managers agree on a change
+//!
+//! 1. `store/mod.rs`: [`Store::update`] passes the transaction to the Raft thread (`runner.rs`).
+//! 2. `replica/` appends it to the log (`storage/`), and `swarm` sends it to the other managers.
+//! 3. Once a quorum has it on disk, each manager applies it (`state.rs`).
+//!
+//! With an external store, `external/manager/` writes the entry there, and the others follow it.
 #![forbid(unsafe_code)]
 
 mod applied;

@@ -1,4 +1,4 @@
-//! The store of release a3e5faf. Files that it wrote itself are in `crates/pontoon/tests/upgrade`.
+//! The store of release a3e5faf. Files that it wrote itself are in `crates/pontoon/tests/stored_data/fixtures`.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;

@@ -21,6 +21,12 @@
 //! | `peer_exchange` | exchanges endpoints and names with other nodes by gossip |
 //! | [`migrate`] | moves a node from Docker to Pontoon and back |
 //!
+//! # A container joins an attachable network
+//!
+//! 1. `control_plane.rs`: `attach` asks the leader, which creates a task with an address for it.
+//! 2. The task arrives like any other, with a copy of the network: `tasks/attachment.rs`.
+//! 3. `cnm` connects the container with that address.
+//!
 //! # What it does not do
 //!
 //! It decides nothing about the swarm: the managers do (`swarm`). It does not change the kernel's network.

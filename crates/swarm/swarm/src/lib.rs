@@ -10,10 +10,17 @@
 //!               ▲         issues certificates, notices when a node is down
 //!               │ gRPC over TLS: session, heartbeats, assignments, task states
 //!               ▼
-//!             agent ────► `Executor` and `TaskController` (crate `cluster`) run the tasks              (`agent`)
+//!             agent ────► `Executor` and `TaskController` (crate `swarm-node`) run the tasks           (`agent`)
 //! ```
 //!
 //! What it does not do: run containers, configure networks in the kernel, or gossip.
+//!
+//! # A call to a manager
+//!
+//! 1. `manager/connections.rs` limits the connections to port 2377.
+//! 2. `manager/gate.rs` checks forwarder, origin and blacklist, and `manager/access.rs` the role.
+//! 3. `manager/leadership.rs` forwards to the leader what only it can answer.
+//! 4. `leader/control_service/` changes the store, which takes a quorum of the managers.
 #![forbid(unsafe_code)]
 
 pub mod agent;

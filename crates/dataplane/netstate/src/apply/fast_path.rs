@@ -211,7 +211,7 @@ impl Batch<'_> {
 
 impl Kernel {
     fn start_fast_path(&mut self, path: Path<'_>, desired: &Desired) -> Result<(), Error> {
-        let failed = |e: io::Error| Error::new("BPF programs for links", e);
+        let failed = |e: io::Error| Error::new("eBPF programs for links", e);
         let tunnel = self.tunnel(path)?;
         let uplink = self.uplink(path)?;
         if self.fast_path.is_none() {
@@ -282,7 +282,7 @@ impl Kernel {
     /// Loads the programs for all networks, with the maps of a previous run if there was one.
     fn load_fast_path(&mut self) -> Result<FastPath, Error> {
         let (_, former): (Vec<_>, Vec<_>) = self.programs_on_host()?.into_iter().unzip();
-        FastPath::start(&former).map_err(|e| Error::new("BPF programs for links", e))
+        FastPath::start(&former).map_err(|e| Error::new("eBPF programs for links", e))
     }
 
     /// Finds our programs on the host's links.
@@ -306,7 +306,7 @@ impl Kernel {
             return Ok(());
         };
         fast_path.send.remove(&vni);
-        let failed = |e: io::Error| Error::new("BPF maps", e);
+        let failed = |e: io::Error| Error::new("eBPF maps", e);
         fast_path.remove_network(vni).map_err(failed)?;
         match fast_path.send.is_empty() {
             true => self.detach_fast_path(),
@@ -317,7 +317,7 @@ impl Kernel {
     fn detach_fast_path(&mut self) -> Result<(), Error> {
         for (link, program) in self.programs_on_host()? {
             let detached = program.detach(link);
-            detached.map_err(|e| Error::new("cannot detach a BPF program from a link", e))?;
+            detached.map_err(|e| Error::new("cannot detach an eBPF program from a link", e))?;
         }
         self.fast_path = None;
         Ok(())
@@ -386,7 +386,7 @@ impl Kernel {
     pub fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
         let used = self.fast_path.as_ref().map(|path| path.use_with(host));
         let used = used.unwrap_or(Ok(FastPathUse::NotSending));
-        used.map_err(|e| Error::new("cannot read BPF maps", e))
+        used.map_err(|e| Error::new("cannot read eBPF maps", e))
     }
 
     /// See [`NetState::fast_path_traffic`](crate::NetState::fast_path_traffic).
@@ -398,7 +398,7 @@ impl Kernel {
         for ns in desired.namespaces() {
             for path in Path::all_in(desired, &ns) {
                 let added = fast_path.add_traffic(path.vni, traffic.entry(ns.clone()).or_default());
-                added.map_err(|e| Error::new("cannot read BPF maps", e))?;
+                added.map_err(|e| Error::new("cannot read eBPF maps", e))?;
             }
         }
         Ok(traffic)
@@ -418,7 +418,7 @@ impl Kernel {
 
     /// Whether all programs of a path are attached, and its maps have all entries.
     fn is_complete(&mut self, path: Path<'_>, desired: &Desired) -> Result<bool, Error> {
-        let failed = |e: io::Error| Error::new("cannot read BPF programs and maps", e);
+        let failed = |e: io::Error| Error::new("cannot read eBPF programs and maps", e);
         let (tunnel, uplink) = (self.tunnel(path)?, self.uplink(path)?);
         let containers = path.containers(desired);
         let names: Vec<&str> = containers.iter().map(|c| c.link).collect();
@@ -497,7 +497,7 @@ impl Kernel {
             return Ok(0);
         };
         let removed = fast_path.retain(&networks, &places);
-        let removed = removed.map_err(|e| Error::new("BPF maps", e))?;
+        let removed = removed.map_err(|e| Error::new("eBPF maps", e))?;
         if networks.is_empty() {
             self.detach_fast_path()?;
         }

@@ -102,7 +102,7 @@ impl FastPath {
         };
         let attached = within_new(attach);
         if let Err(error) = &attached {
-            tracing::info!(%error, "packets between hosts take no fast path: cannot attach BPF programs to a link");
+            tracing::info!(%error, "the fast path is unavailable: cannot attach eBPF programs to a link");
         }
         attached.is_ok()
     }

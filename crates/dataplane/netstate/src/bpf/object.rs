@@ -79,7 +79,7 @@ impl Source {
             let function = self.0.functions.get(&program.function_key());
             let code = function.map_or(&[][..], |f| &f.instructions);
             let fd = sys::load(code, &self.0.license, kind, hook, &kernel_name(name))
-                .map_err(|e| io::Error::new(e.kind(), format!("BPF program `{name}`: {e}")))?;
+                .map_err(|e| io::Error::new(e.kind(), format!("eBPF program `{name}`: {e}")))?;
             programs.insert(name.clone(), Program { hook, fd });
         }
         Ok(Loaded { programs, maps })
@@ -133,7 +133,7 @@ fn kind(section: &ProgramSection) -> io::Result<(u32, Hook)> {
             bpf_attach_type::BPF_TCX_INGRESS,
         ),
         other => {
-            let error = format!("BPF programs of the type {other:?} are not supported");
+            let error = format!("eBPF programs of the type {other:?} are not supported");
             return Err(io::Error::other(error));
         }
     };

@@ -20,7 +20,7 @@ pub struct ConntrackLookup(Socket);
 impl ConntrackLookup {
     /// Opens the table of the calling thread's namespace. The result can be used from any other.
     pub fn open() -> Result<Self, Error> {
-        let failed = |e| Error::new("cannot open a connection tracking socket", e);
+        let failed = |e| Error::new("cannot open a conntrack socket", e);
         Socket::open(Protocol::Netfilter).map(Self).map_err(failed)
     }
 
@@ -43,7 +43,7 @@ impl ConntrackLookup {
             Ok(None) => Ok(None),
             Err(nack) if nack.errno == Errno::NOENT => Ok(None),
             Err(nack) => Err(Error::new(
-                format!("cannot look up the tracked connection from {remote}"),
+                format!("cannot look up the conntrack entry of the connection from {remote}"),
                 nack.errno,
             )),
         }

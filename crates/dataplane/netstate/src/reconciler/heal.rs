@@ -16,7 +16,7 @@ use crate::report::{Comparison, Difference};
 use crate::row::nft::Table;
 use crate::row::{Ns, Row};
 
-const PROGRAMS_MISSING: &str = "BPF programs of the containers' cgroup were missing";
+const PROGRAMS_MISSING: &str = "eBPF programs of the containers' cgroup were missing";
 
 /// The differences in a namespace, and errors while reading it.
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Reconciler {
                 count(&self.counters.healed, 1);
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot attach BPF programs to the containers' cgroup");
+                tracing::warn!(%error, "cannot attach eBPF programs to the containers' cgroup");
                 count(&self.counters.failed, 1);
             }
         }
@@ -171,7 +171,7 @@ impl Reconciler {
         match self.kernel.remove_undeclared_services(&self.desired) {
             Ok(services) => removed + services,
             Err(error) => {
-                tracing::warn!(%error, "cannot remove services of a previous run from the BPF maps");
+                tracing::warn!(%error, "cannot remove services of a previous run from the eBPF maps");
                 removed
             }
         }

@@ -134,7 +134,7 @@ fn start_balancer(cgroup: &Path) -> Option<Balancer> {
     match Balancer::start(cgroup) {
         Ok(balancer) => Some(balancer),
         Err(error) => {
-            tracing::info!(%error, cgroup = %cgroup.display(), "no load balancing in sockets: cannot attach BPF programs");
+            tracing::info!(%error, cgroup = %cgroup.display(), "no load balancing in sockets: cannot attach eBPF programs");
             None
         }
     }
@@ -324,7 +324,7 @@ impl Reconciler {
         ns: &Ns,
         filters: &[ConntrackFilter],
     ) -> Result<usize, Error> {
-        let what = "cannot delete connection tracking entries";
+        let what = "cannot delete conntrack entries";
         let namespace = self.kernel.namespaces.get(ns)?;
         let socket = namespace.netfilter().map_err(|e| Error::new(what, e))?;
         delete::delete(socket, filters).map_err(|nack| Error::new(what, nack.errno))

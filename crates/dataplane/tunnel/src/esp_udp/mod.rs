@@ -59,7 +59,7 @@ pub struct EspUdp {
 type Opener = (Esp, usize);
 
 impl EspUdp {
-    /// `former` is the mesh before a change of the configuration.
+    /// `former` is the framing before a change of the configuration.
     pub fn new(
         config: &config::Mesh,
         vxlan_port: Option<u16>,
@@ -76,11 +76,11 @@ impl EspUdp {
                 endpoints: peer.endpoints.iter().copied().collect(),
             }
         });
-        let mesh = Self::build(config.address, &config.counter, peers, vxlan_port, former)?;
+        let framing = Self::build(config.address, &config.counter, peers, vxlan_port, former)?;
         Ok(Self {
             relay: true,
             control_port: Some(config.control_port),
-            ..mesh
+            ..framing
         })
     }
 

@@ -11,7 +11,7 @@ use super::*;
 
 /// A host with a socket on loopback.
 struct Host {
-    mesh: EspUdp,
+    esp: EspUdp,
     socket: Udp,
     dir: tempfile::TempDir,
 }
@@ -58,8 +58,8 @@ fn config(own: u8, keys: &[Key], endpoint: SocketAddr, dir: &Path) -> config::Me
 
 /// Lets the hosts ping each other, and returns the packets that arrive at each meanwhile.
 fn exchange(a: &Host, b: &Host) -> [Vec<Vec<u8>>; 2] {
-    a.mesh.poll(&a.socket);
-    b.mesh.poll(&b.socket);
+    a.esp.poll(&a.socket);
+    b.esp.poll(&b.socket);
     let mut arrived = [Vec::new(), Vec::new()];
     for _ in 0..4 {
         arrived[0].extend(a.handle(&a.datagrams()));
@@ -82,7 +82,7 @@ impl Host {
         let dir = tempfile::tempdir().unwrap();
         let config = config(own, &[PASSWORD], endpoint, dir.path());
         Self {
-            mesh: EspUdp::new(&config, None, None).unwrap(),
+            esp: EspUdp::new(&config, None, None).unwrap(),
             socket,
             dir,
         }
@@ -91,7 +91,7 @@ impl Host {
     fn config(&self, keys: &[Key], other: &Self) -> config::Mesh {
         let endpoint = other.socket.address().unwrap();
         config(
-            self.mesh.address.octets()[3],
+            self.esp.address.octets()[3],
             keys,
             endpoint,
             self.dir.path(),
@@ -99,17 +99,17 @@ impl Host {
     }
 
     fn set_keys(&mut self, keys: &[Key], other: &Self) {
-        self.mesh = EspUdp::new(&self.config(keys, other), None, Some(&self.mesh)).unwrap();
+        self.esp = EspUdp::new(&self.config(keys, other), None, Some(&self.esp)).unwrap();
     }
 
     fn peer(&self) -> &Peer {
-        self.mesh.peers.values().next().unwrap()
+        self.esp.peers.values().next().unwrap()
     }
 
     fn send(&self, packet: &[u8]) {
         let mut out = Outgoing::new();
         let mut packet = packet.to_vec();
-        self.mesh
+        self.esp
             .send(&mut packet, &Offload::default(), &mut out, &self.socket);
         out.flush(&self.socket);
     }
@@ -133,7 +133,7 @@ impl Host {
             let range = HEADROOM..buffer.len();
             let reply = (&mut out, &self.socket);
             let now = Instant::now();
-            let packet = self.mesh.receive(&mut buffer, range, *from, now, reply)?;
+            let packet = self.esp.receive(&mut buffer, range, *from, now, reply)?;
             Some(buffer[packet].to_vec())
         });
         let packets = packets.collect();
@@ -170,13 +170,13 @@ fn packet(from: u8, to: u8, data: &[u8]) -> Vec<u8> {
 fn packets_arrive_once_and_unchanged() {
     let [a, b] = hosts();
     for _ in 0..3 {
-        a.mesh.poll(&a.socket);
-        b.mesh.poll(&b.socket);
+        a.esp.poll(&a.socket);
+        b.esp.poll(&b.socket);
         a.handle(&a.datagrams());
         b.handle(&b.datagrams());
         a.handle(&a.datagrams());
     }
-    assert_eq!(a.mesh.status().peers[0].seen_at, a.socket.address().ok());
+    assert_eq!(a.esp.status().peers[0].seen_at, a.socket.address().ok());
     let sent = packet(1, 2, b"data");
     // A header that says more than the receiver knows.
     let mut fragment = packet(1, 2, b"more");
@@ -195,14 +195,14 @@ fn packets_arrive_once_and_unchanged() {
     let mut forged = datagrams.clone();
     forged[0].0[20] ^= 1;
     assert_eq!(b.handle(&forged[..1]), [[0; 0]; 0]);
-    let dropped = &b.mesh.status().peers[0].dropped;
+    let dropped = &b.esp.status().peers[0].dropped;
     let expected = [("forged".to_owned(), 1), ("repeated".to_owned(), 2)];
     assert_eq!(*dropped, expected.into());
 
     // The receiver starts again: nothing that was sent before is accepted.
     let restarted = Host::new(2, b.socket, a.socket.address().unwrap());
     assert_eq!(restarted.handle(&datagrams), [[0; 0]; 0]);
-    restarted.mesh.poll(&restarted.socket);
+    restarted.esp.poll(&restarted.socket);
     a.handle(&a.datagrams());
     restarted.handle(&restarted.datagrams());
     assert_eq!(restarted.handle(&datagrams), [[0; 0]; 0]);
@@ -218,10 +218,10 @@ fn first_packets_wait_until_the_peer_answers() {
     for _ in 0..=waiting::MOST {
         a.send(&sent);
     }
-    a.mesh.poll(&a.socket);
+    a.esp.poll(&a.socket);
     let only_ping = b.datagrams();
     assert_eq!(only_ping.len(), 1);
-    let status = &a.mesh.status().peers[0];
+    let status = &a.esp.status().peers[0];
     assert_eq!(status.dropped, [("unreachable".to_owned(), 1)].into());
 
     b.handle(&only_ping);
@@ -280,7 +280,7 @@ fn bootstrap_key_carries_nothing_but_connections_between_daemons() {
     assert_eq!(arrived[0][IP_HEADER..], control[IP_HEADER..]);
 
     let mut sealed = vec![0; Esp::sealed_len(4)];
-    let number = a.peer().next_number(&a.mesh.counters).unwrap();
+    let number = a.peer().next_number(&a.esp.counters).unwrap();
     let key = a.peer().keys.get(0).unwrap();
     key.seal(number, b"data", 1, &mut sealed).unwrap();
     assert!(
@@ -325,12 +325,12 @@ fn successor_accepts_the_packets_on_their_way_and_no_older_ones_afterwards() {
     let recorded = b.datagrams();
     assert_eq!(b.handle(&recorded).len(), 1);
     a.send(&there);
-    b.mesh = EspUdp::new(&b.config(&[FIRST, BOOTSTRAP], &a), None, None).unwrap();
-    b.mesh.begin_handover(Instant::now());
+    b.esp = EspUdp::new(&b.config(&[FIRST, BOOTSTRAP], &a), None, None).unwrap();
+    b.esp.begin_handover(Instant::now());
     b.send(&back);
     assert_eq!(exchange(&a, &b), [[back], [there]]);
-    b.mesh.handover = OnceLock::new();
-    b.mesh.poll(&b.socket);
+    b.esp.handover = OnceLock::new();
+    b.esp.poll(&b.socket);
     assert!(b.handle(&recorded).is_empty());
 }
 
@@ -372,7 +372,7 @@ fn keys_rotate_without_losing_a_packet_and_old_ones_are_refused() {
     let port = a.address().unwrap().port();
     let b = Udp::bind(([127, 0, 0, 2], port).into()).unwrap();
     let [mut a, mut b] = [(1, a), (2, b)].map(|(own, socket)| Host {
-        mesh: overlay(own, port, 0, None, dir.path()),
+        esp: overlay(own, port, 0, None, dir.path()),
         socket,
         dir: tempfile::tempdir().unwrap(),
     });
@@ -389,22 +389,22 @@ fn keys_rotate_without_losing_a_packet_and_old_ones_are_refused() {
             b.send(&data(2, 1));
             let host = if first { &mut a } else { &mut b };
             let own = if first { 1 } else { 2 };
-            host.mesh = overlay(own, port, rotation, Some(&host.mesh), dir.path());
+            host.esp = overlay(own, port, rotation, Some(&host.esp), dir.path());
             assert_eq!(a.handle(&a.datagrams()).len(), 1, "{rotation} {first}");
             assert_eq!(b.handle(&b.datagrams()).len(), 1, "{rotation} {first}");
         }
     }
-    assert_eq!(a.mesh.status().key.map(|key| key.tag), Some(5));
+    assert_eq!(a.esp.status().key.map(|key| key.tag), Some(5));
 
     // A host that has missed three rotations is not understood, nor does it understand the others. Then it learns the keys.
-    a.mesh = overlay(1, port, 7, Some(&a.mesh), dir.path());
+    a.esp = overlay(1, port, 7, Some(&a.esp), dir.path());
     a.send(&data(1, 2));
     b.send(&data(2, 1));
     assert_eq!(a.handle(&a.datagrams()), [[0; 0]; 0]);
     assert_eq!(b.handle(&b.datagrams()), [[0; 0]; 0]);
-    let dropped = a.mesh.status().peers[0].dropped.clone();
+    let dropped = a.esp.status().peers[0].dropped.clone();
     assert_eq!(dropped, [("unknown key".to_owned(), 1)].into());
-    b.mesh = overlay(2, port, 7, Some(&b.mesh), dir.path());
+    b.esp = overlay(2, port, 7, Some(&b.esp), dir.path());
     b.send(&data(2, 1));
     assert_eq!(a.handle(&a.datagrams()).len(), 1);
 }

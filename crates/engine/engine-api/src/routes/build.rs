@@ -46,7 +46,7 @@ fn options(params: &Params) -> Result<BuildOptions> {
     for (name, instead) in [
         (
             "remote",
-            "download the context, or clone it, and build from the folder",
+            "download the context, or clone it, and build from the directory",
         ),
         (
             "outputs",

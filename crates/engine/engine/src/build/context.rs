@@ -14,7 +14,7 @@ const DOCKERFILE_LIMIT: u64 = 4 << 20;
 /// Unpacks the context into `dir`, and returns the text of the Dockerfile.
 pub(super) fn read_context(dir: &Path, context: Chunks, dockerfile: &str) -> Result<String> {
     let target = dir.join("context");
-    std::fs::create_dir(&target).doing("create a folder for the context")?;
+    std::fs::create_dir(&target).doing("create a directory for the context")?;
     let root = Root::open(&target).doing("open the context")?;
     let options = unpack::Options {
         prefix: Path::new(""),

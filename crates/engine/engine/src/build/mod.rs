@@ -88,7 +88,7 @@ impl Engine {
             .map(|tag| Reference::parse(tag))
             .collect::<Result<Vec<_>>>()?;
         let dir =
-            TempFolder::new(&self.inner.tmp, "build-").doing("create a folder for the build")?;
+            TempFolder::new(&self.inner.tmp, "build-").doing("create a directory for the build")?;
         let (messages, progress) = mpsc::channel(16);
         let build = Build {
             engine: self.clone(),
@@ -110,7 +110,7 @@ impl Engine {
                 Ok(())
             });
             if let Err(error) = removed.await {
-                tracing::warn!(%error, "failed to remove a build's folder");
+                tracing::warn!(%error, "failed to remove a build's directory");
             }
             drop(running);
             // The client sees the end only now: nothing of the build is left. If it has gone, this fails.

@@ -77,7 +77,7 @@ impl Engine {
         let tty = terminal.is_some();
         let process = self.process_spec(container, exec, terminal).await?;
         let bundle = self.exec_bundle(exec);
-        std::fs::create_dir_all(&bundle).doing("create the exec's folder")?;
+        std::fs::create_dir_all(&bundle).doing("create the exec's directory")?;
         let process = serde_json::to_vec(&process).doing("encode the process")?;
         std::fs::write(bundle.join("process.json"), process).doing("write the process")?;
         let runtime = container.with(|record| record.host_config.runtime.clone());

@@ -131,7 +131,7 @@ impl Inner {
 
     fn mount_shm(&self, data: &Path, size: i64) -> Result<()> {
         let target = data.join(SHM_DIR);
-        std::fs::create_dir_all(&target).doing("create the shared memory folder")?;
+        std::fs::create_dir_all(&target).doing("create the shared memory directory")?;
         overlay::unmount(&target).doing("unmount stale shared memory")?;
         let options = format!("mode=1777,{}", mounts::shm_size(size));
         let options = std::ffi::CString::new(options).doing("mount shared memory")?;

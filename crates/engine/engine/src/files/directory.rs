@@ -18,7 +18,7 @@ pub(crate) fn remove_dir(path: &Path) {
     if let Err(error) = remove_tree(rustix::fs::CWD, path.as_os_str())
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "failed to remove folder");
+        tracing::warn!(path = %path.display(), %error, "failed to remove directory");
     }
 }
 

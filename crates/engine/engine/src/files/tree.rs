@@ -139,7 +139,7 @@ pub(crate) fn size(folder: &Path) -> u64 {
         result
     });
     if let Err(error) = walked {
-        tracing::debug!(path = %folder.display(), %error, "failed to measure a folder completely");
+        tracing::debug!(path = %folder.display(), %error, "failed to measure a directory completely");
     }
     total
 }

@@ -61,7 +61,7 @@ pub(crate) fn import(
 
 /// Reads a docker-archive (`manifest.json`) or an OCI layout (`index.json`). `spool` is an empty folder to unpack it in.
 pub(crate) fn load(layers: &Layers, stream: impl Read, spool: &Path) -> Result<Vec<Found>> {
-    let root = Root::open(spool).doing("open the spool folder")?;
+    let root = Root::open(spool).doing("open the spool directory")?;
     unpack::unpack(
         compression::reader(stream)?,
         &root,

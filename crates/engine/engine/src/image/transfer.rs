@@ -60,7 +60,7 @@ impl Engine {
 
     /// `docker load`: reads a docker-archive or an OCI layout.
     pub async fn image_load(&self, body: Chunks) -> Result<Progress> {
-        let spool = TempFolder::new(&self.inner.tmp, "load-").doing("create a spool folder")?;
+        let spool = TempFolder::new(&self.inner.tmp, "load-").doing("create a spool directory")?;
         let engine = self.clone();
         Ok(progress(async move |send| {
             let images = &engine.inner.images;

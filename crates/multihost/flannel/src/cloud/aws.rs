@@ -41,7 +41,7 @@ pub(super) async fn ensure_route(
         .call("ModifyNetworkInterfaceAttribute", &parameters)
         .await
     {
-        warn!(%error, interface = interface.id, "cannot disable the check of source and destination addresses: do that by hand");
+        warn!(%error, interface = interface.id, "cannot disable the source/destination check: do that by hand");
     }
     let tables = match tables {
         [] => vec![api.table_of(&interface).await?],

@@ -33,7 +33,7 @@ pub(super) fn load_state(
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             fast_path: match (config.fast_path, kernel.has_fast_path()) {
                 (false, _) => Err("the daemon runs with --fast-path=off"),
-                (true, false) => Err("this kernel cannot attach BPF programs to links"),
+                (true, false) => Err("this kernel cannot attach eBPF programs to links"),
                 (true, true) => Ok(()),
             },
             disabled_offload: None,

@@ -20,7 +20,7 @@ impl Controller {
     pub async fn follow_path_mtus(&self, vtep: IpAddr) {
         let followed = path_probe::follow_path_mtus(self.0.kernel.as_ref(), self, vtep).await;
         if let Err(error) = followed {
-            tracing::warn!(%vtep, %error, "cannot check the MTU of paths to other nodes: long packets may be lost");
+            tracing::warn!(%vtep, %error, "cannot probe the path MTU to other nodes: large packets may be lost");
         }
     }
 

@@ -179,7 +179,7 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
     if !ended.is_empty()
         && let Err(error) = context.kernel.delete_conntrack(Ns::Host, ended).await
     {
-        tracing::debug!(container, %error, "cannot delete connection tracking entries of a former address or port");
+        tracing::debug!(container, %error, "cannot delete conntrack entries of a former address or port");
     }
     for network in &scope.networks {
         let on = |sandbox: Option<&Sandbox>| sandbox?.endpoint_on(network).cloned();

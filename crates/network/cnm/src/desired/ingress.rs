@@ -110,7 +110,7 @@ pub(super) fn ingress_task_rows(
 /// This node's ingress sandbox. Packets enter it from the host by `docker_gwbridge`.
 struct IngressSandbox<'a> {
     inside: &'a Endpoint,
-    /// The endpoint on `docker_gwbridge`, with addresses only of the families that the mesh has.
+    /// The endpoint on `docker_gwbridge`, with addresses only of the families that the routing mesh has.
     outside: Endpoint,
     ns: Ns,
     bridge: &'a Network,

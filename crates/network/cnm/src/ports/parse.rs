@@ -51,7 +51,7 @@ pub fn merge_ports(ports: Vec<Publish>) -> Vec<Publish> {
     merged
 }
 
-/// Mappings of the ports that a service publishes through the mesh: packets arrive at the task's address `at` with the published
+/// Mappings of the ports that a service publishes through the routing mesh: packets arrive at the task's address `at` with the published
 /// port.
 pub(crate) fn ingress_mappings(ports: &[ServicePort], at: IpAddr) -> Vec<Mapping> {
     let publish = |port: &ServicePort| Publish {

@@ -14,7 +14,7 @@ const ANY: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
 
-/// Updates the mesh after services on these networks have changed. `new_ports` are the host's ports that now lead into it.
+/// Updates the routing mesh after services on these networks have changed. `new_ports` are the host's ports that now lead into it.
 pub(crate) async fn update_ingress(
     context: &Context,
     networks: &[String],
@@ -35,7 +35,7 @@ pub(crate) async fn update_ingress(
     }
 }
 
-/// Deletes connection tracking entries of UDP ports, so that clients that keep sending reach the mesh.
+/// Deletes connection tracking entries of UDP ports, so that clients that keep sending reach the routing mesh.
 async fn redirect_udp(context: &Context, ports: &[PortRange]) {
     let udp = ports.iter().filter(|(protocol, ..)| protocol == "udp");
     let filters = udp
@@ -47,9 +47,9 @@ async fn redirect_udp(context: &Context, ports: &[PortRange]) {
     }
 }
 
-/// Reserves ports on the host. As with Docker, the mesh takes precedence over another program that has a port already.
+/// Reserves ports on the host. As with Docker, the routing mesh takes precedence over another program that has a port already.
 async fn reserve(context: &Context, port: PortRange) {
-    // If the mesh has only IPv6, a program may still use the port with IPv4.
+    // If the routing mesh has only IPv6, a program may still use the port with IPv4.
     let at = {
         let state = context.state();
         let inside = state.ingress_sandbox().and_then(|s| s.endpoints.first());
@@ -71,7 +71,7 @@ async fn reserve(context: &Context, port: PortRange) {
     context.state().ingress_ports.hold(&port, sockets);
 }
 
-/// Ends connections through the mesh to addresses that no longer exist, so that clients reach other tasks when they try again.
+/// Ends connections through the routing mesh to addresses that no longer exist, so that clients reach other tasks when they try again.
 pub(crate) async fn end_connections_to(context: &Context, network: &str, gone: &[IpAddr]) {
     let is_ingress = context.state().network(network).is_ok_and(|n| n.ingress);
     if is_ingress {
@@ -89,11 +89,11 @@ async fn end_ingress_connections(context: &Context, filters: Vec<ConntrackFilter
 
 async fn end_connections(context: &Context, ns: Ns, filters: Vec<ConntrackFilter>) {
     if let Err(error) = context.kernel.delete_conntrack(ns, filters).await {
-        tracing::debug!(%error, "cannot delete connection tracking entries of the routing mesh");
+        tracing::debug!(%error, "cannot delete conntrack entries of the routing mesh");
     }
 }
 
-/// Starts or stops the process that adds PROXY headers to connections through the mesh.
+/// Starts or stops the process that adds PROXY headers to connections through the routing mesh.
 pub(crate) async fn keep_proxy(context: &Context, needed: bool) {
     let Some(proxy) = &context.config.proxy_relay else {
         return;

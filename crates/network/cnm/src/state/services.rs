@@ -99,7 +99,7 @@ impl State {
         self.host.socket_balancing || service.is_direct()
     }
 
-    /// Ports that a service publishes through the mesh. Consecutive ports with the same tasks and settings are one range.
+    /// Ports that a service publishes through the routing mesh. Consecutive ports with the same tasks and settings are one range.
     pub fn ingress_ports(
         &self,
         network: &str,

@@ -18,7 +18,9 @@ pub fn check(network: &Network, host: &Host) -> Result<(), &'static str> {
         return Err("the network is encrypted");
     }
     if host.disabled_offload.is_some() {
-        return Err("a network card breaks packets in tunnels, which the kernel repairs");
+        return Err(
+            "NIC offload is broken for tunnelled packets, and only the kernel works around that",
+        );
     }
     match host.tunnel_source {
         Some(IpAddr::V4(_)) => Ok(()),

@@ -43,7 +43,7 @@ pub(super) async fn check_node(
         // After an error it is unknown whether this helps: enable the offload again.
         let helps = probes.answered_with(offload).await;
         if matches!(helps, Ok(true)) {
-            tracing::warn!(%node, offload = name, "NIC offload is broken for tunnelled packets: the kernel does its work now");
+            tracing::warn!(%node, offload = name, "NIC offload is broken for tunnelled packets: doing it in software now");
             tunnels.report_offload(node, offload);
         } else {
             tracing::debug!(%node, offload = name, "node does not answer with or without a NIC offload: enabling it again");

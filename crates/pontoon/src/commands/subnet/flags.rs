@@ -41,10 +41,10 @@ const NO_SERVER: Support = Refused("every host needs access to etcd");
 #[rustfmt::skip]
 const FLAGS: &[(&str, Type, &str, Support, &str)] = &[
     ("etcd-endpoints", Value, "http://127.0.0.1:4001,http://127.0.0.1:2379", Full, "Comma-separated URLs of etcd"),
-    ("etcd-prefix", Value, "/coreos.com/network", Full, "Directory in etcd"),
+    ("etcd-prefix", Value, "/coreos.com/network", Full, "Key prefix in etcd"),
     ("etcd-cafile", Value, "", Full, "Certificate authority of etcd's certificate [default: those that the system trusts]"),
-    ("etcd-certfile", Value, "", Full, "Certificate to show to etcd"),
-    ("etcd-keyfile", Value, "", Full, "Private key of that certificate"),
+    ("etcd-certfile", Value, "", Full, "Client certificate for etcd"),
+    ("etcd-keyfile", Value, "", Full, "Private key of --etcd-certfile"),
     ("etcd-username", Value, "", Full, "User name for etcd"),
     ("etcd-password", Value, "", Full, "Password for etcd; better set FLANNELD_ETCD_PASSWORD, which other users cannot see"),
     ("iface", List, "", Full, "Interface to the other hosts: a name or an address [default: that of the default route]"),

@@ -4,8 +4,8 @@
 //!   pontoon.balance.sticky=true      a client container always reaches the same task; so does a client address that connects
 //!                                    to a published port, on whichever node
 //!   pontoon.balance.leastconn=true   the task with the fewest open connections from the client's node; connections from other
-//!                                    nodes and through the routing mesh do not count, and the mesh itself picks any task
-//!   pontoon.balance.prefer=node      tasks on the client's node while there is one; through the mesh, on the node that the
+//!                                    nodes and through the routing mesh do not count, and the routing mesh itself picks any task
+//!   pontoon.balance.prefer=node      tasks on the client's node while there is one; through the routing mesh, on the node that the
 //!                                    client connected to
 //!   pontoon.balance.prefer=zone      tasks on nodes with the same label zone as that node
 //! ```

@@ -246,7 +246,7 @@ fn endpoint_settings(
     })
 }
 
-/// The task's service as the network controller needs it: names, virtual IPs, and ports published through the mesh.
+/// The task's service as the network controller needs it: names, virtual IPs, and ports published through the routing mesh.
 fn service_binding(
     task: &pb::Task,
     attachment: &pb::NetworkAttachment,

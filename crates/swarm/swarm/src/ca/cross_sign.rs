@@ -89,7 +89,7 @@ pub(super) fn request(root: &RootCa) -> Result<(String, String, Extension), Erro
     let mut extensions = x509.extensions().iter();
     let is_ca = extensions
         .find(|extension| extension.oid == OID_X509_EXT_BASIC_CONSTRAINTS)
-        .ok_or_else(|| failed("it is no CA certificate"))?;
+        .ok_or_else(|| failed("it is not a CA certificate"))?;
     let extension = Extension {
         id: is_ca.oid.to_id_string(),
         critical: is_ca.critical,

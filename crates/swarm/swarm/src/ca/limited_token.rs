@@ -1,4 +1,4 @@
-//! Join tokens that end: after some time, and after a number of nodes.
+//! Join tokens that expire after some time or a number of uses.
 //!
 //! They are labels of the cluster, which Docker's managers keep, too: `pontoon.join-token.<id>` is `<role> <last second> <uses left>
 //! <SHA-256 of the token>`. The token itself is only shown when it is made. Pontoon's managers accept it, Docker's do not.

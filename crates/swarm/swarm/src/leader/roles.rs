@@ -74,7 +74,7 @@ async fn remove(
     };
     if reachable.len() <= needed {
         return Err(format!(
-            "without manager {}, too few managers could be reached",
+            "without manager {}, the managers would lose their quorum",
             member.node_id
         ));
     }

@@ -74,7 +74,7 @@ async fn replace_if_needed(
         .await
     {
         Some(used) => used.map_err(|error| error.to_string()),
-        None => Err("this manager stops to lead".to_owned()),
+        None => Err("this manager is giving up the leadership".to_owned()),
     };
     // An earlier replacement may have been interrupted: its former key is needed until nothing is encrypted with it.
     if let Some(present) = cluster.store.shared_key() {

@@ -195,7 +195,9 @@ impl Manager {
         tasks.spawn(stop.clone().run_until_cancelled_owned(following));
         if store.status().borrow().leads && timeout(START, leadership.wait()).await.is_err() {
             manager.stop().await;
-            return Err(Error::Other("the manager does not start to lead".into()));
+            return Err(Error::Other(
+                "the manager does not become the leader".into(),
+            ));
         }
         if store.status().borrow().leads && identity.has_expired() {
             // The swarm's only manager was switched off for long: no other one could renew its certificate.

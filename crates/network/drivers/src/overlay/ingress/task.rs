@@ -13,7 +13,8 @@ use crate::nftables::{
     port_entries, priority, protocol_number,
 };
 
-/// The table for requests with a source address from the ingress network. All others are in the [mesh table](super::sandbox::TABLE).
+/// The table for requests with a source address from the ingress network. All others are in the
+/// [routing mesh's table](super::sandbox::TABLE).
 const FROM_INGRESS_TABLE: &str = "pontoon-mesh-near";
 /// Protocols and ports that the task listens on.
 const LISTENING: &str = "targets";
