@@ -6,19 +6,20 @@
 //!   pontoon network explain   ask a running daemon why two containers (do not) reach each other       commands::explain
 //!   pontoon network clear     remove what a stopped daemon left in the kernel                         commands::clear
 //!   pontoon attach, detach    connect a container to a bridge or interface of the host                commands::attach
-//!   pontoon mesh              list the hosts of a mesh, and remove one                                 commands::mesh
-//!   pontoon migrate           move a swarm worker from Docker to Pontoon, or back                     commands::migrate
-//!   pontoon swarm             limit join tokens; let nodes with an expired certificate come back       commands::swarm
+//!   pontoon mesh              list the hosts of a mesh, and remove one                                commands::mesh
+//!   pontoon migrate           move a swarm node from Docker to Pontoon, or back                       commands::migrate
+//!   pontoon swarm             expiring join tokens, key rotation, approval of expired nodes           commands::swarm
 //!   pontoon plugin            serve Pontoon's bridge driver to Docker's own daemon                    commands::plugin
 //!   pontoon subnet            lease a subnet for containers and route between hosts, like flanneld    commands::subnet
 //!   pontoon lab               run daemons on virtual hosts, to try things out                         commands::lab
 //!   pontoon relay             internal: the daemon starts it to forward published ports               commands::relay
+//!   pontoon tunnel            internal: the daemon starts it to carry packets between hosts           commands::tunnel
 //!   pontoon --build-step=…    internal: buildah's OCI runtime, which confines the steps of a build    engine
 //! ```
 //!
-//! Called as `pontoond` or `dockerd`, it runs the daemon, and as `flanneld`, `pontoon subnet`. Start reading at [`daemon`].
+//! Called as `pontoond` or `dockerd`, it runs the daemon, and as `flanneld`, `pontoon subnet`. Start reading at `daemon`.
 //!
-//! This crate only parses flags and files ([`settings`]) and puts the other crates together. It decides nothing about
+//! This crate only parses flags and files (`settings`) and puts the other crates together. It decides nothing about
 //! containers, networks or the swarm.
 
 #![forbid(unsafe_code)]
@@ -31,6 +32,8 @@ mod identity;
 mod instance_lock;
 mod listen;
 mod logging;
+#[cfg(test)]
+mod reference;
 mod settings;
 mod systemd;
 mod ulimits;
@@ -90,7 +93,8 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// The table of all commands and flags, from which the manual is made, too.
+/// The table of all commands and flags, from which the manual pages and `docs/reference.md` are
+/// made, too.
 pub fn command_line() -> Command {
     Command::new("pontoon")
         .version(env!("CARGO_PKG_VERSION"))
