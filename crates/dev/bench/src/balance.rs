@@ -15,7 +15,7 @@ use crate::{api, traffic};
 
 /// Port of the tasks, and published port.
 const PORT: u16 = 5201;
-const MESH: u16 = 5301;
+const INGRESS: u16 = 5301;
 /// Published port of the container. Other figures need `PORT` on the host itself.
 const PUBLISHED: u16 = 5302;
 const LONG: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ pub enum Route {
     Service,
     /// From the host h1 to a published port of h2: that of a container, or that of the service.
     Published,
-    Mesh,
+    Ingress,
     /// From the host h2 to the service's port on h1, which has no task.
     IngressElsewhere,
 }
@@ -101,12 +101,12 @@ fn behind(
         Route::Task => (world.address(&world.h2, &task)?, PORT, task.as_str()),
         Route::Service => (virtual_ip(world)?, PORT, task.as_str()),
         Route::Published => (world.h2.addr.to_string(), PUBLISHED, "beside"),
-        Route::Mesh => (world.h2.addr.to_string(), MESH, task.as_str()),
-        Route::IngressElsewhere => (world.h1.addr.to_string(), MESH, task.as_str()),
+        Route::Ingress => (world.h2.addr.to_string(), INGRESS, task.as_str()),
+        Route::IngressElsewhere => (world.h1.addr.to_string(), INGRESS, task.as_str()),
     };
     let client = || match route {
         Route::Task | Route::Service => world.among(&world.h1, "c1"),
-        Route::Published | Route::Mesh => Ok(world.h1.command("env")),
+        Route::Published | Route::Ingress => Ok(world.h1.command("env")),
         Route::IngressElsewhere => Ok(world.h2.command("env")),
     };
     take(world.inside(&world.h2, server)?, &client, &to, port)
@@ -118,7 +118,7 @@ fn task(world: &World) -> Result<String> {
     if !task.is_empty() {
         return Ok(task);
     }
-    create(world, "kept", MESH, Some("node.hostname==h2"))?;
+    create(world, "kept", INGRESS, Some("node.hostname==h2"))?;
     running(world, 1)?;
     let run = format!(
         "run -d --name beside --network {NETWORK} -p {PUBLISHED}:{PORT} busybox sleep 36000"

@@ -15,7 +15,7 @@ pub enum Engine {
     /// Pontoon with networks over etcd instead of a swarm. The store runs on h1.
     OverEtcd,
     /// Pontoon in a mesh, which encrypts all packets between hosts.
-    OverIngress,
+    OverMesh,
     Docker,
     /// It has no daemon and no networks across hosts: only a bridge on h1.
     Podman,

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::balance::{self, Route};
-use crate::engine::Engine::{Docker, KernelEsp, OverEtcd, OverIngress, Podman, Pontoon, SlowPath};
+use crate::engine::Engine::{Docker, KernelEsp, OverEtcd, OverMesh, Podman, Pontoon, SlowPath};
 use crate::engine::{Engine, Engines};
 use crate::two_hundred::figures;
 use crate::world::World;
@@ -156,9 +156,9 @@ pub const MEASURES: &[Measure] = &[
     measure("docker run -d on an overlay, returns", "ms", THIRD, 11, start::returns),
     measure("docker run -d on an overlay, first ping", "ms", THIRD, 11, start::first_ping),
     measure("docker run -d on an overlay over etcd, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverEtcd; 2]),
-    measure("docker run -d on an overlay of a mesh, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverIngress; 2]),
-    measure("overlay throughput in a mesh, encrypted, TCP", "Gbit/s", AtLeast(0.5), 5, |w| traffic::overlay(w, &[])).mixed(&[OverIngress; 2]),
-    measure("overlay round trip in a mesh, encrypted", "µs", AtMost(1.5), 5, traffic::round_trip).mixed(&[OverIngress; 2]),
+    measure("docker run -d on an overlay of a mesh, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverMesh; 2]),
+    measure("overlay throughput in a mesh, encrypted, TCP", "Gbit/s", AtLeast(0.5), 5, |w| traffic::overlay(w, &[])).mixed(&[OverMesh; 2]),
+    measure("overlay round trip in a mesh, encrypted", "µs", AtMost(1.5), 5, traffic::round_trip).mixed(&[OverMesh; 2]),
     measure("engine with one container, resident", "MiB", FIFTH, 3, memory::resident),
     // A swarm of three hosts. A node is down after three missed heartbeats, so that 4 to 6 s are the floor with a killed node.
     measure("service of 4 replicas, all running", "ms", THIRD, 5, |w| service::create(w, 4)).on_three_hosts(),
@@ -207,24 +207,24 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Ours("its task", |w| balance::throughput(w, Route::Task))]),
     measure("to a service's address, round trip", "µs", AtMost(1.03), 9, |w| balance::round_trip(w, Route::Service))
         .against(&[Other::Ours("its task", |w| balance::round_trip(w, Route::Task))]),
-    measure("to a port of the mesh, TCP", "Gbit/s", AtLeast(0.9), 9, |w| balance::throughput(w, Route::Mesh))
+    measure("to a port of the routing mesh, TCP", "Gbit/s", AtLeast(0.9), 9, |w| balance::throughput(w, Route::Ingress))
         .against(&[Other::Ours("container", |w| balance::throughput(w, Route::Published))]),
-    measure("to a port of the mesh, round trip", "µs", AtMost(1.1), 9, |w| balance::round_trip(w, Route::Mesh))
+    measure("to a port of the routing mesh, round trip", "µs", AtMost(1.1), 9, |w| balance::round_trip(w, Route::Ingress))
         .against(&[Other::Ours("container", |w| balance::round_trip(w, Route::Published))]),
-    measure("to a port of the mesh, task on another node, TCP", "Gbit/s", AtLeast(0.9), 9, |w| balance::throughput(w, Route::IngressElsewhere))
+    measure("to a port of the routing mesh, task on another node, TCP", "Gbit/s", AtLeast(0.9), 9, |w| balance::throughput(w, Route::IngressElsewhere))
         .against(&[Other::Ours("container", |w| balance::throughput(w, Route::Published))]),
     measure("a service's address, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Service)).needs("ip_vs"),
     measure("a service's address, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Service)).needs("ip_vs"),
     measure("a service's address, against IPVS, new connections", "1/s", AtLeast(1.0), 11, |w| balance::connections(w, Route::Service)).needs("ip_vs"),
-    measure("a port of the mesh, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Mesh)).needs("ip_vs"),
-    measure("a port of the mesh, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Mesh)).needs("ip_vs"),
-    measure("a port of the mesh, against IPVS, new connections", "1/s", AtLeast(1.0), 11, |w| balance::connections(w, Route::Mesh)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Ingress)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Ingress)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, new connections", "1/s", AtLeast(1.0), 11, |w| balance::connections(w, Route::Ingress)).needs("ip_vs"),
     measure("a service's address, one of 100, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::throughput(w, Route::Service))).needs("ip_vs"),
     measure("a service's address, one of 100, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::among_many(w, |w| balance::round_trip(w, Route::Service))).needs("ip_vs"),
     measure("a service's address, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Service))).needs("ip_vs"),
-    measure("a port of the mesh, one of 100, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::throughput(w, Route::Mesh))).needs("ip_vs"),
-    measure("a port of the mesh, one of 100, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::among_many(w, |w| balance::round_trip(w, Route::Mesh))).needs("ip_vs"),
-    measure("a port of the mesh, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Mesh))).needs("ip_vs"),
+    measure("a port of the routing mesh, one of 100, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::throughput(w, Route::Ingress))).needs("ip_vs"),
+    measure("a port of the routing mesh, one of 100, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::among_many(w, |w| balance::round_trip(w, Route::Ingress))).needs("ip_vs"),
+    measure("a port of the routing mesh, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Ingress))).needs("ip_vs"),
     // flannel's backends, compared with the hosts' own network.
     measure("flannel vxlan, TCP", "Gbit/s", AtLeast(0.5), 5, |w| flannel::backend(w, "vxlan")).against(UNDERLAY),
     measure("flannel udp, TCP", "Gbit/s", AtLeast(0.2), 5, |w| flannel::backend(w, "udp")).against(UNDERLAY),

@@ -24,7 +24,7 @@ pub fn prepare(engine: Engine, h1: &Host) -> Result<(Vec<String>, Option<Child>)
             ];
             (flags, Some(start_etcd(h1)?))
         }
-        Engine::OverIngress => {
+        Engine::OverMesh => {
             std::fs::create_dir_all(h1.dir())?;
             let password = h1.dir().join("mesh-password");
             std::fs::write(&password, "correct horse")?;
@@ -42,7 +42,7 @@ pub fn prepare(engine: Engine, h1: &Host) -> Result<(Vec<String>, Option<Child>)
 
 /// Creates the network that all hosts use.
 pub fn create_network(engine: Engine, hosts: &[Host]) -> Result<()> {
-    let is_swarm = !matches!(engine, Engine::OverEtcd | Engine::OverIngress);
+    let is_swarm = !matches!(engine, Engine::OverEtcd | Engine::OverMesh);
     if is_swarm {
         start_swarm(hosts)?;
     }
