@@ -14,7 +14,7 @@
 //!
 //! # What it does not do
 //!
-//! It does not run containers or their bridge: the container engine gets its address range from [`mod@env`]. It gives no names to
+//! It does not run containers or their bridge: the container engine gets its address range from `env`. It gives no names to
 //! containers and does not separate them from each other. Like `flanneld`, it leaves it to the engine to enable IP forwarding:
 //! only the engine knows which packets are containers'.
 #![forbid(unsafe_code)]

@@ -19,7 +19,7 @@ use crate::runtime::cgroup;
 use crate::spec::security::{hidden_paths, no_new_privileges};
 use crate::spec::{capabilities, resources, seccomp};
 
-/// Begins the program's first argument when buildah calls it. The path of a [`Confinement`] follows.
+/// Begins the program's first argument when buildah calls it. The path of a `Confinement` follows.
 pub const BUILD_STEP_FLAG: &str = "--build-step=";
 
 /// The restrictions of all steps of one build.

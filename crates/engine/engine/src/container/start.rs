@@ -1,8 +1,10 @@
 //! `docker start`. When a step fails, the earlier ones are undone.
 //!
-//!     mount root file system ─┐
-//!                             ├─► config.json ─► conmon: runc create ─► attach waiting clients ─► runc start
-//!     create sandbox ─────────┘
+//! ```text
+//!   mount root file system ─┐
+//!                           ├─► config.json ─► conmon: runc create ─► attach waiting clients ─► runc start
+//!   create sandbox ─────────┘
+//! ```
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;

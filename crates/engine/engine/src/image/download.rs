@@ -1,6 +1,8 @@
 //! Downloads a layer's blob, and unpacks it at the same time.
 //!
-//!     registry ──► <data-root>/downloads/<digest> ──► decompress ──► layers/<diff id>
+//! ```text
+//!   registry ──► <data-root>/downloads/<digest> ──► decompress ──► layers/<diff id>
+//! ```
 //!
 //! The file holds what has arrived, so that an interrupted pull, also by a crash, goes on where it was. It is removed with the
 //! last step, when it is wrong, and a day after its last byte.

@@ -1,8 +1,10 @@
 //! conmon: starts a process through the OCI runtime, and keeps its streams, log and exit code.
 //!
-//!     daemon ── conmon ── runc create ── (container's init, adopted by conmon)
-//!        ▲  sync pipe │
-//!        └────────────┘  {"data": pid} or {"data": -1, "message": …}
+//! ```text
+//!   daemon ── conmon ── runc create ── (container's init, adopted by conmon)
+//!      ▲  sync pipe │
+//!      └────────────┘  {"data": pid} or {"data": -1, "message": …}
+//! ```
 //!
 //! conmon detaches from the daemon at once, so containers and their logs outlive the daemon.
 

@@ -12,7 +12,7 @@ use crate::tls::{Credentials, Live};
 
 /// A node's certificate and key, and the root CA that it trusts. They are stored in `<dir>/certificates/`.
 ///
-/// The fields keep their first values. Connections use [`Identity::live`], which all clones share and a renewal changes.
+/// The fields keep their first values. Connections use `Identity::live`, which all clones share and a renewal changes.
 #[derive(Clone)]
 pub struct Identity {
     pub node_id: String,

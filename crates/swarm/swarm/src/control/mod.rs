@@ -1,7 +1,7 @@
 //! The operations of SwarmKit's `Control` service, as methods: create, update and remove services, networks, nodes and so on.
 //! Errors have SwarmKit's gRPC codes and texts.
 //!
-//! A request is checked and stored here; the leader then carries it out (see [`crate::leader`]).
+//! A request is checked and stored here; the leader then carries it out (see `leader`).
 
 mod cluster;
 mod cluster_spec;

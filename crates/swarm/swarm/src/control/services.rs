@@ -45,7 +45,7 @@ impl Control {
         self.service(&id)
     }
 
-    /// Updates a service that the caller has seen at `version` (see [`is_current`]). `rollback` restores the previous spec and ignores
+    /// Updates a service that the caller has seen at `version` (see `is_current`). `rollback` restores the previous spec and ignores
     /// `spec`.
     pub async fn update_service(
         &self,

@@ -1,8 +1,10 @@
 //! Log drivers that send the log to a receiver: `syslog`, `gelf`, `fluentd` and `journald`.
 //!
-//!     conmon ─► container.log ─► Forwarder ─► receiver
-//!                    │               └ log-position: what the receiver has
-//!                    └─► docker logs
+//! ```text
+//!   conmon ─► container.log ─► Forwarder ─► receiver
+//!                  │               └ log-position: what the receiver has
+//!                  └─► docker logs
+//! ```
 //!
 //! The log's files are the buffer. While the receiver is away, the container goes on and the log waits, within the limits of
 //! its files. A restart of the daemon goes on where the last one stopped; after a crash, the last messages may be sent twice.
