@@ -340,6 +340,10 @@ async fn follow_elections(
                     leadership.begin(leader);
                     term = elected;
                 }
+                Err(raft_store::Error::NotLeader) => {
+                    warn!("lost the leadership right after the election");
+                    failed = true;
+                }
                 Err(error) => {
                     error!(%error, "failed to start leading the swarm");
                     failed = true;
