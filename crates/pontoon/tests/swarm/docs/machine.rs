@@ -1,5 +1,7 @@
 //! Programs and paths of a lab host, with which commands work as on a real machine: `pontoon`, `nc`, `systemctl`, data directories.
 
+use std::path::Path;
+
 use crate::common::binary;
 use lab::Host;
 
@@ -14,10 +16,23 @@ pub fn with_default_paths(host: &Host, output: &str) -> String {
     DEFAULT_PATHS.into_iter().fold(output.to_owned(), replace)
 }
 
-/// Files of `pontoon subnet` are in the host's own directory, because all hosts of a lab have the machine's `/run`.
+/// Points paths at the host's own directory, because all hosts of a lab share the machine's files.
 pub fn with_own_paths(host: &Host, command: &str) -> String {
-    let own = host.dir().join("flannel").display().to_string();
-    command.replace("/run/flannel", &own)
+    let own = |name: &str| host.dir().join(name).display().to_string();
+    command
+        .replace("/run/flannel", &own("flannel"))
+        .replace("/var/lib/pontoon", &own("pontoon"))
+}
+
+/// Makes the Compose that `scripts/setup test` has installed a plugin of the host's `docker`.
+pub fn install_compose(host: &Host) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let compose = root.join("../../target/clients/compose/bin/docker-compose");
+    let compose = compose.canonicalize();
+    let compose = compose.expect("Compose is missing: run scripts/setup test");
+    let plugins = host.dir().join("cli/cli-plugins");
+    std::fs::create_dir_all(&plugins).unwrap();
+    std::os::unix::fs::symlink(compose, plugins.join("docker-compose")).unwrap();
 }
 
 /// Writes `pontoon`, with the host's own directories as defaults, and `nc`.
@@ -45,7 +60,7 @@ pub fn systemctl(host: &Host, arguments: &str) {
     let (verb, units) = arguments.split_once(' ').unwrap();
     match (verb, units.contains("pontoon")) {
         ("stop", _) => host.stop_daemon().unwrap(),
-        ("restart", _) => host.restart_daemon().unwrap(),
+        ("restart", true) => host.restart_daemon().unwrap(),
         ("start", true) => start_unit(host),
         ("start", false) => {
             host.spawn_dockerd(&[]).unwrap();
@@ -56,7 +71,7 @@ pub fn systemctl(host: &Host, arguments: &str) {
 }
 
 /// Starts Pontoon as the page's unit file says, if there is one.
-fn start_unit(host: &Host) {
+pub fn start_unit(host: &Host) {
     const START: &str = "ExecStart=/usr/local/bin/pontoon daemon";
     let path = |name: &str| host.dir().join(name).display().to_string();
     let unit = std::fs::read_to_string(path("pontoon.service"));

@@ -1,14 +1,18 @@
 //! Reads a page of the documentation: the commands that it shows, with their output, and the files that it has the reader write.
 //!
 //! ````text
-//!   <!-- lab: 2,1 swarm -->          what the commands below need, see `Page::start_lab`
+//!   <!-- lab: 2,1 swarm -->          what the commands below need, see `Reader::prepare_lab`
 //!   ```console                       commands behind a prompt, `$` or `h2$`, each with its output; `…` stands for anything
 //!   ```json /etc/docker/daemon.json  a file, which a command below has to use
 //!   ```text                          a picture, or text of another kind: no commands
 //!   <!-- not run: it takes hours --> the block below is an exception, with its reason
 //! ````
 //!
-//! Any other block of code is an error, so that no example escapes the test.
+//! Any other block of code is an error, so that no example escapes the test. A command runs once,
+//! unless it ends with the comment [`WAITS`].
+
+/// Tells the reader, and the test, to repeat a command until it prints what the page shows.
+pub const WAITS: &str = "# may take a moment";
 
 #[derive(Debug, PartialEq)]
 pub enum Part {
@@ -24,6 +28,12 @@ pub struct Command {
     pub host: String,
     pub text: String,
     pub output: Vec<String>,
+}
+
+impl Command {
+    pub fn waits(&self) -> bool {
+        self.text.ends_with(WAITS)
+    }
 }
 
 /// Returns an error that begins with the line's number if something on the page would not be checked.

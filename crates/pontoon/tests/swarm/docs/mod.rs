@@ -1,75 +1,84 @@
 //! The examples in README.md and docs/ are run as a reader would type them, and print what the pages show.
 //!
-//! Each page runs from top to bottom in a lab of its own. [`markdown`] has the rules for pages.
+//! Each page runs from top to bottom, and each command once. [`markdown`] has the rules for pages.
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use self::machine::{systemctl, with_default_paths, with_own_paths, write_programs};
+use self::machine::{
+    install_compose, start_unit, systemctl, with_default_paths, with_own_paths, write_programs,
+};
 use self::markdown::{Command, Part};
 use crate::common::background::Background;
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, binary, is_docker, swarm_init, swarm_join,
+    Shell as _, TestLab, add_ipv6_addresses, is_docker, swarm_init, swarm_join_all, wait_until,
 };
 use lab::Host;
 
 mod machine;
 mod markdown;
 
-/// How long a command may take to print what the page shows: names and ports take a moment to reach other hosts.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long a command that is marked as waiting is repeated.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 macro_rules! pages {
-    ($($test:ident $page:literal)*) => {
-        const PAGES: &[&str] = &[$($page),*];
+    ($($test:ident: $($page:literal)+;)*) => {
+        const PAGES: &[&str] = &[$($($page,)+)*];
         $(
             #[test]
             fn $test() {
-                run_page(stringify!($test), $page);
+                run_pages(stringify!($test), &[$($page),+]);
             }
         )*
     };
 }
 
+// The pages of one test share a lab. A page that changes the hosts' settings or firewall, or forms
+// a swarm, comes after those that would notice.
 pages! {
-    readme "README.md"
-    attach "docs/attach.md"
-    daemon "docs/daemon.md"
-    external_store "docs/external-store.md"
-    firewall "docs/firewall.md"
-    flannel "docs/flannel.md"
-    install "docs/install.md"
-    ipv6 "docs/ipv6.md"
-    limits "docs/limits.md"
-    mesh "docs/mesh.md"
-    metrics "docs/metrics.md"
-    migrate "docs/migrate.md"
-    plugins "docs/plugins.md"
-    registries "docs/registries.md"
-    security "docs/security.md"
-    services "docs/services.md"
-    speed "docs/speed.md"
-    swarm_security "docs/swarm-security.md"
-    troubleshooting "docs/troubleshooting.md"
-    upgrade "docs/upgrade.md"
-    volumes "docs/volumes.md"
+    one_host: "docs/limits.md" "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
+    local_networks: "docs/local-networks.md" "docs/attach.md" "docs/firewall.md";
+    readme: "README.md" "docs/choosing.md" "docs/concepts.md" "docs/troubleshooting.md";
+    daemon: "docs/daemon.md";
+    external_store: "docs/external-store.md";
+    flannel: "docs/flannel.md";
+    ipv6: "docs/ipv6.md";
+    mesh: "docs/mesh.md";
+    migrate: "docs/migrate.md";
+    services: "docs/services.md";
+    swarm: "docs/swarm.md";
+    swarm_security: "docs/swarm-security.md";
+    tutorial_with_compose: "docs/tutorial.md";
 }
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
+fn parse(path: &str) -> Vec<Part> {
+    let text = std::fs::read_to_string(repository().join(path)).unwrap();
+    markdown::parse(&text).unwrap_or_else(|error| panic!("{path}:{error}"))
+}
+
 #[test]
 fn every_page_is_run_and_no_link_is_broken() {
-    let mut found: Vec<String> = std::fs::read_dir(repository().join("docs"))
+    let mut pages: Vec<String> = std::fs::read_dir(repository().join("docs"))
         .unwrap()
         .map(|entry| format!("docs/{}", entry.unwrap().file_name().display()))
         .collect();
-    found.push("README.md".into());
-    found.sort();
-    assert_eq!(found, PAGES);
-    for page in PAGES {
+    let readme = std::fs::read_to_string(repository().join("README.md")).unwrap();
+    for page in &pages {
+        assert!(readme.contains(page), "README.md has no link to {page}");
+    }
+    pages.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(String::from));
+    for page in &pages {
+        let is_run = PAGES.contains(&page.as_str());
+        assert!(is_run || parse(page).is_empty(), "no test runs {page}");
+    }
+    pages.push("ARCHITECTURE.md".into());
+    for page in &pages {
         let path = repository().join(page);
         let text = std::fs::read_to_string(&path).unwrap();
         let links = text
@@ -122,27 +131,16 @@ fn anchor(heading: &str) -> String {
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-fn run_page(test: &str, path: &'static str) {
+fn run_pages(test: &str, paths: &[&'static str]) {
     // The pages are about Pontoon.
     if is_docker() || !enter_mount_namespace(test) {
         return;
     }
-    let text = std::fs::read_to_string(repository().join(path)).unwrap();
-    let parts = markdown::parse(&text).unwrap_or_else(|error| panic!("{path}:{error}"));
-    let mut page = Page {
-        path,
-        lab: None,
-        background: Vec::new(),
-        printed: String::new(),
-    };
-    for part in &parts {
-        match part {
-            Part::Lab(arguments) => page.start_lab(arguments),
-            Part::File { path, text } => page.write_file(path, text),
-            Part::Command(command) => page.run(command),
-        }
+    let mut reader = Reader::default();
+    for path in paths {
+        reader.read(path);
     }
-    page.end_lab();
+    reader.end_lab();
 }
 
 /// Commands and daemons use files at fixed places, which belong to the machine. So the test runs itself again in a mount namespace
@@ -152,7 +150,7 @@ fn enter_mount_namespace(test: &str) -> bool {
     if std::env::var_os(MARK).is_some() {
         return true;
     }
-    let prepare = "for dir in /etc/docker /etc/cdi /run/docker; do mkdir -p $dir && mount -t tmpfs tmpfs $dir; done && exec \"$0\" \"$@\"";
+    let prepare = "for dir in /etc/docker /etc/pontoon /etc/cdi /run/docker /var/backups; do mkdir -p $dir && mount -t tmpfs tmpfs $dir; done && exec \"$0\" \"$@\"";
     let status = std::process::Command::new("unshare")
         .args(["--mount", "sh", "-ec", prepare])
         .arg(std::env::current_exe().unwrap())
@@ -163,26 +161,58 @@ fn enter_mount_namespace(test: &str) -> bool {
     false
 }
 
-struct Page {
+/// Follows the instructions of pages, one after the other.
+#[derive(Default)]
+struct Reader {
+    /// The current page.
     path: &'static str,
     lab: Option<TestLab>,
+    /// The lab's arguments, without `swarm`.
+    hosts: String,
     background: Vec<Background>,
     /// Everything that commands have printed.
     printed: String,
 }
 
-impl Page {
-    /// `<!-- lab: 2,1 swarm --mtu=1400 -->`: hosts on each segment, what they are, and flags for their daemons.
+impl Reader {
+    fn read(&mut self, path: &'static str) {
+        self.path = path;
+        for (index, part) in parse(path).iter().enumerate() {
+            match part {
+                Part::Lab(arguments) => self.prepare_lab(arguments, index == 0),
+                Part::File { path, text } => self.write_file(path, text),
+                Part::Command(command) => self.run(command),
+            }
+        }
+    }
+
+    /// Handles `<!-- lab: 2,1 swarm -->`: the number of hosts on each segment, and what they are.
     ///
-    /// * `swarm`: h1 is the manager of a swarm, the others are workers
+    /// * `swarm`, as the last word: h1 is the manager of a swarm, the others are workers
     /// * `ipv6`: the hosts have the addresses `fd99::1`, `fd99::2` …
+    /// * `compose`: they have `docker compose`
     /// * `docker`: they run Docker's own daemon
     /// * `stopped`: they run no daemon
+    ///
+    /// A page begins in the lab of the page before it, if that has the same hosts.
+    fn prepare_lab(&mut self, arguments: &str, begins_page: bool) {
+        let hosts = arguments.trim_end_matches(" swarm");
+        if begins_page && self.hosts == hosts {
+            self.empty_lab();
+        } else {
+            self.start_lab(hosts);
+        }
+        let is_manager = || self.host("h1").sh("docker node ls").status == 0;
+        if hosts != arguments && !is_manager() {
+            let hosts = self.lab.as_ref().unwrap().all_hosts();
+            swarm_init(&hosts[0]);
+            swarm_join_all(&hosts[1..], &hosts[0]);
+        }
+    }
+
     fn start_lab(&mut self, arguments: &str) {
         self.end_lab();
-        let (flags, words): (Vec<&str>, Vec<&str>) = arguments
-            .split_whitespace()
-            .partition(|word| word.starts_with("--"));
+        let words: Vec<&str> = arguments.split_whitespace().collect();
         let segments = words[0].split(',').map(|hosts| hosts.parse().unwrap());
         let lab = TestLab::without_daemons(&segments.collect::<Vec<_>>());
         let hosts = lab.all_hosts();
@@ -194,23 +224,37 @@ impl Page {
             for host in &hosts {
                 scope.spawn(|| {
                     write_programs(host);
-                    match (is("stopped"), is("docker")) {
-                        (true, _) => return,
-                        (_, true) => host.spawn_dockerd(&flags).unwrap(),
-                        _ => host.spawn_pontoon(&binary(), &flags).unwrap(),
+                    if is("compose") {
+                        install_compose(host);
                     }
-                    host.import_busybox().unwrap();
+                    if is("docker") {
+                        systemctl(host, "start docker");
+                    } else if !is("stopped") {
+                        start_unit(host);
+                    }
                 });
             }
         });
         write_programs(&lab.outside());
-        if is("swarm") {
-            swarm_init(&hosts[0]);
-            hosts[1..]
-                .iter()
-                .for_each(|host| swarm_join(host, &hosts[0]));
-        }
         self.lab = Some(lab);
+        arguments.clone_into(&mut self.hosts);
+    }
+
+    /// Removes containers and networks, whose names the next page may use.
+    fn empty_lab(&mut self) {
+        self.background.clear();
+        let hosts = self.lab.as_ref().unwrap().all_hosts();
+        for host in &hosts {
+            host.ok("docker ps -aq | xargs -r docker rm -f");
+        }
+        // The first host is the manager, if there is one. It hears of the others' containers later.
+        let networks = "docker network ls --filter type=custom --format '{{.Name}}' \
+                        | grep -vxE 'ingress|docker_gwbridge' | xargs -r docker network rm";
+        for host in &hosts {
+            wait_until(10, "the networks are removed", || {
+                host.sh(networks).status == 0
+            });
+        }
     }
 
     fn end_lab(&mut self) {
@@ -236,7 +280,7 @@ impl Page {
     /// Writes a file into the directory in which the commands run, on each host.
     fn write_file(&self, path: &str, text: &str) {
         assert!(
-            !path.starts_with('/') || path.starts_with("/etc/docker/"),
+            !path.starts_with('/') || path.starts_with("/etc/pontoon/"),
             "{}: {path} belongs to the machine",
             self.path
         );
@@ -245,7 +289,8 @@ impl Page {
         }
     }
 
-    /// Runs a command again and again until it prints what the page shows. If the page shows nothing, it has to succeed.
+    /// Runs a command, which has to print what the page shows, or to succeed if the page shows
+    /// nothing. Only a command that is marked as waiting gets more than one try.
     fn run(&mut self, command: &Command) {
         let place = format!("{}:{}", self.path, command.line);
         let host = self.host(&command.host);
@@ -268,17 +313,20 @@ impl Page {
                 false => output.status == 0,
             };
             if fits {
-                println!("{place}: {text}\n{shown}");
+                println!("{place} ({:.1?}): {text}\n{shown}", start.elapsed());
+                if let Some(first) = first {
+                    println!("--- first output\n{first}");
+                }
                 self.printed += &shown;
                 return;
             }
             let first = first.get_or_insert_with(|| shown.clone());
             assert!(
-                start.elapsed() < PATIENCE,
+                command.waits() && start.elapsed() < WAIT_TIMEOUT,
                 "{place}: {text}\n--- the page shows\n{}\n--- first output\n{first}\n--- last output\n{shown}",
                 command.output.join("\n")
             );
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(Duration::from_millis(200));
         }
     }
 
@@ -295,4 +343,22 @@ impl Page {
         };
         text.split(' ').map(complete).collect::<Vec<_>>().join(" ")
     }
+}
+
+#[test]
+fn only_commands_that_are_marked_as_waiting_are_repeated() {
+    let mut reader = Reader::default();
+    reader.start_lab("1 stopped");
+    let mut passes_at_second_try = |file: &str, comment: &str| {
+        let command = Command {
+            line: 1,
+            host: String::new(),
+            text: format!("echo >>{file}; wc -l <{file} {comment}"),
+            output: vec!["2".into()],
+        };
+        std::panic::catch_unwind(AssertUnwindSafe(|| reader.run(&command))).is_ok()
+    };
+    assert!(passes_at_second_try("marked", markdown::WAITS));
+    assert!(!passes_at_second_try("unmarked", ""));
+    reader.end_lab();
 }
