@@ -28,8 +28,6 @@ pub fn with_own_paths(host: &Host, command: &str) -> String {
 pub fn install_compose(host: &Host) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let compose = root.join("../../target/clients/compose/bin/docker-compose");
-    let compose = compose.canonicalize();
-    let compose = compose.expect("Compose is missing: run scripts/setup test");
     let plugins = host.dir().join("cli/cli-plugins");
     std::fs::create_dir_all(&plugins).unwrap();
     std::os::unix::fs::symlink(compose, plugins.join("docker-compose")).unwrap();

@@ -50,7 +50,7 @@ pages! {
     services: "docs/services.md";
     swarm: "docs/swarm.md";
     swarm_security: "docs/swarm-security.md";
-    tutorial_with_compose: "docs/tutorial.md";
+    tutorial: "docs/tutorial.md";
 }
 
 fn repository() -> PathBuf {
@@ -132,8 +132,16 @@ fn anchor(heading: &str) -> String {
 }
 
 fn run_pages(test: &str, paths: &[&'static str]) {
-    // The pages are about Pontoon.
-    if is_docker() || !enter_mount_namespace(test) {
+    if is_docker() {
+        return lab::skip("the pages are about Pontoon");
+    }
+    let mut parts = paths.iter().flat_map(|path| parse(path));
+    if parts.any(|part| matches!(part, Part::Lab(hosts) if hosts.contains("compose")))
+        && let Some(reason) = lab::missing_client("compose", "docker-compose")
+    {
+        return lab::skip(&reason);
+    }
+    if !enter_mount_namespace(test) {
         return;
     }
     let mut reader = Reader::default();
