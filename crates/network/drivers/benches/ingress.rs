@@ -96,7 +96,7 @@ async fn measure(services: u16) {
         resident().saturating_sub(process),
     );
 
-    let (mut direct, mut ingress, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut direct, mut routed, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let connect = async |ports: Vec<u16>| {
             let (at, rate) = (ns("client"), move || rate(&ports));
@@ -105,7 +105,7 @@ async fn measure(services: u16) {
         let d = connect(vec![CONTAINER_PORT]).await;
         let m = connect(ports.clone()).await;
         direct.push(d);
-        ingress.push(m);
+        routed.push(m);
         ratios.push(m / d);
     }
     let mut changes = Vec::new();
@@ -122,7 +122,7 @@ async fn measure(services: u16) {
         "{services:>8}   {:>7.0} ms   {:>20}   {:>20}   {:>5.2}   {:>20}   {:>12.0} B   {:>13.0} B",
         programmed.as_secs_f64() * 1e3,
         spread(&mut direct, 0),
-        spread(&mut ingress, 0),
+        spread(&mut routed, 0),
         median(&mut ratios),
         spread(&mut changes, 2),
         each(kernel),
