@@ -502,8 +502,11 @@ fn hanging_or_dead_plugin_blocks_only_its_own_networks() {
     h1.ok(&format!("docker network create -d {name} net"));
     h1.ok("docker network create other");
     run(&h1, "c1", "--network net");
-    plugin.fake("NetworkDriver.CreateEndpoint", FakeAnswer::Hang);
-    plugin.fake("NetworkDriver.CreateNetwork", FakeAnswer::Hang);
+    run(&h1, "leaving", "--network net");
+    for method in ["CreateEndpoint", "CreateNetwork", "Leave"] {
+        plugin.fake(&format!("NetworkDriver.{method}"), FakeAnswer::Hang);
+    }
+    let mut removing = Background::start(&h1, "docker rm -f leaving");
     let mut hanging = Background::start(&h1, "docker run --rm --network net busybox true");
     let mut creating = Background::start(&h1, &format!("docker network create -d {name} net2"));
     std::thread::sleep(Duration::from_millis(500));
@@ -530,6 +533,9 @@ fn hanging_or_dead_plugin_blocks_only_its_own_networks() {
     assert_ne!(h1.sh("docker network inspect net2").status, 0);
     // The plugin is gone for good: its containers and networks can be removed all the same.
     drop(plugin);
+    // The time limit of SIGKILL is for the process, not for leaving a slow network.
+    wait_until(40, "the removal ends", || removing.status().is_some());
+    assert_eq!(removing.status(), Some(0), "{}", removing.output());
     h1.ok("docker rm -f c1");
     h1.ok("docker network rm net other");
     // Interfaces that the plugin created are not ours to delete: the test does.

@@ -11,6 +11,9 @@ use crate::state::container::Container;
 
 /// How long a container may take to exit after SIGKILL.
 const KILL_GRACE: Duration = Duration::from_secs(10);
+/// How long the release of its resources may take then. It waits for plugins, and for other
+/// containers that leave the same network.
+const RELEASE_GRACE: Duration = Duration::from_secs(300);
 
 impl Engine {
     /// Stops a container; the error `NotModified` when it is not running. `timeout` is in seconds: `None` for the
@@ -102,15 +105,25 @@ impl Engine {
         let _ = phase.wait_for(|phase| !phase.running).await;
     }
 
+    /// Waits until a container that got SIGKILL has exited and its resources are released.
     pub(crate) async fn wait_until_killed(&self, container: &Container) -> Result<()> {
-        tokio::time::timeout(KILL_GRACE, self.wait_until_stopped(container))
-            .await
-            .map_err(|_| {
-                Error::system(format!(
-                    "tried to kill container, but did not receive an exit event: {}",
-                    container.id
-                ))
-            })
+        let id = &container.id;
+        let process = container.process();
+        let stopped = || self.wait_until_stopped(container);
+        if tokio::time::timeout(KILL_GRACE, stopped()).await.is_ok() {
+            return Ok(());
+        }
+        if process.is_some_and(|process| !process::has_ended(&process.handle)) {
+            return Err(Error::system(format!(
+                "tried to kill container, but did not receive an exit event: {id}"
+            )));
+        }
+        let released = tokio::time::timeout(RELEASE_GRACE, stopped()).await;
+        released.map_err(|_| {
+            Error::system(format!(
+                "container {id} has exited, but its networks and volumes are still being released"
+            ))
+        })
     }
 
     pub async fn restart(
