@@ -82,7 +82,7 @@ pub use error::Error;
 pub use handle::{Config, NetState};
 pub use interface::{KernelNetwork, run_in};
 pub use localnet::LOOPBACK_REPLY_MARK;
-pub use netns::{move_into, run_in_netns};
+pub use netns::{move_into, remove_namespaces, run_in_netns};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
 pub use report::{Comparison, Difference, FastPathUse, Stats, Traffic};

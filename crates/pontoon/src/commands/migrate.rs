@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use swarm_node::migrate::{DataRoots, Plan};
 
@@ -41,6 +42,13 @@ pub fn command() -> Command {
         .arg(switch("undo", "Move the node back to Docker"))
         .arg(switch("dry-run", "Only show the plan, with --undo too").conflicts_with("apply"))
         .arg(dir("from", "/var/lib/docker", "Data root of dockerd"))
+        .arg(
+            Arg::new("from-exec-root")
+                .long("from-exec-root")
+                .value_name("DIR")
+                .value_parser(value_parser!(PathBuf))
+                .help("Exec root of dockerd, whose leftover network namespaces are removed (default without --from: /run/docker)"),
+        )
         .arg(dir("data-root", "/var/lib/pontoon", "Data root of pontoon daemon"))
         .arg(dir("exec-root", "/run/pontoon", "Exec root of pontoon daemon"))
         .arg(
@@ -59,8 +67,12 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
             .cloned()
             .unwrap_or_default()
     };
+    // With another data root, the usual exec root may be that of another dockerd.
+    let is_usual = matches.value_source("from") == Some(ValueSource::DefaultValue);
+    let docker_exec = matches.get_one::<PathBuf>("from-exec-root").cloned();
     let roots = DataRoots {
         docker: dir("from"),
+        docker_exec: docker_exec.or_else(|| is_usual.then(|| "/run/docker".into())),
         pontoon: dir("data-root"),
         exec: dir("exec-root"),
     };

@@ -35,9 +35,10 @@ fn start_pontoon(host: &Host) {
 /// Runs `pontoon migrate`; returns whether it succeeded, its plan, and its standard error.
 fn migrate(host: &Host, options: &str) -> (bool, Value, String) {
     let output = host.sh(&format!(
-        "{} migrate --from {} {} --format json {options}",
+        "{} migrate --from {} --from-exec-root {} {} --format json {options}",
         env!("CARGO_BIN_EXE_pontoon"),
         host.dir().join("data").display(),
+        host.dir().join("exec").display(),
         pontoon_directories(host).join(" ")
     ));
     let plan = serde_json::from_str(&output.stdout);
@@ -144,7 +145,8 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     set_availability(manager, "drain");
     host.ok("docker rm -f own");
     eventually_eq(TIMEOUT, String::new(), || host.ok("docker ps -q"));
-    host.stop_daemon().unwrap();
+    // It leaves the namespaces of the ingress network behind, as one does that stops on a busy host.
+    host.kill_daemon().unwrap();
     let (succeeded, plan, error) = migrate(host, "--apply");
     assert!(succeeded && plan["Done"] == true, "{plan} {error}");
     let (succeeded, again, _) = migrate(host, "--apply");

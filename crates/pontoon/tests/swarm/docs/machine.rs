@@ -39,7 +39,7 @@ pub fn write_programs(host: &Host) {
     let script = format!(
         "#!/bin/sh\n\
          case $1 in\n\
-         migrate) set -- \"$@\" --from {dir}/data --data-root {dir}/pontoon --exec-root {dir}/pontoon-run ;;\n\
+         migrate) set -- \"$@\" --from {dir}/data --from-exec-root {dir}/exec --data-root {dir}/pontoon --exec-root {dir}/pontoon-run ;;\n\
          plugin) set -- \"$@\" --data-root {dir}/plugin --exec-root {dir}/plugin-run --pidfile {dir}/plugin.pid ;;\n\
          subnet) set -- \"$@\" --subnet-file={dir}/flannel/subnet.env ;;\n\
          esac\n\

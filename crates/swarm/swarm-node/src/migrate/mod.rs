@@ -41,6 +41,8 @@ const MANAGERS: &str = "state.json";
 pub struct DataRoots {
     /// dockerd's `--data-root`
     pub docker: PathBuf,
+    /// dockerd's `--exec-root`, if it is known
+    pub docker_exec: Option<PathBuf>,
     /// This engine's `--data-root`
     pub pontoon: PathBuf,
     /// This engine's `--exec-root`, which has the process ids of running containers
@@ -103,6 +105,11 @@ impl DataRoots {
             state_file::load(&docker)?.unwrap_or_default(),
             &known_managers(&docker),
         )?;
+        // dockerd gives itself five seconds to leave the ingress network when it stops. A namespace
+        // that remains keeps that network's VNI and this node's address.
+        if let Some(exec) = &self.docker_exec {
+            netstate::remove_namespaces(&exec.join("netns")).map_err(Error::system)?;
+        }
         let copy_and_rename = || {
             state_file::remove_dir(&partial)?;
             private_dir(&partial)?;
