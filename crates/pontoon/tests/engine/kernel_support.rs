@@ -125,8 +125,9 @@ fn overlay_networks_need_vxlan() {
         h1.ok("docker rm -f c2");
     }
     h1.ok("docker rm -f c1");
+    // `before` may have been read during an attempt to join the ingress network.
     wait_until(10, "nothing is left on the host", || {
-        footprint(&h1) == before
+        footprint(&h1).iter().all(|line| before.contains(line))
     });
     // The ingress network needs VXLAN, too: the daemon logs that it is missing.
     lab.assert_clean_except(|error| {

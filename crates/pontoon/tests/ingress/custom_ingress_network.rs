@@ -88,3 +88,24 @@ fn routing_mesh_works_on_custom_ingress_and_gwbridge() {
     }
     lab.assert_clean();
 }
+
+#[test]
+fn node_joins_the_ingress_network_once_its_vni_is_free() {
+    if is_docker() {
+        return lab::skip("dockerd tries only once");
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("ip link add other type vxlan id 4096 dstport 4789");
+    swarm_init(&h1);
+    let reason = "another vxlan device uses id 4096";
+    wait_until(20, "the log has the reason", || {
+        std::fs::read_to_string(h1.log()).unwrap().contains(reason)
+    });
+    h1.ok("ip link del other");
+    wait_until(30, "the node is in the ingress network", || {
+        h1.ok("docker network inspect -f '{{json .Containers}}' ingress")
+            .contains("ingress-endpoint")
+    });
+    lab.assert_clean_except(|error| error.contains(reason));
+}

@@ -66,15 +66,16 @@ impl Executor for NodeExecutor {
         }
     }
 
-    async fn configure(&self, node: &pb::Node) {
+    async fn configure(&self, node: &pb::Node) -> bool {
         self.context.set_vxlan_port(node.vxlanudp_port);
         let joined = match ingress_attachment(node) {
             Ok(ingress) => self.context.networks.set_ingress(ingress).await,
             Err(e) => Err(e),
         };
-        if let Err(e) = joined {
+        if let Err(e) = &joined {
             error!(error = %e, "cannot join the ingress network: published ports are unavailable on this node");
         }
+        joined.is_ok()
     }
 
     async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) {

@@ -10,8 +10,9 @@ use tokio::sync::mpsc;
 #[async_trait]
 pub trait Executor: Send + Sync + 'static {
     async fn describe(&self) -> pb::NodeDescription;
-    /// Called when the node object has changed (availability, role, network attachments).
-    async fn configure(&self, node: &pb::Node);
+    /// Called at the start of a session and when the node object has changed (availability, role,
+    /// network attachments). Returns whether it succeeded; if not, it is called again later.
+    async fn configure(&self, node: &pb::Node) -> bool;
     /// Sets the keys of the gossip between nodes. The first call starts it.
     async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>);
     /// Creates the controller of a task: a container, or a network attachment if `task.spec.runtime` says so.

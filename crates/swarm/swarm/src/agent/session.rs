@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use swarm_wire::pb;
 use swarm_wire::pb::dispatcher_client::DispatcherClient;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
@@ -19,12 +21,19 @@ use crate::tls::dial::{MAX_MESSAGE, connect};
 
 /// How often to check whether the node's description has changed.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
+/// Pauses before the executor gets a node object again that it could not apply.
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_secs(300);
 
 pub(super) struct Session<'a> {
     agent: &'a Shared,
     client: DispatcherClient<Channel>,
     id: String,
     description: pb::NodeDescription,
+    /// The node object that the executor got last.
+    node: watch::Sender<Option<pb::Node>>,
+    /// Whether it could not apply it.
+    unapplied: AtomicBool,
 }
 
 /// The result of a future that only returns on a failure.
@@ -77,6 +86,8 @@ async fn open<'a>(
         client,
         id: first.session_id.clone(),
         description,
+        node: watch::Sender::default(),
+        unapplied: AtomicBool::default(),
     };
     info!(manager = addr, "opened a session with the manager");
     session.handle(first).await;
@@ -134,9 +145,27 @@ impl Session<'_> {
     }
 
     async fn receive_messages(&self, mut stream: Streaming<pb::SessionMessage>) -> UntilFailure {
+        let mut pause = FIRST_RETRY;
         loop {
-            let message = stream.message().await?.ok_or_else(|| closed("session"))?;
-            self.handle(message).await;
+            let unapplied = self.unapplied.load(Ordering::Relaxed);
+            tokio::select! {
+                message = stream.message() => {
+                    self.handle(message?.ok_or_else(|| closed("session"))?).await;
+                    pause = FIRST_RETRY;
+                }
+                () = sleep(pause), if unapplied => {
+                    self.configure().await;
+                    pause = (pause * 2).min(LONGEST_RETRY);
+                }
+            }
+        }
+    }
+
+    async fn configure(&self) {
+        let node = self.node.borrow().clone();
+        if let Some(node) = node {
+            let applied = self.agent.worker.executor().configure(&node).await;
+            self.unapplied.store(!applied, Ordering::Relaxed);
         }
     }
 
@@ -147,10 +176,15 @@ impl Session<'_> {
             .into_iter()
             .filter_map(|manager| manager.peer)
             .collect();
-        let changed = self.agent.update_status(managers, message.node.as_ref());
+        self.agent.update_status(managers, message.node.as_ref());
         if let Some(node) = &message.node {
-            if changed {
-                self.agent.worker.executor().configure(node).await;
+            let relevant = Some(pb::Node {
+                meta: None,
+                status: None,
+                ..node.clone()
+            });
+            if self.node.send_replace(relevant.clone()) != relevant {
+                self.configure().await;
             }
             let certificate = node
                 .certificate

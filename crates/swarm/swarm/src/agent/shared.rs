@@ -70,19 +70,16 @@ impl Shared {
         }
     }
 
-    /// Stores the contents of a session message. Returns whether the executor has to know the node's changes.
-    pub fn update_status(&self, managers: Vec<pb::Peer>, node: Option<&pb::Node>) -> bool {
-        let mut changed = false;
+    /// Stores the contents of a session message.
+    pub fn update_status(&self, managers: Vec<pb::Peer>, node: Option<&pb::Node>) {
         self.status.send_modify(|status| {
             status.managers = managers;
             let Some(node) = node else {
                 return;
             };
-            changed = node_changed(status.node.as_ref(), node);
             status.node = Some(node.clone());
             status.error.clear();
         });
-        changed
     }
 
     pub fn disconnected(&self, error: String) {
@@ -91,13 +88,4 @@ impl Shared {
             status.error = error;
         });
     }
-}
-
-fn node_changed(old: Option<&pb::Node>, new: &pb::Node) -> bool {
-    let relevant = |node: &pb::Node| pb::Node {
-        meta: None,
-        status: None,
-        ..node.clone()
-    };
-    old.is_none_or(|old| relevant(old) != relevant(new))
 }

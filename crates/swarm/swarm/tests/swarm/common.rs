@@ -266,7 +266,9 @@ impl Executor for FakeExecutor {
             ..Default::default()
         }
     }
-    async fn configure(&self, _: &pb::Node) {}
+    async fn configure(&self, _: &pb::Node) -> bool {
+        true
+    }
     async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) {
         self.keys.send_replace(keys);
     }

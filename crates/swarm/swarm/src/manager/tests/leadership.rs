@@ -19,7 +19,9 @@ impl Executor for FakeExecutor {
     async fn describe(&self) -> pb::NodeDescription {
         pb::NodeDescription::default()
     }
-    async fn configure(&self, _: &pb::Node) {}
+    async fn configure(&self, _: &pb::Node) -> bool {
+        true
+    }
     async fn set_network_bootstrap_keys(&self, _: Vec<pb::EncryptionKey>) {}
     fn controller(&self, _: Arc<pb::Task>, _: Arc<dyn Dependencies>) -> Box<dyn TaskController> {
         Box::new(FakeContainer)
