@@ -1,6 +1,6 @@
 //! Managers of both engines in one group; CA rotation reaches workers of both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use lab::Host;
@@ -52,7 +52,29 @@ fn replace(by: &Host, old: &Host, new: &Host) {
     });
     tried(&format!("docker node demote {}", old.name));
     wait_until(2 * TIMEOUT, "the demoted node is a worker", || {
-        !managers(new).contains_key(&old.name) && old.sh("docker node ls").status != 0
+        let managers = managers(new);
+        managers.len() == 3
+            && !managers.contains_key(&old.name)
+            && old.sh("docker node ls").status != 0
+    });
+}
+
+/// Waits until every node has a session with one of these managers.
+///
+/// A demoted dockerd goes on calling its own manager, with pauses that double up to eight seconds.
+/// If the next manager is demoted before it has found another, it stays away for so long that the
+/// leader takes it for down and replaces its tasks.
+fn wait_for_sessions(nodes: &[Host], managers: &[&Host]) {
+    let is_manager = |node: &&Host| managers.iter().any(|m| m.name == node.name);
+    let connections = "ss -Htn state established dport = :2377";
+    wait_until(2 * TIMEOUT, "every node has a session", || {
+        let connected = nodes.iter().filter(|node| !is_manager(node)).all(|worker| {
+            let open = worker.ok(connections);
+            let is_open = |m: &&Host| open.contains(&format!("{}:2377", m.addr));
+            managers.iter().any(is_open)
+        });
+        let states = managers[0].sh("docker node ls --format '{{.Status}}'");
+        connected && states.stdout == "Ready\n".repeat(nodes.len())
     });
 }
 
@@ -81,7 +103,7 @@ fn managers_are_replaced_one_by_one_and_back() {
     });
     let tasks = |manager: &Host| manager.ok("docker service ps web -q --no-trunc | sort");
     let before = tasks(d1);
-    let ping = Background::start(p1, "docker exec from ping -w 280 -i 0.2 to");
+    let ping = Background::start(p1, "docker exec from ping -w 600 -i 0.2 to");
     let (over, changes) = (AtomicBool::new(false), AtomicU32::new(0));
 
     std::thread::scope(|scope| {
@@ -99,6 +121,7 @@ fn managers_are_replaced_one_by_one_and_back() {
             }
         });
         let stop = scopeguard(&over);
+        let mut all = vec![d1, d2, d3];
         for (by, old, new) in [
             (d2, d1, p1),
             (p1, d2, p2),
@@ -108,11 +131,11 @@ fn managers_are_replaced_one_by_one_and_back() {
             (d2, p3, d3),
         ] {
             replace(by, old, new);
-            let all: Vec<_> = nodes
-                .iter()
-                .filter(|node| managers(by).contains_key(&node.name))
-                .collect();
-            assert_eq!(all.len(), 3);
+            all.retain(|manager| manager.name != old.name);
+            all.push(new);
+            wait_for_sessions(&nodes, &all);
+            let names: BTreeSet<_> = all.iter().map(|manager| manager.name.clone()).collect();
+            assert_eq!(managers(by).into_keys().collect::<BTreeSet<_>>(), names);
             for manager in &all[1..] {
                 assert_eq!(objects(manager), objects(all[0]), "after {}", new.name);
             }
