@@ -7,14 +7,17 @@ use tar::{Builder, EntryType, Header};
 
 use crate::run::collect;
 
-const BUSYBOX: &str = "/bin/busybox";
-
 /// Packs a root file system for `docker import - busybox:latest`: all applets in `/bin`, accounts, `/tmp`.
 pub fn busybox_tar() -> Result<Vec<u8>> {
-    let program = std::fs::read(BUSYBOX).context("busybox is missing: install busybox-static")?;
-    let applets = collect(Command::new(BUSYBOX).arg("--list"), b"")?.ok()?;
+    let search = std::env::var_os("PATH").unwrap_or_default();
+    let busybox = std::env::split_paths(&search)
+        .map(|dir| dir.join("busybox"))
+        .find(|file| file.is_file())
+        .context("busybox is missing: install busybox-static")?;
+    let program = std::fs::read(&busybox)?;
+    let applets = collect(Command::new(&busybox).arg("--list"), b"")?.ok()?;
     if !applets.lines().any(|applet| applet == "ping") {
-        bail!("{BUSYBOX} has no ping: install busybox-static");
+        bail!("{} has no ping: install busybox-static", busybox.display());
     }
     let mut tar = Builder::new(Vec::new());
     for (path, mode) in [
