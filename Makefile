@@ -66,6 +66,8 @@ bench: build
 	scripts/bench target/release/pontoon
 	cargo bench --quiet -p netstate --bench services
 	cargo bench --quiet -p drivers --bench ingress
+	cargo test --quiet --release -p swarm --lib -- --ignored --nocapture reconciler::speed::
+	cargo test --quiet --release -p engine --test engine -- --ignored --nocapture speed::
 	$(MAKE) scale
 
 NODES ?= 300
