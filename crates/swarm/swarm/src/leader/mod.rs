@@ -10,6 +10,18 @@
 //! All that a leader knows it reads from the store when it starts. So the next one, here or on another manager, continues where
 //! this one stopped.
 
+/// Logs a failed write to the store. A lost leadership is only a warning: the next leader does the
+/// work.
+macro_rules! log_failed_write {
+    ($error:ident, $($event:tt)+) => {
+        if matches!($error, raft_store::Error::NotLeader) {
+            tracing::warn!(%$error, $($event)+);
+        } else {
+            tracing::error!(%$error, $($event)+);
+        }
+    };
+}
+
 mod approval;
 mod attachments;
 pub(crate) mod background;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_store::{State, Tx};
 use tokio::time::{Instant, sleep_until};
-use tracing::{error, info};
+use tracing::info;
 
 use super::background::Background;
 use super::dispatcher::down_after;
@@ -34,7 +34,10 @@ pub(super) async fn run(cluster: ClusterStore, background: Background) {
                 match rotate(&cluster).await {
                     Ok(()) => info!("rotated the keys for gossip and encrypted networks"),
                     Err(error) => {
-                        error!(%error, "failed to rotate the keys for gossip and encrypted networks");
+                        log_failed_write!(
+                            error,
+                            "failed to rotate the keys for gossip and encrypted networks"
+                        );
                     }
                 }
             }

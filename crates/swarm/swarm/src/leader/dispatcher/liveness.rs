@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use raft_store::Tx;
 use swarm_wire::pb::node_status::State;
-use tracing::{error, warn};
+use tracing::warn;
 
 use super::node_sessions::Event;
 use super::node_status::{orphan_tasks, set_status};
@@ -61,7 +61,11 @@ async fn store(cluster: &ClusterStore, sessions: &Sessions, event: Event) {
         }
     };
     if let Err(error) = stored {
-        error!(node.id = node_id, %error, "failed to store that a node is down");
+        log_failed_write!(
+            error,
+            node.id = node_id,
+            "failed to store that a node is down"
+        );
     }
     sessions.notify(node_id);
 }

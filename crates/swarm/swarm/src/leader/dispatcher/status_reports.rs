@@ -8,7 +8,7 @@ use raft_store::{Store, Tx};
 use swarm_wire::pb;
 use swarm_wire::pb::update_task_status_request::TaskStatusUpdate;
 use tokio::sync::Notify;
-use tracing::{debug, error};
+use tracing::debug;
 
 use crate::leader::background::Background;
 
@@ -75,7 +75,11 @@ pub async fn run(store: Store, manager_id: String, reports: Arc<Reports>, backgr
                 })
                 .await;
             if let Err(error) = stored {
-                error!(%error, tasks = batch.len(), "failed to store reported task states");
+                log_failed_write!(
+                    error,
+                    tasks = batch.len(),
+                    "failed to store reported task states"
+                );
             }
         }
         if stopping.is_none() {

@@ -108,7 +108,7 @@ pub(super) async fn run(store: Store, excluded: Vec<IpNet>, background: Backgrou
                 next_run
             }
             Err(error) => {
-                tracing::error!(%error, "failed to commit a reconciliation pass");
+                log_failed_write!(error, "failed to commit a reconciliation pass");
                 Some(SystemTime::now() + RETRY)
             }
         };
