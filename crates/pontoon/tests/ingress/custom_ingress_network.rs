@@ -91,8 +91,8 @@ fn routing_mesh_works_on_custom_ingress_and_gwbridge() {
 
 #[test]
 fn node_joins_the_ingress_network_once_its_vni_is_free() {
-    if is_docker() {
-        return lab::skip("dockerd tries only once");
+    if crate::common::skip_on_docker("dockerd tries only once") {
+        return;
     }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
