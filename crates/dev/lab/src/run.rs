@@ -64,5 +64,7 @@ pub(crate) fn in_namespace(netns: &Path, argv: &[&str], input: &str) -> Result<(
 pub(crate) fn enter(netns: &Path) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", netns.display())).arg("--");
+    // cargo lists seven directories there, which every program would search for each library.
+    command.env_remove("LD_LIBRARY_PATH");
     command
 }
