@@ -37,16 +37,17 @@ pub struct RelayedPort {
 /// The bits of the proxy's packet marks that contain the version of the header.
 pub const HEADER_BITS: u32 = 3;
 
-/// Mark of the proxy's packets to tasks that expect this header.
-pub fn mark(header: ProxyHeader) -> u32 {
+/// Mark of the proxy's packets to tasks that expect this header, or none.
+pub fn mark(header: Option<ProxyHeader>) -> u32 {
     match header {
-        ProxyHeader::V1 => 1,
-        ProxyHeader::V2 => 2,
+        Some(ProxyHeader::V1) => 1,
+        Some(ProxyHeader::V2) => 2,
+        None => 3,
     }
 }
 
 /// Adds the client to the upper bits of the mark, so that all connections of a client can reach the same task.
-pub fn mark_for(header: ProxyHeader, client: IpAddr) -> u32 {
+pub fn mark_for(header: Option<ProxyHeader>, client: IpAddr) -> u32 {
     let folded = match client {
         IpAddr::V4(ip) => ip.to_bits(),
         IpAddr::V6(ip) => {

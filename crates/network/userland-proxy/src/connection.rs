@@ -52,12 +52,18 @@ async fn to_task(
     origins: &Mutex<ConntrackLookup>,
 ) -> io::Result<()> {
     let (local, from, asked) = addresses(client, origins)?;
-    let connect = tokio::time::timeout(
-        CONNECT_TIMEOUT,
-        connect(local, mark_for(version, from.ip())),
-    );
-    let task = connect.await.map_err(io::Error::from)??;
-    copy_both_ways(client, &task, &proxy_header(version, from, asked)).await
+    // An update may have replaced the last task of this version since the client connected.
+    let others = ProxyHeader::ALL.into_iter().filter(|v| *v != version);
+    for version in [version].into_iter().chain(others).map(Some).chain([None]) {
+        let connect = connect(local, mark_for(version, from.ip()));
+        let task = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await? {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
+            task => task?,
+        };
+        let header = version.map(|version| proxy_header(version, from, asked));
+        return copy_both_ways(client, &task, &header.unwrap_or_default()).await;
+    }
+    Err(io::ErrorKind::ConnectionRefused.into())
 }
 
 /// Sends `first` to the server, then copies in both directions until both sides have closed the connection.

@@ -263,6 +263,48 @@ fn relayed_connections_survive_daemon_restart_and_upgrade() {
 }
 
 #[test]
+fn waiting_connection_follows_an_update_to_another_header_version() {
+    if skip_on_docker("Docker does not send PROXY protocol headers") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let ([h1], outside) = (lab.hosts(), lab.outside());
+    let at = h1.addr.to_string();
+    // Another port keeps the relay running.
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name other --label pontoon.publish.81.proxy=v1 -p 81:80 busybox sleep 1d"
+    ));
+    create_service(&h1, PROXY_V2);
+    wait_for_header(&outside, &at, 8080, "v2", 1);
+    let relay = host_processes(&h1, "pontoon-relay").join(" ");
+    let label = "pontoon.publish.8080.proxy";
+    for (change, version) in [
+        (format!("--label-add {label}=v1 --env-add WANT=v1"), "v1"),
+        (format!("--label-rm {label} --env-rm WANT"), "none"),
+    ] {
+        // As on a busy host, the kernel accepts the connection long before the relay sees it.
+        h1.ok(&format!("kill -STOP {relay}"));
+        let request = request_command(&at, 8080).replace("-w 5", "-w 60");
+        let mut client = Background::start(&outside, &format!("sh -c '{request}'"));
+        wait_until(10, "the client is connected", || {
+            !outside
+                .ok("ss -Htn state established state fin-wait-2")
+                .is_empty()
+        });
+        let former = h1.ok("docker ps -q -f name=web");
+        update(&h1, &change);
+        wait_until(20, "the former task is gone", || {
+            !h1.ok("docker ps -q").contains(&former)
+        });
+        h1.ok(&format!("kill -CONT {relay}"));
+        wait_until(20, "the request ends", || client.status().is_some());
+        let answer = ProxyAnswer::read(client.output().trim_end()).unwrap();
+        assert_eq!([answer.version, answer.wanted], [version; 2]);
+    }
+    lab.assert_clean();
+}
+
+#[test]
 fn tasks_get_the_header_version_they_were_created_for_during_updates() {
     if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;

@@ -6,7 +6,8 @@
 //!   from a client    @relayed_ports   protocol, port ─► chain: one of the port's other tasks, or the relay
 //!   from the relay   @relayed_v2      protocol, port ─► chain: one of the tasks that want this version of the header
 //! ```
-//! While a service is updated, some of its tasks may want a header and others not. Each gets what it wants.
+//! While a service is updated, some of its tasks may want a header and others not. Each gets what it wants. If the last
+//! task of a version goes while the relay holds a connection for it, the relay takes one of the others.
 //!
 //! The relay's packet mark tells the header's version. It also identifies the client, so that sticky services stay sticky.
 
@@ -19,8 +20,8 @@ use netstate::Row;
 use netstate::nft::{BaseKind, Distribution, Field, Hook, Statement, Type, Value};
 use peers::ProxyHeader;
 
-use super::balancing::slots;
-use crate::nftables::{DROP, IpTable, base, differs, goto, port_key, priority};
+use super::balancing::{self, slots};
+use crate::nftables::{DROP, IpTable, base, differs, equals, goto, port_key, priority};
 
 const FROM_CLIENTS: &str = "relayed_ports";
 
@@ -36,14 +37,20 @@ pub fn sandbox_rows(table: &IpTable) -> Vec<Row> {
     };
     let mut rows = vec![define(FROM_CLIENTS)];
     rows.extend(ProxyHeader::ALL.map(|header| define(&from_relay(header))));
-    let lead = |header| {
+    let lead = |header, find_chain: Vec<Statement>| {
         let (value, mask) = (mark(header), HEADER_BITS);
-        let marked = Statement::MatchMark { value, mask };
-        vec![marked, find_chain_in(from_relay(header))]
+        [vec![Statement::MatchMark { value, mask }], find_chain].concat()
     };
-    let mut rules = Vec::from(ProxyHeader::ALL.map(lead));
-    // If no task is left, the packet would come back to the relay itself.
-    rules.push(vec![differs(Field::MetaMark, Value::Mark(0)), DROP]);
+    let with_header = |header| lead(Some(header), vec![find_chain_in(from_relay(header))]);
+    let mut rules = Vec::from(ProxyHeader::ALL.map(with_header));
+    let [_, single, range] = balancing::find_chain();
+    rules.extend([single, range].map(|find_chain| lead(None, find_chain)));
+    // Where no task is left, the sandbox refuses the connection. But the relay's own ports would
+    // accept it.
+    rules.extend(ProxyHeader::ALL.map(|header| {
+        let own_port = equals(Field::ThDport, Value::Port(proxy_port(header)));
+        vec![differs(Field::MetaMark, Value::Mark(0)), own_port, DROP]
+    }));
     let output = base(BaseKind::Nat, Hook::Output, priority::DSTNAT);
     rows.extend(table.base_chain("own", output, rules));
     rows
