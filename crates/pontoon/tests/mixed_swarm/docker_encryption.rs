@@ -108,6 +108,18 @@ fn share_encrypted_network(manager: &Host, pontoon: &Host, docker: &Host) {
     }
     transfer(pontoon, &c1, docker, &c2, &at2);
     transfer(docker, &c2, pontoon, &c1, &at1);
+    // The service's virtual IP leads to both tasks: by eBPF on our node, by IPVS on Docker's.
+    let tasks = [(pontoon, &c1), (docker, &c2)];
+    for (host, task) in tasks {
+        host.ok(&format!("docker exec -d {task} nc -ll -p 81 -e hostname"));
+    }
+    for (host, task) in tasks {
+        let ask = "for n in 1 2 3 4 5 6; do nc -w 3 both 81 </dev/null; done";
+        wait_until(TIMEOUT, "both tasks answer at the virtual IP", || {
+            let names = host.sh(&format!("docker exec {task} sh -c '{ask}'")).stdout;
+            names.contains(&c1[..12]) && names.contains(&c2[..12])
+        });
+    }
     let seen = capture.output();
     for (from, to) in [(pontoon, docker), (docker, pontoon)] {
         let esp = format!("IP {} > {}: ESP(", from.addr, to.addr);
