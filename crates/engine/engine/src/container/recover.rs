@@ -278,17 +278,14 @@ impl Engine {
             tokio::spawn(async move {
                 for attempt in 0..BOOT_ATTEMPTS {
                     let id = &container.id;
-                    match engine.start_container(id).await {
-                        Ok(()) => return,
-                        Err(error)
-                            if matches!(error.kind, ErrorKind::System | ErrorKind::Unavailable) =>
-                        {
-                            tracing::warn!(id, %error, "failed to start container at boot");
-                        }
-                        Err(_) if attempt > 0 => return,
-                        Err(error) => {
-                            tracing::warn!(id, %error, "failed to start container at boot")
-                        }
+                    let error = match engine.start_container(id).await {
+                        Err(error) if error.kind != ErrorKind::NotModified => error,
+                        _ => return,
+                    };
+                    tracing::warn!(id, %error, "failed to start container at boot");
+                    // Networks, addresses and plugins may come back; wrong settings stay wrong.
+                    if attempt > 0 && error.kind == ErrorKind::InvalidParameter {
+                        return;
                     }
                     let wait = Duration::from_millis(200 << attempt);
                     tokio::select! {
