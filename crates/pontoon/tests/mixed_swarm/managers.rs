@@ -26,7 +26,7 @@ fn managers(manager: &Host) -> BTreeMap<String, String> {
 
 /// Everything that a manager lists.
 fn objects(manager: &Host) -> String {
-    let list = |line: &str| manager.ok(&format!("docker {line} | sort"));
+    let list = |line: &str| manager.ok(&format!("all=$(docker {line}) && echo \"$all\" | sort"));
     [
         list("service ls --format '{{.ID}} {{.Name}} {{.Image}}'"),
         list("node ls --format '{{.ID}} {{.Hostname}} {{.Availability}}'"),

@@ -62,10 +62,12 @@ fn swarm_of_seven_nodes_survives_partition_crashes_power_loss_and_ca_rotation() 
     }
     h1.ok("docker network create -d overlay --attachable net");
     create_dnsrr_service(h1);
+    // Tasks first: dockerd gives an attachment 20 seconds, which on a busy machine do not cover
+    // setting up the network for a task.
+    wait_for_service(h1, "rr", "7/7");
     for host in &nodes {
         run(host, &container_name(host), "--network net");
     }
-    wait_for_service(h1, "rr", "7/7");
     assert_healthy(&nodes, &["rr"]);
     let managers = "docker info -f '{{range .Swarm.RemoteManagers}}{{.Addr}} {{end}}'";
     for worker in [h4, h5] {
