@@ -169,15 +169,26 @@ impl Store {
         let asked = async {
             let (reply, mut answer) = oneshot::channel();
             let (id, mut reply) = (random_id(), Some(reply));
+            let (mut status, mut pause) = (self.status(), READ_RETRY);
             loop {
-                // A question is lost while there is no leader.
+                let leader = status.borrow().leader;
                 self.send(Input::Read {
                     id,
                     reply: reply.take(),
                 })?;
-                if let Ok(done) = tokio::time::timeout(READ_RETRY, &mut answer).await {
-                    done.map_err(|_| closed())??;
-                    return Ok(self.view());
+                // A question is lost without a leader, and until a new one has committed an entry.
+                // Each one costs a round of heartbeats, so a leader that is only slow is asked less
+                // and less often.
+                tokio::select! {
+                    biased;
+                    done = &mut answer => {
+                        done.map_err(|_| closed())??;
+                        return Ok(self.view());
+                    }
+                    true = async { status.wait_for(|s| s.leader != leader).await.is_ok() } => {
+                        pause = READ_RETRY;
+                    }
+                    () = tokio::time::sleep(pause) => pause *= 2,
                 }
             }
         };
