@@ -39,11 +39,17 @@ fn wait_until_declared_dead(side: &[Host], other: &[Host]) {
 /// Pontoon's containers have kept running.
 fn restore_container(host: &Host, engine: Engine, pid: &str) {
     match engine {
-        Docker => drop(wait_until(TIMEOUT, "the container starts again", || {
-            host.sh(&format!("docker start {}", container_name(host)))
-                .status
-                == 0
-        })),
+        Docker => {
+            // An attachment that dockerd asks for while it removes the network of its former task
+            // fails, and only after half a minute. With the next task, the network stays.
+            wait_until(2 * TIMEOUT, "the node runs a task again", || {
+                !host.ok("docker ps -q -f name=rr").is_empty()
+            });
+            let start = format!("docker start {}", container_name(host));
+            wait_until(TIMEOUT, "the container starts again", || {
+                host.sh(&start).status == 0
+            });
+        }
         Pontoon => assert_eq!(inspect(host, &container_name(host), "{{.State.Pid}}"), pid),
     }
 }
