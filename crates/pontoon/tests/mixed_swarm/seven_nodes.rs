@@ -6,6 +6,7 @@ use crate::common::mixed_swarm::{
     Engine, TIMEOUT, container_of, create_dnsrr_service, create_service, hosts, swarm_join_as,
     wait_for_connectivity, wait_for_same_view, wait_for_service,
 };
+use crate::common::swarm::replicas;
 use crate::common::{Shell as _, eventually_eq, swarm_init, swarm_join, wait_until};
 use lab::Host;
 
@@ -70,7 +71,7 @@ fn swarm_of_seven_nodes_survives_partition_crashes_power_loss_and_ca_rotation() 
     create_dnsrr_service(h1);
     // Tasks first: dockerd gives an attachment 20 seconds, which on a busy machine do not cover
     // setting up the network for a task.
-    wait_for_service(h1, "rr", "7/7");
+    eventually_eq(4 * TIMEOUT, "7/7".to_owned(), || replicas(h1, "rr"));
     for host in &nodes {
         run(host, &container_name(host), "--network net");
     }
