@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab, skip_on_docker};
+use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 
 #[test]
 fn commands_end_although_conmon_hangs_or_dies() {
@@ -42,9 +42,13 @@ fn a_flooded_log_stays_small_and_others_get_answers() {
         h1.ok("docker ps");
         assert_eq!(h1.ok("docker logs --tail 1 flood"), "y");
         assert!(start.elapsed() < Duration::from_secs(5));
-        // Each file counts once, under its number. While the daemon is late, a file grows by what is written meanwhile.
-        let size = h1.ok(&format!("cat {log}.[0-9]* | wc -c"));
-        assert!(size.parse::<u64>().unwrap() < 200 << 20, "{size}");
+        // Each file counts once, under its number. While the daemon is late, a file grows by what is
+        // written meanwhile, so only a size that stays is too large.
+        wait_until(10, "the log is smaller than 200 MiB", || {
+            let sizes = h1.sh(&format!("stat -c %s {log}.[0-9]*"));
+            let total: u64 = sizes.stdout.lines().flat_map(str::parse::<u64>).sum();
+            sizes.status == 0 && total < 200 << 20
+        });
     }
     h1.ok("docker rm -f flood");
     lab.assert_clean();
