@@ -21,7 +21,7 @@ const NOT_A_MANAGER: &str = "This node is not a swarm manager. Use \"docker swar
 const WORKER: &str = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
 const NO_SWARM: &str = "cannot create a swarm scoped network when swarm is not active";
 
-/// Who creates a network and keeps its record.
+/// The owner of a network, which creates it and keeps its record.
 enum Owner {
     /// This host. A plugin may share the network by its own means: then the scope is global.
     Host(Scope),

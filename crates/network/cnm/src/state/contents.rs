@@ -43,7 +43,7 @@ pub(crate) struct State {
 /// The resolver of a sandbox. Dropping it stops it.
 pub(crate) struct RunningResolver {
     pub _resolver: Resolver,
-    /// What it answers from. Replaced when the sandbox's networks change.
+    /// The source of its answers. Replaced when the sandbox's networks change.
     pub view: Arc<ArcSwap<View>>,
     /// The ports that it listens on in the sandbox.
     pub udp_port: u16,
