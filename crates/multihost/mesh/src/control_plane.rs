@@ -33,7 +33,11 @@ pub struct MeshControlPlane {
     pub running: watch::Receiver<Option<Running>>,
     /// Subnets that the administrator excludes.
     pub excluded: Vec<IpNet>,
+    pub attached: watch::Sender<Attached>,
 }
+
+/// Networks and containers from the moment that they get an address, which is before they have an endpoint.
+pub type Attached = BTreeSet<(String, String)>;
 
 impl MeshControlPlane {
     fn node(&self) -> Result<Arc<Node>> {
@@ -44,6 +48,18 @@ impl MeshControlPlane {
                 "this host joins the mesh as a new one, once all its containers have left the mesh's networks: stop them first",
             )
         })
+    }
+
+    /// Returns false if the host has lost the identity that the container's address belongs to.
+    fn note_attached(&self, node: &Arc<Node>, network_id: &str, container_id: &str) -> bool {
+        // The identity stays while this is borrowed.
+        let running = self.running.borrow();
+        let is_current = running.iter().any(|now| Arc::ptr_eq(&now.node, node));
+        if is_current {
+            let entry = (network_id.to_owned(), container_id.to_owned());
+            self.attached.send_if_modified(|all| all.insert(entry));
+        }
+        is_current
     }
 
     /// Waits for a network that another host has created, if this one has just joined.
@@ -149,7 +165,10 @@ impl ControlPlane for MeshControlPlane {
         for _ in 0..5 {
             let allocate = node.change(|own| own.allocate(&shared.id, container_id, &wanted));
             match allocate.await.map_err(failed)? {
-                Ok(given) => return Ok((shared, given)),
+                Ok(given) if self.note_attached(&node, &shared.id, container_id) => {
+                    return Ok((shared, given));
+                }
+                Ok(_) => return self.attach(network, container_id, addresses).await,
                 Err(Denied::AskOthers(wishes)) => ask_others(&node, network, &wishes).await?,
                 Err(Denied::InUse(ip)) => {
                     return Err(Error::forbidden(format!("Address already in use: {ip}")));
@@ -167,6 +186,8 @@ impl ControlPlane for MeshControlPlane {
     }
 
     async fn detach(&self, network_id: &str, container_id: &str) -> Result<()> {
+        let entry = (network_id.to_owned(), container_id.to_owned());
+        self.attached.send_if_modified(|all| all.remove(&entry));
         let Ok(node) = self.node() else {
             // Its addresses are not this host's any more.
             return Ok(());

@@ -18,7 +18,7 @@ use tracing::warn;
 use tunnel::KeyKind;
 
 use crate::address::address;
-use crate::control_plane::MeshControlPlane;
+use crate::control_plane::{Attached, MeshControlPlane};
 use crate::password;
 use crate::running::{Running, Surroundings, Tasks};
 use crate::state_file::{self, Identity};
@@ -74,7 +74,9 @@ impl Mesh {
             identity => Some(Running::start(&around, identity).await?),
         };
         let (sender, running) = watch::channel(None);
+        let (attach, attached) = watch::channel(Attached::new());
         let plane = MeshControlPlane {
+            attached: attach,
             running: running.clone(),
             excluded: around.networks.excluded_subnets().to_vec(),
         };
@@ -84,7 +86,7 @@ impl Mesh {
             .set_control_plane(Scope::Global, Some(plane));
         sender.send_replace(current.as_ref().map(|(running, _)| running.clone()));
         let mut task = JoinSet::new();
-        task.spawn(renew_identity(around, current, sender));
+        task.spawn(renew_identity(around, current, sender, attached));
         Ok(Self {
             running,
             _task: Arc::new(task),
@@ -168,6 +170,7 @@ async fn renew_identity(
     around: Surroundings,
     mut current: Option<(Running, Tasks)>,
     running: watch::Sender<Option<Running>>,
+    mut attached: watch::Receiver<Attached>,
 ) {
     let mut endpoints = around.networks.local_endpoints();
     loop {
@@ -184,13 +187,15 @@ async fn renew_identity(
             let local = endpoints.borrow();
             local.networks.values().map(BTreeMap::len).sum()
         };
+        let containers = containers.max(attached.borrow().len());
         warn!(
             reason,
             containers,
             "this host joins the mesh as a new one, once its containers have left the mesh's networks"
         );
+        // Containers that were started before this daemon have only endpoints.
         let left = endpoints.wait_for(|local| local.networks.is_empty());
-        if left.await.is_err() {
+        if left.await.is_err() || attached.wait_for(Attached::is_empty).await.is_err() {
             return;
         }
         let next = loop {

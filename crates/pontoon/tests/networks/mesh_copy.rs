@@ -27,7 +27,10 @@ fn copy_of_a_host_joins_as_a_new_one() {
         let log = std::fs::read_to_string(h3.log()).unwrap();
         log.contains("it is a copy of another host")
     });
-    // Its container has started with the other one's address, and gets one of its own.
+    // Its container may have started with the other one's address, and gets one of its own.
+    eventually_eq(10, "running".into(), || {
+        h3.ok("docker inspect -f '{{.State.Status}}' c2")
+    });
     h3.ok("docker restart -t 0 c2");
     eventually_eq(10, "h1:direct h2:direct h3:own".into(), || host_states(h3));
     let addresses = [h2, h3].map(|host| address(host, "c2", "my-net"));
