@@ -44,7 +44,7 @@ impl Renewal {
         self.notify.notify_one();
     }
 
-    /// Replaces the root CA that this node trusts, and renews the certificate.
+    /// Names the swarm's root CA. If this node trusts another one, it replaces that and renews the certificate.
     pub fn request_root(&self, root_pem: Vec<u8>) {
         self.requested().root_pem = Some(root_pem);
         self.notify.notify_one();

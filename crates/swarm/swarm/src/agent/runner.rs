@@ -9,7 +9,7 @@ use swarm_wire::pb::TaskState;
 use swarm_wire::pb::task_status::RuntimeStatus;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::database::{Database, Write};
 use super::executor::{TaskController, TaskError};
@@ -167,7 +167,7 @@ impl Runner {
             }
             return;
         }
-        debug!(
+        info!(
             task.id = self.task.id,
             error = self.status.err,
             "task failed"

@@ -198,8 +198,8 @@ impl Session<'_> {
                 self.agent.renewal.request_certificate();
             }
         }
-        if !message.root_ca.is_empty() && message.root_ca != self.agent.identity.live.get().root_pem
-        {
+        // Also if the node trusts it now: a renewal that is under way may bring an earlier one back.
+        if !message.root_ca.is_empty() {
             self.agent.renewal.request_root(message.root_ca);
         }
         let keys = message.network_bootstrap_keys;
@@ -305,15 +305,13 @@ impl Session<'_> {
 
     async fn watch_description(&self) -> UntilFailure {
         let mut credentials = self.agent.identity.live.watch();
-        loop {
+        while describe(self.agent).await == self.description {
             tokio::select! {
                 () = sleep(DESCRIBE_INTERVAL) => {}
                 _ = credentials.changed() => {}
             }
-            if describe(self.agent).await != self.description {
-                return Err(Status::ok("the node's description changed"));
-            }
         }
+        Err(Status::ok("the node's description changed"))
     }
 }
 

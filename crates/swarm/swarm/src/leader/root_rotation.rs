@@ -12,7 +12,7 @@ use swarm_wire::pb;
 use swarm_wire::pb::issuance_status::State as Issuance;
 use tokio::time::sleep;
 use tonic::Status;
-use tracing::{error, info};
+use tracing::{info, warn};
 
 use super::background::Background;
 use crate::ca::certificate::{issued_by, subject_and_key};
@@ -47,7 +47,7 @@ pub(super) async fn run(cluster: ClusterStore, identity: Identity, background: B
                 changed.flatten().map(drop)
             }
             Err(error) => {
-                error!(%error, "failed to continue the root CA rotation");
+                warn!(%error, "failed to continue the root CA rotation: trying again");
                 background.until_stopping(sleep(RETRY)).await
             }
         };
