@@ -145,14 +145,3 @@ pub fn unmount(path: &Path) -> io::Result<()> {
     }
     Ok(())
 }
-
-/// Removes all named namespaces of a directory that another engine has left. The kernel then
-/// deletes their links.
-pub fn remove_namespaces(dir: &Path) -> Result<(), Error> {
-    let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    for file in files.map(|entry| entry.path()).filter(|f| is_namespace(f)) {
-        let removed = unmount(&file).and_then(|()| fs::remove_file(&file));
-        removed.map_err(|e| Error::new(format!("cannot remove {}", file.display()), e))?;
-    }
-    Ok(())
-}

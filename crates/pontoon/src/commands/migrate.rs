@@ -47,7 +47,7 @@ pub fn command() -> Command {
                 .long("from-exec-root")
                 .value_name("DIR")
                 .value_parser(value_parser!(PathBuf))
-                .help("Exec root of dockerd, whose leftover network namespaces are removed (default without --from: /run/docker)"),
+                .help("Exec root of dockerd, whose leftover network namespaces and VXLAN devices are removed (default without --from: /run/docker)"),
         )
         .arg(dir("data-root", "/var/lib/pontoon", "Data root of pontoon daemon"))
         .arg(dir("exec-root", "/run/pontoon", "Exec root of pontoon daemon"))

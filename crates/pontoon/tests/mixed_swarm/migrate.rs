@@ -147,8 +147,15 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     eventually_eq(TIMEOUT, String::new(), || host.ok("docker ps -q"));
     // It leaves the namespaces of the ingress network behind, as one does that stops on a busy host.
     host.kill_daemon().unwrap();
+    // Now and then it also leaves the VXLAN device of `net`. This fails only if it has.
+    host.sh("ip link add vx-001001-abcde type vxlan id 4097 dstport 4789");
+    host.ok("ip link add vx-users type vxlan id 7 dstport 4789");
     let (succeeded, plan, error) = migrate(host, "--apply");
     assert!(succeeded && plan["Done"] == true, "{plan} {error}");
+    assert_eq!(
+        host.ok("ip -br link show type vxlan | cut -d' ' -f1"),
+        "vx-users"
+    );
     let (succeeded, again, _) = migrate(host, "--apply");
     assert!(
         !succeeded && lines(&again, "Refused").contains("was moved before"),

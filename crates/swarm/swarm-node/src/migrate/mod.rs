@@ -108,7 +108,7 @@ impl DataRoots {
         // dockerd gives itself five seconds to leave the ingress network when it stops. A namespace
         // that remains keeps that network's VNI and this node's address.
         if let Some(exec) = &self.docker_exec {
-            netstate::remove_namespaces(&exec.join("netns")).map_err(Error::system)?;
+            netstate::remove_docker_leftovers(&exec.join("netns")).map_err(Error::system)?;
         }
         let copy_and_rename = || {
             state_file::remove_dir(&partial)?;
