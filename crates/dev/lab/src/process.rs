@@ -21,11 +21,14 @@ impl Id {
     /// `None` if there is no such process, or only a zombie.
     pub fn of(pid: u32) -> Option<Self> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The command in parentheses may hold anything; the state follows it, the start time is 19 fields on.
+        // The command in parentheses may hold anything. The state follows it, the number of threads is 17 fields on.
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
         let state = fields.next()?;
-        let started = fields.nth(18)?.parse().ok()?;
-        (state != "Z" && state != "X").then_some(Self { pid, started })
+        let threads: u32 = fields.nth(16)?.parse().ok()?;
+        let started = fields.nth(1)?.parse().ok()?;
+        // The state is the main thread's. Files and their locks stay until the last thread has ended.
+        let has_ended = matches!(state, "Z" | "X") && threads <= 1;
+        (!has_ended).then_some(Self { pid, started })
     }
 
     pub fn is_alive(&self) -> bool {

@@ -231,7 +231,15 @@ impl Shell for Host {
     }
 
     fn ok(&self, line: &str) -> String {
-        let output = self.sh(line);
+        let mut output = self.sh(line);
+        // The CLI reads an object, then writes it. If a node has reported its state in between,
+        // the managers change nothing, and a user repeats the command.
+        let is_one_command = line.starts_with("docker ") && !line.contains([';', '&', '|', '\n']);
+        for _ in 0..2 {
+            if is_one_command && output.stderr.contains("update out of sequence") {
+                output = self.sh(line);
+            }
+        }
         assert_eq!(
             output.status, 0,
             "{}: {line}\n{}{}",
