@@ -26,15 +26,16 @@ pub struct Paths {
     current: Option<SocketAddr>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Origin {
-    /// The daemon named it.
-    Configured,
+/// Why an address is known. The greater one is the better reason to take it for the peer's own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    /// Another host's address, which may pass packets on.
+    Relay,
     /// The peer sent a packet from there.
     #[default]
     Learned,
-    /// Another host's address, which may pass packets on.
-    Relay,
+    /// The daemon named it.
+    Configured,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -82,6 +83,13 @@ impl Paths {
         for address in addresses {
             self.paths.entry(address).or_default().origin = Origin::Configured;
         }
+    }
+
+    /// [`Origin::Relay`] also for an unknown address.
+    pub fn origin(&self, address: SocketAddr) -> Origin {
+        self.paths
+            .get(&address)
+            .map_or(Origin::Relay, |path| path.origin)
     }
 
     pub fn current(&self) -> Option<Current> {

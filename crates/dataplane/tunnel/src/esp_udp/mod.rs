@@ -283,7 +283,7 @@ impl EspUdp {
                 number,
                 key,
                 from,
-                is_relayed: self.is_relay(peer.address, from),
+                is_relayed: self.is_relay(peer, from),
             };
             match peer.handle_message(&message, &self.counters, (out, socket)) {
                 Next::Nothing => {}
@@ -336,13 +336,12 @@ impl EspUdp {
         }
     }
 
-    /// Whether an address from which a peer's packet came is another host's.
-    fn is_relay(&self, sender: Ipv4Addr, from: SocketAddr) -> bool {
-        let mut others = self.peers.values().filter(|peer| peer.address != sender);
-        others.any(|other| {
-            let current = other.current();
-            current.is_some_and(|current| !current.relayed && current.address == from)
-        })
+    /// Whether an address from which a peer's packet came is another host's. That host may pass packets on before it has
+    /// answered a ping.
+    fn is_relay(&self, sender: &Peer, from: SocketAddr) -> bool {
+        let own = sender.paths().origin(from);
+        let mut peers = self.peers.values();
+        peers.any(|peer| peer.paths().origin(from) > own)
     }
 
     /// Checks all paths. Must be called about once a second.

@@ -408,3 +408,28 @@ fn keys_rotate_without_losing_a_packet_and_old_ones_are_refused() {
     b.send(&data(2, 1));
     assert_eq!(a.handle(&a.datagrams()).len(), 1);
 }
+
+#[test]
+fn a_relay_that_has_not_answered_yet_keeps_its_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let [at_sender, at_relay]: [SocketAddr; 2] = [2, 3].map(|port| ([127, 0, 0, 1], port).into());
+    let mut config = config(1, &[PASSWORD], at_sender, dir.path());
+    config.peers.push(config::Peer {
+        address: address(3),
+        keys: vec![PairKey::new(
+            KeyKind::Shared,
+            [1, 3].map(address),
+            [[7; 36], [8; 36]],
+        )],
+        endpoints: [at_relay].into(),
+    });
+    let esp = EspUdp::new(&config, None, None).unwrap();
+    let [sender, relay] = [2, 3].map(|host| &esp.peers[&address(host)]);
+    assert!(esp.is_relay(sender, at_relay));
+    assert!(!esp.is_relay(sender, at_sender));
+
+    // Also if the sender's ping came before this host knew the relay.
+    sender.paths().handle_ping(at_relay, false);
+    assert!(esp.is_relay(sender, at_relay));
+    assert!(!esp.is_relay(relay, at_relay));
+}
