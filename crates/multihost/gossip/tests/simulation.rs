@@ -273,6 +273,22 @@ fn small_cluster(seed: u64) -> u64 {
     sim.trace()
 }
 
+/// Nodes join a failed node's address twice a second, each time with a bulk sync. If a dockerd has that address by now, such
+/// a sync makes it miss the answer to its own, and its containers wait 30 seconds for their network.
+#[test]
+fn a_host_that_was_down_for_minutes_replaces_its_failed_node() {
+    let mut sim = cluster(seed(1), 3, Vec::new());
+    let failed =
+        |sim: &mut Simulation| [0, 1].map(|host| sim.with(host, |agent, _| agent.stats().failed));
+    sim.oracle.stale_allowed_until = Some(sim.now + secs(30));
+    sim.crash(2);
+    sim.run(secs(180));
+    assert_eq!(failed(&mut sim), [1, 1]);
+    sim.start_agent(2, networks_of(2));
+    sim.run(CONVERGENCE);
+    assert_eq!(failed(&mut sim), [0, 0]);
+}
+
 /// A host leaves a network and joins it again at once, with another entry than before.
 fn leave_and_join_a_network(sim: &mut Simulation, host: usize) {
     let name = sim.hosts[host]

@@ -48,6 +48,15 @@ impl NetworkDb {
         confirms: bool,
     ) {
         tracing::info!(node = name, %addr, "node joined the gossip cluster");
+        // SWIM reports a node that is replaced at its address, but forgets failed ones much sooner than we do.
+        let replaced = self
+            .peers
+            .iter()
+            .filter(|(old, peer)| *old != name && peer.addr == addr && peer.is_failed());
+        let replaced: Vec<String> = replaced.map(|(old, _)| old.clone()).collect();
+        for old in replaced {
+            self.peer_left(now, &old);
+        }
         self.events.push_back(Event::NodeJoin {
             name: name.to_owned(),
             addr: addr.ip(),
