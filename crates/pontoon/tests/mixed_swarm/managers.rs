@@ -85,6 +85,9 @@ fn managers_are_replaced_one_by_one_and_back() {
     let (lab, nodes) = hosts([Docker, Docker, Docker, Pontoon, Pontoon, Pontoon]);
     let [d1, d2, d3, p1, p2, p3] = &nodes;
     swarm_init(d1);
+    // A demoted dockerd takes up to 8 s to stop its manager, and may then pause for 8 s before it
+    // opens a session. Three heartbeats have to cover that.
+    d1.ok("docker swarm update --dispatcher-heartbeat 10s");
     for manager in [d2, d3] {
         let joined = swarm_join_as("manager", manager, d1);
         assert_eq!(joined.status, 0, "{}", joined.stderr);
