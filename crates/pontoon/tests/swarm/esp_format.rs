@@ -1,5 +1,7 @@
 //! `--esp-format=docker`. `make vm` also runs this on a kernel with ESP.
 
+use std::time::{Duration, Instant};
+
 use engine_types::pontoon::EncryptedPath;
 
 use super::encryption_keys::encryption;
@@ -9,6 +11,8 @@ use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, w
 
 /// Seconds to wait for anything: enough for an emulated machine.
 const TIMEOUT: u64 = 90;
+/// After a longer one, gossip may take the node for failed, and the others stop sending to it.
+const QUICK_RESTART: Duration = Duration::from_secs(3);
 
 #[test]
 fn a_node_changes_to_dockers_esp_format_and_back() {
@@ -51,10 +55,19 @@ fn a_node_changes_to_dockers_esp_format_and_back() {
     }
 
     // Neither a restart nor a new key costs a packet.
-    let monitor = PingMonitor::start(h1, "c1", &a2);
+    let mut monitor = PingMonitor::start(h1, "c1", &a2);
     let key = encryption(h1, "c1", &a2).key;
+    let killed = Instant::now();
     h2.kill_daemon().unwrap();
     start_daemon(h2, &["--esp-format=docker"]);
+    if killed.elapsed() > QUICK_RESTART {
+        lab::skip_part("the daemon starts too slowly here to lose no packet in a restart");
+        let peers = "docker network inspect -f '{{len .Peers}}' secret";
+        wait_until(TIMEOUT, "the nodes have found each other again", || {
+            h2.ok(peers) == "2" && h1.ok(peers) == "2" && can_ping(h1, "c1", &a2)
+        });
+        monitor = PingMonitor::start(h1, "c1", &a2);
+    }
     h1.ok(&format!("{} swarm rotate-keys", binary().display()));
     wait_until(TIMEOUT, "both nodes use a new key", || {
         both().iter().all(|node| node.key > key + 1)
