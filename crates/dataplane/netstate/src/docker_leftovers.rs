@@ -8,8 +8,8 @@ use crate::netlink::{Protocol, Socket};
 use crate::netns::{is_namespace, unmount};
 use crate::rtnetlink::link;
 
-/// Removes the named namespaces in dockerd's directory, whose links the kernel then deletes, and its VXLAN devices in the host's
-/// namespace. dockerd creates those there, and moves them back there before it deletes them.
+/// Removes dockerd's named namespaces, and its VXLAN devices on the host. A device is on the host for a moment when dockerd
+/// creates or deletes it, and stays there if dockerd is killed then.
 pub fn remove_docker_leftovers(netns_dir: &Path) -> Result<(), Error> {
     let files = fs::read_dir(netns_dir).into_iter().flatten().flatten();
     for file in files.map(|entry| entry.path()).filter(|f| is_namespace(f)) {

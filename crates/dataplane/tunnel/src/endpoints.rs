@@ -26,7 +26,7 @@ pub struct Paths {
     current: Option<SocketAddr>,
 }
 
-/// Why an address is known. The greater one is the better reason to take it for the peer's own.
+/// Why an address is known, from the weakest evidence that it is the peer's own to the strongest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     /// Another host's address, which may pass packets on.
@@ -85,7 +85,7 @@ impl Paths {
         }
     }
 
-    /// [`Origin::Relay`] also for an unknown address.
+    /// An unknown address counts as [`Origin::Relay`].
     pub fn origin(&self, address: SocketAddr) -> Origin {
         self.paths
             .get(&address)

@@ -36,7 +36,7 @@ pub struct MeshControlPlane {
     pub attached: watch::Sender<Attached>,
 }
 
-/// Networks and containers from the moment that they get an address, which is before they have an endpoint.
+/// Network id and container id for each address given out. Includes starting containers, which have no endpoint yet.
 pub type Attached = BTreeSet<(String, String)>;
 
 impl MeshControlPlane {
@@ -52,7 +52,7 @@ impl MeshControlPlane {
 
     /// Returns false if the host has lost the identity that the container's address belongs to.
     fn note_attached(&self, node: &Arc<Node>, network_id: &str, container_id: &str) -> bool {
-        // The identity stays while this is borrowed.
+        // The identity cannot change while this is borrowed.
         let running = self.running.borrow();
         let is_current = running.iter().any(|now| Arc::ptr_eq(&now.node, node));
         if is_current {

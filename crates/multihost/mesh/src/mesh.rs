@@ -193,7 +193,7 @@ async fn renew_identity(
             containers,
             "this host joins the mesh as a new one, once its containers have left the mesh's networks"
         );
-        // Containers that were started before this daemon have only endpoints.
+        // `attached` lacks the containers that were running before this daemon started.
         let left = endpoints.wait_for(|local| local.networks.is_empty());
         if left.await.is_err() || attached.wait_for(Attached::is_empty).await.is_err() {
             return;

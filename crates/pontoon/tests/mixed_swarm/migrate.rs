@@ -147,7 +147,7 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     eventually_eq(TIMEOUT, String::new(), || host.ok("docker ps -q"));
     // It leaves the namespaces of the ingress network behind, as one does that stops on a busy host.
     host.kill_daemon().unwrap();
-    // Now and then it also leaves the VXLAN device of `net`. This fails only if it has.
+    // Sometimes it also leaves the VXLAN device of `net` on the host. Add one, unless its VNI is still taken.
     host.sh("ip link add vx-001001-abcde type vxlan id 4097 dstport 4789");
     host.ok("ip link add vx-users type vxlan id 7 dstport 4789");
     let (succeeded, plan, error) = migrate(host, "--apply");

@@ -11,7 +11,7 @@ use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, w
 
 /// Seconds to wait for anything: enough for an emulated machine.
 const TIMEOUT: u64 = 90;
-/// After a longer one, gossip may take the node for failed, and the others stop sending to it.
+/// After a longer restart, gossip may take the node for failed, and the others stop sending to it.
 const QUICK_RESTART: Duration = Duration::from_secs(3);
 
 #[test]

@@ -198,7 +198,7 @@ impl Session<'_> {
                 self.agent.renewal.request_certificate();
             }
         }
-        // Also if the node trusts it now: a renewal that is under way may bring an earlier one back.
+        // Pass it on even if the node trusts it already: a renewal in progress may restore the former root CA.
         if !message.root_ca.is_empty() {
             self.agent.renewal.request_root(message.root_ca);
         }
