@@ -103,7 +103,7 @@ fn swarm_commands_fail_outside_a_swarm_and_on_workers() {
 /// Docker tries for ten seconds in each of these cases.
 #[test]
 fn join_fails_with_a_wrong_token_or_address() {
-    let lab = TestLab::new(&[5]);
+    let lab = TestLab::new(&[6]);
     let hosts = lab.all_hosts();
     let manager = &hosts[0];
     swarm_init(manager);
@@ -131,6 +131,10 @@ fn join_fails_with_a_wrong_token_or_address() {
             "connection refused",
         ),
         (format!("--token {token} 198.18.1.99:2377"), timeout),
+        (
+            format!("--token {token} nowhere.invalid:2377"),
+            "lookup nowhere.invalid",
+        ),
     ];
     std::thread::scope(|scope| {
         for (host, (arguments, text)) in hosts[1..].iter().zip(&cases) {

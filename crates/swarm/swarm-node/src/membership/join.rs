@@ -29,7 +29,7 @@ impl Cluster {
             &request.advertise_addr,
             &request.data_path_addr,
             self.node.config.default_advertise_addr.as_deref(),
-            |_| addresses::source_address(&manager),
+            |_| addresses::source_address(&manager.clone()?),
         )?;
         let join = Join {
             token: request.join_token,
@@ -100,9 +100,15 @@ impl Join {
     }
 }
 
-/// Returns the first address of `host:port`, or `host:port` itself if the look-up fails.
-async fn resolve(remote: &str) -> String {
+/// Returns the first address of `host:port`.
+async fn resolve(remote: &str) -> Result<String> {
     let found = tokio::net::lookup_host(remote).await;
     let first = found.ok().and_then(|mut all| all.next());
-    first.map_or_else(|| remote.to_owned(), |addr| addr.to_string())
+    let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
+    let unknown = || {
+        Error::invalid(format!(
+            "cannot resolve the manager's name: lookup {host}: no such host"
+        ))
+    };
+    Ok(first.ok_or_else(unknown)?.to_string())
 }
