@@ -45,10 +45,8 @@ use clap::Command;
 /// Runs the command that the process was started with.
 pub fn run() -> ExitCode {
     let mut args: Vec<String> = std::env::args().collect();
-    if let [_, first, rest @ ..] = args.as_slice()
-        && let Some(file) = first.strip_prefix(engine::BUILD_STEP_FLAG)
-    {
-        let Err(error) = engine::run_build_step(file.as_ref(), rest);
+    if let Some((file, rest)) = engine::build_step(&args) {
+        let Err(error) = engine::run_build_step(&file, rest);
         eprintln!("pontoon: {error}");
         return ExitCode::FAILURE;
     }

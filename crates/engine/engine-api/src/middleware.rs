@@ -166,14 +166,14 @@ mod tests {
 
     #[tokio::test]
     async fn version_is_taken_off_the_path() {
-        for (path, expected) in [("/what", "1.51"), ("/v1.41/what?x=1", "1.41")] {
+        for (path, expected) in [("/what", "1.54"), ("/v1.41/what?x=1", "1.41")] {
             let mut client = client().await;
             client
                 .send(&format!("GET {path} HTTP/1.1\r\nHost: d\r\n\r\n"))
                 .await;
             let head = client.head().await;
             assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
-            assert!(head.contains("api-version: 1.51\r\n"), "{head}");
+            assert!(head.contains("api-version: 1.54\r\n"), "{head}");
             assert!(head.contains("server: Docker/1 (linux)\r\n"), "{head}");
             assert_eq!(client.read(4).await, expected.as_bytes());
         }

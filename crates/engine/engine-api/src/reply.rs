@@ -83,11 +83,6 @@ pub fn ok_empty() -> Reply {
     Ok(StatusCode::OK.into_response())
 }
 
-/// Refuses a request that the engine does not support. `what` is the subject of the error message, in the singular.
-pub fn unsupported(what: &str) -> Reply {
-    Err(Error::not_implemented(format!("{what} is not supported by this engine")).into())
-}
-
 /// Docker's response to an unknown route or method.
 pub fn page_not_found() -> Response {
     let message = "page not found".to_owned();

@@ -7,7 +7,7 @@ use axum::http::Uri;
 use engine_types::Error;
 
 /// The newest supported API version, which is also the default for paths without one.
-pub const MAX_VERSION: ApiVersion = ApiVersion(1, 51);
+pub const MAX_VERSION: ApiVersion = ApiVersion(1, 54);
 /// The oldest supported API version: that of the first engine with swarm mode.
 pub const MIN_VERSION: ApiVersion = ApiVersion(1, 24);
 
@@ -113,8 +113,8 @@ mod tests {
             "client version 1.23 is too old. Minimum supported API version is 1.24, please upgrade your client to a newer version"
         );
         assert_eq!(
-            stripped("/v1.52/info").unwrap_err(),
-            "client version 1.52 is too new. Maximum supported API version is 1.51"
+            stripped("/v1.55/info").unwrap_err(),
+            "client version 1.55 is too new. Maximum supported API version is 1.54"
         );
         assert_eq!(
             stripped("/v1..4/info").unwrap_err(),

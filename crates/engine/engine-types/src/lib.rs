@@ -1,4 +1,4 @@
-//! The JSON of Docker's Engine API, version 1.51: what clients send, and what they get.
+//! The JSON of Docker's Engine API, version 1.54: what clients send, and what they get.
 //!
 //! Types have the names of Docker's Go types (`github.com/moby/moby/api/types`), and the same fields in the same order. They also keep
 //! Go's conventions, on which clients rely:

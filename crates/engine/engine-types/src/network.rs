@@ -269,6 +269,16 @@ pub struct PruneReport {
     pub networks_deleted: Option<Vec<String>>,
 }
 
+/// The use of a subnet's addresses, in a network's `Status`. Reserved addresses are in use.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct SubnetStatus {
+    #[serde(rename = "IPsInUse")]
+    pub in_use: u64,
+    /// Free addresses in the IP range, but at most 2^64 - 1.
+    #[serde(rename = "DynamicIPsAvailable")]
+    pub available: u64,
+}
+
 /// A service and its tasks, in the `verbose` inspection of a swarm network.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

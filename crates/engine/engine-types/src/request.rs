@@ -95,6 +95,14 @@ impl<'de> Deserializer<'de> for GoJson<'de> {
         }
     }
 
+    /// In a list or a map, `null` is an empty string.
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.0 {
+            Value::Null => visitor.visit_str(""),
+            _ => self.deserialize_any(visitor),
+        }
+    }
+
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.0 {
             Value::Null => visitor.visit_none(),
@@ -120,7 +128,7 @@ impl<'de> Deserializer<'de> for GoJson<'de> {
     }
 
     serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq tuple
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str bytes byte_buf unit unit_struct seq tuple
         tuple_struct map identifier ignored_any
     }
 }
@@ -213,7 +221,10 @@ mod tests {
     fn null_counts_as_missing_and_the_exact_name_wins() {
         let create: CreateRequest = read(json!({
             "Image": "exact", "image": "other", "IMAGE": "third", "Tty": null, "HostConfig": {"LogConfig": null, "Mounts": null},
+            "Labels": {"a": null}, "Env": [null],
         }));
+        assert_eq!(create.config.labels.unwrap()["a"], "");
+        assert_eq!(create.config.env.unwrap(), [""]);
         assert_eq!(create.config.image, "exact");
         assert_eq!(create.host_config, Some(Default::default()));
     }

@@ -18,30 +18,25 @@ impl Engine {
         }
         let wants = |kind: &str| kinds.is_empty() || kinds.iter().any(|k| k == kind);
         let mut usage = json!({"LayersSize": 0, "Images": null, "Containers": null, "Volumes": null, "BuildCache": null});
-        let containers = self
-            .list(true, None, wants("container"), &Filters::default())
-            .await?;
         if wants("image") {
-            let used_by = |id: &str| containers.iter().filter(|c| c.image_id == id).count();
-            let (total, images) = self.image_usage(used_by).await?;
+            let (total, images) = self.image_usage().await?;
             usage["LayersSize"] = json!(total);
             usage["Images"] = images;
         }
         if wants("container") {
-            usage["Containers"] = json!(containers);
+            usage["Containers"] = json!(self.list(true, None, true, &Filters::default()).await?);
         }
         if wants("volume") {
             usage["Volumes"] = self.volume_usage().await?;
         }
         if wants("build-cache") {
-            // There is no builder.
-            usage["BuildCache"] = json!([]);
+            usage["BuildCache"] = self.build_cache_usage().await.into();
         }
         Ok(usage)
     }
 
     /// The size of all layers, and the images with the size that each shares with others.
-    async fn image_usage(&self, used_by: impl Fn(&str) -> usize) -> Result<(u64, Value)> {
+    async fn image_usage(&self) -> Result<(u64, Value)> {
         let store = &self.inner.images;
         let mut users: BTreeMap<String, usize> = BTreeMap::new();
         for image in store.all() {
@@ -54,10 +49,13 @@ impl Engine {
         for image in &mut images {
             let layers = store.find(&image.id)?.parsed()?.rootfs.diff_ids;
             let shared = layers.iter().filter(|&layer| users.get(layer) > Some(&1));
-            image.shared_size = i64::try_from(shared.map(size).sum::<u64>()).unwrap_or(i64::MAX);
-            image.containers = i64::try_from(used_by(&image.id)).unwrap_or(i64::MAX);
+            image.shared_size =
+                i64::try_from(shared.map(size).fold(0, u64::saturating_add)).unwrap_or(i64::MAX);
         }
-        Ok((users.keys().map(size).sum(), json!(images)))
+        Ok((
+            users.keys().map(size).fold(0, u64::saturating_add),
+            json!(images),
+        ))
     }
 
     async fn volume_usage(&self) -> Result<Value> {

@@ -1,6 +1,6 @@
 //! The engine's handle, and the state that all operations share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -8,9 +8,10 @@ use engine_types::Result;
 use registry::Registries;
 use tokio::sync::watch;
 
+use crate::build::Buildkitd;
 use crate::config::Config;
 use crate::database::{CONTAINERS, Records, Write};
-use crate::error::Doing;
+use crate::error::{Doing, blocking};
 use crate::events::Events;
 use crate::image::download::Downloads;
 use crate::image::store::Images;
@@ -18,6 +19,7 @@ use crate::log::changes::Watches;
 use crate::metrics::Metrics;
 use crate::model::record::Record;
 use crate::runtime::oci::Runtimes;
+use crate::spec::cdi;
 use crate::state::container::Container;
 use crate::state::containers::Containers;
 use crate::state::exec::Exec;
@@ -52,6 +54,7 @@ pub(crate) struct Inner {
     pub cgroups: tokio::sync::RwLock<()>,
     /// Held for reading while an image is built, and for writing while the build cache is cleaned up.
     pub builds: tokio::sync::RwLock<()>,
+    pub buildkit: tokio::sync::Mutex<Option<Buildkitd>>,
     /// True after `shutdown`: the next daemon deals with exits and restarts.
     pub closing: watch::Sender<bool>,
 }
@@ -151,6 +154,12 @@ impl Engine {
     /// Full id of a name, id or unique id prefix.
     pub fn resolve(&self, id: &str) -> Result<String> {
         Ok(self.inner.containers.find(id)?.id.clone())
+    }
+
+    /// The devices that the host's CDI specifications describe.
+    pub async fn cdi_devices(&self) -> Result<BTreeSet<String>> {
+        let dirs = self.inner.runtimes.config.load().device_specs.clone();
+        blocking(move || Ok(cdi::names(&dirs))).await
     }
 
     /// Numbers of running, paused and stopped containers, and of images.

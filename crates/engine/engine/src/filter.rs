@@ -31,7 +31,7 @@ pub(crate) fn seconds(time: &Time) -> i64 {
         .map_or(0, jiff::Timestamp::as_second)
 }
 
-/// The `until` filter in seconds since 1970. It may be such a number, a time, or a duration before now (`10m`).
+/// The `until` filter in seconds since 1970.
 pub(crate) fn until(filters: &Filters) -> Result<Option<i64>> {
     let [text] = filters.get("until") else {
         return match filters.get("until").len() {
@@ -39,17 +39,31 @@ pub(crate) fn until(filters: &Filters) -> Result<Option<i64>> {
             _ => Err(Error::invalid("more than one until filter specified")),
         };
     };
-    let invalid = || Error::invalid(format!("invalid filter 'until={text}'"));
-    if let Ok(seconds) = text.parse::<f64>() {
-        return Ok(Some(seconds as i64));
-    }
-    if let Ok(time) = text.parse::<jiff::Timestamp>() {
-        return Ok(Some(time.as_second()));
-    }
-    let nanos = crate::duration::parse(text).ok_or_else(invalid)?;
-    Ok(Some(
-        jiff::Timestamp::now().as_second() - nanos / 1_000_000_000,
-    ))
+    Ok(Some(instant(text)?.as_second()))
+}
+
+/// The value of an `until` filter: seconds since 1970, a time or date (in UTC, unless it has an offset), or a duration before
+/// now (`10m`).
+pub(crate) fn instant(text: &str) -> Result<jiff::Timestamp> {
+    let since_1970 = || {
+        let seconds = jiff::SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?;
+        // Exact where the text has digits only.
+        let seconds = format!("PT{text}S").parse().unwrap_or(seconds);
+        jiff::Timestamp::from_duration(seconds).ok()
+    };
+    let date = || {
+        let time: jiff::civil::DateTime = text.parse().ok()?;
+        jiff::tz::TimeZone::UTC.to_timestamp(time).ok()
+    };
+    let ago = || {
+        let duration = jiff::SignedDuration::from_nanos(crate::duration::parse(text)?);
+        jiff::Timestamp::now().checked_sub(duration).ok()
+    };
+    let found = since_1970()
+        .or_else(|| text.parse().ok())
+        .or_else(date)
+        .or_else(ago);
+    found.ok_or_else(|| Error::invalid(format!("invalid filter 'until={text}'")))
 }
 
 /// Whether no `label!=…` filter excludes an object with these labels.

@@ -50,7 +50,7 @@ pub fn load(
     spool: &Path,
 ) -> Result<Vec<(Vec<(String, bool)>, Vec<String>)>> {
     let layers = Layers::open(layers.to_owned())?;
-    let found = load::load(&layers, tar, spool)?;
+    let found = load::load(&layers, tar, spool, &[])?;
     Ok(found
         .into_iter()
         .map(|image| {

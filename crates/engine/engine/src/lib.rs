@@ -26,7 +26,8 @@
 //! * **`docker pull`**: `image/pull.rs` gets the manifest. For each layer, `image/download.rs` writes
 //!   a file that `archive/unpack.rs` reads while it grows.
 //! * **`docker build`**: `build/mod.rs` runs buildah in a sandbox (`build/sandbox.rs`). Each step
-//!   passes `build/confinement.rs`, which is buildah's OCI runtime.
+//!   passes `build/confinement.rs`, which is buildah's OCI runtime. `build/buildkit/` runs BuildKit
+//!   with the same two.
 //! * **Logs**: conmon writes them (`log/files.rs`, `log/rotation.rs`). `log/reader.rs` serves
 //!   `docker logs`, and `log/forward/forwarder.rs` the drivers that send them elsewhere.
 
@@ -61,7 +62,7 @@ mod streams;
 mod volume;
 
 pub use archive::chunks::Chunks;
-pub use build::{BUILD_STEP_FLAG, BuildOptions, check_build_platform, run_build_step};
+pub use build::{BuildOptions, BuildkitOptions, build_step, run_build_step};
 pub use config::{Config, Defaults, Transfers};
 pub use container::commit::{Change, CommitOptions};
 pub use container::exec::ClaimedExec;

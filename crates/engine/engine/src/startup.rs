@@ -83,6 +83,7 @@ impl Engine {
                 execs: Mutex::default(),
                 cgroups: tokio::sync::RwLock::new(()),
                 builds: tokio::sync::RwLock::new(()),
+                buildkit: tokio::sync::Mutex::default(),
                 closing: watch::Sender::new(false),
             }),
         };
@@ -97,6 +98,16 @@ impl Engine {
     /// Leaves every container running.
     pub async fn shutdown(&self) {
         self.inner.closing.send_replace(true);
+        // It is locked while BuildKit starts. The next daemon cleans up after that one.
+        let buildkit = self
+            .inner
+            .buildkit
+            .try_lock()
+            .ok()
+            .and_then(|mut slot| slot.take());
+        if let Some(buildkit) = buildkit {
+            buildkit.stop().await;
+        }
         if let Err(error) = self.inner.store.close().await {
             tracing::error!(%error, "failed to close the engine's database");
         }

@@ -82,6 +82,7 @@ pub(crate) enum Challenge {
     Bearer {
         realm: String,
         service: String,
+        scope: String,
     },
 }
 
@@ -96,8 +97,11 @@ pub(crate) fn challenge<'a>(headers: impl Iterator<Item = &'a str>) -> Challenge
         if scheme == "bearer"
             && let Some(realm) = get("realm")
         {
-            let service = get("service").unwrap_or_default();
-            return Challenge::Bearer { realm, service };
+            return Challenge::Bearer {
+                realm,
+                service: get("service").unwrap_or_default(),
+                scope: get("scope").unwrap_or_default(),
+            };
         }
         if scheme == "basic" {
             found = Challenge::Basic;
@@ -184,11 +188,13 @@ pub(crate) struct TokenAnswer {
 
 impl TokenAnswer {
     /// Renews early, because a request takes time. By the specification, a token without a lifetime has a minute.
-    pub fn token(&self, now: Instant) -> Option<Token> {
+    pub fn token(&self, now: Instant) -> crate::Result<Token> {
         let text = [&self.token, &self.access_token];
-        let text = text.into_iter().find(|text| !text.is_empty())?;
+        let text = text.into_iter().find(|text| !text.is_empty());
+        let missing = "authorization server did not include a token in the response";
+        let text = text.ok_or_else(|| crate::Error::Fatal(missing.into()))?;
         let lifetime = Duration::from_secs(self.expires_in.clamp(60, 86_400));
-        Some(Token {
+        Ok(Token {
             text: text.clone(),
             expires: now + lifetime * 3 / 4,
         })
@@ -207,8 +213,9 @@ mod tests {
         let bearer = |realm: &str, service: &str| Challenge::Bearer {
             realm: realm.to_owned(),
             service: service.to_owned(),
+            scope: String::new(),
         };
-        let hub = r#"Bearer realm="https://auth.docker.io/token",service="registry.docker.io",scope="a:b:c""#;
+        let hub = r#"Bearer realm="https://auth.docker.io/token",service="registry.docker.io""#;
         check(
             &[hub],
             bearer("https://auth.docker.io/token", "registry.docker.io"),

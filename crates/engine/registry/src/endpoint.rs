@@ -1,13 +1,14 @@
-//! Where a registry is reached: mirrors, plain HTTP for insecure registries, certificates and proxies.
+//! Where a registry is reached: mirrors, plain HTTP for insecure registries, certificates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use reqwest::{Certificate, Client, Identity, NoProxy, Proxy};
+use reqwest::{Client, Url};
+use trust::Servers;
 
-use crate::{Error, Result};
+use crate::{Error, Proxies, Result};
 
 /// Docker Hub's name in images, and its registry.
 pub(crate) const HUB: &str = "docker.io";
@@ -30,21 +31,6 @@ pub struct Settings {
     pub idle_timeout: Duration,
 }
 
-/// Proxies as in `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`. Empty for none.
-#[derive(Clone, Default)]
-pub struct Proxies {
-    pub http: String,
-    pub https: String,
-    pub no_proxy: String,
-}
-
-/// Without the proxies' passwords.
-impl std::fmt::Debug for Proxies {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Proxies")
-    }
-}
-
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -57,11 +43,30 @@ impl Default for Settings {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub(crate) struct Endpoint {
-    /// Without a slash at its end.
-    pub url: String,
-    pub insecure: bool,
+    /// Without a slash at its end. A mirror's may have a path and a password.
+    base: String,
+    insecure: bool,
+    pub is_mirror: bool,
+}
+
+impl Endpoint {
+    pub fn url(&self, path: &str) -> Result<Url> {
+        let invalid = |error| Error::Fatal(format!("invalid URL at {}: {error}", self.host()));
+        Url::parse(&format!("{}{path}", self.base)).map_err(invalid)
+    }
+
+    /// The host, with its port if that is given.
+    pub fn host(&self) -> &str {
+        host(&self.base)
+    }
+}
+
+fn host(url: &str) -> &str {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let authority = rest.split('/').next().unwrap_or_default();
+    authority.rsplit('@').next().unwrap_or_default()
 }
 
 impl Settings {
@@ -69,10 +74,11 @@ impl Settings {
     pub(crate) async fn mirrors_of(&self, registry: &str) -> Vec<Endpoint> {
         let mut endpoints = Vec::new();
         for url in self.mirrors.iter().filter(|_| registry == HUB) {
-            let url = url.trim_end_matches('/').to_owned();
-            let host = url.split_once("://").map_or(url.as_str(), |(_, host)| host);
-            let insecure = self.is_insecure(host).await;
-            endpoints.push(Endpoint { url, insecure });
+            endpoints.push(Endpoint {
+                base: url.trim_end_matches('/').to_owned(),
+                insecure: self.is_insecure(host(url)).await,
+                is_mirror: true,
+            });
         }
         endpoints
     }
@@ -88,8 +94,9 @@ impl Settings {
         let mut schemes = vec!["https"];
         schemes.extend(insecure.then_some("http"));
         let endpoint = |scheme| Endpoint {
-            url: format!("{scheme}://{host}"),
+            base: format!("{scheme}://{host}"),
             insecure,
+            is_mirror: false,
         };
         schemes.into_iter().map(endpoint).collect()
     }
@@ -113,100 +120,67 @@ impl Settings {
         })
     }
 
-    /// A client for one endpoint, with its certificates.
+    /// A client for one endpoint. As in Docker, the endpoint's certificates and insecurity also count for the servers that
+    /// it sends us to.
     pub(crate) fn client(&self, endpoint: &Endpoint) -> Result<Client> {
-        let mut builder = Client::builder()
+        let files = Certificates::find(&self.certificates.join(endpoint.host()))?;
+        let servers = if endpoint.insecure {
+            Servers::Any
+        } else {
+            Servers::InFilesOrSystem(files.authorities)
+        };
+        let identity = files.identity.as_ref();
+        let identity = identity.map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+        let tls = trust::client(&servers, identity);
+        let tls = tls.map_err(|error| Error::Fatal(format!("cannot use {error}")))?;
+        Client::builder()
             .user_agent(concat!("pontoon/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(self.idle_timeout)
-            .no_proxy();
-        // Like Go's HTTP client, which never reaches this host through a proxy.
-        let direct = format!("localhost,127.0.0.0/8,::1,{}", self.proxies.no_proxy);
-        for (url, proxy) in [
-            (&self.proxies.http, Proxy::http as fn(String) -> _),
-            (&self.proxies.https, Proxy::https),
-        ] {
-            if !url.is_empty() {
-                let url = if url.contains("://") {
-                    url.clone()
-                } else {
-                    format!("http://{url}")
-                };
-                let proxy = proxy(url).map_err(|_| Error::Fatal("invalid proxy URL".into()))?;
-                builder = builder.proxy(proxy.no_proxy(NoProxy::from_string(&direct)));
-            }
-        }
-        let host = match endpoint.url.strip_prefix("https://") {
-            Some(host) => host,
-            // Without certificates: loading the host's takes a while, and fails where there are none.
-            None => return build(builder.tls_certs_only([])),
-        };
-        let own = Certificates::read(&self.certificates.join(host))?;
-        if let Some(identity) = own.identity {
-            builder = builder.identity(identity);
-        }
-        if endpoint.insecure {
-            return build(
-                builder
-                    .tls_certs_only([])
-                    .tls_danger_accept_invalid_certs(true),
-            );
-        }
-        let system = rustls_native_certs::load_native_certs().certs;
-        let system = system.iter().filter_map(|c| Certificate::from_der(c).ok());
-        build(builder.tls_certs_only(system.chain(own.authorities)))
+            .redirect(reqwest::redirect::Policy::none())
+            .proxy(self.proxies.chooser()?)
+            .tls_backend_preconfigured(tls)
+            .build()
+            .map_err(|error| Error::Fatal(format!("cannot create an HTTP client: {error}")))
     }
 }
 
-fn build(builder: reqwest::ClientBuilder) -> Result<Client> {
-    let failed = |error| Error::Fatal(format!("cannot create an HTTP client: {error}"));
-    builder.build().map_err(failed)
-}
-
-/// What `/etc/docker/certs.d/<host>` holds.
+/// The files in `/etc/docker/certs.d/<host>`.
 #[derive(Default)]
 struct Certificates {
-    authorities: Vec<Certificate>,
-    identity: Option<Identity>,
+    authorities: Vec<PathBuf>,
+    /// A client certificate and its key.
+    identity: Option<(PathBuf, PathBuf)>,
 }
 
 impl Certificates {
-    fn read(dir: &Path) -> Result<Self> {
+    fn find(dir: &Path) -> Result<Self> {
         let mut found = Self::default();
-        let Ok(entries) = fs::read_dir(dir) else {
-            return Ok(found);
-        };
-        let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
         paths.sort();
-        for path in &paths {
-            let failed = |error: &dyn std::fmt::Display| {
-                Error::Fatal(format!("cannot use {}: {error}", path.display()))
-            };
-            let read = |path: &Path| fs::read(path).map_err(|error| failed(&error));
+        for path in paths {
+            let key = path.with_extension("key");
             match path.extension().and_then(|extension| extension.to_str()) {
-                Some("crt") => {
-                    let certificates = Certificate::from_pem_bundle(&read(path)?);
-                    found
-                        .authorities
-                        .extend(certificates.map_err(|error| failed(&error))?);
-                }
+                // Docker takes a file without certificates for no file.
+                Some("crt") if has_no_certificate(&path) => {}
+                Some("crt") => found.authorities.push(path),
+                Some("cert") if key.exists() => found.identity = Some((path, key)),
                 Some("cert") => {
-                    let key = path.with_extension("key");
-                    if !key.exists() {
-                        return Err(Error::Fatal(format!(
-                            "missing key {} for client certificate {}",
-                            key.display(),
-                            path.display()
-                        )));
-                    }
-                    let pem = [read(path)?, b"\n".to_vec(), read(&key)?].concat();
-                    let identity = Identity::from_pem(&pem).map_err(|error| failed(&error))?;
-                    found.identity = Some(identity);
+                    return Err(Error::Fatal(format!(
+                        "missing key {} for client certificate {}. CA certificates must use the extension .crt",
+                        key.display(),
+                        path.display()
+                    )));
                 }
                 _ => {}
             }
         }
         Ok(found)
     }
+}
+
+fn has_no_certificate(path: &Path) -> bool {
+    fs::read(path).is_ok_and(|bytes| !String::from_utf8_lossy(&bytes).contains("BEGIN CERTIFICATE"))
 }
 
 #[cfg(test)]
@@ -223,7 +197,7 @@ mod tests {
         let urls = async |registry: &str| {
             let mut endpoints = settings.mirrors_of(registry).await;
             endpoints.extend(settings.endpoints_of(registry).await);
-            let urls = endpoints.into_iter().map(|endpoint| endpoint.url);
+            let urls = endpoints.into_iter().map(|endpoint| endpoint.base);
             urls.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(

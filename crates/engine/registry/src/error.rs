@@ -1,6 +1,7 @@
 //! Errors of registries, and Docker's messages for them.
 
 use std::fmt;
+use std::time::Duration;
 
 use engine_types::ErrorKind;
 use serde::Deserialize;
@@ -13,8 +14,13 @@ pub enum Error {
     Refused { code: String, message: String },
     /// Trying again is of no use: a password is missing, a digest is wrong.
     Fatal(String),
-    /// The connection failed or broke, or the registry has a problem of its own.
+    /// The connection failed or broke.
     Temporary(String),
+    /// The registry is overloaded or has a problem of its own. It may ask for a pause.
+    Busy {
+        message: String,
+        pause: Option<Duration>,
+    },
 }
 
 impl fmt::Display for Error {
@@ -23,7 +29,9 @@ impl fmt::Display for Error {
             Self::Refused { code, message } => {
                 write!(f, "{}: {message}", code.to_lowercase().replace('_', " "))
             }
-            Self::Fatal(message) | Self::Temporary(message) => f.write_str(message),
+            Self::Fatal(message) | Self::Temporary(message) | Self::Busy { message, .. } => {
+                f.write_str(message)
+            }
         }
     }
 }
@@ -49,13 +57,18 @@ struct Item {
 }
 
 impl Error {
+    /// Whether another attempt may succeed.
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Temporary(_) | Self::Busy { .. })
+    }
+
     /// Parses the answer to a request that failed.
     pub(crate) fn from_answer(status: reqwest::StatusCode, body: &[u8]) -> Self {
         let unexpected = format!("received unexpected HTTP status: {status}");
         if status.is_server_error() {
             return Self::Temporary(unexpected);
         }
-        let first = serde_json::from_slice::<Body>(body)
+        let first = engine_types::from_json::<Body>(body)
             .ok()
             .and_then(|body| body.errors.into_iter().next());
         match first {
@@ -96,7 +109,7 @@ impl Error {
             text if text.contains("lookup address") => {
                 format!("dial tcp: lookup {host}: no such host")
             }
-            text if text.contains("UnknownIssuer") => {
+            text if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") => {
                 "tls: failed to verify certificate: x509: certificate signed by unknown authority"
                     .to_owned()
             }

@@ -10,11 +10,11 @@ pub fn answer(data: &[u8]) -> Vec<String> {
     if let Ok(text) = std::str::from_utf8(data) {
         let _ = challenge(std::iter::once(text));
         let _ = Credentials::from_header(text);
-        let _ = Platform::parse(text, &Platform::default());
+        let _ = Platform::parse(text);
     }
     match Manifest::parse(data) {
         Ok(Manifest::Index(manifests)) => {
-            let _ = Platform::default().choose(&manifests);
+            let _ = Platform::host().choose(manifests.clone());
             manifests.into_iter().map(|m| m.digest).collect()
         }
         Ok(Manifest::Image { config, layers }) => {

@@ -1,35 +1,33 @@
-//! Requests to one registry: authentication, timeouts, bounded answers.
+//! Requests to one registry: redirects, retries, timeouts, bounded answers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use reqwest::header::WWW_AUTHENTICATE;
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url};
-use tokio::sync::Mutex;
+use reqwest::header::{AUTHORIZATION, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use reqwest::{Client, Method, Request, RequestBuilder, Response, StatusCode, Url};
 
-use crate::auth::{Challenge, Credentials, Token, TokenAnswer, challenge, lacks_scope};
+use crate::auth::{Credentials, challenge, lacks_scope};
 use crate::endpoint::{Endpoint, Settings};
+use crate::tokens::Authorizer;
 use crate::{Error, Result};
 
 /// Limit for answers that are read into memory: Docker's for manifests.
 pub(crate) const ANSWER_LIMIT: usize = 4 << 20;
 
-/// The name under which token servers know this client.
-const CLIENT_ID: &str = "docker";
+const REDIRECTS: usize = 10;
+/// Seconds before each new attempt at a busy registry, unless it names a time.
+const PAUSES: [u64; 3] = [1, 2, 4];
+/// A registry that asks for a longer pause is not waited for: rate limits last hours.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// A connection to one endpoint of a registry.
 pub(crate) struct Http {
     client: Client,
-    url: String,
-    credentials: Credentials,
-    challenge: Challenge,
-    /// `repository:library/busybox:pull`; empty for a login.
-    scopes: Vec<String>,
-    token: Mutex<Option<Token>>,
+    endpoint: Endpoint,
+    authorizer: Authorizer,
     idle_timeout: Duration,
 }
 
 impl Http {
-    /// For requests without authentication.
     pub fn new(
         settings: &Settings,
         endpoint: &Endpoint,
@@ -38,16 +36,14 @@ impl Http {
     ) -> Result<Self> {
         Ok(Self {
             client: settings.client(endpoint)?,
-            url: endpoint.url.clone(),
-            credentials: credentials.clone(),
-            challenge: Challenge::None,
-            scopes,
-            token: Mutex::default(),
+            endpoint: endpoint.clone(),
+            authorizer: Authorizer::new(&endpoint.url("/")?, credentials, scopes),
             idle_timeout: settings.idle_timeout,
         })
     }
 
-    /// Connects, and asks how to authenticate. `Error::Temporary` means that the endpoint cannot be reached like this.
+    /// Connects, and asks how to authenticate. `Error::Temporary` means that the endpoint cannot be reached like this. Any
+    /// answer will do: some registries have nothing at `/v2/`.
     pub async fn connect(
         settings: &Settings,
         endpoint: &Endpoint,
@@ -55,164 +51,123 @@ impl Http {
         scopes: Vec<String>,
     ) -> Result<Self> {
         let mut http = Self::new(settings, endpoint, credentials, scopes)?;
-        let answer = http.answer(http.request(Method::GET, "/v2/")?).await?;
-        match answer.status() {
-            StatusCode::OK => {}
-            StatusCode::UNAUTHORIZED => {
-                http.challenge = challenge(challenges(&answer));
-            }
-            _ => return Err(http.failure(answer).await),
+        let ping = build(http.at(Method::GET, "/v2/")?)?;
+        let was_plain = ping.url().scheme() == "http";
+        let answer = http.follow(ping).await?;
+        if was_plain || answer.url().scheme() == "https" {
+            http.authorizer.trust(answer.url());
+        }
+        if answer.status() == StatusCode::UNAUTHORIZED {
+            let challenge = challenge(challenges(&answer));
+            http.authorizer.learn(answer.url(), challenge).await;
         }
         Ok(http)
     }
 
-    /// A request for a path of this registry, or for a URL that it gave us: an upload's `Location`.
-    pub fn request(&self, method: Method, path: &str) -> Result<RequestBuilder> {
-        let base = Url::parse(&self.url).and_then(|url| url.join(path));
-        let url = base.map_err(|error| Error::Fatal(format!("invalid URL {path:?}: {error}")))?;
-        Ok(self.client.request(method, url))
+    /// A request for a path of this registry.
+    pub fn at(&self, method: Method, path: &str) -> Result<RequestBuilder> {
+        Ok(self.request(method, self.endpoint.url(path)?))
+    }
+
+    pub fn request(&self, method: Method, url: Url) -> RequestBuilder {
+        self.client.request(method, url)
     }
 
     /// How long an upload may make no progress. Registries store the whole blob before they answer.
     pub fn upload_timeout(&self) -> Duration {
-        self.idle_timeout * 4
+        self.idle_timeout * 20
     }
 
-    /// Sends a request with authorization. An answer that is no success becomes an error.
-    pub async fn send(&self, request: RequestBuilder) -> Result<Response> {
-        let again = request.try_clone();
-        let mut answer = self.answer(self.authorize(request).await?).await?;
-        // The token has expired early, or was for something else.
-        if answer.status() == StatusCode::UNAUTHORIZED
-            && matches!(self.challenge, Challenge::Bearer { .. })
-            && let Some(request) = again
-        {
-            *self.token.lock().await = None;
-            answer = self.answer(self.authorize(request).await?).await?;
+    /// [`Self::send_once`], repeated while the registry is busy. A mirror is not waited for.
+    pub async fn send(&self, mut request: RequestBuilder) -> Result<Response> {
+        for pause in PAUSES.iter().filter(|_| !self.endpoint.is_mirror) {
+            let Some(again) = request.try_clone() else {
+                break;
+            };
+            match self.send_once(request, None).await {
+                Err(Error::Busy { pause: asked, .. }) => {
+                    tokio::time::sleep(asked.unwrap_or(Duration::from_secs(*pause))).await;
+                }
+                done => return done,
+            }
+            request = again;
         }
-        match answer.status().is_success() {
-            true => Ok(answer),
-            false => Err(self.failure(answer).await),
-        }
+        self.send_once(request, None).await
+    }
+
+    /// Sends a request and follows redirects, with the authorization that each server wants. An answer that is no success
+    /// becomes an error.
+    pub async fn send_once(
+        &self,
+        request: RequestBuilder,
+        scope: Option<&str>,
+    ) -> Result<Response> {
+        let answer = self.authorized(build(request)?, scope).await?;
+        self.success(answer).await
+    }
+
+    /// [`Self::send_once`] for a request that has its authorization already.
+    pub async fn send_as_it_is(&self, request: RequestBuilder) -> Result<Response> {
+        let answer = self.follow(build(request)?).await?;
+        self.success(answer).await
     }
 
     /// Checks the user's password. Returns a token that can take its place, if the registry has such tokens.
     pub async fn log_in(&self) -> Result<String> {
-        let mut identity = String::new();
-        if let Challenge::Bearer { realm, service } = &self.challenge {
-            let answer = self.ask_for_token(realm, service, true).await?;
-            *self.token.lock().await = answer.token(Instant::now());
-            identity = answer.refresh_token;
-        }
-        let request = self.request(Method::GET, "/v2/")?;
-        let answer = self.answer(self.authorize(request).await?).await?;
+        let identity = self.authorizer.identity_token(self).await?;
+        let request = build(self.at(Method::GET, "/v2/")?)?;
+        let answer = self.authorized(request, None).await?;
         match answer.status() {
             status if status.is_success() => Ok(identity),
             status => Err(Error::Fatal(format!(
                 "login attempt to {} failed with status: {status}",
-                answer.url()
+                shown(answer.url())
             ))),
         }
     }
 
-    async fn authorize(&self, request: RequestBuilder) -> Result<RequestBuilder> {
-        let credentials = &self.credentials;
-        match &self.challenge {
-            Challenge::None => Ok(request),
-            Challenge::Basic if credentials.username.is_empty() => {
-                let request = request.build().map_err(|e| Error::Fatal(e.to_string()))?;
-                Err(Error::Fatal(format!(
-                    "{} {:?}: no basic auth credentials",
-                    request.method(),
-                    request.url().as_str()
-                )))
-            }
-            Challenge::Basic => {
-                Ok(request.basic_auth(&credentials.username, Some(&credentials.password)))
-            }
-            Challenge::Bearer { realm, service } => {
-                let mut token = self.token.lock().await;
-                let now = Instant::now();
-                let text = match token.as_ref().filter(|token| token.expires > now) {
-                    _ if !credentials.registry_token.is_empty() => {
-                        credentials.registry_token.clone()
-                    }
-                    Some(token) => token.text.clone(),
-                    None => {
-                        let answer = self.ask_for_token(realm, service, false).await?;
-                        let none = || {
-                            Error::Fatal(
-                                "authorization server did not include a token in the response"
-                                    .into(),
-                            )
-                        };
-                        let new = answer.token(now).ok_or_else(none)?;
-                        token.insert(new).text.clone()
-                    }
-                };
-                Ok(request.bearer_auth(text))
+    async fn authorized(&self, mut request: Request, scope: Option<&str>) -> Result<Response> {
+        let mut was_refused = false;
+        for _ in 0..=2 * REDIRECTS {
+            let again = request.try_clone();
+            let target = (&request.method().clone(), &request.url().clone());
+            let plain = RequestBuilder::from_parts(self.client.clone(), request);
+            let authorized = self
+                .authorizer
+                .authorize(self, plain, target, scope)
+                .await?;
+            let answer = self.exchange(build(authorized)?).await?;
+            let is_refused = answer.status() == StatusCode::UNAUTHORIZED;
+            let next = if is_refused && !was_refused {
+                let challenge = challenge(challenges(&answer));
+                let has_hope = self.authorizer.learn(answer.url(), challenge).await;
+                again.filter(|_| has_hope)
+            } else {
+                redirected(again, &answer)
+            };
+            match next {
+                Some(next) => (request, was_refused) = (next, is_refused),
+                None => return Ok(answer),
             }
         }
+        Err(endless_redirects())
     }
 
-    /// Gets a token for our scopes. `refresh` also asks for a token that can take the password's place from then on.
-    async fn ask_for_token(
-        &self,
-        realm: &str,
-        service: &str,
-        refresh: bool,
-    ) -> Result<TokenAnswer> {
-        let credentials = &self.credentials;
-        let mut url = Url::parse(realm).map_err(|error| {
-            Error::Fatal(format!("invalid token auth challenge realm: {error}"))
-        })?;
-        let mut parameters = vec![("service", service.to_owned())];
-        let scopes = self.scopes.iter();
-        let request = if credentials.identity_token.is_empty() {
-            parameters.extend(scopes.map(|scope| ("scope", scope.clone())));
-            if !credentials.username.is_empty() {
-                parameters.push(("account", credentials.username.clone()));
+    async fn follow(&self, mut request: Request) -> Result<Response> {
+        for _ in 0..=REDIRECTS {
+            // A body for a token server has a secret.
+            let again = request.try_clone().filter(|again| again.body().is_none());
+            let answer = self.exchange(request).await?;
+            match redirected(again, &answer) {
+                Some(next) => request = next,
+                None => return Ok(answer),
             }
-            if refresh {
-                parameters.push(("offline_token", "true".into()));
-                parameters.push(("client_id", CLIENT_ID.into()));
-            }
-            url.query_pairs_mut().extend_pairs(parameters);
-            let request = self.client.get(url);
-            match credentials.username.is_empty() {
-                true => request,
-                false => request.basic_auth(&credentials.username, Some(&credentials.password)),
-            }
-        } else {
-            let scopes: Vec<&str> = scopes.map(String::as_str).collect();
-            parameters.push(("scope", scopes.join(" ")));
-            parameters.push(("grant_type", "refresh_token".into()));
-            parameters.push(("client_id", CLIENT_ID.into()));
-            parameters.push(("refresh_token", credentials.identity_token.clone()));
-            let mut form = Url::parse("form:").map_err(|e| Error::Fatal(e.to_string()))?;
-            form.query_pairs_mut().extend_pairs(parameters);
-            self.client
-                .post(url)
-                .header("content-type", "application/x-www-form-urlencoded")
-                .body(form.query().unwrap_or_default().to_owned())
-        };
-        let answer = self.answer(request).await?;
-        match answer.status().is_success() {
-            true => {
-                let body = self.body(answer, ANSWER_LIMIT).await?;
-                let failed =
-                    |error| Error::Fatal(format!("unable to decode token response: {error}"));
-                engine_types::from_json(&body).map_err(failed)
-            }
-            // Docker Hub says here that a user's password is wrong.
-            false => Err(self.failure(answer).await),
         }
+        Err(endless_redirects())
     }
 
     /// Sends a request, and waits for the head of its answer.
-    async fn answer(&self, request: RequestBuilder) -> Result<Response> {
-        let (client, request) = request.build_split();
-        let request = request.map_err(|error| Error::Fatal(error.to_string()))?;
+    async fn exchange(&self, request: Request) -> Result<Response> {
         let method = match request.method().as_str() {
             // As in Go's errors: `Get "https://…"`.
             "GET" => "Get",
@@ -222,23 +177,19 @@ impl Http {
             "PATCH" => "Patch",
             _ => "Request",
         };
-        let url = request.url().to_string();
-        // An upload takes as long as it takes; its sender notices when it stalls.
-        let is_upload = request.body().is_some_and(|body| body.as_bytes().is_none());
-        let sent = client.execute(request);
-        let answer = if is_upload {
-            sent.await
-        } else {
-            match tokio::time::timeout(self.idle_timeout, sent).await {
-                Ok(answer) => answer,
-                Err(_) => {
-                    return Err(Error::Temporary(format!(
-                        "{method} {url:?}: net/http: timeout awaiting response headers"
-                    )));
-                }
-            }
+        let url = shown(request.url());
+        let timeout = match method {
+            // An upload takes as long as it takes; its sender notices when it stalls.
+            "Patch" => Duration::MAX,
+            "Put" => self.upload_timeout(),
+            _ => self.idle_timeout,
         };
-        answer.map_err(|error| Error::from_transport(method, &url, &error))
+        match tokio::time::timeout(timeout, self.client.execute(request)).await {
+            Ok(answer) => answer.map_err(|error| Error::from_transport(method, &url, &error)),
+            Err(_) => Err(Error::Temporary(format!(
+                "{method} {url:?}: net/http: timeout awaiting response headers"
+            ))),
+        }
     }
 
     /// The next part of an answer's body.
@@ -257,7 +208,7 @@ impl Http {
         let mut body = Vec::new();
         while let Some(chunk) = self.chunk(&mut answer).await? {
             if body.len() + chunk.len() > limit {
-                let url = answer.url();
+                let url = shown(answer.url());
                 return Err(Error::Fatal(format!(
                     "the answer from {url} is longer than {limit} bytes"
                 )));
@@ -267,15 +218,53 @@ impl Http {
         Ok(body)
     }
 
-    async fn failure(&self, answer: Response) -> Error {
-        if lacks_scope(challenges(&answer)) {
-            return Error::denied();
-        }
+    async fn success(&self, answer: Response) -> Result<Response> {
         let status = answer.status();
+        if status.is_success() {
+            return Ok(answer);
+        }
+        if lacks_scope(challenges(&answer)) {
+            return Err(Error::denied());
+        }
+        let pause = answer.headers().get(RETRY_AFTER);
+        let pause = pause.and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+        let pause = pause.map(Duration::from_secs);
         // Without its text, the status says enough.
         let body = self.body(answer, 64 << 10).await.unwrap_or_default();
-        Error::from_answer(status, &body)
+        let error = Error::from_answer(status, &body);
+        let is_busy = matches!(status.as_u16(), 408 | 429 | 500 | 502..=504);
+        if is_busy && pause.is_none_or(|pause| pause <= LONGEST_PAUSE) {
+            let message = error.to_string();
+            return Err(Error::Busy { message, pause });
+        }
+        Err(error)
     }
+}
+
+fn build(request: RequestBuilder) -> Result<Request> {
+    let invalid = |error: reqwest::Error| Error::Fatal(error.without_url().to_string());
+    request.build().map_err(invalid)
+}
+
+/// The request that a redirect asks for.
+fn redirected(request: Option<Request>, answer: &Response) -> Option<Request> {
+    let mut request = request.filter(|_| answer.status().is_redirection())?;
+    let location = answer.headers().get(LOCATION)?.to_str().ok()?;
+    let url = answer.url().join(location).ok()?;
+    if url.origin() != request.url().origin() {
+        request.headers_mut().remove(AUTHORIZATION);
+    }
+    *request.url_mut() = url;
+    Some(request)
+}
+
+fn endless_redirects() -> Error {
+    Error::Fatal("the registry's redirects do not end".into())
+}
+
+/// A URL without its query, which may be the key to a blob.
+fn shown(url: &Url) -> String {
+    format!("{}{}", url.origin().ascii_serialization(), url.path())
 }
 
 fn challenges(answer: &Response) -> impl Iterator<Item = &str> {

@@ -10,7 +10,7 @@
 //!
 //! Why not `oci-client`: it can neither resume a broken download, nor try mirrors in turn, nor report the progress of an
 //! upload, and its errors lose the registry's code, from which Docker's messages are made. What is left without these is a
-//! few requests on `reqwest`, which brings proxies, redirects and connection pools.
+//! few requests on `reqwest`, which brings proxies and connection pools.
 
 mod auth;
 mod endpoint;
@@ -19,14 +19,19 @@ mod error;
 pub mod fuzzing;
 mod http;
 mod manifest;
+mod platform;
+mod proxy;
 mod repository;
 mod search;
+mod tokens;
 mod upload;
 
 pub use auth::Credentials;
-pub use endpoint::{Proxies, Settings};
+pub use endpoint::Settings;
 pub use error::{Error, Result};
-pub use manifest::{Descriptor, Fetched, Manifest, Platform, digest, is_digest};
-pub use repository::{Access, Blob, Registries, Repository};
+pub use manifest::{Descriptor, Fetched, Manifest, digest, is_digest};
+pub use platform::Platform;
+pub use proxy::Proxies;
+pub use repository::{Access, Blob, Registries, Repository, Source};
 pub use search::Found;
 pub use upload::Upload;

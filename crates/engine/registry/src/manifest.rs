@@ -4,7 +4,7 @@ use engine_types::null_default;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{Error, Result};
+use crate::{Error, Platform, Result};
 
 pub(crate) const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 pub(crate) const ACCEPTED: &str = "application/vnd.docker.distribution.manifest.v2+json, \
@@ -22,16 +22,6 @@ pub struct Descriptor {
     pub digest: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Platform {
-    #[serde(default)]
-    pub architecture: String,
-    #[serde(default)]
-    pub os: String,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub variant: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,101 +103,6 @@ impl Manifest {
     }
 }
 
-impl Platform {
-    /// Parses `linux/arm64/v8`, `linux/arm64`, `linux` or `arm64`. What is missing is taken from `default`.
-    pub fn parse(text: &str, default: &Self) -> engine_types::Result<Self> {
-        let parts: Vec<String> = text.split('/').map(str::to_lowercase).collect();
-        let valid = |part: &String| {
-            let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.');
-            !part.is_empty() && part.bytes().all(allowed)
-        };
-        let platform = match parts.as_slice() {
-            _ if text.is_empty() => default.clone(),
-            parts if !parts.iter().all(valid) => return Err(unknown(text)),
-            [os] if matches!(os.as_str(), "linux" | "windows" | "darwin" | "freebsd") => Self {
-                os: os.clone(),
-                ..default.clone()
-            },
-            [architecture] => Self {
-                os: default.os.clone(),
-                architecture: architecture.clone(),
-                variant: String::new(),
-            },
-            [os, architecture] => Self {
-                os: os.clone(),
-                architecture: architecture.clone(),
-                variant: String::new(),
-            },
-            [os, architecture, variant] => Self {
-                os: os.clone(),
-                architecture: architecture.clone(),
-                variant: variant.clone(),
-            },
-            _ => return Err(unknown(text)),
-        };
-        Ok(platform.normal())
-    }
-
-    /// Uses one name for each architecture (`x86_64` is `amd64`), and leaves out the variant that is meant without one.
-    fn normal(mut self) -> Self {
-        let architecture = match self.architecture.as_str() {
-            "x86_64" | "x86-64" => "amd64",
-            "aarch64" => "arm64",
-            "i386" | "i686" => "386",
-            "armhf" => "arm",
-            other => other,
-        };
-        let usual = match architecture {
-            "arm64" => "v8",
-            "arm" => "v7",
-            "amd64" => "v1",
-            _ => "",
-        };
-        if self.variant == usual {
-            self.variant.clear();
-        }
-        self.architecture = architecture.to_owned();
-        self
-    }
-
-    /// The index's manifest for this platform. One of another variant is taken only if that is older: arm/v6 runs on v7.
-    pub fn choose<'a>(&self, manifests: &'a [Descriptor]) -> Option<&'a Descriptor> {
-        let fits = manifests.iter().filter_map(|manifest| {
-            let other = manifest.platform.clone()?.normal();
-            let same = other.os == self.os && other.architecture == self.architecture;
-            same.then_some((manifest, other.variant))
-        });
-        let fits: Vec<_> = fits.collect();
-        let exact = fits.iter().find(|(_, variant)| *variant == self.variant);
-        let older = || {
-            let own = if self.variant.is_empty() && self.architecture == "arm" {
-                "v7"
-            } else {
-                &self.variant
-            };
-            let older = fits.iter().filter(|(_, variant)| variant.as_str() < own);
-            older.max_by_key(|(_, variant)| variant.clone())
-        };
-        exact.or_else(older).map(|(manifest, _)| *manifest)
-    }
-}
-
-impl std::fmt::Display for Platform {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.os, self.architecture)?;
-        match self.variant.as_str() {
-            "" => Ok(()),
-            variant => write!(f, "/{variant}"),
-        }
-    }
-}
-
-fn unknown(text: &str) -> engine_types::Error {
-    engine_types::Error::invalid(format!(
-        "{text:?}: cannot parse platform specifier: invalid argument"
-    ))
-}
-
 /// `sha256:` and the hex digest of `bytes`.
 pub fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
@@ -223,49 +118,6 @@ pub fn is_digest(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn described(n: u8, platform: &str) -> Descriptor {
-        let mut parts = platform.split('/').map(str::to_owned);
-        let mut next = || parts.next().unwrap_or_default();
-        Descriptor {
-            digest: digest(&[n]),
-            platform: Some(Platform {
-                os: next(),
-                architecture: next(),
-                variant: next(),
-            }),
-            ..Descriptor::default()
-        }
-    }
-
-    #[test]
-    fn chooses_the_manifest_for_a_platform() {
-        let manifests = [
-            described(0, "unknown/unknown"),
-            described(1, "linux/amd64"),
-            described(2, "linux/arm64/v8"),
-            described(3, "linux/arm/v5"),
-            described(4, "linux/arm/v6"),
-        ];
-        let host = Platform::parse("linux/amd64", &Platform::default()).unwrap();
-        let check = |wanted: &str, expected: Option<u8>| {
-            let platform = Platform::parse(wanted, &host).unwrap();
-            let chosen = platform.choose(&manifests).map(|m| m.digest.clone());
-            assert_eq!(chosen, expected.map(|n| digest(&[n])), "{wanted}");
-        };
-        check("", Some(1));
-        check("linux", Some(1));
-        check("linux/x86_64", Some(1));
-        check("aarch64", Some(2));
-        check("linux/arm64/v8", Some(2));
-        check("linux/arm/v7", Some(4));
-        check("linux/arm/v5", Some(3));
-        check("linux/s390x", None);
-        check("windows", None);
-        for invalid in ["/", "a/b/c/d", "linux/", "a b"] {
-            assert!(Platform::parse(invalid, &host).is_err(), "{invalid}");
-        }
-    }
 
     #[test]
     fn parses_manifests() {

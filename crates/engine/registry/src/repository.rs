@@ -1,5 +1,7 @@
 //! Finds the endpoint for an image's name, and reads manifests, blobs and tags there.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 use reqwest::header::{ACCEPT, CONTENT_TYPE, LINK, RANGE};
 use reqwest::{Method, Response, StatusCode};
@@ -61,7 +63,7 @@ impl Registries {
         credentials: &Credentials,
         scopes: Vec<String>,
     ) -> Result<Http> {
-        let mut last = Error::Fatal("no endpoint".into());
+        let mut last = no_endpoint();
         for endpoint in self.settings.endpoints_of(registry).await {
             match Http::connect(&self.settings, &endpoint, credentials, scopes.clone()).await {
                 // Nothing there speaks this protocol: it may be plain HTTP.
@@ -72,57 +74,92 @@ impl Registries {
         Err(last)
     }
 
-    /// Gets the manifest of a tag or digest from the first endpoint that has it. Blobs are to be had from the same.
+    /// The places to pull a repository from, in order: the mirrors, then its registry.
+    pub async fn sources<'a>(&'a self, name: &'a str) -> Vec<Source<'a>> {
+        let registry = name.split('/').next().unwrap_or_default();
+        let mirrors = self.settings.mirrors_of(registry).await;
+        let source = |mirror| Source {
+            registries: self,
+            name,
+            mirror,
+        };
+        mirrors
+            .into_iter()
+            .map(Some)
+            .chain([None])
+            .map(source)
+            .collect()
+    }
+
+    /// Gets the manifest of a tag or digest from the first source that has it. Blobs are to be had from the same.
     pub async fn manifest(
         &self,
         name: &str,
         reference: &str,
         credentials: &Credentials,
     ) -> Result<(Repository, Fetched)> {
-        let (registry, path) = split(name)?;
-        for mirror in self.settings.mirrors_of(registry).await {
+        let mut sources = self.sources(name).await.into_iter();
+        loop {
+            let source = sources.next().ok_or_else(no_endpoint)?;
             let found = async {
-                let repository = self.at_mirror(&mirror, path).await?;
+                let repository = source.open(credentials).await?;
                 let fetched = repository.manifest(reference).await?;
-                Ok::<_, Error>((repository, fetched))
+                Ok((repository, fetched))
             };
-            match found.await {
-                Ok(found) => return Ok(found),
-                Err(error) => {
-                    tracing::info!(mirror = mirror.url, image = name, %error, "mirror has no manifest");
-                }
+            if let Some(found) = source.settle(found.await) {
+                return found;
             }
         }
-        let repository = self.open(name, Access::Pull, credentials).await?;
-        let fetched = repository.manifest(reference).await?;
-        Ok((repository, fetched))
     }
 
-    /// All tags of a repository, from the first endpoint that has it.
+    /// All tags of a repository, from the first source that has it.
     pub async fn tags(&self, name: &str, credentials: &Credentials) -> Result<Vec<String>> {
-        let (registry, path) = split(name)?;
-        for mirror in self.settings.mirrors_of(registry).await {
-            let tags = async { self.at_mirror(&mirror, path).await?.tags().await };
-            match tags.await {
-                Ok(tags) => return Ok(tags),
-                Err(error) => {
-                    tracing::info!(mirror = mirror.url, image = name, %error, "mirror has no list of tags");
-                }
+        for source in self.sources(name).await {
+            let tags = async { source.open(credentials).await?.tags().await };
+            if let Some(tags) = source.settle(tags.await) {
+                return tags;
             }
         }
-        let repository = self.open(name, Access::Pull, credentials).await?;
-        repository.tags().await
+        Err(no_endpoint())
     }
+}
 
-    async fn at_mirror(&self, mirror: &Endpoint, path: &str) -> Result<Repository> {
+/// A mirror or a registry that may have a repository.
+pub struct Source<'a> {
+    registries: &'a Registries,
+    name: &'a str,
+    mirror: Option<Endpoint>,
+}
+
+impl Source<'_> {
+    pub async fn open(&self, credentials: &Credentials) -> Result<Repository> {
+        let Some(mirror) = &self.mirror else {
+            return self
+                .registries
+                .open(self.name, Access::Pull, credentials)
+                .await;
+        };
+        let (_, path) = split(self.name)?;
         // The user's password is for Docker Hub, not for its mirror.
-        let none = Credentials::default();
-        let scopes = scopes(path, Access::Pull);
+        let (none, scopes) = (Credentials::default(), scopes(path, Access::Pull));
         Ok(Repository {
-            http: Http::connect(&self.settings, mirror, &none, scopes).await?,
+            http: Http::connect(&self.registries.settings, mirror, &none, scopes).await?,
             path: path.to_owned(),
         })
     }
+
+    /// Returns a result that is final. `None` if a mirror has failed, and the next source is to be tried.
+    pub fn settle<T, E: Display>(&self, result: Result<T, E>) -> Option<Result<T, E>> {
+        let (Some(mirror), Err(error)) = (&self.mirror, &result) else {
+            return Some(result);
+        };
+        tracing::info!(mirror = mirror.host(), image = self.name, %error, "mirror failed, trying the next source");
+        None
+    }
+}
+
+fn no_endpoint() -> Error {
+    Error::Fatal("no endpoint".into())
 }
 
 fn scopes(path: &str, access: Access) -> Vec<String> {
@@ -160,13 +197,21 @@ struct Tags {
 }
 
 impl Repository {
+    /// Asks for the digest of a manifest with HEAD, which rate limits do not count. `None` if the registry does not say.
+    pub async fn digest(&self, reference: &str) -> Option<String> {
+        let path = format!("/v2/{}/manifests/{reference}", self.path);
+        let request = self.http.at(Method::HEAD, &path).ok()?;
+        let request = request.header(ACCEPT, ACCEPTED);
+        let answer = self.http.send_once(request, None).await.ok()?;
+        let digest = answer.headers().get("docker-content-digest")?;
+        let digest = digest.to_str().ok().filter(|digest| is_digest(digest))?;
+        (!is_digest(reference) || reference == digest).then(|| digest.to_owned())
+    }
+
     /// Gets the manifest of a tag or digest, and checks the digest.
     pub async fn manifest(&self, reference: &str) -> Result<Fetched> {
         let path = format!("/v2/{}/manifests/{reference}", self.path);
-        let request = self
-            .http
-            .request(Method::GET, &path)?
-            .header(ACCEPT, ACCEPTED);
+        let request = self.http.at(Method::GET, &path)?.header(ACCEPT, ACCEPTED);
         let answer = self.http.send(request).await?;
         let media_type = answer.headers().get(CONTENT_TYPE);
         let media_type = media_type.and_then(|value| value.to_str().ok());
@@ -188,20 +233,18 @@ impl Repository {
 
     /// All tags. Registries answer in pages.
     pub async fn tags(&self) -> Result<Vec<String>> {
-        let mut path = format!("/v2/{}/tags/list", self.path);
+        let path = format!("/v2/{}/tags/list", self.path);
+        let mut request = self.http.at(Method::GET, &path)?;
         let (mut tags, mut bytes) = (Vec::new(), 0);
         // No repository has a million tags: this registry would never end.
         for _ in 0..10_000 {
             if bytes > 4 * ANSWER_LIMIT {
                 break;
             }
-            let answer = self
-                .http
-                .send(self.http.request(Method::GET, &path)?)
-                .await?;
+            let answer = self.http.send(request).await?;
             let next = answer.headers().get(LINK).and_then(|link| {
                 let link = link.to_str().ok()?.strip_prefix('<')?;
-                Some(link.split_once('>')?.0.to_owned())
+                answer.url().join(link.split_once('>')?.0).ok()
             });
             let body = self.http.body(answer, ANSWER_LIMIT).await?;
             let page: Tags = serde_json::from_slice(&body)
@@ -209,7 +252,7 @@ impl Repository {
             bytes += body.len();
             tags.extend(page.tags);
             match next {
-                Some(next) => path = next,
+                Some(next) => request = self.http.request(Method::GET, next),
                 None => return Ok(tags),
             }
         }
@@ -218,14 +261,14 @@ impl Repository {
         ))
     }
 
-    /// Downloads a blob from its byte `offset` on.
+    /// Downloads a blob from its byte `offset` on. It is the caller who tries again.
     pub async fn blob(&self, digest: &str, offset: u64) -> Result<Blob<'_>> {
         let path = format!("/v2/{}/blobs/{digest}", self.path);
-        let mut request = self.http.request(Method::GET, &path)?;
+        let mut request = self.http.at(Method::GET, &path)?;
         if offset > 0 {
             request = request.header(RANGE, format!("bytes={offset}-"));
         }
-        let answer = self.http.send(request).await?;
+        let answer = self.http.send_once(request, None).await?;
         let partial = answer.status() == StatusCode::PARTIAL_CONTENT;
         Ok(Blob {
             repository: self,
@@ -236,7 +279,8 @@ impl Repository {
 
     /// Gets a small blob into memory, and checks its digest.
     pub async fn small_blob(&self, descriptor: &Descriptor, limit: usize) -> Result<Vec<u8>> {
-        let answer = self.blob(&descriptor.digest, 0).await?.answer;
+        let path = format!("/v2/{}/blobs/{}", self.path, descriptor.digest);
+        let answer = self.http.send(self.http.at(Method::GET, &path)?).await?;
         let bytes = self.http.body(answer, limit).await?;
         match digest(&bytes) == descriptor.digest {
             true => Ok(bytes),

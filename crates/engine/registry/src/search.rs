@@ -40,7 +40,7 @@ impl Registries {
         let mut last = Error::Fatal("no endpoint".into());
         for endpoint in self.settings.endpoints_of(host).await {
             let http = Http::new(&self.settings, &endpoint, credentials, Vec::new())?;
-            let mut request = http.request(Method::GET, "/v1/search")?;
+            let mut request = http.at(Method::GET, "/v1/search")?;
             let parameters = [("q", term), ("n", &limit.to_string())];
             request = request.query(&parameters);
             if !credentials.username.is_empty() {

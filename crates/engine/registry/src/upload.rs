@@ -22,14 +22,14 @@ impl Repository {
     /// Size of a blob, if the repository has it.
     pub async fn blob_size(&self, digest: &str) -> Result<Option<u64>> {
         let path = format!("/v2/{}/blobs/{digest}", self.path);
-        let answer = self.http.send(self.http.request(Method::HEAD, &path)?);
+        let answer = self.http.send(self.http.at(Method::HEAD, &path)?);
         match answer.await {
             // `Response::content_length` is that of the body, which a HEAD request does not get.
             Ok(answer) => {
                 let length = answer.headers().get(CONTENT_LENGTH);
                 Ok(length.and_then(|length| length.to_str().ok()?.parse().ok()))
             }
-            Err(Error::Temporary(text)) => Err(Error::Temporary(text)),
+            Err(error) if error.is_temporary() => Err(error),
             // The answer to HEAD has no body with a code.
             Err(_) => Ok(None),
         }
@@ -42,8 +42,15 @@ impl Repository {
         if let Some((digest, from)) = mount {
             path.push_str(&format!("?mount={digest}&from={from}"));
         }
-        let request = self.http.request(Method::POST, &path)?.body("");
-        let answer = self.http.send(request).await?;
+        // Some registries answer 411 without the header, which is left out for an empty body.
+        let request = self.http.at(Method::POST, &path)?.header(CONTENT_LENGTH, 0);
+        let answer = match mount {
+            Some((_, from)) => {
+                let scope = format!("repository:{from}:pull");
+                self.http.send_once(request, Some(&scope)).await?
+            }
+            None => self.http.send(request).await?,
+        };
         if answer.status() == StatusCode::CREATED {
             return Ok(None);
         }
@@ -55,7 +62,7 @@ impl Repository {
 
     pub async fn put_manifest(&self, tag: &str, manifest: Vec<u8>) -> Result<()> {
         let path = format!("/v2/{}/manifests/{tag}", self.path);
-        let request = self.http.request(Method::PUT, &path)?;
+        let request = self.http.at(Method::PUT, &path)?;
         let request = request.header(CONTENT_TYPE, DOCKER_MANIFEST).body(manifest);
         self.http.send(request).await.map(drop)
     }
@@ -74,11 +81,11 @@ impl Upload<'_> {
             count.fetch_add(1, Ordering::Relaxed);
             chunks.poll_recv(context)
         });
-        let request = http.request(Method::PATCH, self.location.as_str())?;
+        let request = http.request(Method::PATCH, self.location.clone());
         let request = request
             .header(CONTENT_TYPE, "application/octet-stream")
             .body(Body::wrap_stream(stream));
-        let answer = http.send(request);
+        let answer = http.send_once(request, None);
         tokio::pin!(answer);
         loop {
             let before = sent.load(Ordering::Relaxed);
@@ -98,11 +105,13 @@ impl Upload<'_> {
         let http = &self.repository.http;
         let mut url = self.location;
         url.query_pairs_mut().append_pair("digest", digest);
-        let request = http.request(Method::PUT, url.as_str())?;
+        let request = http.request(Method::PUT, url);
         let request = request
             .header(CONTENT_TYPE, "application/octet-stream")
+            .header(CONTENT_LENGTH, content.len())
             .body(content);
-        http.send(request).await.map(drop)
+        // Not repeated: the registry may have ended the upload.
+        http.send_once(request, None).await.map(drop)
     }
 }
 

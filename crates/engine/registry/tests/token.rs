@@ -40,6 +40,8 @@ fn answer(mut connection: TcpStream, address: &str, log: &Log) -> std::io::Resul
             path = url
                 .trim_start_matches("http://registry.test:5000")
                 .to_owned();
+        } else if let Some(value) = line.strip_prefix("proxy-authorization: ") {
+            log.lock().unwrap().push(format!("proxy {value}"));
         } else if let Some((_, value)) = line.split_once("uthorization: ") {
             authorization = value.to_owned();
         } else if line.is_empty() {
@@ -114,7 +116,7 @@ async fn goes_through_a_proxy() {
     let registries = Registries::new(Settings {
         insecure: vec!["registry.test:5000".into()],
         proxies: Proxies {
-            http: address,
+            http: format!("me:p%40ss@{address}"),
             ..Proxies::default()
         },
         ..Settings::default()
@@ -122,4 +124,5 @@ async fn goes_through_a_proxy() {
     let none = Credentials::default();
     let found = registries.manifest("registry.test:5000/app", "1", &none);
     assert!(found.await.is_ok(), "{log:?}");
+    assert_eq!(log.lock().unwrap()[0], "proxy Basic bWU6cEBzcw==");
 }

@@ -41,6 +41,11 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Nodes that have endpoints on the network.
     async fn peers(&self, network_id: &str) -> Vec<PeerInfo>;
 
+    /// Addresses that are allocated on a network although no endpoint may have them, such as those of services.
+    async fn reserved(&self, _network_id: &str) -> Vec<IpAddr> {
+        Vec::new()
+    }
+
     /// How packets of encrypted networks get to another host. The error says why they do not.
     async fn encryption(&self, _host: IpAddr) -> Result<Encryption> {
         Err(Error::unavailable("only swarms encrypt networks"))

@@ -87,7 +87,14 @@ impl Addresses {
 
     /// Returns the number of allocated addresses, including the reserved ones.
     pub fn used(&self) -> u128 {
-        self.used.count()
+        self.used.count(0, u128::MAX)
+    }
+
+    /// Returns how many more addresses [`Self::take`] can return.
+    pub fn available(&self) -> u128 {
+        self.range.map_or(0, |(first, last)| {
+            (last - first).saturating_add(1) - self.used.count(first, last)
+        })
     }
 
     fn mark_taken(&mut self, number: u128) -> IpAddr {

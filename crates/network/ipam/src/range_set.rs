@@ -56,11 +56,12 @@ impl RangeSet {
         (gap <= to).then_some(gap)
     }
 
-    /// Returns how many numbers the set contains.
-    pub fn count(&self) -> u128 {
+    /// Returns how many numbers in `from..=to` the set contains.
+    pub fn count(&self, from: u128, to: u128) -> u128 {
         self.ranges
-            .iter()
-            .map(|(first, last)| last - first + 1)
+            .range(..=to)
+            .filter(|(_, last)| **last >= from)
+            .map(|(first, last)| last.min(&to) - first.max(&from) + 1)
             .fold(0, u128::saturating_add)
     }
 }

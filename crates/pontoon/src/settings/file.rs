@@ -12,10 +12,7 @@ use super::proxies::mask_credentials;
 
 /// Keys that are no flags, and why they have no effect.
 const IGNORED_KEYS: &[(&str, &str)] = &[
-    (
-        "builder",
-        "it configures BuildKit, and images are built with buildah",
-    ),
+    ("builder", "BuildKit runs with its own defaults"),
     (
         "deprecated-key-path",
         "the engine's id is kept in its data root",

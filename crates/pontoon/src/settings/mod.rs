@@ -193,7 +193,16 @@ impl Settings {
             },
             authorization_plugins: options.list("authorization-plugins"),
             device_specs: match options.list("cdi-spec-dirs") {
-                none if none.is_empty() => ["/etc/cdi", "/var/run/cdi"].map(PathBuf::from).into(),
+                _ if options
+                    .list("features")
+                    .iter()
+                    .any(|feature| feature == "cdi=false") =>
+                {
+                    Vec::new()
+                }
+                _ if !options.is_set("cdi-spec-dirs") => {
+                    ["/etc/cdi", "/var/run/cdi"].map(PathBuf::from).into()
+                }
                 // An empty name switches them off.
                 dirs => dirs
                     .iter()
@@ -241,6 +250,13 @@ fn check_support(options: &Options) -> Result<Vec<String>> {
             Support::Refused(why) => bail!("--{} is not supported: {why}", flag.name),
         }
     }
+    let mut features = options.list("features");
+    features.retain(|feature| feature.split('=').next() != Some("cdi"));
+    warnings.extend(
+        features
+            .iter()
+            .map(|feature| format!("--feature {feature} has no effect: only cdi is a switch")),
+    );
     Ok(warnings)
 }
 

@@ -27,10 +27,9 @@ pub fn read(options: &Options) -> Proxies {
 
 /// Returns `http://xxxxx:xxxxx@proxy:3128` for `http://user:password@proxy:3128`.
 pub fn mask_credentials(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    match host.rsplit_once('@') {
-        Some((_, host)) if !scheme.is_empty() => format!("{scheme}://xxxxx:xxxxx@{host}{path}"),
-        _ => url.to_owned(),
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    match rest.rsplit_once('@') {
+        Some((_, host)) => format!("{scheme}xxxxx:xxxxx@{host}"),
+        None => url.to_owned(),
     }
 }

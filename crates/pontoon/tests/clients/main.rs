@@ -1,4 +1,4 @@
-//! Clients that others wrote do real jobs: Compose, the SDKs for Python and Node.js, testcontainers and Ansible. `scripts/setup test`
+//! Clients that others wrote do real jobs: Docker 29's CLI with buildx, Compose, Traefik, the SDKs for Python and Node.js, testcontainers and Ansible. `scripts/setup test`
 //! installs them. Each job is a script of the kind that their users write, and fails if anything is not as with Docker.
 #![allow(
     clippy::unwrap_used,
@@ -9,23 +9,31 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-use std::path::Path;
+mod buildx;
+mod cli;
+
+use std::path::{Path, PathBuf};
 
 use lab::Host;
 
 use crate::common::{Shell as _, TestLab};
 
+/// `target/clients`.
+fn clients() -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let clients = root.join("../../target/clients").canonicalize();
+    clients.expect("the clients are missing: run scripts/setup test")
+}
+
 /// Runs a command on a host, in this folder and with the programs of `target/clients`, and returns its output.
 fn run(host: &Host, command: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let clients = root.join("../../target/clients").canonicalize();
-    let clients = clients.expect("the clients are missing: run scripts/setup test");
     host.ok(&format!(
         "cd {root}/tests/clients && export HOME={home} DOCKER_BUILDKIT=0 NODE_PATH={clients}/node/node_modules \
-         PATH={clients}/python/bin:{clients}/compose/bin:$PATH && {command} 2>&1",
+         PATH={clients}/python/bin:{clients}/compose/bin:{clients}/cli/bin:$PATH && {command} 2>&1",
         root = root.display(),
         home = host.dir().display(),
-        clients = clients.display(),
+        clients = clients().display(),
     ))
 }
 

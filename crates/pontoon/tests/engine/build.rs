@@ -125,3 +125,46 @@ fn failures_and_a_killed_client_leave_nothing() {
     }
     lab.assert_clean();
 }
+
+#[test]
+fn health_checks_keep_their_start_interval_and_buildkits_features_are_named() {
+    if crate::common::skip_on_docker("Docker 20.10 has no start interval") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    let build = |dockerfile: &str| {
+        let folder = context(&host, "app", &[("Dockerfile", dockerfile)]);
+        host.sh(&format!("docker build -t app {folder}"))
+    };
+    for dockerfile in [
+        "FROM busybox\nHEALTHCHECK --start-interval=2s CMD true\n",
+        "FROM app\nENV A=1\n",
+    ] {
+        assert_eq!(build(dockerfile).status, 0, "{dockerfile}");
+        let check = host.ok("docker image inspect -f '{{.Config.Healthcheck.StartInterval}}' app");
+        assert_eq!(check, "2s", "{dockerfile}");
+    }
+    for (line, feature) in [
+        ("COPY --chown=1 --link Dockerfile /", "COPY --link"),
+        ("ADD --keep-git-dir=true Dockerfile /", "ADD --keep-git-dir"),
+        ("ADD git@example.test:app.git /", "ADD of a Git repository"),
+        ("RUN --security=insecure true", "RUN --security"),
+        (
+            "RUN --mount=type=secret,id=a,required=true true",
+            "RUN --mount=type=secret",
+        ),
+        (
+            "RUN --mount=type=ssh,required=true true",
+            "RUN --mount=type=ssh",
+        ),
+        ("RUN <<EOF\ntrue\nEOF", "a here-document (<<EOF)"),
+    ] {
+        let error = build(&format!("FROM busybox\n{line}\n")).stderr;
+        assert!(
+            error.contains(&format!("{feature} needs BuildKit")),
+            "{line}: {error}"
+        );
+    }
+    lab.assert_clean();
+}

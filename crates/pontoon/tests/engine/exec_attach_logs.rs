@@ -193,3 +193,32 @@ fn hijacked_streams_are_complete_and_end_after_the_exit_code_is_known() {
     });
     lab.assert_clean();
 }
+
+/// Nomad asks at once, and takes an exec that is not running for one that has ended.
+#[test]
+fn an_exec_is_running_once_its_start_is_answered() {
+    if crate::common::skip_on_docker("Docker answers first") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    run(&h1, "c1", "");
+    let curl = format!(
+        "curl -s --unix-socket {} -H Content-Type:application/json",
+        h1.socket().display()
+    );
+    let exec = h1.json(&format!(
+        r#"{curl} -d '{{"Cmd":["sleep","99"]}}' docker/containers/c1/exec"#
+    ));
+    let id = exec["Id"].as_str().unwrap();
+    let is_running = || h1.json(&format!("{curl} docker/exec/{id}/json"))["Running"] == true;
+    assert!(!is_running());
+    let mut start = UnixStream::connect(h1.socket()).unwrap();
+    let head = "HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
+    write!(start, "POST /exec/{id}/start {head}").unwrap();
+    // The process waits for the rest of the head to be read.
+    start.read_exact(&mut [0; 12]).unwrap();
+    assert!(is_running());
+    h1.ok("docker rm -f c1");
+    lab.assert_clean();
+}

@@ -71,3 +71,79 @@ fn images_are_imported_saved_loaded_tagged_and_removed() {
     assert_eq!(h2.ok("docker images --format '{{.Repository}}'"), "busybox");
     lab.assert_clean();
 }
+
+#[test]
+fn platforms_filters_and_unused_tags() {
+    if crate::common::skip_on_docker("Docker 20.10 has no --platform for these commands") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    host.ok("tar -c /etc/hostname | docker import --platform linux/s390x - foreign");
+    assert_eq!(
+        host.ok("docker image inspect -f '{{.Architecture}}' --platform linux/s390x foreign"),
+        "s390x"
+    );
+    for (command, expected) in [
+        (
+            "image inspect --platform linux/s390x busybox",
+            "does not match the specified platform",
+        ),
+        (
+            "create --pull never --platform linux/s390x busybox true",
+            "does not match the specified platform",
+        ),
+        (
+            "save --platform linux/s390x busybox >/dev/null",
+            "no suitable export target",
+        ),
+        (
+            "save busybox | docker load --platform linux/s390x",
+            "has no image for linux/s390x",
+        ),
+        ("tag busybox sha256:1", "ambiguous tag"),
+    ] {
+        let error = host.sh(&format!("docker {command}")).stderr;
+        assert!(error.contains(expected), "{command}: {error}");
+    }
+    host.ok(
+        "docker rmi foreign && docker create --name box -e PATH=/bin busybox true && \
+             for tag in 1 2 3; do docker commit -c 'ENV PATH=/x:$PATH' box app:$tag; done",
+    );
+    assert_eq!(
+        host.ok("docker image inspect -f '{{.Config.Env}}' app:1"),
+        "[PATH=/x:/bin]"
+    );
+    let tags = |filters: &str| {
+        host.ok(&format!(
+            "docker images --format '{{{{.Tag}}}}' {filters} app"
+        ))
+    };
+    assert_eq!(tags("-f since=app:1 -f before=app:3"), "2");
+    let created = host.ok("docker image inspect -f '{{.Created}}' app:2");
+    assert_eq!(tags(&format!("-f until=0s -f until={created}")), "1");
+    assert_eq!(
+        host.ok("docker save app | docker load | sort | cut -d: -f3"),
+        "1\n2\n3"
+    );
+
+    host.ok("docker tag busybox busybox:extra && docker image prune -af");
+    assert_eq!(
+        host.ok("docker images --format '{{.Repository}}:{{.Tag}}'"),
+        "busybox:latest"
+    );
+
+    host.ok("docker export box | tar -t | grep -x bin/busybox");
+    for (path, first_two) in [
+        ("/", "/ /.dockerenv"),
+        (".", "./ ./.dockerenv"),
+        ("/var/.", "./ ./www/"),
+        ("/var/www/..", "var/ var/www/"),
+    ] {
+        let names = host.ok(&format!(
+            "docker cp box:{path} - | tar -Pt | head -2 | xargs"
+        ));
+        assert_eq!(names.replace("/bin/", "/.dockerenv"), first_two, "{path}");
+    }
+    lab.assert_clean();
+}

@@ -15,6 +15,7 @@ mod daemon_configuration;
 mod error_messages;
 mod events;
 mod exec_attach_logs;
+mod hosted_registries;
 mod images;
 mod kernel_support;
 mod lifecycle;

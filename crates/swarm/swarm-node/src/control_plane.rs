@@ -125,6 +125,46 @@ impl ControlPlane for SwarmControlPlane {
             .collect()
     }
 
+    async fn reserved(&self, network_id: &str) -> Vec<IpAddr> {
+        let Some(view) = self
+            .member()
+            .ok()
+            .and_then(|member| Some(member.manager.get()?.view()))
+        else {
+            return Vec::new();
+        };
+        // The allocator frees the addresses of a task when it has ended.
+        let has_ended = |task: &pb::Task| {
+            task.status
+                .as_ref()
+                .is_some_and(|status| status.state > pb::TaskState::Running as i32)
+        };
+        let of_tasks = view
+            .tasks
+            .values()
+            .filter(|task| !has_ended(task))
+            .flat_map(|task| &task.networks);
+        let attachments = of_tasks.chain(view.nodes.values().flat_map(|node| &node.attachments));
+        let attachments = attachments.filter(|a| {
+            a.network
+                .as_ref()
+                .is_some_and(|network| network.id == network_id)
+        });
+        let virtual_ips = view
+            .services
+            .values()
+            .flat_map(|service| &service.endpoint)
+            .flat_map(|e| &e.virtual_ips);
+        let virtual_ips = virtual_ips
+            .filter(|ip| ip.network_id == network_id)
+            .map(|ip| &ip.addr);
+        let all = attachments
+            .flat_map(|attachment| &attachment.addresses)
+            .chain(virtual_ips);
+        all.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr()))
+            .collect()
+    }
+
     async fn encryption(&self, host: IpAddr) -> Result<Encryption> {
         let member = self.member()?;
         if member.context.tunnel_keys.borrow().is_empty() {

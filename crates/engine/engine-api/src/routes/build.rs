@@ -1,4 +1,4 @@
-//! `docker build` with the classic builder. BuildKit's own protocol is refused.
+//! `/build`, for the classic builder and for BuildKit.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,10 @@ use axum::extract::{Request, State};
 use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
-use engine::BuildOptions;
+use engine::{BuildOptions, BuildkitOptions};
 use engine_types::container::{HostConfig, Resources};
 use engine_types::{Error, Result};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -18,16 +19,23 @@ use crate::body;
 use crate::params::Params;
 use crate::reply::{Reply, ok};
 
-const BUILDKIT: &str = "BuildKit is not part of this engine: build with DOCKER_BUILDKIT=0";
-
 pub fn routes() -> Router<Api> {
-    let refuse = || post(async || -> Reply { Err(Error::not_implemented(BUILDKIT).into()) });
     Router::new()
         .route("/build", post(build))
         .route("/build/prune", post(prune))
-        .route("/build/cancel", refuse())
-        .route("/grpc", refuse())
-        .route("/session", refuse())
+        .route("/build/cancel", post(cancel))
+}
+
+async fn cancel() -> Reply {
+    Err(Error::not_implemented("a build is cancelled by closing its connection").into())
+}
+
+/// An exporter of BuildKit.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Output {
+    r#type: String,
+    attrs: BTreeMap<String, String>,
 }
 
 async fn build(State(api): State<Api>, params: Params, request: Request) -> Reply {
@@ -35,32 +43,46 @@ async fn build(State(api): State<Api>, params: Params, request: Request) -> Repl
     if let Some(config) = request.headers().get("x-registry-config") {
         options.logins = logins(config.as_bytes())?;
     }
-    let context = body::chunks(request.into_body());
-    body::progress(api.backend.engine.build(context, options).await?).await
+    let (engine, context) = (&api.backend.engine, body::chunks(request.into_body()));
+    let outputs: Vec<Output> = json_parameter(&params, "outputs")?;
+    let more = BuildkitOptions {
+        session: params.text("session").to_owned(),
+        remote: params.text("remote").to_owned(),
+        outputs: outputs
+            .into_iter()
+            .map(|output| (output.r#type, output.attrs))
+            .collect(),
+    };
+    if params.text("version") == "2" {
+        return body::progress(engine.build_with_buildkit(context, options, more).await?).await;
+    }
+    if !matches!(more.remote.as_str(), "" | "client-session") {
+        return Err(not_supported(
+            "remote",
+            "download the context, or clone it, and build from the directory",
+        )
+        .into());
+    }
+    if !more.outputs.is_empty() {
+        return Err(not_supported(
+            "outputs",
+            "build the image, and use docker cp or docker save",
+        )
+        .into());
+    }
+    body::progress(engine.build(context, options).await?).await
+}
+
+fn not_supported(parameter: &str, instead: &str) -> Error {
+    Error::invalid(format!(
+        "the parameter {parameter} is not supported when building an image: {instead}"
+    ))
 }
 
 fn options(params: &Params) -> Result<BuildOptions> {
-    if params.text("version") == "2" {
-        return Err(Error::not_implemented(BUILDKIT));
+    if !matches!(params.text("securityopt"), "" | "[]" | "null") {
+        return Err(not_supported("securityopt", "build without --security-opt"));
     }
-    for (name, instead) in [
-        (
-            "remote",
-            "download the context, or clone it, and build from the directory",
-        ),
-        (
-            "outputs",
-            "build the image, and use docker cp or docker save",
-        ),
-        ("securityopt", "build without --security-opt"),
-    ] {
-        if !matches!(params.text(name), "" | "[]" | "null" | "client-session") {
-            return Err(Error::invalid(format!(
-                "the parameter {name} is not supported when building an image: {instead}"
-            )));
-        }
-    }
-    engine::check_build_platform(params.text("platform"))?;
     let number = |name| Ok::<i64, Error>(params.number(name)?.unwrap_or_default());
     let args: BTreeMap<String, Option<String>> = json_parameter(params, "buildargs")?;
     let hosts = params.all("extrahosts").flat_map(|hosts| hosts.split(','));
@@ -77,6 +99,7 @@ fn options(params: &Params) -> Result<BuildOptions> {
             .collect(),
         labels: json_parameter(params, "labels")?,
         target: params.text("target").to_owned(),
+        platform: params.text("platform").to_owned(),
         no_cache: params.flag("nocache"),
         pull: params.flag("pull"),
         quiet: params.flag("q"),
@@ -142,7 +165,10 @@ fn json_parameter<T: DeserializeOwned + Default>(params: &Params, name: &str) ->
 }
 
 async fn prune(State(api): State<Api>, params: Params) -> Reply {
-    let keep = params.number("keep-storage")?.unwrap_or(0);
+    let keep = params
+        .number("reserved-space")?
+        .or(params.number("keep-storage")?)
+        .unwrap_or(0);
     let reclaimed = api
         .backend
         .engine

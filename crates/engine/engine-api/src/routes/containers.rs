@@ -46,7 +46,9 @@ async fn create(
     let Some(create) = &mut create else {
         return Err(Error::invalid("config cannot be empty in order to create a container").into());
     };
-    check_platform(params.text("platform"), &create.config.image)?;
+    api.backend
+        .engine
+        .image_check_platform(&create.config.image, params.text("platform"))?;
     apply_old_defaults(create, version)?;
     let name = params.optional("name");
     let mut response = api.backend.engine.create(name, create.clone()).await?;
@@ -58,17 +60,6 @@ async fn create(
         );
     }
     created(&response)
-}
-
-/// Refuses other platforms than this host's. The engine has no images for them, so the error is that of a missing image.
-fn check_platform(wanted: &str, image: &str) -> Result<()> {
-    let host = format!("linux/{}", crate::system::go_arch());
-    if wanted.is_empty() || wanted == "linux" || wanted == host {
-        return Ok(());
-    }
-    Err(Error::not_found(format!(
-        "image with reference {image} was found but does not match the specified platform: wanted {wanted}, actual: {host}"
-    )))
 }
 
 /// Applies the defaults of the client's API version where newer versions have others.
@@ -120,10 +111,11 @@ async fn list(
     let filters = params.filters()?;
     let (all, size) = (params.flag("all"), params.flag("size"));
     let mut rows = api.backend.engine.list(all, limit, size, &filters).await?;
-    if !version.at_least(46) {
-        for row in &mut rows {
-            row.host_config.annotations = None;
-        }
+    for row in &mut rows {
+        row.host_config
+            .annotations
+            .take_if(|_| !version.at_least(46));
+        row.health.take_if(|_| !version.at_least(52));
     }
     ok(&rows)
 }
@@ -312,14 +304,5 @@ mod tests {
         assert_eq!(created_with(24), (false, "shareable".into(), "host".into()));
         assert_eq!(created_with(40), (true, String::new(), "host".into()));
         assert_eq!(created_with(41), (true, String::new(), String::new()));
-    }
-
-    #[test]
-    fn image_of_another_platform_is_not_found() {
-        let host = format!("linux/{}", crate::system::go_arch());
-        assert!(check_platform("", "i").is_ok());
-        assert!(check_platform(&host, "i").is_ok());
-        let error = check_platform("linux/sparc", "i").unwrap_err();
-        assert_eq!(error.kind, engine_types::ErrorKind::NotFound);
     }
 }

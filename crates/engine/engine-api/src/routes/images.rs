@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
-use crate::reply::{Reply, ok, page_not_found, unsupported};
+use crate::reply::{Reply, ok, page_not_found};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
@@ -49,8 +49,12 @@ async fn get_by_name(
     State(api): State<Api>,
     Extension(version): Extension<ApiVersion>,
     Path(path): Path<String>,
+    params: Params,
 ) -> Reply {
     let engine = &api.backend.engine;
+    if let Some((name, "json" | "history")) = path.rsplit_once('/') {
+        engine.image_check_platform(name, params.text("platform"))?;
+    }
     match path.rsplit_once('/') {
         Some((name, "json")) => {
             let image = engine.image_inspect(name).await?;
@@ -64,16 +68,35 @@ async fn get_by_name(
         }
         Some((name, "history")) => ok(&engine.image_history(name).await?),
         Some((name, "get")) => {
-            let chunks = engine.image_save(&[name.to_owned()]).await?;
+            let chunks = engine
+                .image_save(&[name.to_owned()], &platforms(&params, version)?)
+                .await?;
             Ok(body::tar(chunks))
         }
         _ => Ok(page_not_found()),
     }
 }
 
-async fn save_many(State(api): State<Api>, params: Params) -> Reply {
+async fn save_many(
+    State(api): State<Api>,
+    Extension(version): Extension<ApiVersion>,
+    params: Params,
+) -> Reply {
     let names: Vec<String> = params.all("names").map(Into::into).collect();
-    Ok(body::tar(api.backend.engine.image_save(&names).await?))
+    Ok(body::tar(
+        api.backend
+            .engine
+            .image_save(&names, &platforms(&params, version)?)
+            .await?,
+    ))
+}
+
+fn platforms(params: &Params, version: ApiVersion) -> Result<Vec<&str>, Error> {
+    let platforms: Vec<&str> = params.all("platform").collect();
+    if platforms.len() > 1 && !version.at_least(52) {
+        return Err(Error::invalid("multiple platform parameters not supported"));
+    }
+    Ok(platforms)
 }
 
 /// `POST /images/{name}/tag` or `/push`.
@@ -85,16 +108,14 @@ async fn post_by_name(
 ) -> Reply {
     match path.rsplit_once('/') {
         Some((name, "tag")) => {
-            let (repository, tag) = (params.text("repo"), params.text("tag"));
-            api.backend.engine.image_tag(name, repository, tag).await?;
+            let new = reference(params.text("repo"), params.text("tag"));
+            api.backend.engine.image_tag(name, &new).await?;
             Ok(StatusCode::CREATED.into_response())
         }
         Some((name, "push")) => {
-            if !params.text("platform").is_empty() {
-                return unsupported("selecting a platform for a push");
-            }
             let reference = reference(name, params.text("tag"));
             let engine = &api.backend.engine;
+            engine.image_check_platform(&reference, params.text("platform"))?;
             let lines = engine
                 .image_push(&reference, registry_auth(&headers))
                 .await?;
@@ -130,7 +151,7 @@ async fn create(
             let reference = reference(params.text("repo"), params.text("tag"));
             let changes: Vec<String> = params.all("changes").map(Into::into).collect();
             let message = params.text("message");
-            let lines = engine.image_import(chunks, &reference, message, &changes).await?;
+            let lines = engine.image_import(chunks, &reference, message, &changes, params.text("platform")).await?;
             body::progress(lines).await
         }
         "" => Err(Error::invalid("fromImage or fromSrc must be given").into()),
@@ -190,19 +211,34 @@ async fn distribution(
         .await?)
 }
 
-/// Joins name and tag. `tag` may be a digest, or empty.
+/// Joins name and tag. `tag` may be a digest, or empty. It replaces a tag or digest in the name.
 pub fn reference(name: &str, tag: &str) -> String {
+    let repository = name.split('@').next().unwrap_or_default();
+    let repository = match repository.rsplit_once(':') {
+        Some((repository, tag)) if !tag.contains('/') => repository,
+        _ => repository,
+    };
     match tag {
         "" => name.to_owned(),
-        digest if digest.contains(':') => format!("{name}@{digest}"),
-        tag => format!("{name}:{tag}"),
+        digest if digest.contains(':') => format!("{repository}@{digest}"),
+        tag => format!("{repository}:{tag}"),
     }
 }
 
-async fn load(State(api): State<Api>, request: Request) -> Reply {
+async fn load(
+    State(api): State<Api>,
+    Extension(version): Extension<ApiVersion>,
+    params: Params,
+    request: Request,
+) -> Reply {
     let chunks = body::chunks(request.into_body());
+    let lines = api
+        .backend
+        .engine
+        .image_load(chunks, &platforms(&params, version)?)
+        .await?;
     // As in Docker, a faulty archive is a message: clients look for it there.
-    Ok(body::messages(api.backend.engine.image_load(chunks).await?).await)
+    Ok(body::messages(lines).await)
 }
 
 async fn prune(State(api): State<Api>, params: Params) -> Reply {
@@ -220,5 +256,7 @@ mod tests {
         assert_eq!(reference("busybox", ""), "busybox");
         assert_eq!(reference("busybox", "1.36"), "busybox:1.36");
         assert_eq!(reference("busybox", "sha256:ab"), "busybox@sha256:ab");
+        assert_eq!(reference("host:5/a:1", "2"), "host:5/a:2");
+        assert_eq!(reference("host:5/a", "2"), "host:5/a:2");
     }
 }

@@ -1,7 +1,9 @@
 //! The routes: a module for each kind of object, and one for requests that are not supported.
 
 mod build;
+mod buildkit;
 mod containers;
+mod disk_usage;
 mod exec;
 mod images;
 mod networks;
@@ -24,7 +26,9 @@ use crate::reply::page_not_found;
 pub fn router() -> Router<Api> {
     Router::new()
         .merge(build::routes())
+        .merge(buildkit::routes())
         .merge(containers::routes())
+        .merge(disk_usage::routes())
         .merge(exec::routes())
         .merge(images::routes())
         .merge(networks::routes())

@@ -3,7 +3,9 @@
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use engine_types::network::{ConnectOptions, CreateRequest, DisconnectOptions};
+use engine_types::network::{ConnectOptions, CreateRequest, DisconnectOptions, Inspect};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::backend::Api;
 use crate::body::Json;
@@ -26,9 +28,26 @@ async fn list(State(api): State<Api>, params: Params) -> Reply {
     ok(&api.backend.networks.list(&params.filters()?).await?)
 }
 
-async fn inspect(State(api): State<Api>, Path(id): Path<String>, params: Params) -> Reply {
+#[derive(Serialize)]
+struct WithStatus {
+    #[serde(flatten)]
+    network: Inspect,
+    #[serde(rename = "Status", skip_serializing_if = "Option::is_none")]
+    status: Option<Value>,
+}
+
+async fn inspect(
+    State(api): State<Api>,
+    Extension(version): Extension<ApiVersion>,
+    Path(id): Path<String>,
+    params: Params,
+) -> Reply {
     let (verbose, scope) = (params.flag("verbose"), params.text("scope"));
-    ok(&api.backend.networks.inspect(&id, verbose, scope).await?)
+    let network = api.backend.networks.inspect(&id, verbose, scope).await?;
+    let subnets = api.backend.networks.address_use(&network).await;
+    let status = subnets.filter(|_| version.at_least(52));
+    let status = status.map(|subnets| json!({"IPAM": {"Subnets": subnets}}));
+    ok(&WithStatus { network, status })
 }
 
 async fn create(

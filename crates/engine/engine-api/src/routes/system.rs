@@ -1,4 +1,4 @@
-//! The engine itself: ping, version, info, events, disk usage.
+//! The engine itself: ping, version, info, events.
 
 use axum::Router;
 use axum::extract::{Extension, State};
@@ -6,6 +6,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use engine_types::Error;
+use engine_types::system::DeviceInfo;
 use futures_util::StreamExt;
 
 use crate::backend::Api;
@@ -21,7 +22,6 @@ pub fn routes() -> Router<Api> {
         .route("/version", get(version))
         .route("/info", get(info))
         .route("/events", get(events))
-        .route("/system/df", get(disk_usage))
 }
 
 async fn ping(State(api): State<Api>) -> Response {
@@ -40,7 +40,7 @@ fn ping_headers(api: &Api) -> HeaderMap {
         (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
         (header::CACHE_CONTROL, "no-cache, no-store, must-revalidate"),
         (header::PRAGMA, "no-cache"),
-        // With version 2, clients would expect BuildKit.
+        // With version 2, clients without buildx would use BuildKit, too.
         (HeaderName::from_static("builder-version"), "1"),
         (HeaderName::from_static("swarm"), &swarm),
     ];
@@ -65,6 +65,13 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     info.containers_stopped = stopped;
     info.images = images;
     info.plugins.network = backend.networks.driver_names();
+    info.plugins.volume = vec!["local".to_owned()];
+    let devices = backend.engine.cdi_devices().await?.into_iter();
+    let device = |id| DeviceInfo {
+        source: "cdi".into(),
+        id,
+    };
+    info.discovered_devices = devices.map(device).collect();
     info.swarm = backend.cluster.info().await;
     info.n_events_listener = backend.engine.events().listeners();
     if version.at_least(50) {
@@ -81,11 +88,6 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
             .into();
     }
     ok(&info)
-}
-
-async fn disk_usage(State(api): State<Api>, params: Params) -> Reply {
-    let kinds: Vec<String> = params.all("type").map(Into::into).collect();
-    ok(&api.backend.engine.disk_usage(&kinds).await?)
 }
 
 async fn events(State(api): State<Api>, params: Params) -> Reply {

@@ -16,7 +16,7 @@ use crate::version::{MAX_VERSION, MIN_VERSION};
 mod host;
 
 pub use host::Cgroups;
-pub(crate) use host::go_arch;
+use host::go_arch;
 use host::{engine_id, os_release, total_memory};
 
 /// The daemon's settings and build information.

@@ -47,6 +47,8 @@ pub struct Summary {
     pub state: String,
     #[serde(rename = "Status", deserialize_with = "crate::null_default")]
     pub status: String,
+    #[serde(rename = "Health", skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthSummary>,
     #[serde(rename = "HostConfig", deserialize_with = "crate::null_default")]
     pub host_config: HostConfigSummary,
     #[serde(rename = "NetworkSettings")]
@@ -66,6 +68,14 @@ pub struct HostConfigSummary {
     pub network_mode: String,
     #[serde(rename = "Annotations", skip_serializing_if = "crate::no_items")]
     pub annotations: Option<BTreeMap<String, String>>,
+}
+
+/// `status`: none, starting, healthy, unhealthy.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct HealthSummary {
+    pub status: String,
+    pub failing_streak: i64,
 }
 
 /// A port in [`Summary`]. `public_port` is 0 if the port is exposed but not published.

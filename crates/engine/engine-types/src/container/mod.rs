@@ -15,7 +15,7 @@ pub use host_config::{
     ContainerUpdate, DeviceMapping, HostConfig, LogConfig, Resources, RestartPolicy, Ulimit,
 };
 pub use inspect::{ContainerJSONBase, Descriptor, DriverData, InspectResponse};
-pub use list::{HostConfigSummary, Port, Summary};
+pub use list::{HealthSummary, HostConfigSummary, Port, Summary};
 pub use mount::{BindOptions, Mount, MountPoint, TmpfsOptions, VolumeOptions};
 pub use networks::{
     DefaultNetworkSettings, NetworkSettings, NetworkSettingsBase, NetworkSettingsSummary,

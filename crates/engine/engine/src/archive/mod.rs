@@ -1,9 +1,11 @@
 //! Tar archives: packing file trees, and unpacking streams that may be hostile.
 
-mod attributes;
 pub(crate) mod chunks;
 pub(crate) mod compression;
 mod folder_times;
+mod header;
 pub(crate) mod pack;
+#[cfg(test)]
+mod packers;
 pub(crate) mod tar_split;
 pub(crate) mod unpack;

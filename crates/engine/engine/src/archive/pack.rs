@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Write};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use rustix::fs::{self, FileType};
@@ -15,7 +15,7 @@ use crate::files::tree::{Entry, walk};
 /// Attribute with a program's capabilities. Without it, `ping` would need root.
 const CAPABILITIES: &str = "security.capability";
 
-/// Writes the tree `top`. Its entries are named `path` and below.
+/// Writes the tree `top`. Its entries are named `path` and below, letter for letter: `.` gives `./` and `./file`.
 pub(crate) fn write(top: &Node, path: &Path, out: &mut impl Write) -> io::Result<()> {
     let mut archive = Archive::new(out);
     walk(top, path, |entry| archive.add(entry))?;
@@ -61,7 +61,35 @@ impl<W: Write> Archive<W> {
         header.set_entry_type(tar::EntryType::Regular);
         header.set_mode(0o600);
         header.set_size(0);
-        self.tar.append_data(&mut header, path, io::empty())
+        self.append(header, path.as_os_str().as_bytes(), b"", io::empty())
+    }
+
+    /// Appends an entry. The crate `tar` would shorten `./file` and refuse `/file`, which Docker's clients expect.
+    fn append(
+        &mut self,
+        mut header: tar::Header,
+        name: &[u8],
+        target: &[u8],
+        content: impl Read,
+    ) -> io::Result<()> {
+        let fields = header.as_old_mut();
+        for (kind, field, text) in [
+            (tar::EntryType::GNULongLink, &mut fields.linkname, target),
+            (tar::EntryType::GNULongName, &mut fields.name, name),
+        ] {
+            let length = text.len().min(field.len());
+            field[..length].copy_from_slice(&text[..length]);
+            if length < text.len() {
+                let mut long = tar::Header::new_gnu();
+                long.as_old_mut().name[..13].copy_from_slice(b"././@LongLink");
+                long.set_entry_type(kind);
+                long.set_size(text.len() as u64 + 1);
+                long.set_cksum();
+                self.tar.append(&long, text.chain(&[0][..]))?;
+            }
+        }
+        header.set_cksum();
+        self.tar.append(&header, content)
     }
 
     fn add(&mut self, entry: &Entry<'_>) -> io::Result<()> {
@@ -73,21 +101,21 @@ impl<W: Write> Archive<W> {
         header.set_gid(u64::from(stat.st_gid));
         header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
         header.set_size(0);
-        let archived = path.strip_prefix("/").unwrap_or(path);
-        let archived = if matches!(archived.as_os_str().as_bytes(), b"" | b".") {
-            Path::new("./")
-        } else {
-            archived
-        };
+        let name = path.as_os_str().as_bytes();
         match kind {
             FileType::Directory => {
                 header.set_entry_type(tar::EntryType::Directory);
-                self.tar.append_data(&mut header, archived, io::empty())?;
+                let name = if name.is_empty() {
+                    b"./".into()
+                } else {
+                    path.join("").into_os_string().into_vec()
+                };
+                self.append(header, &name, b"", io::empty())?;
             }
             FileType::RegularFile => {
-                if let Some(first) = self.links.earlier(node, archived) {
+                if let Some(first) = self.links.earlier(node, path).map(Path::to_owned) {
                     header.set_entry_type(tar::EntryType::Link);
-                    return self.tar.append_link(&mut header, archived, first);
+                    return self.append(header, name, first.as_os_str().as_bytes(), io::empty());
                 }
                 let content = node.content()?;
                 if let Some(value) = node.xattr(CAPABILITIES, &mut [0; 64]) {
@@ -98,12 +126,11 @@ impl<W: Write> Archive<W> {
                 header.set_size(node.size());
                 // The header already has the size. If the file has shrunk since, it is padded.
                 let content = content.chain(io::repeat(0)).take(node.size());
-                self.tar.append_data(&mut header, archived, content)?;
+                self.append(header, name, b"", content)?;
             }
             FileType::Symlink => {
                 header.set_entry_type(tar::EntryType::Symlink);
-                let target = node.link_target()?;
-                self.tar.append_link(&mut header, archived, target)?;
+                self.append(header, name, node.link_target()?.as_bytes(), io::empty())?;
             }
             FileType::CharacterDevice | FileType::BlockDevice | FileType::Fifo => {
                 header.set_entry_type(match kind {
@@ -113,7 +140,7 @@ impl<W: Write> Archive<W> {
                 });
                 header.set_device_major(fs::major(stat.st_rdev))?;
                 header.set_device_minor(fs::minor(stat.st_rdev))?;
-                self.tar.append_data(&mut header, archived, io::empty())?;
+                self.append(header, name, b"", io::empty())?;
             }
             // Sockets are left out, as in Docker.
             _ => {}

@@ -4,28 +4,25 @@
 //! from an earlier entry leads out. Whiteouts are converted to the form of the kernel's overlay file system, and
 //! extended attributes that control that file system are dropped.
 
-use std::cell::RefCell;
 use std::ffi::OsStr;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek as _};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 
 use engine_types::Error;
 use rustix::fs::{self, AtFlags, FileType, Mode};
+use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-use super::attributes::{mode, mtime, owner, set_attributes};
 use super::folder_times::FolderTimes;
+use super::header::{self, Header, Kind};
 use super::tar_split;
 use crate::files::node::Node;
 use crate::files::overlay::is_whiteout;
 use crate::files::remove::remove_tree;
 use crate::files::root::{Place, Root, clean};
 
-/// Limit for the headers, long names and attributes of one entry, which are kept in memory.
-const METADATA_LIMIT: u64 = 4 << 20;
 /// Limit for what follows the end mark. Writers pad an archive to their block size.
 const PADDING_LIMIT: u64 = 64 << 20;
 /// A file of this size or more is compared with the free space before it is written.
@@ -65,61 +62,45 @@ pub(crate) fn failed(what: &str, error: &io::Error) -> Error {
 }
 
 pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io::Result<Unpacked> {
-    let distinct = options.split.is_some();
-    let tape = Tape {
-        inner: stream,
-        state: Rc::new(RefCell::new(TapeState {
-            hasher: Sha256::new(),
-            total: 0,
-            metadata_run: 0,
-            in_content: false,
-            split: options.split,
-        })),
-    };
-    let state = tape.state.clone();
-    let mut archive = tar::Archive::new(tape);
     let mut unpacker = Unpacker {
         root,
         prefix: options.prefix,
         whiteouts: options.whiteouts,
         owner: options.owner,
         keep_folders: options.keep_folders,
-        distinct,
+        distinct: options.split.is_some(),
         folder_times: FolderTimes::default(),
         content_size: 0,
     };
-    for entry in archive.entries()? {
-        let mut entry = entry?;
-        let name = entry.path_bytes().into_owned();
-        unpacker.entry(&mut entry, &state).map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("{:.300}: {error}", String::from_utf8_lossy(&name)),
-            )
+    let mut tape = Tape {
+        inner: stream,
+        hasher: Sha256::new(),
+        total: 0,
+        split: options.split,
+        buffer: vec![0; 128 << 10],
+    };
+    while let Some(header) = header::read(&mut tape)? {
+        let end = tape.total.saturating_add(header.stored);
+        let unpacked = unpacker.entry(&header, &mut tape);
+        // A whiteout may have data, which means nothing.
+        let unpacked = unpacked.and_then(|()| tape.copy(end - tape.total, &mut io::sink(), true));
+        unpacked.map_err(|error| {
+            let name = String::from_utf8_lossy(&header.name);
+            io::Error::new(error.kind(), format!("{name:.300}: {error}"))
         })?;
+        header::skip_padding(&mut tape, header.stored)?;
     }
     unpacker.folder_times.finish(root)?;
     // The digest includes what follows the end mark.
-    let mut tape = archive.into_inner();
-    state.borrow_mut().metadata_run = 0;
-    let mut buffer = vec![0; 64 << 10];
-    let end = state.borrow().total;
-    while tape.read(&mut buffer)? > 0 {
-        if state.borrow().total - end > PADDING_LIMIT {
-            return Err(io::Error::other("too much data after the archive's end"));
-        }
-        state.borrow_mut().metadata_run = 0;
+    if io::copy(&mut (&mut tape).take(PADDING_LIMIT), &mut io::sink())? == PADDING_LIMIT {
+        return Err(io::Error::other("too much data after the archive's end"));
     }
-    drop(tape);
-    let state = Rc::into_inner(state)
-        .ok_or_else(|| io::Error::other("the stream is still in use"))?
-        .into_inner();
-    if let Some(split) = state.split {
+    if let Some(split) = tape.split {
         split.finish()?;
     }
     Ok(Unpacked {
-        digest: hex::encode(state.hasher.finalize()),
-        tar_size: state.total,
+        digest: hex::encode(tape.hasher.finalize()),
+        tar_size: tape.total,
         content_size: unpacker.content_size,
     })
 }
@@ -127,35 +108,63 @@ pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io
 /// Passes a stream on, hashes it, and records everything except file contents.
 struct Tape<R> {
     inner: R,
-    state: Rc<RefCell<TapeState>>,
-}
-
-struct TapeState {
     hasher: Sha256,
     total: u64,
-    /// Bytes read since the current entry began, without file contents.
-    metadata_run: u64,
-    in_content: bool,
     split: Option<tar_split::Writer>,
+    buffer: Vec<u8>,
+}
+
+impl<R: Read> Tape<R> {
+    fn pass(&mut self, buffer: &mut [u8], record: bool) -> io::Result<usize> {
+        let n = self.inner.read(buffer)?;
+        self.hasher.update(&buffer[..n]);
+        self.total += n as u64;
+        if let Some(split) = self.split.as_mut().filter(|_| record) {
+            split.raw(&buffer[..n])?;
+        }
+        Ok(n)
+    }
+
+    fn copy(&mut self, mut length: u64, to: &mut impl io::Write, record: bool) -> io::Result<()> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        while length > 0 {
+            let room = buffer.len().min(length.try_into().unwrap_or(usize::MAX));
+            match self.pass(&mut buffer[..room], record)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                n => {
+                    to.write_all(&buffer[..n])?;
+                    length -= n as u64;
+                }
+            }
+        }
+        self.buffer = buffer;
+        Ok(())
+    }
+
+    fn write_file(
+        &mut self,
+        header: &Header,
+        mut file: std::fs::File,
+        path: &Path,
+    ) -> io::Result<()> {
+        let Some(parts) = &header.parts else {
+            if let Some(split) = &mut self.split {
+                split.file(path, header.size)?;
+            }
+            return self.copy(header.size, &mut file, false);
+        };
+        // The data of a sparse file differs from its content, so it is recorded like a header.
+        for &(offset, length) in parts {
+            file.seek(io::SeekFrom::Start(offset))?;
+            self.copy(length, &mut file, true)?;
+        }
+        file.set_len(header.size)
+    }
 }
 
 impl<R: Read> Read for Tape<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let n = self.inner.read(buffer)?;
-        let bytes = &buffer[..n];
-        let mut state = self.state.borrow_mut();
-        state.hasher.update(bytes);
-        state.total += n as u64;
-        if !state.in_content {
-            state.metadata_run += n as u64;
-            if state.metadata_run > METADATA_LIMIT {
-                return Err(io::Error::other("archive entry has too much metadata"));
-            }
-            if let Some(split) = &mut state.split {
-                split.raw(bytes)?;
-            }
-        }
-        Ok(n)
+        self.pass(buffer, true)
     }
 }
 
@@ -182,90 +191,57 @@ impl Unpacker<'_> {
         Ok(self.prefix.join(relative))
     }
 
-    fn entry<R: Read>(
-        &mut self,
-        entry: &mut tar::Entry<'_, R>,
-        tape: &Rc<RefCell<TapeState>>,
-    ) -> io::Result<()> {
-        tape.borrow_mut().metadata_run = 0;
-        let mut kind = entry.header().entry_type();
-        // Old writers have no entry type for folders, and mark them by a slash.
-        if kind.is_file() && entry.path_bytes().ends_with(b"/") {
-            kind = tar::EntryType::Directory;
-        }
-        if kind.is_pax_global_extensions() {
-            return Ok(());
-        }
-        let path = self.path(&entry.path_bytes())?;
+    fn entry(&mut self, header: &Header, tape: &mut Tape<impl Read>) -> io::Result<()> {
+        let path = self.path(&header.name)?;
+        let is_folder = header.kind == Kind::Folder;
         if path == self.prefix {
-            // The entry of the root itself only sets owner and mode.
-            return self.root_entry(entry);
+            // Only a layer has a root of its own. `docker cp` into a folder leaves that as it is.
+            if is_folder && self.whiteouts {
+                let root = self.root.node(Path::new(""))?;
+                root.set_owner_and_mode(header.owner, header.mode)?;
+            }
+            return Ok(());
         }
         let place = self.root.place(&path, true)?;
         if self.whiteouts && self.whiteout(&place)? {
             return Ok(());
         }
-        self.remove_existing(&place, kind.is_dir())?;
-        let name = place.name.as_os_str();
-        let node = match kind {
-            tar::EntryType::Directory => {
-                let folder = Node::create_folder(&place.dir, name)?;
-                let times = &mut self.folder_times;
-                times.add(self.root, &path, &folder, mtime(entry))?;
+        self.remove_existing(&place, is_folder)?;
+        let (dir, name) = (&place.dir, place.name.as_os_str());
+        let device = fs::makedev(header.device.0, header.device.1);
+        let node = match header.kind {
+            Kind::Folder => {
+                let folder = Node::create_folder(dir, name)?;
+                self.folder_times
+                    .add(self.root, &path, &folder, header.mtime)?;
                 folder
             }
-            tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
-                check_space(&place, entry.size())?;
-                let (node, file) = Node::create_file(&place.dir, name)?;
-                self.content_size += write_file(entry, file, &path, tape)?;
+            Kind::File => {
+                check_space(&place, header.stored)?;
+                let (node, file) = Node::create_file(dir, name)?;
+                tape.write_file(header, file, &path)?;
+                self.content_size = self.content_size.saturating_add(header.size);
                 node
             }
-            tar::EntryType::Symlink => {
-                let target = entry.link_name_bytes().unwrap_or_default();
-                Node::create_link(&place.dir, name, OsStr::from_bytes(&target))?
-            }
-            tar::EntryType::Link => {
-                let target = entry.link_name_bytes().unwrap_or_default();
-                let from = self.root.place(&self.path(&target)?, false)?;
+            Kind::Symlink => Node::create_link(dir, name, OsStr::from_bytes(&header.target))?,
+            Kind::HardLink => {
+                let from = self.root.place(&self.path(&header.target)?, false)?;
                 // Owner, mode and times were set with the file's first name.
                 return Ok(fs::linkat(
                     &from.dir,
-                    from.name.as_os_str(),
-                    &place.dir,
+                    &from.name,
+                    dir,
                     name,
                     AtFlags::empty(),
                 )?);
             }
-            tar::EntryType::Char | tar::EntryType::Block | tar::EntryType::Fifo => {
-                let header = entry.header();
-                let device = fs::makedev(
-                    header.device_major()?.unwrap_or(0),
-                    header.device_minor()?.unwrap_or(0),
-                );
-                let file_type = match kind {
-                    tar::EntryType::Char => FileType::CharacterDevice,
-                    tar::EntryType::Block => FileType::BlockDevice,
-                    _ => FileType::Fifo,
-                };
-                Node::create_special(&place.dir, name, file_type, device)?
-            }
-            other => {
-                return Err(io::Error::other(format!(
-                    "unhandled tar header type {:?}",
-                    other.as_byte() as char
-                )));
-            }
+            Kind::CharDevice => Node::create_special(dir, name, FileType::CharacterDevice, device)?,
+            Kind::BlockDevice => Node::create_special(dir, name, FileType::BlockDevice, device)?,
+            Kind::Fifo => Node::create_special(dir, name, FileType::Fifo, 0)?,
         };
-        set_attributes(entry, &node, self.owner)
-    }
-
-    fn root_entry<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>) -> io::Result<()> {
-        // Only a layer has a root of its own. `docker cp` into a folder leaves that as it is.
-        if !entry.header().entry_type().is_dir() || !self.whiteouts {
-            return Ok(());
-        }
-        let root = self.root.node(Path::new(""))?;
-        root.set_owner_and_mode(owner(entry)?, mode(entry)?)
+        node.set_owner_and_mode(self.owner.unwrap_or(header.owner), header.mode)?;
+        set_xattrs(&node, header)?;
+        node.set_times(header.mtime)
     }
 
     /// Creates the overlay file system's form of an OCI whiteout. Returns false if the entry is not a whiteout.
@@ -284,7 +260,7 @@ impl Unpacker<'_> {
                 fs::makedev(0, 0),
             ) {
                 // The layer also contains the file, which takes precedence.
-                Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+                Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -295,7 +271,7 @@ impl Unpacker<'_> {
     fn remove_existing(&self, place: &Place, wants_dir: bool) -> io::Result<()> {
         let name = place.name.as_os_str();
         match fs::statat(&place.dir, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Err(rustix::io::Errno::NOENT) => Ok(()),
+            Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error.into()),
             Ok(stat) if wants_dir && FileType::from_raw_mode(stat.st_mode).is_dir() => Ok(()),
             Ok(stat) if self.keep_folders && FileType::from_raw_mode(stat.st_mode).is_dir() => Err(
@@ -314,8 +290,7 @@ impl Unpacker<'_> {
     }
 }
 
-/// Refuses a file that cannot fit. A sparse file of terabytes costs its maker nothing, and would
-/// fill the disk with zeros.
+/// Refuses a file that cannot fit. Terabytes of zeros compress to little, and would fill the disk.
 fn check_space(place: &Place, size: u64) -> io::Result<()> {
     if size < LARGE_FILE {
         return Ok(());
@@ -330,48 +305,16 @@ fn check_space(place: &Place, size: u64) -> io::Result<()> {
     Ok(())
 }
 
-fn write_file<R: Read>(
-    entry: &mut tar::Entry<'_, R>,
-    mut file: std::fs::File,
-    path: &Path,
-    tape: &Rc<RefCell<TapeState>>,
-) -> io::Result<u64> {
-    // The data of a sparse file differs from its content, so it is recorded like metadata.
-    if !entry.header().entry_type().is_gnu_sparse() {
-        let mut tape = tape.borrow_mut();
-        let size = entry.size();
-        if let Some(split) = &mut tape.split {
-            split.file(path, size)?;
+fn set_xattrs(node: &Node, header: &Header) -> io::Result<()> {
+    for (key, value) in &header.xattrs {
+        if key.starts_with("trusted.") || key.starts_with("user.overlay.") {
+            continue;
         }
-        tape.in_content = true;
+        match node.set_xattr(key, value) {
+            // Not every file system supports every attribute. Docker ignores that, too.
+            Ok(()) | Err(Errno::NOTSUP | Errno::PERM) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    let copied = io::copy(
-        entry,
-        &mut ContentWriter {
-            file: &mut file,
-            tape,
-        },
-    );
-    tape.borrow_mut().in_content = false;
-    let copied = copied?;
-    if copied != entry.size() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(copied)
-}
-
-/// Writes a file's content, and keeps it from being counted as metadata.
-struct ContentWriter<'a> {
-    file: &'a mut std::fs::File,
-    tape: &'a Rc<RefCell<TapeState>>,
-}
-
-impl io::Write for ContentWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.tape.borrow_mut().metadata_run = 0;
-        self.file.write(bytes)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
+    Ok(())
 }

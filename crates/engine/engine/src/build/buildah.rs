@@ -2,13 +2,13 @@
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use bytes::BytesMut;
 use engine_types::{Error, Result};
 use tokio::io::AsyncReadExt;
-use tokio::process::{Child, ChildStderr, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdout};
 
+use super::isolated::isolated;
 use crate::config::Config;
 use crate::error::Doing;
 use crate::runtime::programs::find_program;
@@ -56,15 +56,11 @@ impl Buildah {
         }
     }
 
-    /// Starts a command. It has mounts and processes of its own (`unshare`): they end with it, and it ends with the daemon, or when the
-    /// returned value is dropped.
+    /// Starts a command.
     pub fn start(&self, tmp: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<Running> {
         let what = "run buildah";
-        let mut command = Command::new("setpriv");
+        let mut command = isolated(&self.program);
         command
-            .args(["--pdeathsig", "KILL", "unshare", "--kill-child", "--fork"])
-            .args(["--pid", "--mount-proc", "--mount", "--propagation", "slave"])
-            .arg(&self.program)
             .arg("--root")
             .arg(&self.store)
             .arg("--runroot")
@@ -77,11 +73,7 @@ impl Buildah {
             .env("TMPDIR", tmp)
             // A file with logins that does not exist would be an error.
             .env_remove("DOCKER_CONFIG")
-            .env_remove("REGISTRY_AUTH_FILE")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
+            .env_remove("REGISTRY_AUTH_FILE");
         let mut child = command.spawn().doing(what)?;
         let streams = child.stdout.take().zip(child.stderr.take());
         let (stdout, stderr) = streams.ok_or_else(|| Error::system("buildah has no output"))?;

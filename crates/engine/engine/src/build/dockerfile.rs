@@ -1,20 +1,18 @@
 //! Finds the images that a Dockerfile needs. The parser is a library; the builder gets the Dockerfile with ids in place of names, so
 //! that it never looks a name up itself.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use engine_types::{Error, Result};
 use parse_dockerfile::{Command, Dockerfile, Flag, Instruction};
 
-use crate::image::file::architecture;
+use super::output::needs_buildkit;
+use crate::duration;
+use crate::image::variables::{EXPANSION_LIMIT, expand};
 
 /// Limit for the instructions of a Dockerfile.
 const MAX_INSTRUCTIONS: usize = 10_000;
-/// Limit for the bytes that are read and written to replace the variables in names of images. Each
-/// `ARG` can double a text.
-const EXPANSION_LIMIT: usize = 16 << 20;
 
 /// An image's name, and where it stands in the Dockerfile.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,10 +27,32 @@ pub(super) struct Outline {
     pub images: Vec<ImageName>,
     /// Number of instructions from the first `FROM` on.
     pub steps: usize,
+    pub health: Health,
+    /// Where `--start-interval` stands, which older versions of buildah refuse.
+    start_intervals: Vec<Range<usize>>,
 }
 
-/// Reads a Dockerfile. `build_args` are those of `docker build --build-arg`.
-pub(super) fn outline(text: &str, build_args: &BTreeMap<String, String>) -> Result<Outline> {
+/// Where the start interval of a stage's health check comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    /// Nanoseconds, or 0 for none.
+    Own(i64),
+    /// A position in [`Outline::images`].
+    OfImage(usize),
+}
+
+impl Default for Health {
+    fn default() -> Self {
+        Self::Own(0)
+    }
+}
+
+/// Reads a Dockerfile. `build_args` and `target` are those of `docker build`.
+pub(super) fn outline(
+    text: &str,
+    build_args: &BTreeMap<String, String>,
+    target: &str,
+) -> Result<Outline> {
     let parsed = parse_dockerfile::parse(text)
         .map_err(|error| Error::invalid(format!("dockerfile parse error: {error}")))?;
     if parsed.instructions.len() > MAX_INSTRUCTIONS {
@@ -45,6 +65,7 @@ pub(super) fn outline(text: &str, build_args: &BTreeMap<String, String>) -> Resu
     let args = global_args(&parsed, build_args, &mut room)?;
     let mut outline = Outline::default();
     let mut stages: Vec<String> = Vec::new();
+    let mut checks: Vec<Health> = Vec::new();
     for instruction in &parsed.instructions {
         if let Instruction::From(from) = instruction {
             let name = expand(&from.image.value, &args, &mut room)?;
@@ -54,12 +75,37 @@ pub(super) fn outline(text: &str, build_args: &BTreeMap<String, String>) -> Resu
                     from.image.value
                 )));
             }
-            if name != "scratch" && !stages.contains(&name.to_ascii_lowercase()) {
-                let span = from.image.span.clone();
-                outline.images.push(ImageName { name, span });
-            }
+            let earlier = stages
+                .iter()
+                .rposition(|stage| stage.eq_ignore_ascii_case(&name));
+            checks.push(match earlier {
+                Some(stage) => checks[stage],
+                None if name == "scratch" => Health::default(),
+                None => {
+                    let span = from.image.span.clone();
+                    outline.images.push(ImageName { name, span });
+                    Health::OfImage(outline.images.len() - 1)
+                }
+            });
             let stage = from.as_.as_ref().map(|(_, name)| &name.value);
             stages.push(stage.map_or(String::new(), |name| name.to_ascii_lowercase()));
+        }
+        if let (Instruction::Healthcheck(check), Some(health)) = (instruction, checks.last_mut()) {
+            *health = Health::default();
+            for flag in check
+                .options
+                .iter()
+                .filter(|flag| flag.name.value == "start-interval")
+            {
+                let value = flag.value.as_ref();
+                let value =
+                    value.and_then(|value| Some((duration::parse(&value.value)?, value.span.end)));
+                let (interval, end) = value.ok_or_else(|| {
+                    Error::invalid("HEALTHCHECK --start-interval needs a duration, such as 5s")
+                })?;
+                *health = Health::Own(interval);
+                outline.start_intervals.push(flag.flag_span().start..end);
+            }
         }
         outline.steps += usize::from(!stages.is_empty());
         let flags: &[Flag<'_>] = match instruction {
@@ -73,14 +119,27 @@ pub(super) fn outline(text: &str, build_args: &BTreeMap<String, String>) -> Resu
                 && !stages.contains(&image.name.to_ascii_lowercase())
         }));
     }
+    let built = stages
+        .iter()
+        .rposition(|stage| target.is_empty() || stage.eq_ignore_ascii_case(target));
+    outline.health = built.map(|stage| checks[stage]).unwrap_or_default();
     Ok(outline)
 }
 
-/// Replaces the names by `ids`, which are in the order of [`Outline::images`].
-pub(super) fn with_ids(text: &str, images: &[ImageName], ids: &[String]) -> String {
+/// Replaces the names by `ids`, which are in the order of [`Outline::images`], and removes `--start-interval`.
+pub(super) fn for_buildah(text: &str, outline: &Outline, ids: &[String]) -> String {
+    let names = outline
+        .images
+        .iter()
+        .zip(ids)
+        .map(|(image, id)| (&image.span, id.as_str()));
+    let mut edits: Vec<_> = names
+        .chain(outline.start_intervals.iter().map(|span| (span, "")))
+        .collect();
+    edits.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
     let mut replaced = text.to_owned();
-    for (image, id) in images.iter().zip(ids).rev() {
-        replaced.replace_range(image.span.clone(), id);
+    for (span, new) in edits {
+        replaced.replace_range(span.clone(), new);
     }
     replaced
 }
@@ -127,10 +186,7 @@ fn refuse_here_documents(parsed: &Dockerfile<'_>) -> Result<()> {
         }
     });
     match has_one {
-        true => Err(Error::invalid(
-            "here-documents (<<EOF) in a Dockerfile need BuildKit, which this engine does not have: write the lines into a file \
-             and COPY it, or join them with &&",
-        )),
+        true => Err(Error::invalid(needs_buildkit("a here-document (<<EOF)"))),
         false => Ok(()),
     }
 }
@@ -141,14 +197,14 @@ fn global_args(
     build_args: &BTreeMap<String, String>,
     room: &mut usize,
 ) -> Result<BTreeMap<String, String>> {
-    let platform = format!("linux/{}", architecture());
+    let host = registry::Platform::host();
     let mut args: BTreeMap<String, String> = ["TARGET", "BUILD"]
         .iter()
         .flat_map(|kind| {
             [
-                (format!("{kind}PLATFORM"), platform.clone()),
+                (format!("{kind}PLATFORM"), host.to_string()),
                 (format!("{kind}OS"), "linux".to_owned()),
-                (format!("{kind}ARCH"), architecture().to_owned()),
+                (format!("{kind}ARCH"), host.architecture.clone()),
             ]
         })
         .collect();
@@ -163,37 +219,6 @@ fn global_args(
         }
     }
     Ok(args)
-}
-
-/// Replaces `$name`, `${name}`, `${name:-default}` and `${name:+other}`. Takes its cost from `room`.
-fn expand(text: &str, args: &BTreeMap<String, String>, room: &mut usize) -> Result<String> {
-    let text = text.trim_matches(['"', '\'']);
-    let mut expanded = String::new();
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('$') {
-        expanded.push_str(before);
-        let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        let (inside, remaining) = match after.strip_prefix('{').and_then(|s| s.split_once('}')) {
-            Some(parts) => parts,
-            None => after.split_at(after.find(|c| !is_name(c)).unwrap_or(after.len())),
-        };
-        let (name, modifier) = inside.split_at(inside.find(':').unwrap_or(inside.len()));
-        let value = args.get(name).filter(|value| !value.is_empty());
-        let value = match (modifier.get(..2), value) {
-            (Some(":-"), None) | (Some(":+"), Some(_)) => {
-                Cow::Owned(expand(&modifier[2..], args, room)?)
-            }
-            (Some(":+"), None) => Cow::Borrowed(""),
-            (_, value) => Cow::Borrowed(value.map_or("", String::as_str)),
-        };
-        *room = room.checked_sub(after.len() + value.len()).ok_or_else(|| {
-            Error::invalid("the variables in the Dockerfile's ARG and FROM lines grow too large")
-        })?;
-        expanded.push_str(&value);
-        rest = remaining;
-    }
-    expanded.push_str(rest);
-    Ok(expanded)
 }
 
 #[cfg(test)]
@@ -216,30 +241,29 @@ FROM scratch
     #[test]
     fn images_of_a_dockerfile_are_found_and_replaced() {
         let args = BTreeMap::from([("VERSION".to_owned(), "4".to_owned())]);
-        let outline = outline(MULTI_STAGE, &args).unwrap();
+        let outline = outline(MULTI_STAGE, &args, "").unwrap();
         let names: Vec<&str> = outline.images.iter().map(|i| i.name.as_str()).collect();
         assert_eq!(names, ["alpine:4", "busybox", "nginx:1"]);
         assert_eq!(outline.steps, 7);
         let ids = ["id1", "id2", "id3"].map(str::to_owned);
-        let replaced = with_ids(MULTI_STAGE, &outline.images, &ids);
+        let replaced = for_buildah(MULTI_STAGE, &outline, &ids);
         assert!(replaced.contains("FROM id1 AS Alpine\nRUN --mount=type=bind,from=id2,target"));
         assert!(replaced.contains("FROM alpine\n") && replaced.contains("--from=id3 /a"));
     }
 
     #[test]
-    fn variables_in_names() {
-        let args = BTreeMap::from([("A".to_owned(), "x".to_owned())]);
-        for (text, expected) in [
-            ("$A-1", "x-1"),
-            ("${A}y", "xy"),
-            ("${B:-z$A}", "zx"),
-            ("${A:+q}${B:+q}", "q"),
-            ("\"$B\"", ""),
-            ("$", ""),
-            ("${A", "{A"),
-        ] {
-            assert_eq!(expand(text, &args, &mut 100).unwrap(), expected, "{text}");
-        }
+    fn a_stage_inherits_the_start_interval_of_a_health_check() {
+        let text = "FROM a AS plain\nFROM b AS one\nHEALTHCHECK --start-interval=2s --retries=1 CMD x\n\
+                    FROM one AS other\nHEALTHCHECK CMD y\nFROM one\n";
+        let read = |target| outline(text, &BTreeMap::new(), target).unwrap();
+        assert_eq!(read("").health, Health::Own(2_000_000_000));
+        assert_eq!(read("other").health, Health::Own(0));
+        assert_eq!(read("plain").health, Health::OfImage(0));
+        let replaced = for_buildah(text, &read(""), &["1".into(), "2".into()]);
+        assert!(
+            replaced.contains("2 AS one\nHEALTHCHECK  --retries=1 CMD"),
+            "{replaced}"
+        );
     }
 
     #[test]
@@ -250,10 +274,10 @@ FROM scratch
             (doubling.as_str(), "grow too large"),
             (long.as_str(), "more than 10000 instructions"),
             ("FROM a\nNOPE x\n", "parse error"),
-            ("FROM a\nRUN <<EOF\nls\nEOF\n", "need BuildKit"),
+            ("FROM a\nRUN <<EOF\nls\nEOF\n", "needs BuildKit"),
             ("FROM $NONE\n", "should not be blank"),
         ] {
-            let error = outline(text, &BTreeMap::new()).unwrap_err().message;
+            let error = outline(text, &BTreeMap::new(), "").unwrap_err().message;
             assert!(error.contains(expected), "{error}");
         }
     }

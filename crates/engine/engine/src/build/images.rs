@@ -76,8 +76,9 @@ impl Build {
         Ok(path.display().to_string())
     }
 
-    /// Stores the built image and gives it its names. Returns the messages that say so.
-    pub(super) async fn take_image(&self) -> Result<Vec<Value>> {
+    /// Stores the built image and gives it its names. Returns the messages that say so. `start_interval` is that of its
+    /// health check, which older versions of buildah drop.
+    pub(super) async fn take_image(&self, start_interval: i64) -> Result<Vec<Value>> {
         let dir = self.dir.path();
         let id = std::fs::read_to_string(dir.join("id")).doing("read the id of the built image")?;
         let target = format!("dir:{}", dir.join("image").display());
@@ -98,7 +99,15 @@ impl Build {
         let found = blocking(move || {
             load::directory(&engine.inner.images.layers, &guard.path().join("image"))
         });
-        let id = images.add(found.await?.file).await?;
+        let mut file = found.await?.file;
+        if start_interval != 0 {
+            let mut parsed: Value = serde_json::from_str(&file).doing("read the built image")?;
+            if let Some(Value::Object(check)) = parsed.pointer_mut("/config/Healthcheck") {
+                check.insert("StartInterval".into(), start_interval.into());
+                file = parsed.to_string();
+            }
+        }
+        let id = images.add(file).await?;
         let mut tagged = String::new();
         for tag in &self.tags {
             let name = images.tag(&id, tag).await?;

@@ -1,4 +1,6 @@
-//! `docker build`: the program buildah runs the Dockerfile, in a network of this engine and with this engine's images.
+//! `docker build`. BuildKit has the module `buildkit`; the others are the classic builder.
+//!
+//! There, the program buildah runs the Dockerfile, in a network of this engine and with this engine's images.
 //!
 //! ```text
 //!  context (tar) ─► unpack ─► which images does the Dockerfile need?        dockerfile
@@ -11,11 +13,13 @@
 //! ```
 
 mod buildah;
+mod buildkit;
 mod cache;
 mod confinement;
 mod context;
 mod dockerfile;
 mod images;
+mod isolated;
 mod output;
 mod sandbox;
 
@@ -24,21 +28,23 @@ use std::sync::Arc;
 
 use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
+use registry::Platform;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use self::buildah::Buildah;
+pub use self::buildkit::BuildkitOptions;
+pub(crate) use self::buildkit::Process as Buildkitd;
 use self::confinement::Confinement;
-pub use self::confinement::{BUILD_STEP_FLAG, run_build_step};
+pub use self::confinement::{build_step, run_build_step};
 use self::context::read_context;
-use self::dockerfile::{Outline, outline, with_ids};
+use self::dockerfile::{Health, Outline, for_buildah, outline};
 use self::output::{Steps, keep_end};
 use self::sandbox::Sandbox;
 use crate::archive::chunks::Chunks;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::files::directory::TempFolder;
-use crate::image::file::architecture;
 use crate::image::reference::Reference;
 use crate::image::transfer::Progress;
 use crate::streams::StdStream;
@@ -54,6 +60,8 @@ pub struct BuildOptions {
     pub labels: BTreeMap<String, String>,
     /// The stage to build; empty for the last one.
     pub target: String,
+    /// Empty for this host's.
+    pub platform: String,
     pub no_cache: bool,
     /// Pull images even if they are here.
     pub pull: bool,
@@ -82,6 +90,7 @@ struct Build {
 impl Engine {
     /// Builds an image from a context, which is a tar. The build ends when the returned messages are dropped.
     pub async fn build(&self, context: Chunks, options: BuildOptions) -> Result<Progress> {
+        check_platform(&options.platform)?;
         let buildah = Buildah::find(&self.inner.config)?;
         let tags = options.tags.iter();
         let tags = tags
@@ -140,7 +149,7 @@ impl Build {
             path => path.to_owned(),
         };
         let text = blocking(move || read_context(dir.path(), context, &dockerfile)).await?;
-        let outline = outline(&text, &self.options.args)?;
+        let outline = outline(&text, &self.options.args, &self.options.target)?;
         let sandbox = Sandbox::create(&self.engine, &self.options.host).await?;
         let result = tokio::select! {
             result = self.build(&text, outline, &sandbox) => result,
@@ -165,8 +174,18 @@ impl Build {
         self.give_images(needed).await?;
         let hex: Vec<String> = ids.iter().map(|id| id.replace("sha256:", "")).collect();
         let file = self.dir.path().join("Dockerfile");
-        let text = with_ids(text, &outline.images, &hex);
+        let text = for_buildah(text, &outline, &hex);
         std::fs::write(&file, text).doing("write the Dockerfile")?;
+
+        let start_interval = match outline.health {
+            Health::Own(interval) => interval,
+            Health::OfImage(number) => {
+                let config = images.find(&ids[number])?.parsed()?.config;
+                config
+                    .and_then(|config| config.healthcheck)
+                    .map_or(0, |check| check.start_interval)
+            }
+        };
 
         let names = outline.images.into_iter().map(|image| image.name);
         let mut names: Vec<(String, String)> = hex.into_iter().zip(names).collect();
@@ -194,7 +213,7 @@ impl Build {
         if !self.options.quiet {
             self.say(&rest).await;
         }
-        self.take_image().await
+        self.take_image(start_interval).await
     }
 
     fn arguments(&self, sandbox: &Sandbox, no_cache: bool) -> Result<Vec<String>> {
@@ -263,18 +282,13 @@ fn stream(text: &str) -> Value {
     json!({"stream": text})
 }
 
-/// Refuses to build for a platform that this host does not run. An empty text stands for this host's.
-pub fn check_build_platform(platform: &str) -> Result<()> {
-    let own = architecture();
-    let machine = match platform.strip_prefix("linux/").unwrap_or(platform) {
-        "x86_64" => "amd64",
-        "aarch64" | "arm64/v8" => "arm64",
-        other => other,
-    };
-    match machine == own || matches!(platform, "" | "linux") {
-        true => Ok(()),
-        false => Err(Error::invalid(format!(
-            "cannot build for platform {platform}: this host runs linux/{own}"
-        ))),
+/// Refuses to build for another platform than this host's.
+fn check_platform(platform: &str) -> Result<()> {
+    let host = Platform::host();
+    if Platform::parse(platform)?.is_some_and(|wanted| wanted != host) {
+        return Err(Error::invalid(format!(
+            "cannot build for platform {platform}: this host runs {host}, and other platforms need BuildKit"
+        )));
     }
+    Ok(())
 }

@@ -18,6 +18,13 @@ pub(super) fn keep_end(hidden: &mut String, text: &str) {
     }
 }
 
+/// The error for a feature of Dockerfiles that the classic builder lacks.
+pub(super) fn needs_buildkit(feature: &str) -> String {
+    format!(
+        "{feature} needs BuildKit, and this is the classic builder: build with buildx, without DOCKER_BUILDKIT=0"
+    )
+}
+
 /// Follows the steps of a build from its output.
 pub(super) struct Steps {
     total: usize,
@@ -92,10 +99,10 @@ impl Steps {
             .rsplit_once("while running runtime: exit status ")
             .and_then(|(_, code)| code.parse::<u8>().ok());
         let Some(code) = code else {
-            let error = if error.is_empty() {
-                "buildah was killed"
-            } else {
-                error
+            let error = match self.missing_feature(error) {
+                Some(feature) => needs_buildkit(&feature),
+                None if error.is_empty() => "buildah was killed".to_owned(),
+                None => error.to_owned(),
             };
             return json!({"errorDetail": {"message": error}, "error": error});
         };
@@ -107,6 +114,30 @@ impl Steps {
         };
         let message = format!("The command '{command}' returned a non-zero code: {code}");
         json!({"errorDetail": {"code": code, "message": message}, "error": message})
+    }
+
+    /// The feature of the current instruction that `error` is about. Which flags buildah has depends on its version.
+    fn missing_feature(&self, error: &str) -> Option<String> {
+        let (instruction, rest) = self.current.split_once(char::is_whitespace)?;
+        let instruction = instruction.to_uppercase();
+        if let Some((_, known)) = error.rsplit_once(" only supports the ") {
+            let flags = rest
+                .split_whitespace()
+                .take_while(|word| word.starts_with("--"));
+            let mut names = flags.filter_map(|flag| flag.split('=').next());
+            return Some(format!(
+                "{instruction} {}",
+                names.find(|name| !known.contains(name))?
+            ));
+        }
+        let is_git = |source: &str| source.starts_with("git@") || source.starts_with("git://");
+        if instruction == "ADD" && rest.split_whitespace().any(is_git) {
+            return Some("ADD of a Git repository".to_owned());
+        }
+        let kind = ["secret", "ssh"]
+            .into_iter()
+            .find(|kind| error.contains(&format!("{kind} required but no")))?;
+        Some(format!("RUN --mount=type={kind}"))
     }
 
     fn with_names(&self, text: &str) -> String {

@@ -17,7 +17,7 @@ pub(super) struct Sandbox {
     id: String,
     /// `None`: the host's network.
     pub netns: Option<PathBuf>,
-    cgroup: String,
+    pub cgroup: String,
 }
 
 impl Sandbox {
@@ -72,13 +72,17 @@ impl Sandbox {
         });
         // The sandbox's own files, in place of those that buildah would write.
         for (name, without) in [("hosts", "--no-hosts"), ("resolv.conf", "--dns=none")] {
-            let file = self.engine.inner.data_dir(&self.id).join(name);
-            if file.exists() {
+            if let Some(file) = self.file(name) {
                 options.push(without.to_owned());
                 options.push(format!("--volume={}:/etc/{name}:ro", file.display()));
             }
         }
         options
+    }
+
+    /// The sandbox's `hosts` or `resolv.conf`.
+    pub fn file(&self, name: &str) -> Option<PathBuf> {
+        Some(self.engine.inner.data_dir(&self.id).join(name)).filter(|file| file.exists())
     }
 
     pub async fn remove(self) {

@@ -14,7 +14,7 @@ use crate::engine::{Engine, Inner};
 use crate::error::{Doing, blocking};
 use crate::files::diff;
 use crate::image::changes;
-use crate::image::file::{History, ImageFile, architecture};
+use crate::image::file::{History, ImageFile};
 use crate::image::reference::Reference;
 use crate::state::container::Container;
 
@@ -81,7 +81,7 @@ impl Engine {
         let own = container.with(|record| record.config.clone());
         let mut config = config.unwrap_or_else(|| own.clone());
         for change in &options.changes {
-            changes::apply(&mut config, change)?;
+            changes::apply(&mut config, own.env.as_deref().unwrap_or_default(), change)?;
         }
         merge(&mut config, &own);
         // Until the image is stored, nothing shows that it needs its layers.
@@ -181,7 +181,7 @@ impl Inner {
             Ok(image) => image.parsed()?,
             // The image was removed by force. Its layers are still here.
             Err(_) => ImageFile {
-                architecture: architecture().to_owned(),
+                architecture: registry::Platform::host().architecture,
                 os: "linux".to_owned(),
                 history: vec![History::default(); layers.len()],
                 ..ImageFile::default()

@@ -38,7 +38,7 @@ impl Engine {
         .await?;
         let event = [("path", name.clone())];
         self.inner.event(&container, "archive-path", &event);
-        Ok((header, send(view, from, name)))
+        Ok((header, send(view, from, archived_name(&name))))
     }
 
     /// Returns the root file system as a tar, without volumes and other mounts.
@@ -52,7 +52,7 @@ impl Engine {
         })
         .await?;
         self.inner.event(&container, "export", &[]);
-        Ok(send(view, from, "/".to_owned()))
+        Ok(send(view, from, String::new()))
     }
 
     /// Unpacks a tar into a folder of the container. With `as_user`, the container's user owns the files, otherwise the owners
@@ -101,14 +101,13 @@ impl Engine {
     }
 }
 
-/// Sends a tree as a tar, in the background. `view` must live until the last byte is read.
-fn send(view: View, from: Source, path: String) -> Chunks {
+/// Sends a tree as a tar whose first entry is `name`, in the background. `view` must live until the last byte is read.
+fn send(view: View, from: Source, name: String) -> Chunks {
     let (send, receive) = mpsc::channel(8);
     tokio::task::spawn_blocking(move || {
         let mut out = ChunkWriter::new(send);
-        let base = Path::new(archived_name(&path));
-        let result = pack::write(&from.0, base, &mut out);
-        let result = result.doing(format!("archive {path}"));
+        let result = pack::write(&from.0, Path::new(&name), &mut out);
+        let result = result.doing("archive the container's files");
         out.finish(result);
         drop(view);
     });
@@ -128,10 +127,18 @@ fn not_found(error: std::io::Error, path: &str, container: &str) -> Error {
 }
 
 /// The name of a tar's first entry: the last part of the requested path, even if that is a link.
-fn archived_name(path: &str) -> &str {
+fn archived_name(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            name => parts.push(name),
+        }
+    }
     match path.trim_end_matches('/').rsplit('/').next() {
-        None | Some("") => "/",
-        Some(name) => name,
+        Some(".") => ".".to_owned(),
+        _ => parts.pop().unwrap_or("/").to_owned(),
     }
 }
 
@@ -331,13 +338,9 @@ impl Source {
             }
             _ => String::new(),
         };
-        let name = Path::new(path).file_name().map_or_else(
-            || "/".to_owned(),
-            |name| name.to_string_lossy().into_owned(),
-        );
         let mtime = jiff::Timestamp::from_second(self.0.stat.st_mtime).unwrap_or_default();
         let stat = json!({
-            "name": name,
+            "name": archived_name(path),
             "size": self.0.size(),
             "mode": go_mode(self.0.stat.st_mode),
             "mtime": mtime.to_string(),

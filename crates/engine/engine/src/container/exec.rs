@@ -224,7 +224,8 @@ impl Engine {
         }
         Ok(json!({
             "ID": exec.id,
-            "Running": state.running,
+            // Clients ask as soon as their request to start is answered, which is before the process runs.
+            "Running": state.claimed && state.exit_code.is_none(),
             "ExitCode": state.exit_code,
             "ProcessConfig": process,
             "OpenStdin": options.attach_stdin,

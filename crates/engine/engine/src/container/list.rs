@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine_types::container::{HostConfigSummary, NetworkSettingsSummary, Summary};
+use engine_types::container::{HealthSummary, HostConfigSummary, NetworkSettingsSummary, Summary};
 use engine_types::{Error, Filters, Result, Time};
 
 use crate::container::ports;
@@ -180,6 +180,7 @@ impl Inner {
                 }
             })
             .collect();
+        let health = record.state.health.as_ref();
         Summary {
             id: container.id.clone(),
             names: Some(vec![format!("/{}", record.name)]),
@@ -187,6 +188,10 @@ impl Inner {
             image_id: record.image_id.clone(),
             command: command.join(" "),
             created: seconds(&record.created),
+            health: Some(HealthSummary {
+                status: health.map_or("none", |health| &health.status).to_owned(),
+                failing_streak: health.map_or(0, |health| health.failing_streak),
+            }),
             ports: Some(ports::rows(self.networks.ports(&container.id), record)),
             labels: Some(record.config.labels.clone().unwrap_or_default()),
             state: record.state.status().to_owned(),

@@ -96,6 +96,7 @@ fn sample(inner: &Inner, container: &Arc<Container>) -> Value {
     });
     let mut sample = nothing();
     sample["id"] = json!(container.id);
+    sample["os_type"] = json!("linux");
     sample["name"] = json!(name);
     let Some(process) = container.process() else {
         return sample;

@@ -7,6 +7,7 @@ use engine_types::{Error, Result};
 
 use crate::config::Defaults;
 use crate::model::record::{NetworkMode, Record};
+use crate::runtime::cgroup;
 
 /// Fills in defaults. `network` is the daemon's default network.
 pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -> Result<()> {
@@ -24,7 +25,8 @@ pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -
     if host.log_config.r#type.is_empty() {
         host.log_config.r#type.clone_from(&own.log.r#type);
     }
-    if host.cgroupns_mode.is_empty() {
+    // With cgroup version 1, a privileged container is in the host's namespace unless it asks.
+    if host.cgroupns_mode.is_empty() && (!host.privileged || cgroup::is_v2()) {
         host.cgroupns_mode.clone_from(&own.cgroupns_mode);
     }
     if host.restart_policy.name.is_empty() {

@@ -1,14 +1,35 @@
-//! `docker import --change`: applies Dockerfile instructions to an image's configuration.
+//! `docker import --change` and `docker commit --change`: applies Dockerfile instructions to an image's configuration.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use engine_types::container::{Config, HealthConfig};
 use engine_types::{Empty, Error, Result};
 
+use super::variables::{self, EXPANSION_LIMIT, Variables};
 use crate::duration;
+use crate::files::root::clean;
 
-pub(crate) fn apply(config: &mut Config, change: &str) -> Result<()> {
-    let change = change.trim();
+/// Applies the instructions in `changes`, one on each line. Variables come from `config`, or else from `inherited`.
+pub(crate) fn apply(config: &mut Config, inherited: &[String], changes: &str) -> Result<()> {
+    let mut room = EXPANSION_LIMIT;
+    let changes = changes.replace("\\\n", "");
+    let lines = changes.lines().map(str::trim);
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let env = inherited.iter().chain(config.env.iter().flatten());
+        let pairs = env.filter_map(|variable| variable.split_once('='));
+        let mut words = Words {
+            variables: pairs
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+            room: &mut room,
+        };
+        apply_line(config, line, &mut words)?;
+    }
+    Ok(())
+}
+
+fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Result<()> {
     let (instruction, rest) = change
         .split_once(char::is_whitespace)
         .unwrap_or((change, ""));
@@ -23,17 +44,23 @@ pub(crate) fn apply(config: &mut Config, change: &str) -> Result<()> {
         "ENTRYPOINT" => config.entrypoint = Some(command(rest)),
         "ENV" => {
             let env = config.env.get_or_insert_default();
-            for (key, value) in pairs(rest)? {
-                env.retain(|have| have.split('=').next() != Some(&key));
-                env.push(format!("{key}={value}"));
+            for (key, value) in words.pairs(rest)? {
+                let variable = format!("{key}={value}");
+                match env
+                    .iter_mut()
+                    .find(|have| have.split('=').next() == Some(&key))
+                {
+                    Some(have) => *have = variable,
+                    None => env.push(variable),
+                }
             }
         }
         "LABEL" => {
-            let labels: BTreeMap<String, String> = pairs(rest)?.into_iter().collect();
+            let labels: BTreeMap<String, String> = words.pairs(rest)?.into_iter().collect();
             config.labels.get_or_insert_default().extend(labels);
         }
         "EXPOSE" => {
-            for port in rest.split_whitespace() {
+            for port in words.whole(rest)?.to_lowercase().split_whitespace() {
                 let port = if port.contains('/') {
                     port.to_owned()
                 } else {
@@ -46,16 +73,26 @@ pub(crate) fn apply(config: &mut Config, change: &str) -> Result<()> {
             }
         }
         "VOLUME" => {
-            for path in command_list(rest).unwrap_or_else(|| words(rest)) {
+            let paths = match command_list(rest) {
+                Some(list) => list.iter().map(|path| words.whole(path)).collect(),
+                None => words.split(rest, true),
+            };
+            for path in paths? {
                 config
                     .volumes
                     .get_or_insert_default()
                     .insert(path, Empty {});
             }
         }
-        "USER" => config.user = rest.to_owned(),
-        "WORKDIR" => config.working_dir = rest.to_owned(),
-        "STOPSIGNAL" => config.stop_signal = rest.to_owned(),
+        "USER" => config.user = words.whole(rest)?,
+        "WORKDIR" => {
+            let path = Path::new("/")
+                .join(&config.working_dir)
+                .join(words.whole(rest)?);
+            let path = clean(&path).unwrap_or_default();
+            config.working_dir = format!("/{}", path.display());
+        }
+        "STOPSIGNAL" => config.stop_signal = words.whole(rest)?,
         "ONBUILD" => config
             .on_build
             .get_or_insert_default()
@@ -82,60 +119,66 @@ fn command_list(text: &str) -> Option<Vec<String>> {
         .flatten()
 }
 
-fn words(text: &str) -> Vec<String> {
-    text.split_whitespace().map(str::to_owned).collect()
+/// Reads words as a shell does: with quotes, backslashes and variables.
+struct Words<'a> {
+    variables: Variables,
+    room: &'a mut usize,
 }
 
-/// Parses `key=value key="a value"`, or the old form `key value`.
-fn pairs(text: &str) -> Result<Vec<(String, String)>> {
-    let first = text.split_whitespace().next().unwrap_or_default();
-    if !first.contains('=') {
-        let (key, value) = text
-            .split_once(char::is_whitespace)
-            .ok_or_else(|| Error::invalid(format!("{text} must have two arguments")))?;
-        return Ok(vec![(key.to_owned(), value.trim().to_owned())]);
-    }
-    split_quoted(text)
-        .into_iter()
-        .map(|word| {
-            word.split_once('=')
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .ok_or_else(|| {
-                    Error::invalid(format!(
-                        "can't find = in {word:?}, must be of the form name=value"
-                    ))
-                })
-        })
-        .collect()
-}
-
-fn split_quoted(text: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    let mut word = String::new();
-    let mut quote = None;
-    let mut started = false;
-    let mut chars = text.chars();
-    while let Some(c) = chars.next() {
-        match (c, quote) {
-            ('\\', None | Some('"')) => word.extend(chars.next()),
-            (c, Some(q)) if c == q => quote = None,
-            ('"' | '\'', None) => {
-                quote = Some(c);
-                started = true;
-            }
-            (c, None) if c.is_whitespace() => {
-                if started || !word.is_empty() {
-                    words.push(std::mem::take(&mut word));
-                    started = false;
-                }
-            }
-            (c, _) => word.push(c),
+impl Words<'_> {
+    /// Parses `key=value key="a value"`, or the old form `key value`.
+    fn pairs(&mut self, text: &str) -> Result<Vec<(String, String)>> {
+        let first = text.split_whitespace().next().unwrap_or_default();
+        if !first.contains('=') {
+            let (key, value) = text
+                .split_once(char::is_whitespace)
+                .ok_or_else(|| Error::invalid(format!("{text} must have two arguments")))?;
+            return Ok(vec![(self.whole(key)?, self.whole(value.trim())?)]);
         }
+        let pair = |word: String| match word.split_once('=') {
+            Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
+            None => Err(Error::invalid(format!(
+                "can't find = in {word:?}, must be of the form name=value"
+            ))),
+        };
+        self.split(text, true)?.into_iter().map(pair).collect()
     }
-    if started || !word.is_empty() {
-        words.push(word);
+
+    fn whole(&mut self, text: &str) -> Result<String> {
+        Ok(self.split(text, false)?.concat())
     }
-    words
+
+    fn split(&mut self, text: &str, at_spaces: bool) -> Result<Vec<String>> {
+        let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+        let mut chars = text.chars();
+        while let Some(c) = chars.next() {
+            if at_spaces && quote.is_none() && c.is_whitespace() {
+                words.extend(word.take());
+                continue;
+            }
+            let word = word.get_or_insert_default();
+            match (c, quote) {
+                ('\\', None) => word.extend(chars.next()),
+                ('\\', Some('"')) if chars.as_str().starts_with(['"', '$', '\\']) => {
+                    word.extend(chars.next())
+                }
+                ('$', None | Some('"')) => {
+                    let (value, rest) =
+                        variables::value(chars.as_str(), &self.variables, self.room)?;
+                    word.push_str(&value);
+                    chars = rest.chars();
+                }
+                (c, Some(open)) if c == open => quote = None,
+                ('"' | '\'', None) => quote = Some(c),
+                (c, _) => word.push(c),
+            }
+        }
+        if quote.is_some() {
+            return Err(Error::invalid(format!("{text}: a quote is not closed")));
+        }
+        words.extend(word);
+        Ok(words)
+    }
 }
 
 /// Parses `[--interval=30s …] CMD …` or `NONE`.
@@ -189,17 +232,42 @@ mod tests {
             "LABEL x=y",
             "HEALTHCHECK --interval=1m30s --retries=2 CMD true",
         ] {
-            apply(&mut config, change).unwrap();
+            apply(&mut config, &[], change).unwrap();
         }
         assert_eq!(config.cmd, Some(vec!["sleep".into(), "1".into()]));
         assert_eq!(config.entrypoint.unwrap()[2], "exec top -b");
-        assert_eq!(config.env.unwrap(), ["B=two words", "A=3"]);
+        assert_eq!(config.env.unwrap(), ["A=3", "B=two words"]);
         assert_eq!(
             config.exposed_ports.unwrap().names().collect::<Vec<_>>(),
             ["80/tcp", "53/udp"]
         );
         let health = config.healthcheck.unwrap();
         assert_eq!((health.interval, health.retries), (90_000_000_000, 2));
-        assert!(apply(&mut Config::default(), "RUN x").is_err());
+        assert!(apply(&mut Config::default(), &[], "RUN x").is_err());
+    }
+
+    #[test]
+    fn variables_are_replaced_where_a_dockerfile_has_them() {
+        let mut config = Config::default();
+        let changes = r#"
+            ENV PATH=/x:$PATH A='$PATH' B="\$PATH ${NONE:-a b}" \
+                PORT=80
+            USER ${PORT}0
+            WORKDIR /app
+            WORKDIR ../srv/$PORT
+            EXPOSE $PORT
+            CMD echo $PORT"#;
+        apply(&mut config, &["PATH=/bin".to_owned()], changes).unwrap();
+        let env = ["PATH=/x:/bin", "A=$PATH", "B=$PATH a b", "PORT=80"];
+        assert_eq!(config.env.unwrap(), env);
+        assert_eq!((&*config.user, &*config.working_dir), ("800", "/srv/80"));
+        assert_eq!(
+            config.exposed_ports.unwrap().names().collect::<Vec<_>>(),
+            ["80/tcp"]
+        );
+        assert_eq!(config.cmd.unwrap()[2], "echo $PORT");
+        let doubling = format!("ENV A=x\n{}", "ENV A=$A$A\n".repeat(26));
+        let error = apply(&mut Config::default(), &[], &doubling).unwrap_err();
+        assert!(error.message.contains("grow too large"), "{error}");
     }
 }

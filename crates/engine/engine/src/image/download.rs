@@ -185,21 +185,13 @@ impl Downloads {
         loop {
             match fetch_once(from, blob, &mut partial, &written, report).await {
                 Ok(()) => break,
-                Err(registry::Error::Temporary(error)) if attempt < self.attempts => {
-                    tracing::info!(blob = blob.digest, error, "download failed, trying again");
-                    let delay = 1 << (attempt - 1).min(5);
-                    for left in (1..=delay).rev() {
-                        let s = if left == 1 { "" } else { "s" };
-                        report
-                            .status(&format!("Retrying in {left} second{s}"))
-                            .await;
-                        tokio::time::sleep(Duration::from_secs(1)).await;
-                    }
+                Err(error) if error.is_temporary() && attempt < self.attempts => {
+                    report.wait_to_retry(attempt, &error).await;
                     attempt += 1;
                 }
                 Err(error) => {
                     return Err(Failure {
-                        keep: matches!(error, registry::Error::Temporary(_)),
+                        keep: error.is_temporary(),
                         error: error.into(),
                     });
                 }

@@ -1,6 +1,7 @@
 //! An image and its configuration file, whose digest is the image's id (OCI image configuration).
 
 use engine_types::{Result, Time, container};
+use registry::Platform;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Doing;
@@ -61,9 +62,33 @@ pub(crate) struct ImageFile {
     pub parent: String,
     #[serde(deserialize_with = "engine_types::null_default")]
     pub rootfs: RootFs,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "engine_types::null_default")]
+    pub variant: String,
 }
 
 impl ImageFile {
+    /// The platform that the image is made for. As in Docker, what it does not name is this host's.
+    pub fn platform(&self) -> Platform {
+        let host = Platform::host();
+        let or = |own: &str, host: String| if own.is_empty() { host } else { own.to_owned() };
+        let platform = Platform {
+            architecture: or(&self.architecture, host.architecture),
+            os: or(&self.os, host.os),
+            variant: self.variant.clone(),
+        };
+        platform.normal()
+    }
+
+    /// Whether the image runs on `wanted`. Many images do not name their variant.
+    pub fn fits(&self, wanted: &Platform) -> bool {
+        let mut own = self.platform();
+        if self.variant.is_empty() && own.architecture == wanted.architecture {
+            own.variant.clone_from(&wanted.variant);
+        }
+        wanted.rank(&own).is_some()
+    }
+
     /// Parses the configuration of an image from a registry or an archive, and checks its limits.
     pub fn parse_new(text: &str) -> Result<Self, String> {
         let check = |count: usize, limit: usize, what: &str| {
@@ -122,17 +147,6 @@ pub(crate) struct RootFs {
     /// `null` in an image without layers.
     #[serde(deserialize_with = "engine_types::null_default")]
     pub diff_ids: Vec<String>,
-}
-
-/// This host's architecture by the name that images use, which is Go's: `amd64` for `x86_64`.
-pub(crate) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        "powerpc64" => "ppc64le",
-        other => other,
-    }
 }
 
 #[cfg(test)]

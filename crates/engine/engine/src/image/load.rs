@@ -5,10 +5,11 @@ use std::io::Read;
 use std::path::Path;
 
 use engine_types::{Error, Result, Time, container};
+use registry::Platform;
 use serde::Deserialize;
 
 use super::changes;
-use super::file::{History, ImageFile, RootFs, architecture};
+use super::file::{History, ImageFile, RootFs};
 use super::layers::Layers;
 use super::reference::{Reference, is_id};
 use crate::archive::{compression, unpack};
@@ -19,6 +20,7 @@ use crate::files::root::Root;
 pub(crate) const JSON_LIMIT: u64 = 16 << 20;
 /// Limit for all of them in one archive, which can name the same large file again and again.
 const TOTAL_JSON_LIMIT: usize = 128 << 20;
+const NESTED_INDEXES: usize = 16;
 
 /// An image from an archive. Its layers are already stored.
 pub(crate) struct Found {
@@ -32,15 +34,17 @@ pub(crate) fn import(
     stream: impl Read,
     message: &str,
     changes: &[String],
+    platform: Platform,
 ) -> Result<String> {
     let mut config = container::Config::default();
     for change in changes {
-        changes::apply(&mut config, change)?;
+        changes::apply(&mut config, &[], change)?;
     }
     let diff_id = layers.add(stream, None)?;
     let now = Time::now();
     let file = ImageFile {
-        architecture: architecture().to_owned(),
+        architecture: platform.architecture,
+        variant: platform.variant,
         comment: message.to_owned(),
         config: Some(config),
         created: Some(now.clone()),
@@ -49,7 +53,7 @@ pub(crate) fn import(
             comment: message.to_owned(),
             ..History::default()
         }],
-        os: "linux".to_owned(),
+        os: platform.os,
         rootfs: RootFs {
             r#type: "layers".to_owned(),
             diff_ids: vec![diff_id],
@@ -60,7 +64,13 @@ pub(crate) fn import(
 }
 
 /// Reads a docker-archive (`manifest.json`) or an OCI layout (`index.json`). `spool` is an empty folder to unpack it in.
-pub(crate) fn load(layers: &Layers, stream: impl Read, spool: &Path) -> Result<Vec<Found>> {
+/// With `platforms`, images for others are left out.
+pub(crate) fn load(
+    layers: &Layers,
+    stream: impl Read,
+    spool: &Path,
+    platforms: &[Platform],
+) -> Result<Vec<Found>> {
     let root = Root::open(spool).doing("open the spool directory")?;
     unpack::unpack(
         compression::reader(stream)?,
@@ -74,8 +84,11 @@ pub(crate) fn load(layers: &Layers, stream: impl Read, spool: &Path) -> Result<V
         },
     )
     .map_err(|error| unpack::failed("error processing tar file", &error))?;
-    let archive = Archive::new(layers, root);
-    if archive.has("manifest.json") {
+    let archive = Archive {
+        platforms,
+        ..Archive::new(layers, root)
+    };
+    let found = if archive.has("manifest.json") {
         archive.docker_archive()
     } else if archive.has("index.json") {
         archive.oci_layout()
@@ -83,7 +96,13 @@ pub(crate) fn load(layers: &Layers, stream: impl Read, spool: &Path) -> Result<V
         Err(Error::invalid(
             "the archive holds no image: it has neither manifest.json nor index.json",
         ))
+    }?;
+    if let ([], [platform, ..]) = (found.as_slice(), platforms) {
+        return Err(Error::not_found(format!(
+            "the archive has no image for {platform}"
+        )));
     }
+    Ok(found)
 }
 
 /// Reads a folder with one image, as buildah writes it (`dir:`): `manifest.json`, and each blob in a file named by its digest.
@@ -93,12 +112,14 @@ pub(crate) fn directory(layers: &Layers, dir: &Path) -> Result<Found> {
     let manifest: Manifest = archive.json("manifest.json")?;
     let file = |blob: &Descriptor| blob.digest.replace("sha256:", "");
     let layers: Vec<String> = manifest.layers.iter().map(file).collect();
-    archive.image(&file(&manifest.config), &layers, &[])
+    let found = archive.image(&file(&manifest.config), &layers, &[])?;
+    found.ok_or_else(|| Error::system("the build has made no image"))
 }
 
 struct Archive<'a> {
     layers: &'a Layers,
     root: Root,
+    platforms: &'a [Platform],
     /// Bytes of JSON that were read.
     json_read: Cell<usize>,
 }
@@ -114,18 +135,9 @@ struct ManifestItem {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Descriptor {
-    #[serde(default)]
-    media_type: String,
     digest: String,
     #[serde(default)]
     annotations: std::collections::BTreeMap<String, String>,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    architecture: String,
-    os: String,
 }
 
 #[derive(Deserialize)]
@@ -144,6 +156,7 @@ impl<'a> Archive<'a> {
         Self {
             layers,
             root,
+            platforms: &[],
             json_read: Cell::new(0),
         }
     }
@@ -181,10 +194,10 @@ impl<'a> Archive<'a> {
         let items: Vec<ManifestItem> = self.json("manifest.json")?;
         items
             .into_iter()
-            .map(|item| {
+            .filter_map(|item| {
                 let layers = item.layers.unwrap_or_default();
                 let names = item.repo_tags.unwrap_or_default();
-                self.image(&item.config, &layers, &names)
+                self.image(&item.config, &layers, &names).transpose()
             })
             .collect()
     }
@@ -202,45 +215,70 @@ impl<'a> Archive<'a> {
                         .get("org.opencontainers.image.ref.name")
                 })
                 .filter(|name| Reference::parse(name).is_ok());
-            let manifest: Manifest = self.json(&blob(&self.for_this_platform(descriptor)?)?)?;
-            let layers = manifest
-                .layers
-                .iter()
-                .map(|layer| blob(&layer.digest))
-                .collect::<Result<Vec<_>>>()?;
+            let Some((config, layers)) = self.for_platform(&descriptor.digest)? else {
+                continue;
+            };
+            let layers = layers.iter().map(|layer| blob(&layer.digest));
+            let layers = layers.collect::<Result<Vec<_>>>()?;
             let names: Vec<String> = name.into_iter().cloned().collect();
-            found.push(self.image(&blob(&manifest.config.digest)?, &layers, &names)?);
+            found.extend(self.image(&blob(&config.digest)?, &layers, &names)?);
         }
         Ok(found)
     }
 
-    /// The digest of the manifest for this platform, if `descriptor` is an index. Otherwise its own digest.
-    fn for_this_platform(&self, descriptor: &Descriptor) -> Result<String> {
-        if !descriptor.media_type.contains("index") && !descriptor.media_type.contains("list") {
-            return Ok(descriptor.digest.clone());
+    /// Configuration and layers of a manifest or, if it is an index, of the image for the wanted platform. `None` for what is
+    /// no image, such as an attestation.
+    fn for_platform(
+        &self,
+        digest: &str,
+    ) -> Result<Option<(registry::Descriptor, Vec<registry::Descriptor>)>> {
+        let host = [Platform::host_at_best()];
+        let platforms = if self.platforms.is_empty() {
+            &host
+        } else {
+            self.platforms
+        };
+        let mut path = blob(digest)?;
+        for _ in 0..NESTED_INDEXES {
+            let all = match registry::Manifest::parse(self.text(&path)?.as_bytes()) {
+                Ok(registry::Manifest::Image { config, layers }) => {
+                    let is_layer =
+                        |layer: &registry::Descriptor| !layer.media_type.ends_with("json");
+                    return Ok(layers.iter().all(is_layer).then_some((config, layers)));
+                }
+                Ok(registry::Manifest::Index(all)) => all,
+                Err(error) => {
+                    return Err(Error::invalid(format!("invalid archive: {path}: {error}")));
+                }
+            };
+            // An archive often has only one platform of those that its index names.
+            let fitting = platforms
+                .iter()
+                .flat_map(|platform| platform.choose(all.clone()));
+            let mut paths = fitting.filter_map(|manifest| blob(&manifest.digest).ok());
+            let Some(next) = paths.find(|path| self.has(path)) else {
+                break;
+            };
+            path = next;
         }
-        let index: Index = self.json(&blob(&descriptor.digest)?)?;
-        index
-            .manifests
-            .iter()
-            .find(|manifest| {
-                manifest.platform.as_ref().is_some_and(|platform| {
-                    platform.os == "linux" && platform.architecture == architecture()
-                })
-            })
-            .map(|manifest| manifest.digest.clone())
-            .ok_or_else(|| {
-                Error::not_found(format!(
-                    "no matching manifest for linux/{} in the archive",
-                    architecture()
-                ))
-            })
+        let platform = self
+            .platforms
+            .first()
+            .cloned()
+            .unwrap_or_else(Platform::host);
+        Err(Error::not_found(format!(
+            "no matching manifest for {platform} in the archive"
+        )))
     }
 
-    fn image(&self, config: &str, layers: &[String], names: &[String]) -> Result<Found> {
+    /// Stores an image's layers. `None` if it is for a platform that is not wanted.
+    fn image(&self, config: &str, layers: &[String], names: &[String]) -> Result<Option<Found>> {
         let file = self.text(config)?;
         let parsed = ImageFile::parse_new(&file)
             .map_err(|error| Error::invalid(format!("invalid archive: {config}: {error}")))?;
+        if !self.platforms.is_empty() && !self.platforms.iter().any(|wanted| parsed.fits(wanted)) {
+            return Ok(None);
+        }
         let diff_ids = &parsed.rootfs.diff_ids;
         if diff_ids.len() != layers.len() {
             return Err(Error::invalid(format!(
@@ -262,13 +300,13 @@ impl<'a> Archive<'a> {
                 .map_err(|error| Error::invalid(format!("invalid archive: {layer}: {error}")))?;
             self.layers.add(stream, Some(diff_id))?;
         }
-        Ok(Found {
+        Ok(Some(Found {
             file,
             names: names
                 .iter()
                 .map(|name| Reference::parse(name))
                 .collect::<Result<_>>()?,
-        })
+        }))
     }
 }
 

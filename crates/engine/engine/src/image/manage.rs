@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engine_types::{Error, Filters, Result, Time, container, image};
+use registry::Platform;
 use serde_json::{Value, json};
 
 use super::file::{Image, ImageFile};
@@ -11,7 +12,7 @@ use super::reference::{Reference, repository};
 use super::remove::{User, deleted};
 use crate::engine::Engine;
 use crate::error::blocking;
-use crate::filter::{labels_allowed, until};
+use crate::filter::{instant, labels_allowed, until};
 
 impl Engine {
     pub async fn images(&self, _all: bool, filters: &Filters) -> Result<Vec<image::Summary>> {
@@ -25,9 +26,16 @@ impl Engine {
             "since",
             "until",
         ])?;
-        let before = self.created_of(filters.get("before"))?;
-        let since = self.created_of(filters.get("since"))?;
-        let until = until(filters)?;
+        let mut limits = self.created_of(filters.get("before"))?;
+        for text in filters.get("until") {
+            limits.push(instant(text)?);
+        }
+        let before = limits.into_iter().min();
+        let since = self.created_of(filters.get("since"))?.into_iter().max();
+        let mut users = BTreeMap::<String, i64>::new();
+        for user in self.image_users() {
+            *users.entry(user.image).or_default() += 1;
+        }
         let dangling = flag(filters, "dangling")?;
         let images = &self.inner.images;
         let mut rows = Vec::new();
@@ -38,7 +46,6 @@ impl Engine {
             let mut names = images.references(&image.id);
             let keep = before.is_none_or(|limit| created < limit)
                 && since.is_none_or(|limit| created > limit)
-                && until.is_none_or(|limit| created < limit)
                 && dangling.is_none_or(|want| names.is_empty() == want)
                 && filters.labels_match("label", &labels)
                 && labels_allowed(filters, &labels);
@@ -49,9 +56,9 @@ impl Engine {
                 }
             }
             if keep {
-                rows.push(image::Summary {
-                    containers: -1,
-                    created,
+                let row = image::Summary {
+                    containers: users.get(&image.id).copied().unwrap_or(0),
+                    created: created.as_second(),
                     id: image.id.clone(),
                     labels: Some(labels).filter(|labels| !labels.is_empty()),
                     parent_id: images.parent(&file),
@@ -59,11 +66,27 @@ impl Engine {
                     repo_tags: Some(names),
                     shared_size: -1,
                     size: images.size(&file),
-                });
+                };
+                rows.push((created, row));
             }
         }
-        rows.sort_by_key(|row| std::cmp::Reverse(row.created));
-        Ok(rows)
+        rows.sort_by_key(|(created, _)| std::cmp::Reverse(*created));
+        Ok(rows.into_iter().map(|(_, row)| row).collect())
+    }
+
+    /// Fails if the image is not for `platform`, which may be empty. As for a missing image, clients pull it then.
+    pub fn image_check_platform(&self, name: &str, platform: &str) -> Result<()> {
+        let Some(wanted) = Platform::parse(platform)? else {
+            return Ok(());
+        };
+        let file = self.inner.images.find(name)?.parsed()?;
+        if file.fits(&wanted) {
+            return Ok(());
+        }
+        Err(Error::not_found(format!(
+            "image with reference {name} was found but its platform ({}) does not match the specified platform ({wanted})",
+            file.platform()
+        )))
     }
 
     pub async fn image_inspect(&self, name: &str) -> Result<image::Inspect> {
@@ -82,6 +105,7 @@ impl Engine {
             author: file.author,
             config: file.config,
             architecture: file.architecture,
+            variant: file.variant,
             os: file.os,
             size,
             graph_driver: container::DriverData {
@@ -118,7 +142,7 @@ impl Engine {
                     .map_or(0, |meta| meta.content_size);
                 json!({
                     "Id": "<missing>",
-                    "Created": seconds(step.created.as_ref()),
+                    "Created": time(step.created.as_ref()).as_second(),
                     "CreatedBy": step.created_by,
                     "Tags": Value::Null,
                     "Size": size,
@@ -134,13 +158,9 @@ impl Engine {
         Ok(Value::Array(rows))
     }
 
-    pub async fn image_tag(&self, name: &str, repository: &str, tag: &str) -> Result<()> {
+    pub async fn image_tag(&self, name: &str, new: &str) -> Result<()> {
         let image = self.inner.images.find(name)?;
-        let text = match tag {
-            "" => repository.to_owned(),
-            tag => format!("{repository}:{tag}"),
-        };
-        let reference = Reference::parse(&text)?;
+        let reference = Reference::parse(new)?;
         let name = self.inner.images.tag(&image.id, &reference).await?;
         self.image_event("tag", &image.id, Some(name));
         Ok(())
@@ -168,31 +188,44 @@ impl Engine {
         let all = flag(filters, "dangling")? == Some(false);
         let until = until(filters)?;
         let images = &self.inner.images;
-        let users = self.image_users();
-        let (mut items, mut freed) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut sizes = BTreeMap::new();
         for image in images.all() {
             let file = image.parsed()?;
             let labels = labels(&file);
-            let used = users.iter().any(|user| user.image == image.id);
-            let named = !images.references(&image.id).is_empty();
-            let wanted = !used
-                && (all || !named)
-                && until.is_none_or(|limit| created(&file) < limit)
+            let tags = images.references(&image.id);
+            let wanted = (all || tags.is_empty())
+                && until.is_none_or(|limit| created(&file).as_second() < limit)
                 && filters.labels_match("label", &labels)
                 && labels_allowed(filters, &labels);
             if !wanted {
                 continue;
             }
-            let size = images.size(&file);
-            // This fails if a container has just started to use it. Then it stays.
-            if let Ok(removed) = images.remove(&image.id, all, &self.image_users()).await {
-                self.announce_removal(&image, &removed);
-                items.extend(removed);
-                freed += u64::try_from(size).unwrap_or(0);
+            for layer in file.rootfs.diff_ids {
+                let size = images
+                    .layers
+                    .meta(&layer)
+                    .map_or(0, |meta| meta.content_size);
+                sizes.insert(layer, size);
+            }
+            // An image that a container uses refuses to lose its last name.
+            let users = self.image_users();
+            for name in tags.iter().chain([&image.id]) {
+                if let Ok(removed) = images.remove(name, false, &users).await {
+                    self.announce_removal(&image, &removed);
+                    items.extend(removed);
+                }
             }
         }
-        items.extend(self.sweep_layers().await?.iter().map(|id| deleted(id)));
+        let layers = self.sweep_layers().await?;
+        let freed = layers.iter().filter_map(|layer| sizes.get(layer).copied());
+        let freed = freed.fold(0, u64::saturating_add);
+        items.extend(layers.iter().map(|id| deleted(id)));
         self.inner.downloads.remove_old(Duration::ZERO);
+        let reclaimed = BTreeMap::from([("reclaimed".to_owned(), freed.to_string())]);
+        self.inner
+            .events
+            .publish("image", "prune", "", reclaimed, "local");
         Ok((items, freed))
     }
 
@@ -253,11 +286,9 @@ impl Engine {
             .publish("image", action, id, attributes, "local");
     }
 
-    fn created_of(&self, names: &[String]) -> Result<Option<i64>> {
-        names
-            .first()
-            .map(|name| Ok(created(&self.inner.images.find(name)?.parsed()?)))
-            .transpose()
+    fn created_of(&self, names: &[String]) -> Result<Vec<jiff::Timestamp>> {
+        let of = |name: &String| Ok(created(&self.inner.images.find(name)?.parsed()?));
+        names.iter().map(of).collect()
     }
 }
 
@@ -266,13 +297,13 @@ fn labels(file: &ImageFile) -> BTreeMap<String, String> {
     config.and_then(|c| c.labels.clone()).unwrap_or_default()
 }
 
-fn created(file: &ImageFile) -> i64 {
-    seconds(file.created.as_ref())
+fn created(file: &ImageFile) -> jiff::Timestamp {
+    time(file.created.as_ref())
 }
 
-fn seconds(time: Option<&Time>) -> i64 {
-    time.and_then(|time| time.as_str().parse::<jiff::Timestamp>().ok())
-        .map_or(0, jiff::Timestamp::as_second)
+fn time(time: Option<&Time>) -> jiff::Timestamp {
+    time.and_then(|time| time.as_str().parse().ok())
+        .unwrap_or_default()
 }
 
 pub(super) fn flag(filters: &Filters, key: &str) -> Result<Option<bool>> {

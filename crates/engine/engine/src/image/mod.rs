@@ -16,6 +16,7 @@ mod report;
 pub(crate) mod save;
 pub(crate) mod store;
 pub(crate) mod transfer;
+pub(crate) mod variables;
 
 #[cfg(test)]
 mod tests;

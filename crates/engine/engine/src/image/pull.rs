@@ -4,17 +4,20 @@ use std::collections::BTreeSet;
 
 use engine_types::{Error, Result};
 use futures_util::future::try_join_all;
-use registry::{Credentials, Descriptor, Fetched, Manifest, Platform, Repository};
+use registry::{Credentials, Descriptor, Manifest, Platform, Repository};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::blobs::{self, Blob};
-use super::file::{ImageFile, architecture};
+use super::file::ImageFile;
 use super::load::JSON_LIMIT;
 use super::reference::{Reference, canonical};
 use super::report::Report;
 use super::transfer::{Progress, progress};
 use crate::engine::Engine;
+
+/// Limit for the manifests that are fetched below an index.
+const MANIFESTS: usize = 16;
 
 impl Engine {
     /// `docker pull`. Without tag and digest, all tags are pulled. `auth` is the header `X-Registry-Auth`, `platform` may be
@@ -26,12 +29,7 @@ impl Engine {
         auth: &str,
     ) -> Result<Progress> {
         let reference = Reference::parse(reference)?;
-        let host = Platform {
-            os: "linux".to_owned(),
-            architecture: architecture().to_owned(),
-            variant: String::new(),
-        };
-        let platform = Platform::parse(platform, &host)?;
+        let platform = Platform::parse(platform)?;
         let credentials = Credentials::from_header(auth)?;
         let engine = self.clone();
         Ok(progress(async move |send| {
@@ -68,7 +66,8 @@ impl Engine {
 
 struct Pull<'a> {
     engine: &'a Engine,
-    platform: Platform,
+    /// `None` for the best one for this host.
+    platform: Option<Platform>,
     credentials: Credentials,
     send: &'a mpsc::Sender<Result<Value>>,
 }
@@ -105,29 +104,78 @@ impl Pull<'_> {
         tags.map_err(|error| failure(error, reference))
     }
 
-    /// Pulls one tag or digest. Returns whether it was not there or has changed.
+    /// Pulls one tag or digest from the first source that has all of it. Returns whether it was not there or has changed.
     async fn one(&self, reference: &Reference) -> Result<bool> {
         let name = canonical(&reference.repository);
+        let registries = self.engine.inner.registries();
+        for source in registries.sources(&name).await {
+            let pulled = match source.open(&self.credentials).await {
+                Ok(repository) => self.pull_from(&repository, &name, reference).await,
+                Err(error) => Err(failure(error, reference)),
+            };
+            if let Some(pulled) = source.settle(pulled) {
+                return pulled;
+            }
+        }
+        Err(Error::system(format!("{name} has no registry")))
+    }
+
+    async fn pull_from(
+        &self,
+        repository: &Repository,
+        name: &str,
+        reference: &Reference,
+    ) -> Result<bool> {
         let wanted = reference.digest.as_ref().or(reference.tag.as_ref());
         let wanted = wanted.map_or("latest", String::as_str);
-        let registries = self.engine.inner.registries();
-        let found = registries.manifest(&name, wanted, &self.credentials).await;
-        let (repository, fetched) = found.map_err(|error| failure(error, reference))?;
         let path = name.split_once('/').map_or("", |(_, path)| path);
-        self.say(json!({"status": format!("Pulling from {path}"), "id": wanted}))
-            .await;
-
-        let digest = fetched.digest.clone();
-        let (config, layers) = self.for_platform(&repository, fetched, reference).await?;
+        let begin = json!({"status": format!("Pulling from {path}"), "id": wanted});
         let images = &self.engine.inner.images;
         // No layer may be removed before the image is stored that needs it.
         let _images = images.removals.read().await;
-        if images.find(&config.digest).is_err() {
-            self.download(&repository, &name, &config, layers).await?;
+        if let Some((digest, id)) = self.known(repository, reference, wanted).await {
+            self.say(begin).await;
+            return self.name(reference, &digest, &id).await;
         }
+        let fetched = repository.manifest(wanted).await;
+        let fetched = fetched.map_err(|error| failure(error, reference))?;
+        self.say(begin).await;
+        let (config, layers) = self
+            .for_platform(repository, fetched.manifest, reference)
+            .await?;
+        if images.find(&config.digest).is_err() {
+            self.download(repository, name, &config, layers).await?;
+        }
+        self.name(reference, &fetched.digest, &config.digest).await
+    }
+
+    /// The manifest's digest and the image's id, if this host has the image already. That costs one HEAD request.
+    async fn known(
+        &self,
+        repository: &Repository,
+        reference: &Reference,
+        wanted: &str,
+    ) -> Option<(String, String)> {
+        let images = &self.engine.inner.images;
+        // An index has the same digest for all its platforms.
+        if self.platform.is_some() || !images.has_digests_of(&reference.repository) {
+            return None;
+        }
+        let digest = repository.digest(wanted).await?;
+        let image = images
+            .find(&format!("{}@{digest}", reference.repository))
+            .ok()?;
+        let is_native =
+            image.parsed().ok()?.platform().architecture == Platform::host().architecture;
+        is_native.then(|| (digest, image.id.clone()))
+    }
+
+    /// Gives an image its digest and its tag. Returns whether one of them is new.
+    async fn name(&self, reference: &Reference, digest: &str, id: &str) -> Result<bool> {
+        let images = &self.engine.inner.images;
         let mut names = vec![Reference {
             tag: None,
-            digest: Some(digest.clone()),
+            digest: Some(digest.to_owned()),
             ..reference.clone()
         }];
         if reference.digest.is_none() {
@@ -136,8 +184,8 @@ impl Pull<'_> {
         let mut is_new = false;
         for name in &names {
             let known = images.find(&name.name());
-            if known.map_or(true, |image| image.id != config.digest) {
-                images.name(&config.digest, name).await?;
+            if known.map_or(true, |image| image.id != id) {
+                images.name(id, name).await?;
                 is_new = true;
             }
         }
@@ -150,26 +198,25 @@ impl Pull<'_> {
     async fn for_platform(
         &self,
         repository: &Repository,
-        fetched: Fetched,
+        mut manifest: Manifest,
         reference: &Reference,
     ) -> Result<(Descriptor, Vec<Descriptor>)> {
-        let manifest = match fetched.manifest {
-            Manifest::Index(manifests) => {
-                let chosen = self.platform.choose(&manifests).ok_or_else(|| {
-                    Error::not_found(format!(
-                        "no matching manifest for {} in the manifest list entries",
-                        self.platform
-                    ))
-                })?;
-                let fetched = repository.manifest(&chosen.digest).await;
-                fetched.map_err(|error| failure(error, reference))?.manifest
+        let platform = self.platform.clone().unwrap_or_else(Platform::host_at_best);
+        // The best one is the last.
+        let mut candidates = Vec::new();
+        for _ in 0..MANIFESTS {
+            match manifest {
+                Manifest::Image { config, layers } => return Ok((config, layers)),
+                Manifest::Index(all) => candidates.extend(platform.choose(all).into_iter().rev()),
             }
-            manifest => manifest,
-        };
-        match manifest {
-            Manifest::Image { config, layers } => Ok((config, layers)),
-            Manifest::Index(_) => Err(Error::invalid("an index of images contains another index")),
+            let Some(next) = candidates.pop() else { break };
+            let fetched = repository.manifest(&next.digest).await;
+            manifest = fetched.map_err(|error| failure(error, reference))?.manifest;
         }
+        Err(Error::not_found(format!(
+            "no matching manifest for {} in the manifest list entries",
+            self.platform.clone().unwrap_or_else(Platform::host)
+        )))
     }
 
     async fn download(
@@ -179,6 +226,12 @@ impl Pull<'_> {
         config: &Descriptor,
         layers: Vec<Descriptor>,
     ) -> Result<()> {
+        let kind = config.media_type.as_str();
+        if !matches!(kind, "" | "application/octet-stream") && !kind.contains(".image.") {
+            return Err(Error::invalid(format!(
+                "{name} is not an image: its configuration has the media type {kind:.100}"
+            )));
+        }
         let limit = usize::try_from(JSON_LIMIT).unwrap_or(usize::MAX);
         let file = repository.small_blob(config, limit).await?;
         let invalid = |error: &dyn std::fmt::Display| {
@@ -189,7 +242,7 @@ impl Pull<'_> {
         };
         let file = String::from_utf8(file).map_err(|error| invalid(&error))?;
         let parsed = ImageFile::parse_new(&file).map_err(|error| invalid(&error))?;
-        if parsed.os != "linux" {
+        if parsed.platform().os != "linux" {
             return Err(Error::invalid(format!(
                 "image operating system {:?} cannot be used on this platform",
                 parsed.os

@@ -22,6 +22,10 @@ use crate::error::{Doing, blocking};
 const CONFIG_TYPE: &str = "application/vnd.docker.container.image.v1+json";
 const LAYER_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
 const MANIFEST_TYPE: &str = "application/vnd.docker.distribution.manifest.v2+json";
+/// Attempts to upload a blob, the first one included.
+const ATTEMPTS: u32 = 5;
+/// Other repositories that a layer is tried to be mounted from.
+const MOUNTS: usize = 3;
 
 impl Engine {
     /// `docker push`. Without a tag, all tags of the repository are pushed. `auth` is the header `X-Registry-Auth`.
@@ -132,11 +136,15 @@ async fn push_image(
         try_join_all(uploads).await?.into_iter().collect();
     let config = image.file.as_bytes().to_vec();
     let config_size = config.len() as u64;
-    if target.blob_size(&image.id).await?.is_none()
-        && let Some(upload) = target.upload(None).await?
-    {
-        upload.finish(&image.id, config).await?;
-    }
+    let upload = || async {
+        if target.blob_size(&image.id).await?.is_none()
+            && let Some(upload) = target.upload(None).await?
+        {
+            upload.finish(&image.id, config.clone()).await?;
+        }
+        Ok(())
+    };
+    with_retries(&Report::new(send, &image.id), upload).await?;
     let manifest = json!({
         "schemaVersion": 2,
         "mediaType": MANIFEST_TYPE,
@@ -152,6 +160,19 @@ async fn push_image(
         id: image.id.clone(),
         manifest: serde_json::to_vec_pretty(&manifest).doing("write the manifest")?,
     })
+}
+
+async fn with_retries<T, F>(report: &Report, upload: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = registry::Result<T>>,
+{
+    for failed in 1..ATTEMPTS {
+        match upload().await {
+            Err(error) if error.is_temporary() => report.wait_to_retry(failed, &error).await,
+            done => return Ok(done?),
+        }
+    }
+    Ok(upload().await?)
 }
 
 struct Layer<'a> {
@@ -176,7 +197,7 @@ impl Layer<'_> {
         let known = blobs::known(layers, self.diff_id);
         let blob = match self.find(known.iter()).await? {
             Some(blob) => blob,
-            None => self.upload().await?,
+            None => with_retries(&self.report, || self.upload()).await?,
         };
         let descriptor = Descriptor {
             media_type: LAYER_TYPE.to_owned(),
@@ -205,7 +226,11 @@ impl Layer<'_> {
             name.split_once('/')
                 .map(|(registry, _)| registry.to_owned())
         };
-        for blob in known.filter(|blob| registry(&blob.repository) == registry(self.name)) {
+        let beside = known.filter(|blob| registry(&blob.repository) == registry(self.name));
+        for blob in beside
+            .filter(|blob| blob.repository != self.name)
+            .take(MOUNTS)
+        {
             let path = blob.repository.split_once('/').map_or("", |(_, path)| path);
             // A registry that refuses to mount gets the blob by upload.
             if let Ok(None) = self.target.upload(Some((&blob.digest, path))).await {
@@ -216,16 +241,22 @@ impl Layer<'_> {
         Ok(None)
     }
 
-    async fn upload(&self) -> Result<Blob> {
+    async fn upload(&self) -> registry::Result<Blob> {
+        let own = |error: Error| registry::Error::Fatal(error.message);
         let Some(mut upload) = self.target.upload(None).await? else {
-            return Err(Error::system("the registry refused to start an upload"));
+            return Err(registry::Error::Fatal(
+                "the registry refused to start an upload".into(),
+            ));
         };
         let (send, receive) = mpsc::channel(8);
         let (layers, diff_id) = (
             self.engine.inner.images.layers.clone(),
             self.diff_id.to_owned(),
         );
-        let (report, total) = (self.report.clone(), layers.meta(&diff_id)?.tar_size);
+        let (report, total) = (
+            self.report.clone(),
+            layers.meta(&diff_id).map_err(own)?.tar_size,
+        );
         let compress = blocking(move || {
             let out = Hashed {
                 inner: ChunkWriter::new(send),
@@ -249,7 +280,7 @@ impl Layer<'_> {
         // If the registry gives up, its error says why; the compressor's only that nobody reads.
         let (sent, compressed) = tokio::join!(upload.send(receive), compress);
         sent?;
-        let (digest, size) = compressed?;
+        let (digest, size) = compressed.map_err(own)?;
         upload.finish(&digest, Vec::new()).await?;
         self.report.status("Pushed").await;
         Ok(Blob {

@@ -125,18 +125,24 @@ fn is_tag(tag: &str) -> bool {
 }
 
 fn is_domain(domain: &str) -> bool {
-    let (host, port) = match domain.split_once(':') {
-        Some((host, port)) => (host, Some(port)),
-        None => (domain, None),
+    let (host, port) = match domain.rsplit_once(':') {
+        Some((host, port)) if !domain.ends_with(']') => (host, Some(port)),
+        _ => (domain, None),
     };
-    host.split('.').all(|label| {
+    let address = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'));
+    let is_ipv6 = address.is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
+    let is_label = |label: &str| {
         !label.is_empty()
             && !label.starts_with('-')
             && !label.ends_with('-')
             && label
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b == b'-')
-    }) && port.is_none_or(|port| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()))
+    };
+    (is_ipv6 || host.split('.').all(is_label))
+        && port.is_none_or(|port| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()))
 }
 
 /// Lower-case letters and digits, separated by `.`, `_`, `__` or dashes.
@@ -174,6 +180,9 @@ mod tests {
             "index.docker.io/quay.io/x",
             Some("docker.io/quay.io/x:latest"),
         );
+        check("[fd00::1]:5000/a:1", Some("[fd00::1]:5000/a:1"));
+        check("[fd00::1]/a", Some("[fd00::1]/a:latest"));
+        check("[a.test]/a", None);
         check("Busybox", None);
         check("a//b", None);
         check("a:", None);

@@ -16,7 +16,7 @@ impl Engine {
     pub async fn registry_login(&self, credentials: Credentials) -> Result<String> {
         let registries = self.inner.registries();
         match registries.log_in(&credentials.complete()).await {
-            Err(error @ registry::Error::Temporary(_)) => Err(error.into()),
+            Err(error) if error.is_temporary() => Err(error.into()),
             Err(error) => Err(Error::unauthorized(error)),
             Ok(token) => Ok(token),
         }
@@ -80,7 +80,7 @@ impl Engine {
                 vec![Platform {
                     architecture: file.architecture,
                     os: file.os,
-                    variant: String::new(),
+                    variant: file.variant,
                 }]
             }
         };

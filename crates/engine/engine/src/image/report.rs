@@ -37,6 +37,22 @@ impl Report {
         let _ = self.send.send(Ok(line)).await;
     }
 
+    /// Counts down to the attempt after a failed one: 1, 2, 4 … 32 seconds, or as long as the registry asks.
+    pub async fn wait_to_retry(&self, failed: u32, error: &registry::Error) {
+        tracing::info!(layer = self.id, %error, "transfer failed, trying again");
+        let seconds = match error {
+            registry::Error::Busy {
+                pause: Some(pause), ..
+            } => pause.as_secs(),
+            _ => 1 << failed.saturating_sub(1).min(5),
+        };
+        for left in (1..=seconds).rev() {
+            let s = if left == 1 { "" } else { "s" };
+            self.status(&format!("Retrying in {left} second{s}")).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     /// Draws a progress bar. It is left out if the client is slow, or if there was one just before.
     pub fn progress(&self, status: &'static str, current: u64, total: u64) {
         let mut last = lock(&self.last);

@@ -18,10 +18,19 @@ pub(crate) struct Selected {
     pub names: BTreeSet<String>,
 }
 
-/// Selects the images for `docker save a b …`: each image once, with those of the given names that are tags.
+/// Selects the images for `docker save a b …`: each image once, with those of the given names that are tags. A repository
+/// without a tag stands for all its tags.
 pub(crate) fn select(images: &Images, names: &[String]) -> Result<Vec<Selected>> {
     let mut selected: BTreeMap<String, Selected> = BTreeMap::new();
-    for name in names {
+    let tags = |name: &String| match Reference::parse(name) {
+        Ok(Reference {
+            repository,
+            tag: None,
+            digest: None,
+        }) if !images.tags_of(&repository).is_empty() => images.tags_of(&repository),
+        _ => vec![name.clone()],
+    };
+    for name in &names.iter().flat_map(tags).collect::<Vec<_>>() {
         let image = images.find(name)?;
         let entry = selected
             .entry(image.id.clone())
@@ -30,6 +39,7 @@ pub(crate) fn select(images: &Images, names: &[String]) -> Result<Vec<Selected>>
                 names: BTreeSet::new(),
             });
         if let Ok(reference) = Reference::parse(name)
+            && reference.digest.is_none()
             && images.references(&image.id).contains(&reference.tagged())
         {
             entry.names.insert(reference.tagged());
@@ -52,8 +62,17 @@ pub(crate) fn write(images: &Images, selected: &[Selected], out: &mut impl Write
                 layer(images, diff_id, &mut tar)?;
             }
         }
-        append(&mut tar, &blob_path(&image.id), image.file.as_bytes())?;
-        let descriptor = oci_manifest(images, image, diff_ids, &mut tar)?;
+        let mut config = header(image.file.len() as u64);
+        let created = file.created.as_ref().map(crate::filter::seconds);
+        config.set_mtime(created.and_then(|time| time.try_into().ok()).unwrap_or(0));
+        tar.append_data(&mut config, blob_path(&image.id), image.file.as_bytes())
+            .doing("write the archive")?;
+        let (descriptor, text) = oci_manifest(images, image, diff_ids)?;
+        append(
+            &mut tar,
+            &blob_path(&registry::digest(text.as_bytes())),
+            text.as_bytes(),
+        )?;
         if names.is_empty() {
             index.push(descriptor.clone());
         }
@@ -97,13 +116,12 @@ pub(crate) fn write(images: &Images, selected: &[Selected], out: &mut impl Write
     tar.finish().doing("write the archive")
 }
 
-/// Writes the image's manifest. Returns its descriptor.
-fn oci_manifest<W: Write>(
+/// The image's manifest with uncompressed layers: its descriptor and its text.
+pub(crate) fn oci_manifest(
     images: &Images,
     image: &Image,
     diff_ids: &[String],
-    tar: &mut tar::Builder<W>,
-) -> Result<Value> {
+) -> Result<(Value, String)> {
     let layer = |diff_id: &String| {
         let size = images.layers.meta(diff_id)?.tar_size;
         Ok(descriptor(
@@ -122,12 +140,10 @@ fn oci_manifest<W: Write>(
         "layers": layers,
     });
     let text = manifest.to_string();
-    let digest = format!(
-        "sha256:{}",
-        hex::encode(<sha2::Sha256 as sha2::Digest>::digest(&text))
-    );
-    append(tar, &blob_path(&digest), text.as_bytes())?;
-    Ok(descriptor(kind, &digest, text.len() as u64))
+    Ok((
+        descriptor(kind, &registry::digest(text.as_bytes()), text.len() as u64),
+        text,
+    ))
 }
 
 fn descriptor(media_type: &str, digest: &str, size: u64) -> Value {

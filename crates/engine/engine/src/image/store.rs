@@ -27,7 +27,7 @@ pub(crate) struct Images {
     pub(super) store: Arc<Records>,
     /// Held for reading while layers are added or containers created, and for writing while unused layers are removed: a new layer
     /// has no image on record yet.
-    pub removals: tokio::sync::RwLock<()>,
+    pub removals: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl Images {
@@ -49,7 +49,7 @@ impl Images {
             layers: Layers::open(data_root.join("layers"))?,
             state: Mutex::new(state),
             store,
-            removals: tokio::sync::RwLock::new(()),
+            removals: Arc::default(),
         })
     }
 
@@ -97,6 +97,13 @@ impl Images {
         tags.cloned().collect()
     }
 
+    /// Whether an image has come from this repository of a registry, or has gone to it.
+    pub fn has_digests_of(&self, repository: &str) -> bool {
+        let (state, prefix) = (lock(&self.state), format!("{repository}@"));
+        let next = state.references.range(prefix.clone()..).next();
+        next.is_some_and(|(name, _)| name.starts_with(&prefix))
+    }
+
     fn names(&self, id: &str, digests: bool) -> Vec<String> {
         let state = lock(&self.state);
         let names = state.references.iter().filter(|(_, target)| *target == id);
@@ -137,6 +144,11 @@ impl Images {
         if reference.digest.is_some() {
             return Err(Error::invalid(
                 "refusing to create a tag with a digest reference",
+            ));
+        }
+        if reference.repository == "sha256" {
+            return Err(Error::invalid(
+                "refusing to create an ambiguous tag using digest algorithm as name",
             ));
         }
         self.name(id, reference).await
@@ -191,13 +203,13 @@ impl Images {
     }
 
     pub fn size(&self, file: &ImageFile) -> i64 {
-        let size: u64 = file
+        let size = file
             .rootfs
             .diff_ids
             .iter()
             .filter_map(|diff_id| self.layers.meta(diff_id).ok())
             .map(|meta| meta.content_size)
-            .sum();
+            .fold(0, u64::saturating_add);
         i64::try_from(size).unwrap_or(i64::MAX)
     }
 }

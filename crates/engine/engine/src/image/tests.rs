@@ -212,6 +212,26 @@ fn an_entry_whose_name_ends_with_a_slash_is_a_folder() {
 }
 
 #[test]
+fn a_layer_may_end_early_after_an_entry_but_not_inside_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let layers = Layers::open(dir.path().to_owned()).unwrap();
+    let tar = archive(&[file("f", "text")]);
+    for length in [516, 600, 1024, 1536, 1600] {
+        let id = layers.add(&tar[..length], None).unwrap();
+        assert_eq!(std::fs::read(layers.diff(&id).join("f")).unwrap(), b"text");
+        let mut again = Vec::new();
+        layers.write_tar(&id, &mut again).unwrap();
+        assert_eq!(again, tar[..length]);
+    }
+    for cut in [&tar[..100], &tar[..514], &[&tar[..1536], &tar[..]].concat()] {
+        layers.add(cut, None).unwrap_err();
+    }
+    let skippable = [0x50, 0x2a, 0x4d, 0x18, 1, 0, 0, 0, 7];
+    let zstd = [&skippable[..], &zstd::encode_all(&tar[..], 1).unwrap()].concat();
+    assert_eq!(layers.add(&zstd[..], None).unwrap(), registry::digest(&tar));
+}
+
+#[test]
 fn endless_metadata_is_refused() {
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::GNULongName);
@@ -271,7 +291,7 @@ fn a_refused_layer_with_deep_folders_is_removed_with_a_small_stack() {
 fn load_error(entries: &[Entry]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let layers = Layers::open(dir.path().join("layers")).unwrap();
-    let loaded = super::load::load(&layers, archive(entries).as_slice(), dir.path());
+    let loaded = super::load::load(&layers, archive(entries).as_slice(), dir.path(), &[]);
     loaded.err().unwrap().message
 }
 

@@ -1,6 +1,7 @@
 //! `docker import`, `load` and `save`.
 
-use engine_types::Result;
+use engine_types::{Error, Result};
+use registry::Platform;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -23,7 +24,14 @@ impl Engine {
         reference: &str,
         message: &str,
         changes: &[String],
+        platform: &str,
     ) -> Result<Progress> {
+        let platform = Platform::parse(platform)?.unwrap_or_else(Platform::host);
+        if platform.os != "linux" {
+            return Err(Error::invalid(format!(
+                "{platform}: operating system is not supported"
+            )));
+        }
         let reference = match reference {
             "" => None,
             name => Some(Reference::parse(name)?),
@@ -45,6 +53,7 @@ impl Engine {
                     ChunkReader::new(body),
                     &message,
                     &changes,
+                    platform,
                 )
             })
             .await?;
@@ -59,7 +68,8 @@ impl Engine {
     }
 
     /// `docker load`: reads a docker-archive or an OCI layout.
-    pub async fn image_load(&self, body: Chunks) -> Result<Progress> {
+    pub async fn image_load(&self, body: Chunks, platforms: &[&str]) -> Result<Progress> {
+        let platforms = parse_platforms(platforms)?;
         let spool = TempFolder::new(&self.inner.tmp, "load-").doing("create a spool directory")?;
         let engine = self.clone();
         Ok(progress(async move |send| {
@@ -67,7 +77,12 @@ impl Engine {
             let _images = images.removals.read().await;
             let inner = engine.inner.clone();
             let found = blocking(move || {
-                load::load(&inner.images.layers, ChunkReader::new(body), spool.path())
+                load::load(
+                    &inner.images.layers,
+                    ChunkReader::new(body),
+                    spool.path(),
+                    &platforms,
+                )
             })
             .await?;
             for found in found {
@@ -89,8 +104,20 @@ impl Engine {
         }))
     }
 
-    pub async fn image_save(&self, names: &[String]) -> Result<Chunks> {
+    /// `docker save`. With `platforms`, each image must be for one of them.
+    pub async fn image_save(&self, names: &[String], platforms: &[&str]) -> Result<Chunks> {
         let selected = save::select(&self.inner.images, names)?;
+        let platforms = parse_platforms(platforms)?;
+        for selected in selected.iter().filter(|_| !platforms.is_empty()) {
+            let file = selected.image.parsed()?;
+            if !platforms.iter().any(|wanted| file.fits(wanted)) {
+                return Err(Error::not_found(format!(
+                    "no suitable export target found for platform {}: the image is for {}",
+                    platforms[0],
+                    file.platform()
+                )));
+            }
+        }
         let (send, receive) = mpsc::channel(8);
         for image in &selected {
             self.image_event("save", &image.image.id, None);
@@ -105,8 +132,15 @@ impl Engine {
     }
 }
 
+fn parse_platforms(texts: &[&str]) -> Result<Vec<Platform>> {
+    let parsed = texts
+        .iter()
+        .filter_map(|text| Platform::parse(text).transpose());
+    parsed.collect()
+}
+
 /// Runs `work` in the background. Its error becomes the last item of the stream.
-pub(super) fn progress<F>(work: impl FnOnce(mpsc::Sender<Result<Value>>) -> F) -> Progress
+pub(crate) fn progress<F>(work: impl FnOnce(mpsc::Sender<Result<Value>>) -> F) -> Progress
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {

@@ -10,6 +10,8 @@ use super::signal;
 /// Attempts to remove a group whose processes are still dying, and the time between them.
 const CLEAR_TRIES: u32 = 100;
 const CLEAR_WAIT: std::time::Duration = std::time::Duration::from_millis(10);
+/// Levels of groups below it that are removed too. BuildKit has `buildkit/<step>`.
+const CLEAR_DEPTH: u32 = 2;
 
 const ROOT: &str = "/sys/fs/cgroup";
 /// Mount point of the unified hierarchy on hosts that also mount version 1.
@@ -80,29 +82,34 @@ pub(crate) fn remove_parent(parent: &str, keep: Option<&Path>) {
 }
 
 /// Removes a container's group from every hierarchy and kills the processes in it, which a killed runtime left behind.
-/// This may block for a while: only for clean-up when the daemon starts.
+/// This may block for a while: only for clean-up when the daemon starts, and after builds.
 pub(crate) fn clear(path: &str) {
-    let path = path.trim_matches('/');
-    for group in hierarchies()
-        .into_iter()
-        .map(|hierarchy| hierarchy.join(path))
-    {
-        for _ in 0..CLEAR_TRIES {
-            match std::fs::remove_dir(&group) {
-                Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {}
-                _ => break,
-            }
-            let processes = std::fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-            for handle in processes
-                .lines()
-                .filter_map(|pid| pidfd(pid.parse().ok()?).ok())
-            {
-                if let Err(error) = signal::send(&handle, signal::KILL) {
-                    tracing::warn!(%error, path, "failed to kill a left-over process");
-                }
-            }
-            std::thread::sleep(CLEAR_WAIT);
+    for hierarchy in hierarchies() {
+        clear_group(&hierarchy.join(path.trim_matches('/')), CLEAR_DEPTH);
+    }
+}
+
+fn clear_group(group: &Path, depth: u32) {
+    for entry in std::fs::read_dir(group).into_iter().flatten().flatten() {
+        if depth > 0 && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            clear_group(&entry.path(), depth - 1);
         }
+    }
+    for _ in 0..CLEAR_TRIES {
+        match std::fs::remove_dir(group) {
+            Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {}
+            _ => break,
+        }
+        let processes = std::fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+        for handle in processes
+            .lines()
+            .filter_map(|pid| pidfd(pid.parse().ok()?).ok())
+        {
+            if let Err(error) = signal::send(&handle, signal::KILL) {
+                tracing::warn!(%error, group = %group.display(), "failed to kill a left-over process");
+            }
+        }
+        std::thread::sleep(CLEAR_WAIT);
     }
 }
 

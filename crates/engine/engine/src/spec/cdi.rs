@@ -4,7 +4,7 @@
 //! A file has a kind (`vendor.com/class`) and its devices. For each device it says what a container needs: device nodes, mounts,
 //! environment variables and hooks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -189,6 +189,17 @@ pub(crate) fn find(requests: &[Value], dirs: &[PathBuf]) -> Result<Edits> {
         return Err(Error::not_implemented(text));
     }
     Ok(all)
+}
+
+/// The full names of all devices that the folders describe.
+pub(crate) fn names(dirs: &[PathBuf]) -> BTreeSet<String> {
+    let specs = dirs.iter().flat_map(|dir| load(dir));
+    let of = |Spec { kind, devices, .. }| {
+        devices
+            .into_iter()
+            .map(move |device| format!("{kind}={}", device.name))
+    };
+    specs.flat_map(of).collect()
 }
 
 fn lookup<'a>(specs: &'a [Vec<Spec>], name: &str) -> Result<Option<(&'a Spec, &'a SpecDevice)>> {

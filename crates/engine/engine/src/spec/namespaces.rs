@@ -42,7 +42,7 @@ fn private_cgroupns(record: &Record, cgroup_v2: bool) -> bool {
     match record.host_config.cgroupns_mode.as_str() {
         "private" => true,
         "host" => false,
-        _ => cgroup_v2 && !record.host_config.privileged,
+        _ => cgroup_v2,
     }
 }
 

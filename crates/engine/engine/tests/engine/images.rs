@@ -11,9 +11,9 @@ fn a_saved_image_is_the_same_after_loading() {
         let before = engine.image_inspect("busybox").await.unwrap();
         assert_eq!(before.repo_tags, Some(vec!["busybox:latest".to_owned()]));
         assert!(before.size > 100_000);
-        engine.image_tag("busybox", "me/box", "v1").await.unwrap();
+        engine.image_tag("busybox", "me/box:v1").await.unwrap();
         let names = ["busybox".to_owned(), "me/box:v1".to_owned()];
-        let archive = collect(engine.image_save(&names).await.unwrap()).await;
+        let archive = collect(engine.image_save(&names, &[]).await.unwrap()).await;
         engine.image_remove("me/box:v1", false, true).await.unwrap();
         let removed = engine.image_remove("busybox", false, true).await.unwrap();
         assert!(removed.iter().any(|item| item.deleted == before.id));
@@ -44,7 +44,7 @@ fn a_saved_image_is_the_same_after_loading() {
 }
 
 async fn load(engine: &engine::Engine, archive: Vec<u8>) -> Vec<String> {
-    let mut progress = engine.image_load(chunks(archive)).await.unwrap();
+    let mut progress = engine.image_load(chunks(archive), &[]).await.unwrap();
     let mut lines = Vec::new();
     while let Some(line) = progress.recv().await {
         lines.push(line.unwrap()["stream"].as_str().unwrap().to_owned());
@@ -77,7 +77,7 @@ fn an_image_may_have_no_layers() {
             ["Loaded image: empty:latest\n"]
         );
         let names = ["empty".to_owned()];
-        let saved = collect(world.engine.image_save(&names).await.unwrap()).await;
+        let saved = collect(world.engine.image_save(&names, &[]).await.unwrap()).await;
         assert_eq!(
             load(&world.engine, saved).await,
             ["Loaded image: empty:latest\n"]

@@ -174,7 +174,7 @@ impl World {
     pub async fn import(&self, name: &str, tar: Vec<u8>) -> String {
         let mut progress = self
             .engine
-            .image_import(chunks(tar), name, "", &["CMD [\"sh\"]".to_owned()])
+            .image_import(chunks(tar), name, "", &["CMD [\"sh\"]".to_owned()], "")
             .await
             .unwrap();
         let line = progress.recv().await.unwrap().unwrap();

@@ -1,7 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use engine_types::container::PortBinding;
-use engine_types::network::{EndpointSettings, Inspect};
+use engine_types::network::{EndpointSettings, Inspect, SubnetStatus};
 use engine_types::{Filters, Result};
 
 use super::Controller;
@@ -36,6 +37,25 @@ impl Controller {
             found.peers = Some(peers).filter(|p| !p.is_empty());
         }
         Ok(found)
+    }
+
+    /// The use of a network's addresses, by subnet. `None` if only a plugin or the swarm's managers know it.
+    pub async fn address_use(&self, network: &Inspect) -> Option<BTreeMap<String, SubnetStatus>> {
+        if !matches!(network.ipam.driver.as_str(), "" | "default") || network.config_only {
+            return None;
+        }
+        let reserved =
+            match Scope::parse(&network.scope).and_then(|scope| self.0.control_plane(scope)) {
+                Some(plane) if plane.is_manager() => plane.reserved(&network.id).await,
+                Some(_) => return None,
+                None => Vec::new(),
+            };
+        Some(inspect::address_use(&self.0.state(), network, reserved))
+    }
+
+    /// The addresses that `host-gateway` stands for.
+    pub fn host_gateway(&self) -> Vec<IpAddr> {
+        sandbox::files::host_gateway(&self.0.state())
     }
 
     /// A container's endpoint settings by network name, completed with what was allocated.

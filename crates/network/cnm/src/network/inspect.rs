@@ -1,9 +1,10 @@
 //! Networks as `docker network ls` and `docker network inspect` show them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use engine_types::network::{
-    ConfigReference, EndpointResource, IPAM, IPAMConfig, Inspect, ServiceInfo, Task,
+    ConfigReference, EndpointResource, IPAM, IPAMConfig, Inspect, ServiceInfo, SubnetStatus, Task,
 };
 use engine_types::{ErrorKind, Result, Time, reference};
 use ipam::vxlan;
@@ -151,6 +152,49 @@ fn gateway_text(pool: &Pool) -> String {
     pool.gateway.map(|g| g.to_string()).unwrap_or_default()
 }
 
+/// Counts the addresses of each subnet: `used`, those of its settings, and those of the endpoints on all hosts.
+pub(crate) fn address_use(
+    state: &State,
+    network: &Inspect,
+    mut used: Vec<IpAddr>,
+) -> BTreeMap<String, SubnetStatus> {
+    let own = state
+        .endpoints_on(&network.id)
+        .flat_map(|(_, endpoint)| endpoint.addresses());
+    let remote = state.remote.get(&network.id).into_iter();
+    let remote = remote.flat_map(|remote| remote.peers.destinations().copied());
+    used.extend(own.chain(remote).map(|address| address.addr()));
+    let status = |config: &IPAMConfig| {
+        let mut space =
+            ipam::Addresses::new(config.subnet.parse().ok()?, config.ip_range.parse().ok());
+        let fixed = config
+            .auxiliary_addresses
+            .iter()
+            .flat_map(BTreeMap::values)
+            .chain([&config.gateway]);
+        for address in fixed
+            .filter_map(|text| text.parse().ok())
+            .chain(used.iter().copied())
+        {
+            // It may be of another subnet, or be known twice.
+            let _ = space.claim(address);
+        }
+        let [in_use, available] =
+            [space.used(), space.available()].map(|n| n.try_into().unwrap_or(u64::MAX));
+        Some((
+            space.subnet().to_string(),
+            SubnetStatus { in_use, available },
+        ))
+    };
+    network
+        .ipam
+        .config
+        .iter()
+        .flatten()
+        .filter_map(status)
+        .collect()
+}
+
 /// This host's containers on a network, by id.
 pub(crate) fn containers(state: &State, network: &str) -> BTreeMap<String, EndpointResource> {
     let endpoints = state.endpoints_on(network);
@@ -178,7 +222,7 @@ fn resource(sandbox: &Sandbox, endpoint: &Endpoint) -> EndpointResource {
 }
 
 /// Services that have tasks on a shared network, on any node. As in Docker, standalone containers are tasks of a service
-/// without a name, and a missing address is `<nil>`.
+/// without a name.
 pub(crate) fn services(state: &State, network: &str) -> BTreeMap<String, ServiceInfo> {
     let mut services = BTreeMap::<String, ServiceInfo>::new();
     if !state
@@ -190,7 +234,7 @@ pub(crate) fn services(state: &State, network: &str) -> BTreeMap<String, Service
     let mut add = |endpoint: &str, record: &NameRecord, host: String| {
         let service = services.entry(record.service.name.clone()).or_default();
         let virtual_ip = record.service.virtual_ips().next();
-        service.vip = virtual_ip.map_or("<nil>".to_owned(), |ip| ip.to_string());
+        service.vip = virtual_ip.map(|ip| ip.to_string()).unwrap_or_default();
         service.ports.get_or_insert_default();
         service.tasks.get_or_insert_default().push(Task {
             name: record.name.clone(),

@@ -96,7 +96,7 @@ fn hosts(state: &State, sandbox: &Sandbox) -> String {
 }
 
 /// The addresses that `host-gateway` stands for: those that the daemon was given, or else the host's on the default bridge.
-fn host_gateway(state: &State) -> Vec<IpAddr> {
+pub(crate) fn host_gateway(state: &State) -> Vec<IpAddr> {
     if !state.host_gateway.is_empty() {
         return state.host_gateway.clone();
     }

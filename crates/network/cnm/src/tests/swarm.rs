@@ -452,7 +452,7 @@ async fn verbose_inspect_includes_standalone_containers() {
         })
         .collect();
     let row = |name: &str, vip: &str, task: &str| (name.into(), vip.into(), task.into(), 1);
-    assert_eq!(shown, [row("", "<nil>", "a"), row("web", "10.0.9.2", "b")]);
+    assert_eq!(shown, [row("", "", "a"), row("web", "10.0.9.2", "b")]);
     assert_eq!(services("local").await, None);
 }
 

@@ -41,7 +41,7 @@ pages! {
     one_host: "docs/limits.md" "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
     local_networks: "docs/local-networks.md" "docs/attach.md" "docs/firewall.md";
     readme: "README.md" "docs/choosing.md" "docs/concepts.md" "docs/troubleshooting.md";
-    daemon: "docs/daemon.md";
+    daemon: "docs/daemon.md" "docs/build.md";
     external_store: "docs/external-store.md";
     flannel: "docs/flannel.md";
     ipv6: "docs/ipv6.md";

@@ -1,0 +1,21 @@
+//! Runs a builder so that it leaves nothing behind.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use tokio::process::Command;
+
+/// A command with mounts and processes of its own. They end with it, and it ends with the daemon, or when its `Child` is
+/// dropped.
+pub(super) fn isolated(program: &Path) -> Command {
+    let mut command = Command::new("setpriv");
+    command
+        .args(["--pdeathsig", "KILL", "unshare", "--kill-child", "--fork"])
+        .args(["--pid", "--mount-proc", "--mount", "--propagation", "slave"])
+        .arg(program)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    command
+}
