@@ -8,7 +8,6 @@ use engine_types::Result;
 use registry::Registries;
 use tokio::sync::watch;
 
-use crate::build::Buildkitd;
 use crate::config::Config;
 use crate::database::{CONTAINERS, Records, Write};
 use crate::error::{Doing, blocking};
@@ -20,6 +19,7 @@ use crate::metrics::Metrics;
 use crate::model::record::Record;
 use crate::runtime::oci::Runtimes;
 use crate::spec::cdi;
+use crate::state::builder::Buildkitd;
 use crate::state::container::Container;
 use crate::state::containers::Containers;
 use crate::state::exec::Exec;

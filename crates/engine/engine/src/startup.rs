@@ -106,7 +106,7 @@ impl Engine {
             .ok()
             .and_then(|mut slot| slot.take());
         if let Some(buildkit) = buildkit {
-            buildkit.stop().await;
+            buildkit.stop(self).await;
         }
         if let Err(error) = self.inner.store.close().await {
             tracing::error!(%error, "failed to close the engine's database");

@@ -7,7 +7,7 @@ use reqwest::{Client, Method, Request, RequestBuilder, Response, StatusCode, Url
 
 use crate::auth::{Credentials, challenge, lacks_scope};
 use crate::endpoint::{Endpoint, Settings};
-use crate::tokens::Authorizer;
+use crate::tokens::{Authorizer, Transport};
 use crate::{Error, Result};
 
 /// Limit for answers that are read into memory: Docker's for manifests.
@@ -238,6 +238,17 @@ impl Http {
             return Err(Error::Busy { message, pause });
         }
         Err(error)
+    }
+}
+
+impl Transport for Http {
+    fn request(&self, method: Method, url: Url) -> RequestBuilder {
+        self.request(method, url)
+    }
+
+    async fn fetch(&self, request: RequestBuilder) -> Result<Vec<u8>> {
+        let answer = self.send_as_it_is(request).await?;
+        self.body(answer, ANSWER_LIMIT).await
     }
 }
 

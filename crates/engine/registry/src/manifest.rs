@@ -24,6 +24,22 @@ pub struct Descriptor {
     pub platform: Option<Platform>,
 }
 
+impl Platform {
+    /// The manifests of an index that may be for this platform, the best one first. Those without a platform come last.
+    pub fn choose(&self, manifests: Vec<Descriptor>) -> Vec<Descriptor> {
+        let ranked = manifests.into_iter().filter_map(|manifest| {
+            let rank = match &manifest.platform {
+                Some(other) if *other != Self::default() => self.rank(other)?,
+                _ => u32::MAX,
+            };
+            Some((rank, manifest))
+        });
+        let mut ranked: Vec<_> = ranked.collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, manifest)| manifest).collect()
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manifest {
     Image {

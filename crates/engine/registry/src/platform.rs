@@ -3,8 +3,6 @@
 use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::Descriptor;
-
 const SYSTEMS: &str = "aix android darwin dragonfly freebsd illumos ios js linux netbsd openbsd plan9 solaris windows zos";
 const ARCHITECTURES: &str = "386 amd64 arm arm64 loong64 mips mipsle mips64 mips64le ppc ppc64 ppc64le riscv64 s390 s390x sparc sparc64 wasm";
 
@@ -125,20 +123,6 @@ impl Platform {
             _ => None,
         }
     }
-
-    /// The manifests of an index that may be for this platform, the best one first. Those without a platform come last.
-    pub fn choose(&self, manifests: Vec<Descriptor>) -> Vec<Descriptor> {
-        let ranked = manifests.into_iter().filter_map(|manifest| {
-            let rank = match &manifest.platform {
-                Some(other) if *other != Self::default() => self.rank(other)?,
-                _ => u32::MAX,
-            };
-            Some((rank, manifest))
-        });
-        let mut ranked: Vec<_> = ranked.collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
-        ranked.into_iter().map(|(_, manifest)| manifest).collect()
-    }
 }
 
 fn usual_variant(architecture: &str) -> &'static str {
@@ -181,6 +165,7 @@ impl std::fmt::Display for Platform {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::manifest::Descriptor;
 
     #[test]
     fn chooses_the_manifests_for_a_platform() {

@@ -7,13 +7,19 @@ use reqwest::{Method, RequestBuilder, Url};
 use tokio::sync::Mutex;
 
 use crate::auth::{Challenge, Credentials, Token, TokenAnswer};
-use crate::http::{ANSWER_LIMIT, Http};
 use crate::{Error, Result};
 
 /// The name under which token servers know this client.
 const CLIENT_ID: &str = "docker";
 /// Limit for the servers and the tokens that are remembered.
 const REMEMBERED: usize = 64;
+
+/// Carries requests to a token server.
+pub(crate) trait Transport {
+    fn request(&self, method: Method, url: Url) -> RequestBuilder;
+    /// Sends a request without adding an authorization, and returns the answer's body.
+    async fn fetch(&self, request: RequestBuilder) -> Result<Vec<u8>>;
+}
 
 /// How the servers of one registry authenticate. A server is known by its origin: scheme, host and port.
 pub(crate) struct Authorizer {
@@ -67,7 +73,7 @@ impl Authorizer {
     /// Adds the authorization that the server at `url` wants. A token also covers `more_scope`.
     pub async fn authorize(
         &self,
-        http: &Http,
+        http: &impl Transport,
         request: RequestBuilder,
         (method, url): (&Method, &Url),
         more_scope: Option<&str>,
@@ -122,7 +128,7 @@ impl Authorizer {
     }
 
     /// Asks for a token that can take the place of the user's password. Empty if the registry has none.
-    pub async fn identity_token(&self, http: &Http) -> Result<String> {
+    pub async fn identity_token(&self, http: &impl Transport) -> Result<String> {
         let mut state = self.state.lock().await;
         let server = self.trusted.last().cloned().unwrap_or_default();
         let Some(Challenge::Bearer { realm, service, .. }) = state.challenges.get(&server) else {
@@ -137,7 +143,7 @@ impl Authorizer {
 
 /// Gets a token for `scopes`. `refresh` also asks for a token that can take the password's place from then on.
 async fn ask(
-    http: &Http,
+    http: &impl Transport,
     credentials: &Credentials,
     (realm, service): (&str, &str),
     scopes: &[String],
@@ -173,8 +179,7 @@ async fn ask(
             .body(form.query().unwrap_or_default().to_owned())
     };
     // Docker Hub says here that a user's password is wrong.
-    let answer = http.send_as_it_is(request).await?;
-    let body = http.body(answer, ANSWER_LIMIT).await?;
+    let body = http.fetch(request).await?;
     let failed = |error| Error::Fatal(format!("unable to decode token response: {error}"));
     engine_types::from_json(&body).map_err(failed)
 }

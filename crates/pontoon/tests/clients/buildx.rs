@@ -270,7 +270,8 @@ fn buildkit_builds_from_the_engines_images_into_the_engine() {
         drop(client);
         eventually_eq(20, false, sleeps);
     }
-    assert_eq!(ok(&build).len(), id.len());
+    context(&host, "FROM busybox\nRUN touch /again\n");
+    ok(&format!("{build} && docker run --rm app ls /again"));
     ok("docker system prune -f");
     assert_eq!(
         ok("docker system df --format '{{.Type}} {{.Size}}' | grep Build"),

@@ -9,28 +9,21 @@
 
 #![forbid(unsafe_code)]
 
+mod files;
 mod verifier;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
+use crate::files::{certificates, in_file};
+pub use crate::verifier::Servers;
 use crate::verifier::Verifier;
-
-/// The servers that a client trusts.
-#[derive(Clone, Debug)]
-pub enum Servers {
-    Any,
-    /// Those with a certificate in these PEM files, or signed by one.
-    InFiles(Vec<PathBuf>),
-    /// The same, and those that the host's own CAs have signed.
-    InFilesOrSystem(Vec<PathBuf>),
-}
 
 /// Creates a client's configuration. `identity` is the PEM files of its certificate and its key.
 pub fn client(servers: &Servers, identity: Option<(&Path, &Path)>) -> Result<ClientConfig, String> {
@@ -65,18 +58,4 @@ fn certified_key(
         return Err(in_file(key)(text));
     }
     Ok(CertifiedKey::new(chain, private))
-}
-
-/// Reads at least one certificate.
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_file_iter(file).map_err(in_file(file))?;
-    let found: Vec<_> = found.collect::<Result<_, _>>().map_err(in_file(file))?;
-    if found.is_empty() {
-        return Err(in_file(file)("contains no certificate"));
-    }
-    Ok(found)
-}
-
-fn in_file<E: std::fmt::Display>(file: &Path) -> impl Fn(E) -> String {
-    move |error| format!("{}: {error}", file.display())
 }

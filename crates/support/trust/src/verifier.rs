@@ -1,5 +1,6 @@
 //! Checks a server's certificate.
 
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -11,7 +12,17 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{ASN1Time, X509Certificate, parse_x509_certificate};
 
-use crate::{Servers, certificates, in_file};
+use crate::files::{certificates, in_file};
+
+/// The servers that a client trusts.
+#[derive(Clone, Debug)]
+pub enum Servers {
+    Any,
+    /// Those with a certificate in these PEM files, or signed by one.
+    InFiles(Vec<PathBuf>),
+    /// The same, and those that the host's own CAs have signed.
+    InFilesOrSystem(Vec<PathBuf>),
+}
 
 #[derive(Debug)]
 pub(crate) struct Verifier {

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use engine_types::{Filters, Result};
 use serde_json::{Value, json};
 
-use super::Buildkitd;
 use super::buildah::Buildah;
 use crate::engine::Engine;
 use crate::error::blocking;
 use crate::files::directory::remove_dir;
 use crate::files::tree;
 use crate::filter::until;
+use crate::state::builder::Buildkitd;
 
 /// buildah's cache is removed as a whole after the build that made it larger than this many bytes. BuildKit limits its own.
 const LIMIT: u64 = 20 << 30;
@@ -29,7 +29,7 @@ impl Engine {
         }
         let mut freed = self.prune_classic_cache(until, keep).await?;
         if let Ok(mut buildkit) = self.inner.buildkit.try_lock() {
-            Buildkitd::stop_if_idle(&mut buildkit).await;
+            Buildkitd::stop_if_idle(&mut buildkit, self).await;
             if buildkit.is_none() {
                 freed += self.remove_cache(Buildkitd::FOLDER, until, keep).await?;
             }

@@ -34,19 +34,18 @@ use tokio::sync::mpsc;
 
 use self::buildah::Buildah;
 pub use self::buildkit::BuildkitOptions;
-pub(crate) use self::buildkit::Process as Buildkitd;
 use self::confinement::Confinement;
 pub use self::confinement::{build_step, run_build_step};
 use self::context::read_context;
 use self::dockerfile::{Health, Outline, for_buildah, outline};
 use self::output::{Steps, keep_end};
-use self::sandbox::Sandbox;
 use crate::archive::chunks::Chunks;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::files::directory::TempFolder;
 use crate::image::reference::Reference;
 use crate::image::transfer::Progress;
+use crate::state::builder::Sandbox;
 use crate::streams::StdStream;
 
 /// A request to build an image.
@@ -155,7 +154,7 @@ impl Build {
             result = self.build(&text, outline, &sandbox) => result,
             () = self.messages.closed() => Err(Error::system("the client has ended the build")),
         };
-        sandbox.remove().await;
+        sandbox.remove(&self.engine).await;
         result
     }
 

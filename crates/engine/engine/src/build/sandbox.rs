@@ -10,15 +10,8 @@ use crate::error::{Doing, blocking};
 use crate::files::directory::remove_dir;
 use crate::model::record::Record;
 use crate::runtime::cgroup;
+use crate::state::builder::Sandbox;
 use crate::state::container::Container;
-
-pub(super) struct Sandbox {
-    engine: Engine,
-    id: String,
-    /// `None`: the host's network.
-    pub netns: Option<PathBuf>,
-    pub cgroup: String,
-}
 
 impl Sandbox {
     /// Creates a sandbox in the network of `host.network_mode`. What a killed daemon leaves of it, the next start removes like the
@@ -40,7 +33,7 @@ impl Sandbox {
         record.name = format!("build-{}", id::short(&id));
         id::short(&id).clone_into(&mut record.config.hostname);
         let mut sandbox = Self {
-            engine: engine.clone(),
+            dir: inner.data_dir(&id),
             cgroup: cgroup::path(host, &inner.config.cgroup_parent, &id),
             id: id.clone(),
             netns: None,
@@ -56,7 +49,7 @@ impl Sandbox {
         match created.await {
             Ok(info) => sandbox.netns = info.netns,
             Err(error) => {
-                sandbox.remove().await;
+                sandbox.remove(engine).await;
                 return Err(error);
             }
         }
@@ -82,15 +75,15 @@ impl Sandbox {
 
     /// The sandbox's `hosts` or `resolv.conf`.
     pub fn file(&self, name: &str) -> Option<PathBuf> {
-        Some(self.engine.inner.data_dir(&self.id).join(name)).filter(|file| file.exists())
+        Some(self.dir.join(name)).filter(|file| file.exists())
     }
 
-    pub async fn remove(self) {
-        let inner = self.engine.inner.clone();
+    pub async fn remove(self, engine: &Engine) {
+        let inner = engine.inner.clone();
         inner.remove_sandbox(&self.id).await;
         let removed = blocking(move || {
             cgroup::clear(&self.cgroup);
-            remove_dir(&inner.data_dir(&self.id));
+            remove_dir(&self.dir);
             remove_dir(&inner.bundle(&self.id));
             Ok(())
         });

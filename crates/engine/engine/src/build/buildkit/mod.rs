@@ -13,10 +13,10 @@ use std::time::Duration;
 use buildkit::Daemon;
 use engine_types::Result;
 
-pub(crate) use self::process::Process;
 pub use self::request::BuildkitOptions;
 use crate::engine::Engine;
 use crate::error::Doing;
+use crate::state::builder::Buildkitd;
 
 /// Seconds without a client after which `buildkitd` is stopped. It starts again within a second.
 const IDLE_SECONDS: u32 = 20;
@@ -28,13 +28,13 @@ impl Engine {
         // A task, so that a client that gives up does not interrupt the pull of BuildKit's image.
         let start = tokio::spawn(async move {
             let mut slot = engine.inner.buildkit.lock().await;
-            if let Some(ended) = slot.take_if(Process::has_ended) {
-                ended.stop().await;
+            if let Some(ended) = slot.take_if(Buildkitd::has_ended) {
+                ended.stop(&engine).await;
             }
             if let Some(process) = &*slot {
                 return Ok(process.daemon.clone());
             }
-            let daemon = slot.insert(Process::start(&engine).await?).daemon.clone();
+            let daemon = slot.insert(Buildkitd::start(&engine).await?).daemon.clone();
             tokio::spawn(
                 engine
                     .clone()
@@ -55,7 +55,7 @@ impl Engine {
                 0
             };
             if idle >= IDLE_SECONDS {
-                Process::stop_if_idle(&mut *self.inner.buildkit.lock().await).await;
+                Buildkitd::stop_if_idle(&mut *self.inner.buildkit.lock().await, &self).await;
             }
         }
     }

@@ -15,26 +15,20 @@ use tokio::process::{Child, ChildStderr};
 use super::settings;
 use crate::build::confinement::{BUILD_STEP_VARIABLE, Confinement, own_program};
 use crate::build::isolated::isolated;
-use crate::build::sandbox::Sandbox;
 use crate::engine::Engine;
 use crate::error::Doing;
 use crate::files::directory::{remove_dir, set_mode};
 use crate::files::root::Root;
 use crate::image::reference::repository;
 use crate::runtime::programs::find_program;
+use crate::state::builder::{Buildkitd, Sandbox};
 
 /// The official image. Its `buildkitd` is linked statically, and so runs on any host.
 const IMAGE: &str = "moby/buildkit:v0.32.2";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const LINE_LIMIT: u64 = 4 << 10;
 
-pub(crate) struct Process {
-    pub daemon: Arc<Daemon>,
-    child: Child,
-    sandbox: Sandbox,
-}
-
-impl Process {
+impl Buildkitd {
     /// The name of its folder in the data root and in the exec root.
     pub const FOLDER: &str = "buildkitd";
 
@@ -53,7 +47,7 @@ impl Process {
                 sandbox,
             }),
             Err(error) => {
-                sandbox.remove().await;
+                sandbox.remove(engine).await;
                 Err(error)
             }
         }
@@ -63,20 +57,20 @@ impl Process {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    pub async fn stop_if_idle(slot: &mut Option<Self>) {
+    pub async fn stop_if_idle(slot: &mut Option<Self>, engine: &Engine) {
         if let Some(idle) = slot.take_if(|process| Arc::strong_count(&process.daemon) == 1) {
-            idle.stop().await;
+            idle.stop(engine).await;
         }
     }
 
     /// Its databases need no orderly end, and its mounts and steps end with it.
-    pub async fn stop(mut self) {
+    pub async fn stop(mut self, engine: &Engine) {
         if !self.has_ended()
             && let Err(error) = self.child.kill().await
         {
             tracing::warn!(%error, "failed to stop buildkitd");
         }
-        self.sandbox.remove().await;
+        self.sandbox.remove(engine).await;
     }
 }
 
@@ -117,7 +111,7 @@ async fn spawn(engine: &Engine, program: &Path, sandbox: &Sandbox) -> Result<(Ch
     let (inner, what) = (&engine.inner, "start buildkitd");
     let config = inner.runtimes.config.load_full();
     let [root, run] =
-        [&inner.config.data_root, &inner.config.exec_root].map(|dir| dir.join(Process::FOLDER));
+        [&inner.config.data_root, &inner.config.exec_root].map(|dir| dir.join(Buildkitd::FOLDER));
     remove_dir(&run);
     for dir in [&root, &run] {
         std::fs::create_dir_all(dir).doing(format!("create {}", dir.display()))?;
