@@ -176,7 +176,7 @@ pub const MEASURES: &[Measure] = &[
     measure("docker run -d --network none", "ms", HALF, 11, commands::run_without_network),
     measure("docker exec", "ms", AtMost(1.0), 11, commands::exec),
     measure("docker rm -f of a running container", "ms", AtMost(1.0), 11, commands::remove_running),
-    measure("docker pull of 1 GB in 25 layers", "ms", AtMost(1.0), 3, pull::big),
+    measure("docker pull of 1 GB in 25 layers", "ms", AtMost(0.4), 3, pull::big),
     measure("docker ps with 200 containers", "ms", AtMost(1.0), 1, |w| Ok(figures(w)?.ps)),
     measure("list of 200 containers", "requests/s", AtLeast(1.0), 1, |w| Ok(figures(w)?.lists)),
     measure("inspect beside 200 containers", "requests/s", AtLeast(1.0), 1, |w| Ok(figures(w)?.inspects)),

@@ -1,5 +1,6 @@
 //! How the hosts of a lab share networks: as a swarm, over etcd, or in a mesh.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,7 @@ pub fn prepare(engine: Engine, h1: &Host) -> Result<(Vec<String>, Option<Child>)
             std::fs::create_dir_all(h1.dir())?;
             let password = h1.dir().join("mesh-password");
             std::fs::write(&password, "correct horse")?;
+            std::fs::set_permissions(&password, std::fs::Permissions::from_mode(0o600))?;
             let flags = vec![
                 format!("--mesh={}", h1.addr),
                 format!("--mesh-password-file={}", password.display()),
