@@ -88,7 +88,18 @@ fn assert_limits_and_lifecycle(host: &Host, runtime: &str) {
     eventually_eq(20, "exited true".to_string(), || {
         inspect(host, "greedy", "{{.State.Status}} {{.State.OOMKilled}}")
     });
-    host.ok("docker rm -f c1 greedy");
+    // So is one that outlives its worker, and only once.
+    host.ok(&format!(
+        "docker run -d --name parent --runtime {runtime} -m 16m --memory-swap 16m busybox \
+         sh -c 'dd if=/dev/zero of=/dev/null bs=100M count=1; exec sleep 1d'"
+    ));
+    eventually_eq(20, "running true".to_string(), || {
+        inspect(host, "parent", "{{.State.Status}} {{.State.OOMKilled}}")
+    });
+    host.ok("docker rm -f c1 greedy parent");
+    let events =
+        "docker events --since 1 --until 0s -f event=oom --format '{{.Actor.Attributes.name}}'";
+    assert_eq!(host.ok(events), "greedy\nparent");
     let group = format!("{}/{id}", host.cgroup());
     assert_eq!(
         host.ok(&format!("find /sys/fs/cgroup -path '*{group}'")),

@@ -11,7 +11,7 @@ use engine_types::{Result, Time};
 use crate::engine::Engine;
 use crate::error::{blocking, lock};
 use crate::model::record::Record;
-use crate::runtime::bundle::{End, conmon_of, read_end};
+use crate::runtime::bundle::{End, conmon_of, read_end, was_oom_killed};
 use crate::runtime::process::ended;
 use crate::runtime::{cgroup, signal};
 use crate::state::container::{Container, Process};
@@ -41,11 +41,29 @@ impl Engine {
                 container.with(|record| cgroup::path(&record.host_config, parent, &container.id));
             tokio::select! {
                 () = wait_for_exit(&bundle, &process, group) => {}
+                () = engine.report_oom(&container, &bundle) => {}
                 // The next daemon takes over.
                 () = engine.inner.closed() => return,
             }
             engine.handle_exit(&container).await;
         });
+    }
+
+    /// Reports the first OOM kill of a run at once: the container may outlive the process that it hit. Never returns.
+    async fn report_oom(&self, container: &Container, bundle: &Path) {
+        match self.inner.logs.watch(bundle).await {
+            Ok(mut changes) => {
+                while !was_oom_killed(bundle) && changes.changed().await.is_ok() {}
+                if was_oom_killed(bundle) && !container.with(|record| record.state.oom_killed) {
+                    container.change(|record| record.state.oom_killed = true);
+                    self.inner.event(container, "oom", &[]);
+                }
+            }
+            Err(error) => {
+                tracing::warn!(id = container.id, %error, "an OOM kill will only be reported at the exit");
+            }
+        }
+        std::future::pending().await
     }
 
     /// Called when the container and its conmon have exited.
@@ -58,6 +76,7 @@ impl Engine {
         let mut record = container.record();
         let ran = elapsed(&record.state.started_at, &end.finished);
         let restart = wants_restart(&record, end.code);
+        let is_new_oom = end.oom_killed && !record.state.oom_killed;
         record_exit(&mut record, &end, restart);
         // Save first: `tear_down` removes the bundle, the only other place that knows the exit code.
         if let Err(error) = self.inner.save_record(&container.id, &record).await {
@@ -66,7 +85,7 @@ impl Engine {
         self.inner.tear_down(container).await;
         let process = lock(&container.process).take();
         container.change(|record| record_exit(record, &end, restart));
-        if end.oom_killed {
+        if is_new_oom {
             self.inner.event(container, "oom", &[]);
         }
         let attributes = [

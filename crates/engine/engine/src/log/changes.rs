@@ -1,4 +1,4 @@
-//! Tells readers when a log grows. All of them share one inotify instance: the kernel allows a user only 128.
+//! Reports when a log grows, or conmon creates its file `oom`. All watches share one inotify instance: the kernel allows a user only 128.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 const WHAT: &str = "watch the log";
 
-/// Changes whenever something in the log's folder does.
+/// Changes whenever one of these files in the folder does.
 pub(crate) type Changes = watch::Receiver<()>;
 
 #[derive(Default)]
@@ -59,9 +59,9 @@ async fn report(inotify: Arc<Inotify>) {
             let mut changed = Vec::new();
             loop {
                 let event = events.next()?;
-                // Other files than the log's are in the folder, too.
+                // Other files are in the folder, too.
                 let name = event.file_name().map_or(&b""[..], |name| name.to_bytes());
-                if name.is_empty() || name.starts_with(b"container.log") {
+                if name.is_empty() || name.starts_with(b"container.log") || name == b"oom" {
                     changed.push((event.wd(), event.events()));
                 }
                 if events.is_buffer_empty() {

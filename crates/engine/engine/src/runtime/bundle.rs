@@ -31,8 +31,13 @@ pub(crate) fn read_end(bundle: &Path) -> End {
     End {
         code: code.unwrap_or(UNKNOWN_EXIT),
         finished,
-        oom_killed: bundle.join("oom").exists(),
+        oom_killed: was_oom_killed(bundle),
     }
+}
+
+/// Whether the kernel has killed any process of the container for its memory.
+pub(crate) fn was_oom_killed(bundle: &Path) -> bool {
+    bundle.join("oom").exists()
 }
 
 /// A handle on the bundle's conmon, if it is still running.
