@@ -45,7 +45,7 @@ exec unshare --mount --pid --fork --uts --ipc --cgroup sh -ec '
 "#;
 
 /// What `packaging/debian/control` names.
-const DEPENDENCIES: &str = "conmon,passwd,runc";
+const DEPENDENCIES: &str = "ca-certificates,conmon,passwd,procps,runc";
 
 /// Installs systemd and the packages `$0`, and nothing else, into the archive `$1`.
 const BOOTSTRAP: &str = r#"
