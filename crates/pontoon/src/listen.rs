@@ -101,7 +101,7 @@ fn group_id(name: &str) -> Result<Option<u32>> {
     if let Ok(gid) = name.parse() {
         return Ok(Some(gid));
     }
-    let text = std::fs::read_to_string("/etc/group").context("cannot read /etc/group")?;
+    let text = disk::read_text("/etc/group").context("cannot read /etc/group")?;
     let row = text.lines().find(|l| l.split(':').next() == Some(name));
     Ok(row
         .and_then(|l| l.split(':').nth(2))

@@ -78,7 +78,7 @@ impl Options {
 }
 
 fn read_password(file: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
+    let text = disk::read_text(file).map_err(|error| error.to_string())?;
     let mode = file.metadata().map_err(|error| error.to_string())?;
     if mode.permissions().mode() & 0o007 != 0 {
         return Err("every user of this host can read it: chmod 600".to_owned());

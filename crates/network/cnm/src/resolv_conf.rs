@@ -95,7 +95,7 @@ impl ResolvConf {
     /// Reads the host's file and returns its path. If it only names systemd-resolved's stub, which containers cannot reach, the
     /// file with the real servers is read instead.
     pub fn of_host() -> (Self, &'static str) {
-        Self::choose(|path| std::fs::read_to_string(path).ok())
+        Self::choose(|path| disk::read_text(path).ok())
     }
 
     /// Another resolver may use the stub's address. Then the file with the real servers does not exist.

@@ -98,7 +98,7 @@ fn read(path: &Path) -> Result<Option<String>, String> {
     if !metadata.is_file() || metadata.len() > MAX_SPEC {
         return Err(with_path(path, "not a file of at most 64 KiB"));
     }
-    let text = std::fs::read_to_string(path).map_err(|e| with_path(path, e))?;
+    let text = disk::read_text(path).map_err(|e| with_path(path, e))?;
     Ok(Some(text))
 }
 

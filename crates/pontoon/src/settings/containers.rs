@@ -52,7 +52,7 @@ pub fn defaults(options: &Options, problems: &mut Problems) -> Result<engine::De
         seccomp: match options.non_empty("seccomp-profile").as_deref() {
             None => builtin.seccomp,
             Some(name @ ("builtin" | "unconfined")) => name.into(),
-            Some(path) => std::fs::read_to_string(path)
+            Some(path) => disk::read_text(path)
                 .with_context(|| format!("opening seccomp profile ({path}) failed"))?,
         },
         log: log(options, problems).unwrap_or(LogConfig {

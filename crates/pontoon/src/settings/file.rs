@@ -34,12 +34,15 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
 /// Adds the file's options to those from flags, and returns warnings about keys without effect. Like dockerd, refuses an option
 /// that is given in both places.
 pub fn merge(options: &mut Options, path: &Path, must_exist: bool) -> Result<Vec<String>> {
-    let bytes = match std::fs::read(path) {
-        Ok(bytes) => bytes,
+    let text = match disk::read_text(path) {
+        Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && !must_exist => return Ok(Vec::new()),
         Err(e) => return Err(e.into()),
     };
-    let text = decode(&bytes)?;
+    // Such a value would name another path or password than was meant.
+    if let Some(line) = text.lines().position(|line| line.contains('\u{fffd}')) {
+        bail!("line {} is not valid UTF-8", line + 1);
+    }
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
@@ -104,22 +107,6 @@ pub fn merge(options: &mut Options, path: &Path, must_exist: bool) -> Result<Vec
 
 fn flag(key: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|f| f.key_name() == key || f.name == key)
-}
-
-/// Decodes UTF-8 or UTF-16, told apart by the byte order mark: some editors write one, and PowerShell writes UTF-16.
-fn decode(bytes: &[u8]) -> Result<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, _) = bytes.as_chunks();
-        String::from_utf16(&pairs.iter().map(|&pair| unit(pair)).collect::<Vec<_>>())
-    };
-    Ok(match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => {
-            let rest = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-            std::str::from_utf8(rest)?.to_owned()
-        }
-    })
 }
 
 /// Converts a value of the file to what the user would write behind the flag.

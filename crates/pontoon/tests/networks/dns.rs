@@ -127,8 +127,13 @@ fn changes_of_the_hosts_resolv_conf_are_followed() {
     run(&h1, "c1", "--network net");
     let p = pid(&h1, "c1");
     wait_for_resolver(&h1, &p);
-    let conf = format!("nameserver {}\n", h1.addr);
-    std::fs::write(h1.resolv_conf(), conf).unwrap();
+    // With a byte order mark, CRLF, and a comment in Latin-1.
+    let conf = format!("\u{feff}nameserver {}\r\n", h1.addr);
+    std::fs::write(
+        h1.resolv_conf(),
+        [conf.as_bytes(), b"# B\xfcro\r\n"].concat(),
+    )
+    .unwrap();
     wait_until(5, "the new server is queried", || {
         dig_short(&h1, &p, "www.world.test") == "192.0.2.81"
     });

@@ -15,6 +15,7 @@ mod files;
 mod format;
 pub mod json;
 mod table;
+mod text;
 
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ pub use files::{Survives, create_dirs, remove_file, rename, replace_file, sync_p
 pub use format::{Format, rewrite_json};
 pub use redb::ReadableTable;
 pub use table::Table;
+pub use text::read_text;
 
 /// How to open a file.
 #[derive(Clone, Copy)]

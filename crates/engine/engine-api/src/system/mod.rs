@@ -76,7 +76,7 @@ impl SystemInfo {
     pub fn gather(settings: Settings) -> io::Result<Self> {
         let release = ["/etc/os-release", "/usr/lib/os-release"]
             .iter()
-            .find_map(|path| std::fs::read_to_string(path).ok())
+            .find_map(|path| disk::read_text(path).ok())
             .unwrap_or_default();
         let field = |name| os_release(&release, name).unwrap_or_default();
         let line = |path| std::fs::read_to_string(path).map(|s| s.trim().to_owned());

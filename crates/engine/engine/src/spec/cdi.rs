@@ -254,7 +254,7 @@ fn parse(path: &Path, is_yaml: bool) -> Result<Spec, String> {
     if !metadata.is_file() || metadata.len() > MAX_FILE {
         return Err(format!("not a file of at most {MAX_FILE} bytes"));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let text = disk::read_text(path).map_err(|error| error.to_string())?;
     if is_yaml {
         serde_saphyr::from_str(&text).map_err(|error| error.to_string())
     } else {

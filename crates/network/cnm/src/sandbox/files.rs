@@ -45,7 +45,7 @@ fn hosts(state: &State, sandbox: &Sandbox) -> String {
     let spec = &sandbox.spec;
     if spec.mode == Mode::Host
         && spec.extra_hosts.is_empty()
-        && let Ok(unchanged) = std::fs::read_to_string("/etc/hosts")
+        && let Ok(unchanged) = disk::read_text("/etc/hosts")
     {
         return unchanged;
     }
@@ -130,7 +130,7 @@ pub(crate) fn resolv_conf(
     let mut rendered = host.render(source, kind, &overrides, ipv6);
     if kind == Kind::Host
         && overrides.is_empty()
-        && let Ok(unchanged) = std::fs::read_to_string(source)
+        && let Ok(unchanged) = disk::read_text(source)
     {
         rendered.text = unchanged;
     }
