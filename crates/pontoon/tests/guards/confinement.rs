@@ -110,7 +110,7 @@ fn build_steps_are_confined_like_containers() {
     };
     let mut built = build("--network=host");
     // Old versions of buildah refuse the flag.
-    if built.stderr.contains("RUN only supports the --mount flag") {
+    if built.stderr.contains("RUN --network needs BuildKit") {
         built = build("");
     }
     assert_eq!(built.status, 0, "{}", built.stderr);

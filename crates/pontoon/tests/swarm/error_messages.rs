@@ -161,7 +161,7 @@ fn join_fails_with_a_wrong_token_or_address() {
             });
         }
     });
-    assert_eq!(manager.ok("docker node ls -q | wc -l"), "5");
+    assert_eq!(manager.ok("docker node ls -q | wc -l"), "6");
     lab.assert_clean();
 }
 

@@ -41,7 +41,7 @@ const PACKERS: [(&str, bool); 8] = [
         "tar -cS --format=posix --sparse-version=0.0 . | bzip2 -1",
         false,
     ),
-    ("bsdtar -cf - --format=pax .", true),
+    ("bsdtar -cf - --format=pax $1 .", true),
     ("bsdtar -cf - --format=gnutar .", false),
     ("python3 -SE -c \"$0\" PAX_FORMAT", true),
     ("python3 -SE -c \"$0\" GNU_FORMAT", false),
@@ -215,7 +215,10 @@ proptest! {
     })]
 
     #[test]
-    fn trees_of_all_packers_unpack_to_the_same_tree(items in prop::collection::vec(item(), 10..20)) {
+    fn trees_of_all_packers_unpack_to_the_same_tree(mut items in prop::collection::vec(item(), 10..20), is_ascii: bool) {
+        items.iter_mut().for_each(|item| item.name.retain(|byte| !is_ascii || byte.is_ascii()));
+        // bsdtar 3.6 cuts the long name of a sparse file if it is not UTF-8.
+        let sparse = if is_ascii { "--read-sparse" } else { "--no-read-sparse" };
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         create(&path("tree"), &items, false, true);
@@ -224,7 +227,7 @@ proptest! {
         let layers = Layers::open(path("layers")).unwrap();
         for (packer, keeps_xattrs) in PACKERS {
             let mut sh = Command::new("bash");
-            sh.args(["-o", "pipefail", "-c", packer, PYTHON]).env("LC_ALL", "C.UTF-8");
+            sh.args(["-o", "pipefail", "-c", packer, PYTHON, sparse]).env("LC_ALL", "C.UTF-8");
             let packed = sh.current_dir(path("tree")).output().unwrap();
             prop_assert!(packed.status.success(), "{packer}: {}", String::from_utf8_lossy(&packed.stderr));
             let id = layers.add(packed.stdout.as_slice(), None).expect(packer);

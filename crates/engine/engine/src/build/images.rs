@@ -3,7 +3,8 @@
 use engine_types::Result;
 use serde_json::{Value, json};
 
-use super::{Build, stream};
+use super::Build;
+use super::output::stream;
 use crate::error::{Doing, blocking};
 use crate::image::reference::{self, Reference};
 use crate::image::{load, save};

@@ -20,16 +20,15 @@ mod context;
 mod dockerfile;
 mod images;
 mod isolated;
+mod options;
 mod output;
 mod sandbox;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
 use registry::Platform;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::mpsc;
 
 use self::buildah::Buildah;
@@ -38,7 +37,8 @@ use self::confinement::Confinement;
 pub use self::confinement::{build_step, run_build_step};
 use self::context::read_context;
 use self::dockerfile::{Health, Outline, for_buildah, outline};
-use self::output::{Steps, keep_end};
+pub use self::options::BuildOptions;
+use self::output::{Steps, keep_end, stream};
 use crate::archive::chunks::Chunks;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
@@ -47,34 +47,6 @@ use crate::image::reference::Reference;
 use crate::image::transfer::Progress;
 use crate::state::builder::Sandbox;
 use crate::streams::StdStream;
-
-/// A request to build an image.
-#[derive(Debug, Default)]
-pub struct BuildOptions {
-    /// Path of the Dockerfile in the context.
-    pub dockerfile: String,
-    /// Names for the image.
-    pub tags: Vec<String>,
-    pub args: BTreeMap<String, String>,
-    pub labels: BTreeMap<String, String>,
-    /// The stage to build; empty for the last one.
-    pub target: String,
-    /// Empty for this host's.
-    pub platform: String,
-    pub no_cache: bool,
-    /// Pull images even if they are here.
-    pub pull: bool,
-    /// Only send the id of the image.
-    pub quiet: bool,
-    /// Make one layer of all new ones.
-    pub squash: bool,
-    /// Images whose layers may be used as a cache.
-    pub cache_from: Vec<String>,
-    /// Logins by registry (`docker.io`), each as a client sends it to pull an image.
-    pub logins: BTreeMap<String, String>,
-    /// Network, extra hosts, ulimits and limits of `RUN` steps.
-    pub host: HostConfig,
-}
 
 struct Build {
     engine: Engine,
@@ -274,11 +246,6 @@ impl Build {
             let _ = self.messages.send(Ok(stream(text))).await;
         }
     }
-}
-
-/// A message with output.
-fn stream(text: &str) -> Value {
-    json!({"stream": text})
 }
 
 /// Refuses to build for another platform than this host's.

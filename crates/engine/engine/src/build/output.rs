@@ -181,6 +181,11 @@ impl Steps {
     }
 }
 
+/// A message with output.
+pub(super) fn stream(text: &str) -> Value {
+    json!({"stream": text})
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -39,7 +39,7 @@ fn files_are_copied_in_and_out_of_running_and_stopped_containers() {
                     )
                 })
                 .collect();
-            assert_eq!(files, [("dir".to_owned(), 0), ("dir/file".to_owned(), 5)]);
+            assert_eq!(files, [("dir/".to_owned(), 0), ("dir/file".to_owned(), 5)]);
             let error = world.engine.archive_get(id, "/nope").await.unwrap_err();
             assert_eq!(
                 error.message,

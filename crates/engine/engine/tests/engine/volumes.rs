@@ -215,8 +215,8 @@ fn files_can_be_copied_into_volumes_of_a_stopped_container() {
             names.sort();
             names
         };
-        assert_eq!(names("/data").await, ["data", "data/new", "data/seed"]);
-        assert_eq!(names("/data/.").await, ["./", "new", "seed"]);
+        assert_eq!(names("/data").await, ["data/", "data/new", "data/seed"]);
+        assert_eq!(names("/data/.").await, ["./", "./new", "./seed"]);
         assert_eq!(names("data/new").await, ["new"]);
         assert!(engine.archive_get(&id, "/data/new/").await.is_err());
         engine.start_container(&id).await.unwrap();

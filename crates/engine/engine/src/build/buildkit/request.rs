@@ -6,7 +6,8 @@ use engine_types::{Error, Result};
 use registry::Credentials;
 
 use crate::archive::chunks::Chunks;
-use crate::build::{BuildOptions, stream};
+use crate::build::options::BuildOptions;
+use crate::build::output::stream;
 use crate::engine::Engine;
 use crate::image::reference::Reference;
 use crate::image::transfer::{Progress, progress};

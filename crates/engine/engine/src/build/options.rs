@@ -1,0 +1,33 @@
+//! What both builders are asked to do.
+
+use std::collections::BTreeMap;
+
+use engine_types::container::HostConfig;
+
+/// A request to build an image.
+#[derive(Debug, Default)]
+pub struct BuildOptions {
+    /// Path of the Dockerfile in the context.
+    pub dockerfile: String,
+    /// Names for the image.
+    pub tags: Vec<String>,
+    pub args: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
+    /// The stage to build; empty for the last one.
+    pub target: String,
+    /// Empty for this host's.
+    pub platform: String,
+    pub no_cache: bool,
+    /// Pull images even if they are here.
+    pub pull: bool,
+    /// Only send the id of the image.
+    pub quiet: bool,
+    /// Make one layer of all new ones.
+    pub squash: bool,
+    /// Images whose layers may be used as a cache.
+    pub cache_from: Vec<String>,
+    /// Logins by registry (`docker.io`), each as a client sends it to pull an image.
+    pub logins: BTreeMap<String, String>,
+    /// Network, extra hosts, ulimits and limits of `RUN` steps.
+    pub host: HostConfig,
+}
