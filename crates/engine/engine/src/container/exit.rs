@@ -40,8 +40,8 @@ impl Engine {
             let group =
                 container.with(|record| cgroup::path(&record.host_config, parent, &container.id));
             tokio::select! {
-                () = wait_for_exit(&bundle, &process, group) => {}
-                () = engine.report_oom(&container, &bundle) => {}
+                () = wait_for_exit(&bundle, &process, group.clone()) => {}
+                () = engine.report_oom(&container, &bundle, &group) => {}
                 // The next daemon takes over.
                 () = engine.inner.closed() => return,
             }
@@ -50,11 +50,22 @@ impl Engine {
     }
 
     /// Reports the first OOM kill of a run at once: the container may outlive the process that it hit. Never returns.
-    async fn report_oom(&self, container: &Container, bundle: &Path) {
-        match self.inner.logs.watch(bundle).await {
+    async fn report_oom(&self, container: &Container, bundle: &Path, group: &str) {
+        // With cgroup v2, conmon 2.1 stops watching when the container first reaches its limit.
+        let events = cgroup::memory_events(group);
+        let is_hit = || match &events {
+            Some(file) => cgroup::has_oom_kill(file),
+            None => was_oom_killed(bundle),
+        };
+        match self
+            .inner
+            .logs
+            .watch(events.as_deref().unwrap_or(bundle))
+            .await
+        {
             Ok(mut changes) => {
-                while !was_oom_killed(bundle) && changes.changed().await.is_ok() {}
-                if was_oom_killed(bundle) && !container.with(|record| record.state.oom_killed) {
+                while !is_hit() && changes.changed().await.is_ok() {}
+                if is_hit() && !container.with(|record| record.state.oom_killed) {
                     container.change(|record| record.state.oom_killed = true);
                     self.inner.event(container, "oom", &[]);
                 }

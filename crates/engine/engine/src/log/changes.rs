@@ -1,4 +1,4 @@
-//! Reports when a log grows, or conmon creates its file `oom`. All watches share one inotify instance: the kernel allows a user only 128.
+//! Reports when a log grows, or a file may tell of an OOM kill. All watches share one inotify instance: the kernel allows a user only 128.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -32,7 +32,7 @@ struct Inotify {
 }
 
 impl Watches {
-    /// Reports changes from now on.
+    /// Reports changes from now on. `folder` may also be a single file.
     pub async fn watch(&self, folder: &Path) -> Result<Changes> {
         let start = || async {
             let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).doing(WHAT)?;
@@ -46,6 +46,10 @@ impl Watches {
         let inotify = self.0.get_or_try_init(start).await?;
         let flags = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO;
         let mut folders = lock(&inotify.folders);
+        // The kernel does not report the end of a cgroup's file.
+        for (unused, _) in folders.extract_if(|_, folder| folder.receiver_count() == 0) {
+            let _ = inotify::remove_watch(&inotify.fd, unused);
+        }
         let descriptor = inotify::add_watch(&inotify.fd, folder, flags).doing(WHAT)?;
         Ok(folders.entry(descriptor).or_default().subscribe())
     }

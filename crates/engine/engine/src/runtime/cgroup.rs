@@ -63,6 +63,17 @@ pub(crate) fn provides(controller: &str, files: &[&str]) -> bool {
             .is_ok_and(|mut entries| entries.any(|entry| entry.is_ok_and(|e| has(&e.path()))))
 }
 
+/// The file in which version 2 counts a group's OOM kills.
+pub(crate) fn memory_events(group: &str) -> Option<PathBuf> {
+    Some(PathBuf::from(format!("{ROOT}{group}/memory.events"))).filter(|file| file.exists())
+}
+
+pub(crate) fn has_oom_kill(memory_events: &Path) -> bool {
+    let text = std::fs::read_to_string(memory_events).unwrap_or_default();
+    let count = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
+    count.is_some_and(|count| count != "0")
+}
+
 /// Removes the parent group from every hierarchy where it is empty, except for `keep`: while the daemon runs, the group in
 /// the unified hierarchy carries the BPF programs that balance connections to services.
 pub(crate) fn remove_parent(parent: &str, keep: Option<&Path>) {
