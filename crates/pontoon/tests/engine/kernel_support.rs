@@ -97,8 +97,7 @@ fn assert_limits_and_lifecycle(host: &Host, runtime: &str) {
         inspect(host, "parent", "{{.State.Status}} {{.State.OOMKilled}}")
     });
     host.ok("docker rm -f c1 greedy parent");
-    let events =
-        "docker events --since 1 --until 0s -f event=oom --format '{{.Actor.Attributes.name}}'";
+    let events = "docker events --since 1 --until $(date +%s.%N) -f event=oom --format '{{.Actor.Attributes.name}}'";
     assert_eq!(host.ok(events), "greedy\nparent");
     let group = format!("{}/{id}", host.cgroup());
     assert_eq!(
