@@ -21,7 +21,7 @@ use crate::messages::{CredentialsResponse, Data, HealthResponse, SERVING, Text};
 pub(crate) const SESSION: &str = "/moby.buildkit.v1.Control/Session";
 const BUFFER: usize = 256 << 10;
 
-/// Who answers the calls that are not for the engine.
+/// The side of a session that answers all calls but those for the engine's images.
 pub(crate) enum Owner {
     Client(Client),
     /// A request without a session. It has only its logins, by registry.

@@ -1,4 +1,4 @@
-//! What hosted registries do, and Debian's does not: redirects, tokens, rate limits and failures.
+//! Tests against a mock of a hosted registry. Unlike Debian's, it has redirects, tokens, rate limits and failures.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -18,9 +18,9 @@ use crate::files::{certificates, in_file};
 #[derive(Clone, Debug)]
 pub enum Servers {
     Any,
-    /// Those with a certificate in these PEM files, or signed by one.
+    /// Servers whose certificate is in these PEM files, or is signed by one that is.
     InFiles(Vec<PathBuf>),
-    /// The same, and those that the host's own CAs have signed.
+    /// Also servers whose certificate a CA of the host has signed.
     InFilesOrSystem(Vec<PathBuf>),
 }
 

@@ -1,4 +1,4 @@
-//! What both builders are asked to do.
+//! The options of a build, for both builders.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What the module `build` keeps running.
+//! The running `buildkitd`, and the sandbox of a build.
 
 use std::path::PathBuf;
 use std::sync::Arc;
