@@ -31,6 +31,10 @@ pub fn claim(root: &Path) -> Result<()> {
     close().with_context(|| format!("cannot create {} for root alone", root.display()))
 }
 
+pub fn is_dockers(root: &Path) -> bool {
+    DOCKERS_FILES.iter().any(|name| root.join(name).exists())
+}
+
 /// Both engines keep different things under the same names, and remove what they do not know.
 /// Earlier versions did start in Docker's root. Such a root stays usable as long as Docker has
 /// neither containers nor a swarm in it.
@@ -45,7 +49,7 @@ fn refuse_dockers(root: &Path) -> Result<()> {
     if !root.join("engine.redb").exists() {
         bail!(
             "{shown} is Docker's data root (it has {sign}), and Pontoon cannot share it: set another \
-             \"data-root\" in /etc/pontoon/daemon.json or with --data-root. Nothing was changed"
+             \"data-root\" in daemon.json or with --data-root. Nothing was changed"
         );
     }
     if in_use.is_some() {

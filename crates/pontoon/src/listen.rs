@@ -1,10 +1,15 @@
 //! Opens the sockets that `--host` names: unix sockets, TCP, and sockets passed on by systemd.
 
+use std::collections::BTreeSet;
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::net;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 use tokio::net::{TcpListener, UnixListener};
 
 /// How long to wait for a previous daemon to exit: a killed process keeps its sockets and locks until its last thread has left
@@ -46,17 +51,76 @@ pub fn complete(host: &str, default_port: &str) -> Result<String> {
     }
 }
 
-/// Opens the socket of a completed `--host`; `fd://` can stand for several.
-pub async fn listen(host: &str, group: &str) -> Result<Vec<Listener>> {
+/// Opens the sockets of the completed `--host` flags, and takes over those that running containers have mounted.
+pub async fn listen_all(hosts: &[String], group: &str, exec_root: &Path) -> Result<Vec<Listener>> {
+    let mut listeners = Vec::new();
+    let mut known = BTreeSet::new();
+    let mut held = engine::held_sockets(exec_root);
+    // systemd's sockets come first.
+    if hosts.iter().any(|host| host.starts_with("fd://")) {
+        listeners = from_systemd()?;
+    }
+    for socket in unix_sockets(&listeners)? {
+        known.insert(rustix::fs::fstat(&socket)?.st_ino);
+    }
+    held.retain(|socket| rustix::fs::fstat(socket).is_ok_and(|stat| known.insert(stat.st_ino)));
+    for socket in held {
+        socket.set_nonblocking(true)?;
+        listeners.push(Listener::Unix(UnixListener::from_std(socket)?));
+    }
+    for host in hosts {
+        let open = unix_sockets(&listeners)?;
+        listeners.extend(listen(host, group, &open).await?);
+    }
+    Ok(listeners)
+}
+
+pub fn unix_sockets(listeners: &[Listener]) -> Result<Vec<Arc<net::UnixListener>>> {
+    let mut sockets = Vec::new();
+    for listener in listeners {
+        if let Listener::Unix(listener) = listener {
+            sockets.push(Arc::new(listener.as_fd().try_clone_to_owned()?.into()));
+        }
+    }
+    Ok(sockets)
+}
+
+/// Removes the files of the daemon's own sockets, except those that containers have mounted.
+pub fn remove_files(hosts: &[String], exec_root: &Path) {
+    let held = engine::held_sockets(exec_root);
+    for path in hosts.iter().filter_map(|host| host.strip_prefix("unix://")) {
+        if !held.iter().any(|socket| is_at(socket, path)) {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+fn is_at(socket: &net::UnixListener, path: &str) -> bool {
+    let path = Path::new(path).canonicalize();
+    path.is_ok_and(|path| engine::socket_path(socket) == Some(path))
+}
+
+/// Opens a socket, unless it is among those that are `open`.
+pub async fn listen(
+    host: &str,
+    group: &str,
+    open: &[Arc<net::UnixListener>],
+) -> Result<Option<Listener>> {
     match host.split_once("://") {
-        Some(("unix", path)) => Ok(vec![Listener::Unix(unix(Path::new(path), group).await?)]),
+        Some(("unix", path)) => {
+            if open.iter().any(|socket| is_at(socket, path)) && is_listening(Path::new(path)) {
+                restrict(Path::new(path), group)?;
+                return Ok(None);
+            }
+            Ok(Some(Listener::Unix(unix(Path::new(path), group).await?)))
+        }
         Some(("tcp", address)) => {
             let listener = TcpListener::bind(address)
                 .await
                 .with_context(|| format!("failed to listen on {host}"))?;
-            Ok(vec![Listener::Tcp(listener)])
+            Ok(Some(Listener::Tcp(listener)))
         }
-        Some(("fd", _)) => from_systemd(),
+        Some(("fd", _)) => Ok(None),
         _ => bail!("unable to parse host \"{host}\""),
     }
 }
@@ -64,7 +128,7 @@ pub async fn listen(host: &str, group: &str) -> Result<Vec<Listener>> {
 /// Replaces the socket file of a daemon that has exited, but not of one that still answers.
 async fn unix(path: &Path, group: &str) -> Result<UnixListener> {
     let begin = Instant::now();
-    while std::os::unix::net::UnixStream::connect(path).is_ok() {
+    while is_listening(path) {
         if begin.elapsed() > EXIT_GRACE {
             bail!(
                 "another daemon listens on {}: stop it, or use another --host",
@@ -84,7 +148,22 @@ async fn unix(path: &Path, group: &str) -> Result<UnixListener> {
     }
     let listener = UnixListener::bind(path)
         .with_context(|| format!("failed to listen on {}", path.display()))?;
-    // Whoever can use this socket has root access to the host: allow only the group.
+    restrict(path, group)?;
+    Ok(listener)
+}
+
+/// Does not wait if the backlog is full.
+fn is_listening(path: &Path) -> bool {
+    let connect = || {
+        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+        let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+        rustix::net::connect(socket, &SocketAddrUnix::new(path)?)
+    };
+    matches!(connect(), Ok(()) | Err(rustix::io::Errno::AGAIN))
+}
+
+/// Whoever can use the socket has root access to the host: allows only the group.
+fn restrict(path: &Path, group: &str) -> Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
     match group_id(group)? {
         Some(gid) => chown(path, Some(0), Some(gid))
@@ -94,7 +173,7 @@ async fn unix(path: &Path, group: &str) -> Result<UnixListener> {
             "group does not exist: only root can use the API socket"
         ),
     }
-    Ok(listener)
+    Ok(())
 }
 
 fn group_id(name: &str) -> Result<Option<u32>> {

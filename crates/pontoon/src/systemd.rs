@@ -9,6 +9,16 @@ pub fn notify(state: NotifyState<'_>) {
     }
 }
 
+/// Whether the host is about to power off or reboot.
+pub async fn is_host_stopping() -> bool {
+    if !engine::has_systemd() {
+        return false;
+    }
+    let mut ask = tokio::process::Command::new("systemctl");
+    let answer = ask.arg("is-system-running").output().await;
+    answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping")
+}
+
 /// Reports regularly that the daemon still runs its tasks, if the unit has a `WatchdogSec`. systemd restarts a daemon that does not.
 pub fn start_watchdog() {
     if let Some(limit) = sd_notify::watchdog_enabled() {

@@ -1,7 +1,9 @@
 //! Configuration of the engine and defaults for containers, from the daemon's flags.
 
 use std::collections::BTreeMap;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use engine_types::container::{HostConfig, LogConfig, Ulimit};
 
@@ -11,7 +13,10 @@ pub struct Config {
     pub data_root: PathBuf,
     /// Holds bundles, sockets and pid files, which do not outlive a reboot.
     pub exec_root: PathBuf,
+    /// A path, or a slice of systemd.
     pub cgroup_parent: String,
+    /// Where the API listens. Containers may mount them.
+    pub api_sockets: Vec<Arc<UnixListener>>,
     /// OCI runtimes: name to program.
     pub runtimes: BTreeMap<String, String>,
     pub default_runtime: String,

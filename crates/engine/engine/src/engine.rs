@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use engine_types::Result;
@@ -57,6 +58,8 @@ pub(crate) struct Inner {
     pub buildkit: tokio::sync::Mutex<Option<Buildkitd>>,
     /// True after `shutdown`: the next daemon deals with exits and restarts.
     pub closing: watch::Sender<bool>,
+    /// The host shuts down: no container starts any more.
+    pub host_stopping: AtomicBool,
 }
 
 impl Inner {
@@ -124,6 +127,10 @@ impl Inner {
         }
         self.events
             .publish("container", action, &container.id, attributes, "local");
+    }
+
+    pub fn is_host_stopping(&self) -> bool {
+        self.host_stopping.load(Ordering::SeqCst)
     }
 
     pub fn is_closing(&self) -> bool {

@@ -75,7 +75,14 @@ pub use log::reader::LogOptions;
 pub use metrics::{Action, BUCKETS, Histogram, Metrics};
 pub use names::random as random_name;
 pub use other_daemon::OtherDaemon;
-pub use runtime::cgroup::unified as unified_cgroup;
+pub use runtime::api_socket::{held_sockets, socket_path};
+pub use runtime::apparmor::{is_enabled as has_apparmor, parser as apparmor_parser};
+pub use runtime::cgroup::{
+    default_parent as default_cgroup_parent, is_managed as is_systemd_cgroup,
+    unified as unified_cgroup,
+};
+pub use runtime::programs::find_program;
+pub use runtime::systemd::is_booted as has_systemd;
 pub use size::parse_size;
 pub use sockets::{hung_up, unread};
 pub use streams::{Attached, StdStream};

@@ -85,6 +85,7 @@ impl Engine {
                 builds: tokio::sync::RwLock::new(()),
                 buildkit: tokio::sync::Mutex::default(),
                 closing: watch::Sender::new(false),
+                host_stopping: Default::default(),
             }),
         };
         let restart = engine.recover(loaded.containers).await?;

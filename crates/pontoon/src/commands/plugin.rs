@@ -98,7 +98,7 @@ async fn serve(matches: &ArgMatches) -> Result<()> {
         .context("cannot restore the networks")?;
     // Only now: dockerd waits for a socket that is missing, but not for networks.
     let address = format!("unix://{}", socket.display());
-    let listener = match listen::listen(&address, "root").await?.pop() {
+    let listener = match listen::listen(&address, "root", &[]).await? {
         Some(Listener::Unix(listener)) => listener,
         _ => bail!("{address} is not a unix socket"),
     };

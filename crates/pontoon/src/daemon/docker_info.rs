@@ -26,7 +26,11 @@ pub fn shown_settings(settings: &Settings) -> system::Settings {
         storage_driver: "overlay2".into(),
         log_drivers: engine::LOG_DRIVERS.iter().map(|d| (*d).into()).collect(),
         default_log_driver: settings.container_defaults.log.r#type.clone(),
-        cgroup_driver: "cgroupfs".into(),
+        cgroup_driver: if engine::is_systemd_cgroup(&settings.cgroup_parent) {
+            "systemd".into()
+        } else {
+            "cgroupfs".into()
+        },
         security_options: security_options(settings),
         http_proxy: mask_credentials(&settings.registries.proxies.http),
         https_proxy: mask_credentials(&settings.registries.proxies.https),
@@ -43,14 +47,29 @@ pub fn shown_settings(settings: &Settings) -> system::Settings {
             .cluster_store
             .as_ref()
             .map(|store| (store.location.to_string(), store.advertise.to_string())),
-        warnings: warnings(settings),
+        warnings: confinement_warnings()
+            .map(|warning| format!("WARNING: {warning}"))
+            .chain(api_warnings(settings))
+            .collect(),
         firewall: settings.firewall.ipv4.then(|| "nftables".into()),
         ..Default::default()
     }
 }
 
+/// Warns if the host has a security module that does not confine containers.
+pub fn confinement_warnings() -> impl Iterator<Item = &'static str> {
+    let selinux = std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.starts_with(b"1"));
+    let selinux = selinux.then_some(
+        "this host enforces SELinux, but containers get no labels: SELinux does not separate them from the host or each other",
+    );
+    let apparmor = (engine::has_apparmor() && engine::apparmor_parser().is_none()).then_some(
+        "AppArmor is enabled, but apparmor_parser is missing, so containers get no profile: install the package apparmor",
+    );
+    selinux.into_iter().chain(apparmor)
+}
+
 /// Warns about each address where the API is open to the network.
-fn warnings(settings: &Settings) -> Vec<String> {
+fn api_warnings(settings: &Settings) -> Vec<String> {
     let hosts = settings.hosts.iter();
     let addresses = hosts.filter_map(|host| host.strip_prefix("tcp://"));
     let (scheme, missing) = match &settings.tls {
@@ -70,7 +89,8 @@ fn warnings(settings: &Settings) -> Vec<String> {
 /// Lists the default security options of containers.
 fn security_options(settings: &Settings) -> Vec<String> {
     let defaults = &settings.container_defaults;
-    let mut options = vec![format!("name=seccomp,profile={}", settings.seccomp_profile)];
+    let mut options = Vec::from_iter(engine::apparmor_parser().map(|_| "name=apparmor".into()));
+    options.push(format!("name=seccomp,profile={}", settings.seccomp_profile));
     let has_cgroup_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     if defaults.cgroupns_mode == "private" || (defaults.cgroupns_mode.is_empty() && has_cgroup_v2) {
         options.push("name=cgroupns".into());

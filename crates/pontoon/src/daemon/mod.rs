@@ -30,7 +30,7 @@ use tracing::{info, warn};
 
 mod api_servers;
 mod cluster_store;
-mod docker_info;
+pub mod docker_info;
 mod engine_config;
 mod flannel;
 mod mesh;
@@ -58,6 +58,9 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     let mut settings = Settings::read(matches)?;
     if matches.get_one::<bool>("validate") == Some(&true) {
         settings.refuse_mistakes()?;
+        for warning in &settings.warnings {
+            eprintln!("warning: {warning}");
+        }
         println!("configuration OK");
         return Ok(());
     }
@@ -66,6 +69,9 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     }
     let log_level = logging::start(&settings.log_level, settings.log_json)?;
     for warning in &settings.warnings {
+        warn!("{warning}");
+    }
+    for warning in docker_info::confinement_warnings() {
         warn!("{warning}");
     }
     for mistake in &settings.mistakes {
@@ -93,10 +99,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     instance_lock::check_other_containers(data_root, exec_root)?;
     let balanced_cgroup =
         engine::unified_cgroup(&settings.cgroup_parent).filter(|cgroup| lock.lock_cgroup(cgroup));
-    let mut listeners = Vec::new();
-    for host in &settings.hosts {
-        listeners.extend(listen::listen(host, &settings.group).await?);
-    }
+    let listeners = listen::listen_all(&settings.hosts, &settings.group, exec_root).await?;
     let metrics = match &settings.metrics_address {
         Some(address) => {
             let listener = TcpListener::bind(address).await;
@@ -125,7 +128,12 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         Some(store) => Some(cluster_store::start(store, &system, &networks).await?),
         None => None,
     };
-    let engine = start_engine(settings, &networks, plugins, events).await?;
+    let config = engine::Config {
+        api_sockets: listen::unix_sockets(&listeners)?,
+        ..engine_config(settings)
+    };
+    let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
+    let engine = engine.context("cannot restore the containers")?;
     let swarm_labels = Arc::new(ArcSwap::from_pointee(settings.labels.clone()));
     let cluster = start_cluster(settings, swarm_labels.clone(), &engine, &networks).await?;
     let backend = Backend {
@@ -168,14 +176,15 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     systemd::notify(NotifyState::Stopping);
     api.stop().await;
     cluster.shutdown().await;
+    if systemd::is_host_stopping().await {
+        info!("the host shuts down: stopping all containers");
+        engine.stop_for_shutdown().await;
+    }
     if let Some(member) = reload.cluster_store {
         member.shutdown().await;
     }
     engine.shutdown().await;
-    let sockets = settings.hosts.iter();
-    for path in sockets.filter_map(|host| host.strip_prefix("unix://")) {
-        let _ = std::fs::remove_file(path);
-    }
+    listen::remove_files(&settings.hosts, exec_root);
     Ok(())
 }
 
@@ -243,17 +252,6 @@ async fn start_networks(
         }
     });
     Ok(networks)
-}
-
-async fn start_engine(
-    settings: &Settings,
-    networks: &cnm::Controller,
-    plugins: Arc<plugin_client::Plugins>,
-    events: engine::Events,
-) -> Result<engine::Engine> {
-    let config = engine_config(settings);
-    let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
-    engine.context("cannot restore the containers")
 }
 
 async fn start_cluster(

@@ -32,11 +32,11 @@ impl Signals {
     pub async fn next(&mut self) -> Request {
         tokio::select! {
             _ = self.terminate.recv() => {
-                info!("SIGTERM received: stopping, containers keep running");
+                info!("SIGTERM received: stopping");
                 Request::Stop
             }
             _ = self.interrupt.recv() => {
-                info!("SIGINT received: stopping, containers keep running");
+                info!("SIGINT received: stopping");
                 Request::Stop
             }
             _ = self.hangup.recv() => {

@@ -62,6 +62,27 @@ pub fn defaults(options: &Options, problems: &mut Problems) -> Result<engine::De
     })
 }
 
+pub fn cgroup_parent(options: &Options, problems: &mut Problems) -> String {
+    let mut driver = None;
+    for option in options.list("exec-opts") {
+        match option.to_lowercase().replace(' ', "").as_str() {
+            "native.cgroupdriver=cgroupfs" => driver = Some("cgroupfs"),
+            "native.cgroupdriver=systemd" => driver = Some("systemd"),
+            _ => problems.warnings.push(format!("--exec-opt {option} has no effect")),
+        }
+    }
+    let default = || engine::default_cgroup_parent(driver != Some("cgroupfs")).into();
+    let parent = options.non_empty("cgroup-parent").unwrap_or_else(default);
+    if let Some(driver) = driver
+        && (driver == "systemd") != engine::is_systemd_cgroup(&parent)
+    {
+        problems.warnings.push(format!(
+            "--exec-opt native.cgroupdriver={driver} has no effect: the cgroup parent is {parent}"
+        ));
+    }
+    parent
+}
+
 /// Returns `None` if the driver or its options cannot be used.
 fn log(options: &Options, problems: &mut Problems) -> Option<LogConfig> {
     let default = engine::Defaults::default().log;

@@ -37,10 +37,11 @@ use self::options::Options;
 use self::problems::Problems;
 pub use self::swarm_store::SwarmStore;
 pub use self::tls::Tls;
-use crate::listen;
+use crate::{data_root, listen};
 
-/// The first one that exists counts: beside Docker, Pontoon has settings of its own.
-const CONFIG_FILES: [&str; 2] = ["/etc/pontoon/daemon.json", "/etc/docker/daemon.json"];
+/// Pontoon's own file, and Docker's. That one counts unless the user wrote settings into the first.
+pub const CONFIG_FILES: [&str; 2] = ["/etc/pontoon/daemon.json", "/etc/docker/daemon.json"];
+pub const DATA_ROOT: &str = "/var/lib/pontoon";
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -106,16 +107,20 @@ impl Settings {
         Self::read_with_defaults(matches, CONFIG_FILES)
     }
 
-    /// Reads the flags and `--config-file`, or else the first of the default files that exists.
+    /// Reads the flags and `--config-file`, or else one of the default files.
     fn read_with_defaults(matches: &ArgMatches, defaults: [&str; 2]) -> Result<Self> {
         let mut options = flags::given(matches);
         let config_file = options.value("config-file");
         let must_exist = config_file.is_some();
         let mut warnings = Vec::new();
         let path = config_file.unwrap_or_else(|| default_file(defaults, &mut warnings).into());
+        let root_flags = ROOT_KEYS.map(|key| options.is_set(key));
         let without_effect = file::merge(&mut options, Path::new(&path), must_exist)
             .with_context(|| format!("unable to configure the Docker daemon with file {path}"))?;
         warnings.extend(without_effect);
+        if !must_exist && path == defaults[1] && root_flags == [false; 2] {
+            warnings.extend(drop_dockers_root(&mut options, &path));
+        }
         warnings.extend(check_support(&options)?);
         Self::parse(&options, warnings)
     }
@@ -146,7 +151,7 @@ impl Settings {
             bail!("bad attribute format: {label}");
         }
         Ok(Self {
-            data_root: options.path("data-root", &text("graph", "/var/lib/pontoon")),
+            data_root: options.path("data-root", &text("graph", DATA_ROOT)),
             exec_root: options.path("exec-root", "/run/pontoon"),
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
@@ -178,7 +183,7 @@ impl Settings {
             generic_resources: swarm_node::generic_resources(
                 &options.list("node-generic-resources"),
             )?,
-            cgroup_parent: text("cgroup-parent", "/pontoon"),
+            cgroup_parent: containers::cgroup_parent(options, &mut problems),
             runtimes,
             default_runtime,
             container_defaults: containers::defaults(options, &mut problems)?,
@@ -221,20 +226,49 @@ impl Settings {
     }
 }
 
+const ROOT_KEYS: [&str; 2] = ["data-root", "graph"];
+
 /// Chooses between Pontoon's and Docker's `daemon.json`, and warns if one hides the other.
 fn default_file<'a>([own, dockers]: [&'a str; 2], warnings: &mut Vec<String>) -> &'a str {
-    match [own, dockers].map(|path| std::fs::canonicalize(path).ok()) {
-        [None, None] => "",
-        [None, Some(_)] => dockers,
-        [Some(first), Some(second)] if first != second => {
-            warnings.push(format!(
-                "{dockers} is ignored because {own} exists: put Pontoon's settings into {own}, or \
-                 choose a file with --config-file"
-            ));
-            own
-        }
-        [Some(_), _] => own,
+    // Earlier packages installed an empty one.
+    let has_settings = |path| match disk::read_text(path) {
+        Ok(text) => !matches!(&*text.replace(char::is_whitespace, ""), "" | "{}"),
+        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+    };
+    if !has_settings(own) {
+        return dockers;
     }
+    let [first, second] = [own, dockers].map(|path| std::fs::canonicalize(path).ok());
+    if has_settings(dockers) && first != second {
+        warnings.push(format!(
+            "{dockers} is ignored because {own} exists: keep the settings in one of them, or \
+             choose a file with --config-file"
+        ));
+    }
+    own
+}
+
+/// The data root in Docker's file may be meant for Docker alone. It is, if Docker's data is there, or
+/// Pontoon's is in the default place.
+fn drop_dockers_root(options: &mut Options, file: &str) -> Option<String> {
+    let root = PathBuf::from(ROOT_KEYS.iter().find_map(|key| options.non_empty(key))?);
+    let is_ours = |root: &Path| root.join("engine.redb").exists();
+    if is_ours(&root) || !(is_ours(Path::new(DATA_ROOT)) || data_root::is_dockers(&root)) {
+        return None;
+    }
+    options.0.retain(|key, _| !ROOT_KEYS.contains(key));
+    Some(format!(
+        "the data root {} in {file} is left to Docker: Pontoon's is {DATA_ROOT}",
+        root.display()
+    ))
+}
+
+/// The data root in Docker's `daemon.json`.
+pub fn dockers_root() -> Option<PathBuf> {
+    let text = disk::read_text(CONFIG_FILES[1]).ok()?;
+    let file: serde_json::Value = serde_json::from_str(&text).ok()?;
+    let root = ROOT_KEYS.iter().find_map(|key| file[key].as_str());
+    root.filter(|root| !root.is_empty()).map(PathBuf::from)
 }
 
 /// Refuses options that the daemon cannot honour, and returns a warning for each that it ignores.

@@ -27,6 +27,9 @@ fn warns_if_one_default_file_hides_the_other() {
     std::fs::write(&dockers, r#"{"mtu":1300}"#).unwrap();
     assert_eq!(read(&[]), (1300, vec![]));
 
+    std::fs::write(&own, "{ }\n").unwrap();
+    assert_eq!(read(&[]), (1300, vec![]), "the empty file of earlier packages");
+
     std::fs::write(&own, r#"{"mtu":1400}"#).unwrap();
     let (mtu, warnings) = read(&[]);
     assert_eq!((mtu, warnings.len()), (1400, 1));
@@ -38,6 +41,23 @@ fn warns_if_one_default_file_hides_the_other() {
     // Two names of one file hide nothing.
     std::os::unix::fs::symlink(&own, &dockers).unwrap();
     assert_eq!(read(&[]), (1400, vec![]));
+}
+
+#[test]
+fn dockers_data_root_is_left_to_docker() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = format!("{}/daemon.json", dir.path().display());
+    std::fs::write(&file, serde_json::json!({"data-root": dir.path()}).to_string()).unwrap();
+    let root = || {
+        let matches = flags::command().get_matches_from(["daemon"]);
+        let settings = Settings::read_with_defaults(&matches, ["", &file]).unwrap();
+        (settings.data_root, settings.warnings.len())
+    };
+    std::fs::create_dir(dir.path().join("overlay2")).unwrap();
+    assert_eq!(root(), (super::DATA_ROOT.into(), 1));
+    // An earlier release has used it.
+    std::fs::write(dir.path().join("engine.redb"), "").unwrap();
+    assert_eq!(root(), (dir.path().into(), 0));
 }
 
 #[test]

@@ -17,5 +17,5 @@ mod process;
 mod supervisor;
 
 pub use control::Control;
-pub use process::{FileId, command, file_id, predecessor, program};
+pub use process::{FileId, block_hangup, command, file_id, predecessor, program};
 pub use supervisor::Supervisor;

@@ -36,5 +36,21 @@ pub fn command(arguments: &[OsString]) -> Command {
     command.arg0("pontoon").args(arguments).current_dir("/");
     // Signals from our terminal must not reach it.
     command.process_group(0);
+    block_hangup(&mut command);
     command
+}
+
+/// Keeps SIGHUP from ending the process: `systemctl kill -s HUP` sends it to all of a unit, not only
+/// to the daemon. It is blocked, not ignored, because OCI runtimes unblock signals for containers.
+pub fn block_hangup(command: &mut Command) {
+    // SAFETY: between fork and exec, these calls only change a set on the stack and the signal mask.
+    unsafe {
+        command.pre_exec(|| {
+            let mut set = std::mem::zeroed();
+            libc::sigemptyset(&raw mut set);
+            libc::sigaddset(&raw mut set, libc::SIGHUP);
+            libc::sigprocmask(libc::SIG_BLOCK, &raw const set, std::ptr::null_mut());
+            Ok(())
+        });
+    }
 }

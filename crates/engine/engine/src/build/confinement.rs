@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::config::Defaults;
 use crate::error::Doing;
-use crate::runtime::cgroup;
+use crate::runtime::{apparmor, cgroup};
 use crate::spec::security::{hidden_paths, no_new_privileges};
 use crate::spec::{capabilities, resources, seccomp};
 
@@ -43,6 +43,8 @@ pub(super) struct Confinement {
     /// Replaces the builder's own, for steps in `netns`.
     #[serde(default)]
     resolv_conf: Option<PathBuf>,
+    #[serde(default)]
+    apparmor: Option<String>,
 }
 
 /// After an upgrade in the middle of a build, the new program reads the old daemon's file.
@@ -75,6 +77,7 @@ impl Confinement {
             readonly_paths,
             is_buildkit: false,
             resolv_conf: None,
+            apparmor: apparmor::prepare(host)?,
         })
     }
 
@@ -108,6 +111,9 @@ impl Confinement {
         let process = &mut spec["process"];
         process["capabilities"] = capabilities::sets(&self.capabilities, uid);
         process["noNewPrivileges"] = json!(self.no_new_privileges);
+        if let Some(profile) = &self.apparmor {
+            process["apparmorProfile"] = json!(profile);
+        }
         // BuildKit sets only those of `--ulimit`.
         let own = process["rlimits"].as_array().filter(|_| self.is_buildkit);
         let mut rlimits = own.cloned().unwrap_or_default();

@@ -1,9 +1,11 @@
 //! `docker stop`, `kill`, `restart`, `pause` and `unpause`, and the size of a container's terminal.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine_types::{Error, ErrorKind, Result};
+use futures_util::future::join_all;
 
 use crate::engine::Engine;
 use crate::runtime::{process, signal};
@@ -14,6 +16,8 @@ const KILL_GRACE: Duration = Duration::from_secs(10);
 /// How long the release of its resources may take then. It waits for plugins, and for other
 /// containers that leave the same network.
 const RELEASE_GRACE: Duration = Duration::from_secs(300);
+/// Time for other nodes to learn that a task takes no more connections.
+const WITHDRAWAL: Duration = Duration::from_secs(1);
 
 impl Engine {
     /// Stops a container; the error `NotModified` when it is not running. `timeout` is in seconds: `None` for the
@@ -28,25 +32,48 @@ impl Engine {
         Ok(())
     }
 
+    /// Stops all containers because the host shuts down. Their restart policies apply after the boot.
+    pub async fn stop_for_shutdown(&self) {
+        self.inner.host_stopping.store(true, Ordering::SeqCst);
+        let stop = async |container: Arc<Container>| {
+            let id = &container.id;
+            if container.process().is_some() && container.with(|record| record.managed) {
+                if let Err(error) = self.inner.networks.deactivate(id).await {
+                    tracing::warn!(id, %error, "failed to withdraw a task's names");
+                }
+                tokio::time::sleep(WITHDRAWAL).await;
+            }
+            if let Err(error) = self.stop_container(&container, None, None).await {
+                tracing::warn!(id, %error, "failed to stop container");
+            }
+        };
+        join_all(self.inner.containers.all().into_iter().map(stop)).await;
+    }
+
+    /// The container's stop signal, and the seconds until SIGKILL.
+    pub(crate) fn stop_settings(&self, container: &Container) -> Result<(i32, i64)> {
+        let default = self.inner.runtimes.config.load().defaults.stop_timeout;
+        container.with(|record| {
+            let signal = match record.config.stop_signal.as_str() {
+                "" => signal::TERM,
+                name => signal::parse(name)?,
+            };
+            Ok((signal, record.config.stop_timeout.unwrap_or(default)))
+        })
+    }
+
     async fn stop_container(
         &self,
         container: &Arc<Container>,
         signal: Option<&str>,
         timeout: Option<i64>,
     ) -> Result<()> {
-        let (own_signal, own_timeout) = container.with(|record| {
-            (
-                record.config.stop_signal.clone(),
-                record.config.stop_timeout,
-            )
-        });
+        let (own_signal, own_timeout) = self.stop_settings(container)?;
         let signal = match signal.filter(|signal| !signal.is_empty()) {
             Some(signal) => signal::parse(signal)?,
-            None if own_signal.is_empty() => signal::TERM,
-            None => signal::parse(&own_signal)?,
+            None => own_signal,
         };
-        let default = self.inner.runtimes.config.load().defaults.stop_timeout;
-        let timeout = timeout.or(own_timeout).unwrap_or(default);
+        let timeout = timeout.unwrap_or(own_timeout);
         self.send_stop_signal(container, signal).await?;
         let stopped = self.wait_until_stopped(container);
         if timeout < 0 {
@@ -71,9 +98,11 @@ impl Engine {
             // The lock lets a start that is under way finish, so that there is a process to signal. `manually_stopped` must
             // be set before the exit is handled.
             let _lock = container.lifecycle.lock().await;
-            container.change(|record| record.state.manually_stopped = true);
+            if !self.inner.is_host_stopping() {
+                container.change(|record| record.state.manually_stopped = true);
+                self.inner.save_soon(container);
+            }
             self.cancel_restart(container);
-            self.inner.save_soon(container);
             match container.process() {
                 Some(process) => process,
                 None => return Ok(()),

@@ -24,7 +24,7 @@ use crate::model::mount::ContainerMount;
 use crate::model::record::{NetworkMode, Record};
 use crate::names;
 use crate::runtime::programs::init_program;
-use crate::runtime::signal;
+use crate::runtime::{apparmor, signal};
 use crate::spec::{capabilities, devices, resources, seccomp};
 use crate::state::container::Container;
 use crate::volume::mount_points;
@@ -279,6 +279,7 @@ impl Engine {
         warnings.extend(resources::discard_unsupported(
             &mut record.host_config.resources,
         ));
+        warnings.extend(apparmor::warning(&record.host_config));
         self.inner.resolve_links(record)?;
         Ok(warnings)
     }

@@ -93,6 +93,8 @@ impl Engine {
                 stdin: exec.options.attach_stdin,
                 keep_stdin: false,
                 log: None,
+                in_scope: false,
+                held: &[],
                 kind: Kind::Exec { attached },
             },
         )?;
@@ -182,6 +184,13 @@ impl Engine {
             "noNewPrivileges": no_new_privileges(&record.host_config, defaults),
             "oomScoreAdj": record.host_config.oom_score_adj,
         });
+        // That of the running process, which an earlier release may have started without one.
+        let spec = std::fs::read(self.inner.bundle(&container.id).join("config.json"));
+        let spec = spec.doing("read the container's configuration")?;
+        let spec: Value = serde_json::from_slice(&spec).doing("read the container's configuration")?;
+        if let Some(profile) = spec["process"].get("apparmorProfile") {
+            process["apparmorProfile"] = profile.clone();
+        }
         let size = terminal.and_then(|terminal| terminal.size.or(options.console_size.clone()));
         if let Some([height, width]) = size.as_deref() {
             process["consoleSize"] = json!({"height": height, "width": width});

@@ -86,7 +86,7 @@ impl Engine {
         let end = read_end(&self.inner.bundle(&container.id));
         let mut record = container.record();
         let ran = elapsed(&record.state.started_at, &end.finished);
-        let restart = wants_restart(&record, end.code);
+        let restart = wants_restart(&record, end.code) && !self.inner.is_host_stopping();
         let is_new_oom = end.oom_killed && !record.state.oom_killed;
         record_exit(&mut record, &end, restart);
         // Save first: `tear_down` removes the bundle, the only other place that knows the exit code.

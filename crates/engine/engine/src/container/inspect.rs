@@ -7,6 +7,7 @@ use engine_types::container::{ContainerJSONBase, DriverData, InspectResponse};
 
 use crate::engine::Engine;
 use crate::error::lock;
+use crate::runtime::apparmor;
 use crate::spec::mounts::shared_files_owner;
 use crate::spec::security::hidden_paths;
 use crate::volume::mount_points;
@@ -73,6 +74,7 @@ impl Engine {
             restart_count: record.restart_count,
             driver: "overlay2".to_owned(),
             platform: "linux".to_owned(),
+            app_armor_profile: apparmor::profile(&record.host_config).to_owned(),
             exec_ids: Some(execs).filter(|execs| !execs.is_empty()),
             host_config: Some(host),
             graph_driver: DriverData {

@@ -18,11 +18,11 @@ use crate::metrics::Action;
 use crate::model::mount::{ContainerMount, Submounts};
 use crate::model::record::Record;
 use crate::runtime::attach::Connection;
-use crate::runtime::cgroup;
 use crate::runtime::conmon::{Conmon, Kind};
 use crate::runtime::failure::Failure;
 use crate::runtime::process::pidfd;
 use crate::runtime::programs::init_program;
+use crate::runtime::{api_socket, apparmor, cgroup, systemd};
 use crate::spec::facts::{Facts, Joined};
 use crate::spec::generate::generate;
 use crate::spec::{cdi, devices};
@@ -93,6 +93,9 @@ impl Engine {
 
     async fn start_process(&self, container: &Arc<Container>) -> Result<(Process, Time), Failure> {
         let inner = &self.inner;
+        if inner.is_host_stopping() {
+            return Err(Error::conflict("the host is shutting down").into());
+        }
         inner.resolve_network_mode(container)?;
         let mut record = container.record();
         let joined = self.joined_namespaces(&record)?;
@@ -100,11 +103,14 @@ impl Engine {
             let mut mounts = record.mounts.clone();
             inner.volumes.mount(&container.id, &mut mounts).await?;
             let (inner, container, record) = (inner.clone(), container.clone(), record.clone());
-            let user = blocking(move || inner.prepare_filesystem(&container.id, &record)).await?;
-            Ok((user, mounts))
+            let prepare = move || {
+                let user = inner.prepare_filesystem(&container.id, &record)?;
+                Ok((user, apparmor::prepare(&record.host_config)?))
+            };
+            Ok((blocking(prepare).await?, mounts))
         };
         let (sandbox, filesystem) = tokio::join!(inner.create_sandbox(container), filesystem);
-        let (sandbox, (user, mounts)) = match (sandbox, filesystem) {
+        let (sandbox, ((user, apparmor), mounts)) = match (sandbox, filesystem) {
             (Ok(sandbox), Ok(filesystem)) => (sandbox, filesystem),
             // The caller tears down what the other one has set up.
             (Err(error), _) | (_, Err(error)) => return Err(error.into()),
@@ -127,6 +133,7 @@ impl Engine {
                 data_dir: &inner.data_dir(&container.id),
                 devices: vendor.add_devices(devices::collect(host)?, &user)?,
                 user,
+                apparmor,
                 netns: sandbox.netns,
                 joined,
                 hostname: record.config.hostname.clone(),
@@ -142,6 +149,12 @@ impl Engine {
             },
         )?;
         vendor.apply(&mut config);
+        let parent = cgroup::parent(host, &inner.config.cgroup_parent);
+        let in_scope = cgroup::is_managed(parent);
+        if in_scope {
+            let (signal, seconds) = self.stop_settings(container)?;
+            systemd::put_in_scope(&mut config, parent, &container.id, signal, seconds);
+        }
         let bundle = inner.bundle(&container.id);
         let text = serde_json::to_vec(&config).doing("encode the runtime's configuration")?;
         std::fs::write(bundle.join("config.json"), text)
@@ -162,6 +175,8 @@ impl Engine {
                 keep_stdin: record.config.open_stdin && !stdin_once,
                 log,
                 kind: Kind::Container,
+                in_scope,
+                held: &api_socket::hand_over(&inner.config.api_sockets, &record.mounts, &bundle)?,
             },
         )?;
         let pid = conmon.pid().await.map_err(Failure::create)?;

@@ -102,8 +102,7 @@ pub(crate) fn check_modes(host: &HostConfig) -> Result<()> {
         let (name, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
         let known = match name {
             "no-new-privileges" => matches!(value, "" | "true" | "false"),
-            "seccomp" => true,
-            "apparmor" => value == "unconfined",
+            "seccomp" | "apparmor" => true,
             // Labels have no effect on hosts without SELinux, as in Docker.
             "label" => value == "disable" || !Path::new("/sys/fs/selinux/enforce").exists(),
             "writable-cgroups" => matches!(value, "" | "true" | "false"),
@@ -111,11 +110,6 @@ pub(crate) fn check_modes(host: &HostConfig) -> Result<()> {
         };
         match name {
             _ if known => {}
-            "apparmor" => {
-                return Err(Error::not_implemented(
-                    "AppArmor profiles are not supported by this engine: leave apparmor out, or say apparmor=unconfined",
-                ));
-            }
             "label" => {
                 return Err(Error::not_implemented(
                     "SELinux labels are not supported by this engine: leave label out, or say label=disable",

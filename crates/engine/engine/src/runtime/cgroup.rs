@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use engine_types::container::HostConfig;
 
 use super::process::pidfd;
-use super::signal;
+use super::{signal, systemd};
 
 /// Attempts to remove a group whose processes are still dying, and the time between them.
 const CLEAR_TRIES: u32 = 100;
@@ -27,10 +27,30 @@ fn is_unified(path: &str) -> bool {
     rustix::fs::statfs(path).is_ok_and(|stat| i128::from(stat.f_type) == CGROUP2_MAGIC)
 }
 
+/// The parent of containers, unless the user chooses one. With `slice`, a slice if systemd can have one: the
+/// containers of an earlier release keep their parent in use as long as one of them runs.
+pub fn default_parent(slice: bool) -> &'static str {
+    let events = std::fs::read_to_string(format!("{ROOT}/pontoon/cgroup.events"));
+    let is_in_use = events.is_ok_and(|events| events.contains("populated 1"));
+    if slice && systemd::is_booted() && is_v2() && !is_in_use {
+        "pontoon.slice"
+    } else {
+        "/pontoon"
+    }
+}
+
+/// Whether systemd manages the groups below this parent.
+pub fn is_managed(parent: &str) -> bool {
+    systemd::is_slice(parent) && systemd::is_booted()
+}
+
 /// The parent group of containers in the unified hierarchy, unless they choose another parent. On hosts that also mount
 /// version 1 the runtime puts containers there, too.
 pub fn unified(parent: &str) -> Option<PathBuf> {
     let root = [ROOT, HYBRID].into_iter().find(|root| is_unified(root))?;
+    if is_managed(parent) {
+        return Some(format!("{root}{}", systemd::slice_path(parent)).into());
+    }
     Some(Path::new(root).join(parent.trim_matches('/')))
 }
 
@@ -78,7 +98,7 @@ pub(crate) fn has_oom_kill(memory_events: &Path) -> bool {
 /// the unified hierarchy carries the BPF programs that balance connections to services.
 pub(crate) fn remove_parent(parent: &str, keep: Option<&Path>) {
     let trimmed = parent.trim_matches('/');
-    if trimmed.is_empty() {
+    if trimmed.is_empty() || is_managed(parent) {
         return;
     }
     for hierarchy in hierarchies() {
@@ -138,11 +158,21 @@ fn hierarchies() -> Vec<PathBuf> {
         .collect()
 }
 
-/// Path of a container's group, below the parent that it chose or the daemon's.
-pub(crate) fn path(host: &HostConfig, parent: &str, id: &str) -> String {
-    let parent = match host.resources.cgroup_parent.as_str() {
-        "" => parent,
+/// The parent that a container chose, or the daemon's.
+pub(crate) fn parent<'a>(host: &'a HostConfig, default: &'a str) -> &'a str {
+    match host.resources.cgroup_parent.as_str() {
+        "" => default,
         own => own,
-    };
-    format!("/{}/{id}", parent.trim_matches('/'))
+    }
+}
+
+/// Path of a container's group.
+pub(crate) fn path(host: &HostConfig, default_parent: &str, id: &str) -> String {
+    let parent = parent(host, default_parent);
+    let plain = format!("/{}/{id}", parent.trim_matches('/'));
+    // An earlier release took a slice's name for a path.
+    if is_managed(parent) && !Path::new(&format!("{ROOT}{plain}")).exists() {
+        return format!("{}/docker-{id}.scope", systemd::slice_path(parent));
+    }
+    plain
 }

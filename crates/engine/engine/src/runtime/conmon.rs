@@ -9,7 +9,7 @@
 //! conmon detaches from the daemon at once, so containers and their logs outlive the daemon.
 
 use std::ffi::OsString;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use tokio::process::Command;
 use crate::error::Doing;
 use crate::runtime::bundle::kill_start;
 use crate::runtime::oci::Runtimes;
+use crate::runtime::systemd;
 
 /// Longer than any message of conmon.
 const MESSAGE_LIMIT: u64 = 64 << 10;
@@ -54,6 +55,10 @@ pub(crate) struct Conmon<'a> {
     /// `None` for no log.
     pub log: Option<Log>,
     pub kind: Kind,
+    /// The container's cgroup is a scope of systemd.
+    pub in_scope: bool,
+    /// conmon keeps these open until the process ends.
+    pub held: &'a [OwnedFd],
 }
 
 /// Where conmon writes the output to.
@@ -100,7 +105,14 @@ impl Runtimes {
             attach = Some(BufReader::new(receive));
         }
         let program = self.config.load().conmon.clone();
-        let mut command = Command::new(&program);
+        // Not for execs: each health check would add lines to the journal.
+        let mut command = match conmon.kind {
+            Kind::Container => {
+                systemd::scoped_command(&program, &format!("conmon of container {}", conmon.id))
+            }
+            Kind::Exec { .. } => Command::new(&program),
+        };
+        sidecar::block_hangup(&mut command);
         command
             .args(self.arguments(&self.binary(runtime)?, conmon))
             .current_dir(conmon.bundle)
@@ -113,11 +125,12 @@ impl Runtimes {
         for (variable, fd) in &inherited {
             command.env(variable, fd.as_raw_fd().to_string());
         }
-        inherit(&mut command, inherited);
+        let pipes = inherited.iter().map(|(_, fd)| fd);
+        inherit(&mut command, pipes.chain(conmon.held));
         let mut child = command
             .spawn()
             .doing(format!("start {}", program.display()))?;
-        drop(command);
+        drop(inherited);
         let stderr = child
             .stderr
             .take()
@@ -173,6 +186,7 @@ impl Runtimes {
                 "--exec-attach",
                 conmon.kind == Kind::Exec { attached: true },
             ),
+            ("--systemd-cgroup", conmon.in_scope),
             ("--full-attach", true),
             ("--no-sync-log", true),
             ("-t", conmon.tty),
@@ -265,10 +279,14 @@ async fn read_report(from: &mut BufReader<pipe::Receiver>) -> Result<Option<Repo
 }
 
 /// Keeps the descriptors open in the child. They keep their numbers, so they cannot collide with descriptors of the child.
-fn inherit(command: &mut Command, fds: Vec<(&'static str, OwnedFd)>) {
+/// They must stay open until it has started.
+fn inherit<'a>(command: &mut Command, fds: impl Iterator<Item = &'a OwnedFd>) {
+    let fds: Vec<_> = fds.map(AsRawFd::as_raw_fd).collect();
     let keep = move || {
-        for (_, fd) in &fds {
-            rustix::io::fcntl_setfd(fd.as_fd(), rustix::io::FdFlags::empty())?;
+        for fd in &fds {
+            // SAFETY: the caller keeps the descriptor open.
+            let fd = unsafe { BorrowedFd::borrow_raw(*fd) };
+            rustix::io::fcntl_setfd(fd, rustix::io::FdFlags::empty())?;
         }
         Ok(())
     };

@@ -1,5 +1,7 @@
 //! conmon and the OCI runtime, the programs that run containers, and the processes and cgroups that they create.
 
+pub(crate) mod api_socket;
+pub(crate) mod apparmor;
 pub(crate) mod attach;
 pub(crate) mod bundle;
 pub(crate) mod cgroup;
@@ -9,3 +11,4 @@ pub(crate) mod oci;
 pub(crate) mod process;
 pub(crate) mod programs;
 pub(crate) mod signal;
+pub(crate) mod systemd;

@@ -7,7 +7,7 @@ use engine_types::{Error, Result};
 use crate::config::Defaults;
 
 /// Finds a program by path, or by name along `PATH`.
-pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+pub fn find_program(name: &str) -> Option<PathBuf> {
     let path = Path::new(name);
     if path.components().count() > 1 {
         return path.exists().then(|| path.to_owned());

@@ -12,6 +12,7 @@ pub(crate) struct Facts<'a> {
     /// Folder with `hosts`, `resolv.conf` and `hostname`.
     pub data_dir: &'a Path,
     pub user: User,
+    pub apparmor: Option<String>,
     /// The container's network namespace; `None` for the host's.
     pub netns: Option<PathBuf>,
     pub joined: Joined,

@@ -68,6 +68,9 @@ fn process(record: &Record, facts: &Facts<'_>, capabilities: &[String]) -> Value
         "noNewPrivileges": no_new_privileges(host, facts.defaults),
         "oomScoreAdj": host.oom_score_adj,
     });
+    if let Some(profile) = &facts.apparmor {
+        process["apparmorProfile"] = json!(profile);
+    }
     if let Some([height, width]) = host.console_size.as_deref()
         && config.tty
         && (*height, *width) != (0, 0)

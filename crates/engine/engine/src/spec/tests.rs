@@ -18,6 +18,7 @@ fn facts<'a>(id: &'a str) -> Facts<'a> {
         rootfs: Path::new("/data/containers/c/rootfs"),
         data_dir: Path::new("/data/containers/c"),
         user: User::default(),
+        apparmor: None,
         netns: Some("/exec/netns/x".into()),
         joined: Joined::default(),
         devices: Vec::new(),

@@ -1,6 +1,7 @@
 //! Volumes, and the mounts that containers ask for.
 
 mod device;
+mod dockers_paths;
 pub(crate) mod fill;
 mod manage;
 pub(crate) mod mount_points;

@@ -10,6 +10,7 @@ use crate::error::Doing;
 use crate::image::store::Images;
 use crate::model::mount::{ContainerMount, Submounts};
 use crate::model::record::Record;
+use crate::volume::dockers_paths::redirect;
 use crate::volume::mount_request::{
     Options, bind_mount, destination, image_mount, subpath, tmpfs, tmpfs_mount,
 };
@@ -128,7 +129,8 @@ impl Volumes {
             mounted.copy_up &= options.copy;
             return Ok(mounted);
         }
-        let host_path = Path::new(source);
+        let source = redirect(source, self.data_root())?;
+        let host_path = Path::new(&source);
         if !host_path.exists() {
             std::fs::create_dir_all(host_path)
                 .doing(format!("error while creating mount source path '{source}'"))?;
@@ -136,7 +138,7 @@ impl Volumes {
         Ok(ContainerMount {
             point: MountPoint {
                 r#type: "bind".to_owned(),
-                source: source.to_owned(),
+                source,
                 destination: target,
                 mode: mode.to_owned(),
                 rw: options.rw,
@@ -157,7 +159,11 @@ impl Volumes {
         };
         let target = destination(&mount.target).map_err(invalid)?;
         match mount.r#type.as_str() {
-            "bind" => bind_mount(mount, target, &invalid),
+            "bind" => {
+                let mut mount = mount.clone();
+                mount.source = redirect(&mount.source, self.data_root())?;
+                bind_mount(&mount, target, &invalid)
+            }
             "volume" => self.volume_mount(mount, &target, &invalid),
             "image" => image_mount(images, mount, target, &invalid),
             "tmpfs" => tmpfs_mount(mount, target, &invalid),

@@ -70,6 +70,7 @@ impl World {
             data_root: dir.path().join("data"),
             exec_root: dir.path().join("exec"),
             cgroup_parent: format!("/pontoon-test-{name}"),
+            api_sockets: Vec::new(),
             runtimes: BTreeMap::from([("runc".to_owned(), "runc".to_owned())]),
             default_runtime: "runc".to_owned(),
             conmon: "/usr/bin/conmon".into(),
