@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo check test upgrade-test fixtures deb vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test upgrade-test fixtures deb host-test vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -13,6 +13,7 @@ help:
 	@echo "make fix       formats and applies what clippy can mend"
 	@echo "make deb       Debian packages in target/debian"
 	@echo "make vm        all tests of what this kernel may lack, in a virtual machine that has it"
+	@echo "make host-test a server with systemd, AppArmor and ufw moves from Docker and back, in a virtual machine; both ways to install"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
 	@echo "make upgrade-test FROM=<commit>  upgrades running swarms, a mesh and a store cluster from that release, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
@@ -50,6 +51,11 @@ deb: build
 	@scripts/setup deb
 	cargo run --release -p pontoon --example manual target/manual
 	packaging/build target/release/pontoon target/manual target/debian
+
+host-test: deb
+	@scripts/setup test
+	scripts/test-host target/debian
+	scripts/test-install target/debian
 
 vm: build
 	@scripts/setup vm

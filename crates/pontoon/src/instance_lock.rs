@@ -128,6 +128,12 @@ async fn check_owner(name: &SocketAddr) -> Result<()> {
     );
 }
 
+/// Whether a daemon has locked this network namespace.
+pub fn is_daemon_running(mark: &str) -> bool {
+    SocketAddr::from_abstract_name(mark)
+        .is_ok_and(|name| net::UnixStream::connect_addr(&name).is_ok())
+}
+
 /// Fails if Docker's own daemon runs in this network namespace.
 pub fn check_dockerd() -> Result<()> {
     match find_program("dockerd")? {

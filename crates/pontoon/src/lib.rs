@@ -2,12 +2,13 @@
 //!
 //! ```text
 //!   pontoon daemon            the engine: serves Docker's API, runs containers and their networks     daemon
+//!   pontoon doctor            check the host, and the paths to the other nodes                        commands::doctor
 //!   pontoon drift             ask a running daemon what differs in the kernel                         commands::drift
 //!   pontoon network explain   ask a running daemon why two containers (do not) reach each other       commands::explain
 //!   pontoon network clear     remove what a stopped daemon left in the kernel                         commands::clear
 //!   pontoon attach, detach    connect a container to a bridge or interface of the host                commands::attach
 //!   pontoon mesh              list the hosts of a mesh, and remove one                                commands::mesh
-//!   pontoon migrate           move a swarm node from Docker to Pontoon, or back                       commands::migrate
+//!   pontoon migrate           move the host from Docker to Pontoon, or back                           commands::migrate
 //!   pontoon swarm             expiring join tokens, key rotation, approval of expired nodes           commands::swarm
 //!   pontoon plugin            serve Pontoon's bridge driver to Docker's own daemon                    commands::plugin
 //!   pontoon subnet            lease a subnet for containers and route between hosts, like flanneld    commands::subnet
@@ -66,6 +67,7 @@ pub fn run() -> ExitCode {
     let matches = command_line().get_matches_from(args);
     let result = match matches.subcommand() {
         Some(("daemon", m)) => daemon::run(m).map(|()| true),
+        Some(("doctor", m)) => commands::doctor::run(m),
         Some(("drift", m)) => commands::drift::run(m),
         Some(("network", m)) => commands::explain::run(m),
         Some(("attach", m)) => commands::attach::run_attach(m).map(|()| true),
@@ -100,6 +102,7 @@ pub fn command_line() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(settings::flags::command())
+        .subcommand(commands::doctor::command())
         .subcommand(commands::drift::command())
         .subcommand(commands::explain::command())
         .subcommand(commands::attach::attach())

@@ -1,31 +1,221 @@
-//! Removes what keeps a VNI busy after dockerd has ended.
+//! Finds and removes what dockerd leaves in the kernel when it ends: links, namespaces and firewall rules.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use crate::error::Error;
+use crate::host_firewall::{iptables, is_bridge_name};
 use crate::netlink::{Protocol, Socket};
 use crate::netns::{is_namespace, unmount};
+use crate::nftables::{messages, read::host_tables};
+use crate::row::nft::Table;
 use crate::rtnetlink::link;
 
-/// Removes dockerd's named namespaces, and its VXLAN devices on the host. A device is on the host for a moment when dockerd
-/// creates or deletes it, and stays there if dockerd is killed then.
-pub fn remove_docker_leftovers(netns_dir: &Path) -> Result<(), Error> {
-    let files = fs::read_dir(netns_dir).into_iter().flatten().flatten();
+const IPTABLES: [&str; 4] = ["filter", "nat", "raw", "mangle"];
+
+/// Names what [`remove_docker_leftovers`] would remove of links and rules. Links with the alias `own` are ours.
+pub fn docker_leftovers(own: &str) -> io::Result<Vec<String>> {
+    let links = links(&mut Socket::open(Protocol::Route)?, own, &[])?;
+    let mut found: Vec<_> = links
+        .iter()
+        .map(|(_, name)| format!("link {name}"))
+        .collect();
+    found.extend(
+        tables()?
+            .iter()
+            .map(|t| format!("table {} {}", t.family, t.name)),
+    );
+    for (v6, table, commands) in iptables_removals(&[])? {
+        let program = if v6 { "ip6tables" } else { "iptables" };
+        found.extend(
+            commands
+                .first()
+                .map(|_| format!("rules in {program}' table {table}")),
+        );
+    }
+    Ok(found)
+}
+
+/// Removes dockerd's named namespaces, links and rules. Routes go with the links. `bridges` are those to which
+/// Docker's networks give a name of their own. The chain `DOCKER-USER` and the policy of `FORWARD` stay.
+pub fn remove_docker_leftovers(
+    netns_dir: Option<&Path>,
+    own: &str,
+    bridges: &[String],
+) -> Result<(), Error> {
+    let files = netns_dir
+        .into_iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten();
     for file in files.map(|entry| entry.path()).filter(|f| is_namespace(f)) {
         let removed = unmount(&file).and_then(|()| fs::remove_file(&file));
         removed.map_err(|e| Error::new(format!("cannot remove {}", file.display()), e))?;
     }
-    let unreadable = |errno| Error::new("cannot read links", errno);
-    let mut socket = Socket::open(Protocol::Route).map_err(unreadable)?;
-    let links = socket.dump(link::dump()).map_err(|e| unreadable(e.errno))?;
-    for found in links.iter().filter_map(|(_, body)| link::parse(body)) {
+    let remove = || {
+        let mut socket = Socket::open(Protocol::Route)?;
+        for (index, _) in links(&mut socket, own, bridges)? {
+            socket
+                .request(link::delete(index))
+                .map_err(|nack| nack.errno)?;
+        }
+        for table in tables()? {
+            let delete = messages::transaction([messages::delete_table(&table)]);
+            let deleted = Socket::open(Protocol::Netfilter)?.transact(&delete);
+            deleted.map_err(|(_, nack)| nack.errno)?;
+        }
+        for (v6, table, commands) in iptables_removals(bridges)? {
+            iptables::change(v6, table, &commands)?;
+        }
+        io::Result::Ok(())
+    };
+    remove().map_err(|e| Error::new("cannot remove Docker's links and firewall rules", e))
+}
+
+/// Docker's bridges and VXLAN devices, by index. A VXLAN device is on the host for a moment when dockerd creates or
+/// deletes it. If dockerd is killed then, it stays and blocks its VNI.
+fn links(socket: &mut Socket, own: &str, bridges: &[String]) -> io::Result<Vec<(u32, String)>> {
+    let all = socket.dump(link::dump()).map_err(|nack| nack.errno)?;
+    let all: Vec<_> = all
+        .iter()
+        .filter_map(|(_, body)| link::parse(body))
+        .collect();
+    let dockers = all.iter().filter(|found| match found.kind.as_str() {
+        _ if found.alias == own => false,
         // The rest of the name is the beginning of the network's id.
-        let prefix = format!("vx-{:06x}-", found.vxlan.vni);
-        if found.kind == "vxlan" && found.name.starts_with(&prefix) {
-            let deleted = socket.request(link::delete(found.index));
-            deleted.map_err(|e| Error::new(format!("cannot delete {}", found.name), e.errno))?;
+        "vxlan" => found
+            .name
+            .starts_with(&format!("vx-{:06x}-", found.vxlan.vni)),
+        // One with ports is also in other use.
+        "bridge" => {
+            (is_bridge_name(&found.name) || bridges.contains(&found.name))
+                && !all
+                    .iter()
+                    .any(|port| port.master == found.index && !port.name.starts_with("veth"))
+        }
+        _ => false,
+    });
+    Ok(dockers
+        .map(|found| (found.index, found.name.clone()))
+        .collect())
+}
+
+/// Those of Docker's nftables back end.
+fn tables() -> io::Result<Vec<Table>> {
+    let mut tables = host_tables()?;
+    tables.retain(|table| table.name == "docker-bridges");
+    Ok(tables)
+}
+
+fn iptables_removals(bridges: &[String]) -> io::Result<Vec<(bool, &'static str, Vec<String>)>> {
+    let mut found = Vec::new();
+    for (v6, table) in [false, true]
+        .into_iter()
+        .flat_map(|v6| IPTABLES.map(|t| (v6, t)))
+    {
+        // A table that the kernel lacks has no rules.
+        if let Ok(Some(listing)) = iptables::list(v6, table) {
+            found.push((v6, table, removals(table, &listing, bridges)));
         }
     }
-    Ok(())
+    Ok(found)
+}
+
+/// The commands that remove Docker's chains from a table, and its rules from the built-in chains.
+fn removals(table: &str, listing: &str, bridges: &[String]) -> Vec<String> {
+    let is_dockers =
+        |chain: &str| chain != "DOCKER-USER" && (chain == "DOCKER" || chain.starts_with("DOCKER-"));
+    let is_bridge =
+        |name: &str| is_bridge_name(name) || bridges.iter().any(|bridge| bridge == name);
+    let (mut commands, mut chains) = (Vec::new(), Vec::new());
+    for line in listing.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        let remove = match words[..] {
+            ["-N", chain] if is_dockers(chain) => {
+                chains.push(chain);
+                false
+            }
+            ["-A", chain, ..] if is_dockers(chain) => false,
+            ["-A", .., "-j", target] if is_dockers(target) => true,
+            ["-A", "FORWARD", ref rule @ .., "-j", "ACCEPT"] => match *rule {
+                ["-i", from, "-o", to] | ["-i", from, "!", "-o", to] => from == to && is_bridge(to),
+                [
+                    "-o",
+                    to,
+                    "-m",
+                    "conntrack",
+                    "--ctstate",
+                    "RELATED,ESTABLISHED",
+                ] => is_bridge(to),
+                _ => false,
+            },
+            ["-A", "FORWARD", "-i", from, "-o", to, "-j", "DROP"] => from == to && is_bridge(to),
+            [
+                "-A",
+                "POSTROUTING",
+                "-s",
+                _,
+                "!",
+                "-o",
+                to,
+                "-j",
+                "MASQUERADE" | "SNAT",
+                ..,
+            ]
+            | [
+                "-A",
+                "POSTROUTING",
+                "-o",
+                to,
+                "-m",
+                "addrtype",
+                "--src-type",
+                "LOCAL",
+                "-j",
+                ..,
+            ] => is_bridge(to),
+            [
+                "-A",
+                "PREROUTING",
+                "-d",
+                _,
+                "!",
+                "-i",
+                from,
+                ..,
+                "-j",
+                "DROP",
+            ] => table == "raw" && is_bridge(from),
+            _ => false,
+        };
+        if remove {
+            commands.push(line.replacen("-A", "-D", 1));
+        }
+    }
+    for verb in ["-F", "-X"] {
+        commands.extend(chains.iter().map(|chain| format!("{verb} {chain}")));
+    }
+    commands
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dockers_own_rules_are_removed() {
+        let kept = "-P FORWARD DROP\n-N DOCKER-USER\n-A FORWARD -j DOCKER-USER\n-A DOCKER-USER -i eth0 -j DROP\n\
+                    -A FORWARD -i docker0 -d 10.0.0.0/8 -j DROP\n-A FORWARD -i br-lan -o br-lan -j ACCEPT\n";
+        assert_eq!(removals("filter", kept, &[]), [""; 0]);
+        let dockers = "-N DOCKER\n-A FORWARD -o docker0 -j DOCKER\n-A FORWARD -i shop ! -o shop -j ACCEPT\n-A DOCKER -j RETURN";
+        assert_eq!(
+            removals("filter", &format!("{kept}{dockers}"), &["shop".into()]),
+            [
+                "-D FORWARD -o docker0 -j DOCKER",
+                "-D FORWARD -i shop ! -o shop -j ACCEPT",
+                "-F DOCKER",
+                "-X DOCKER"
+            ]
+        );
+    }
 }

@@ -15,6 +15,7 @@ use crate::bpf::FastPath;
 use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
+use crate::host_firewall::HostFirewall;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
 use crate::report::{Comparison, FastPathUse, Stats, Traffic};
@@ -97,6 +98,12 @@ impl NetState {
         let (done, result) = oneshot::channel();
         self.send(Job::Set(owners, done))?;
         result.await.map_err(|_| stopped())?
+    }
+
+    /// Keeps containers' packets passing the host's own firewall, from now on.
+    pub async fn keep_host_firewall(&self, config: HostFirewall) -> Result<(), Error> {
+        self.call(move |reconciler| reconciler.keep_host_firewall(config))
+            .await
     }
 
     /// Removes all rows of an owner.

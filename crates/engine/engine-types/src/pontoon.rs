@@ -61,6 +61,14 @@ pub struct JoinToken {
     pub token: Option<String>,
 }
 
+/// `GET /pontoon/tunnels`: another node of the swarm, and whether a packet to it through the ingress network is answered.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Tunnel {
+    pub address: String,
+    pub answers: bool,
+}
+
 /// `GET /pontoon/mesh`: a host of the mesh that this daemon is in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

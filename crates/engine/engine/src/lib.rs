@@ -48,6 +48,7 @@ pub mod fuzzing;
 mod image;
 mod log;
 mod metrics;
+pub mod migrate;
 mod model;
 mod names;
 mod network;
@@ -79,7 +80,7 @@ pub use runtime::api_socket::{held_sockets, socket_path};
 pub use runtime::apparmor::{is_enabled as has_apparmor, parser as apparmor_parser};
 pub use runtime::cgroup::{
     default_parent as default_cgroup_parent, is_managed as is_systemd_cgroup,
-    unified as unified_cgroup,
+    provides as has_cgroup_controller, unified as unified_cgroup,
 };
 pub use runtime::programs::find_program;
 pub use runtime::systemd::is_booted as has_systemd;

@@ -8,7 +8,7 @@ use plugin_client::Plugins;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;
-use crate::database::Records;
+use crate::database::{Records, STORE};
 use crate::engine::{Engine, Inner};
 use crate::error::Doing;
 use crate::events::Events;
@@ -22,8 +22,6 @@ use crate::runtime::oci::Runtimes;
 use crate::state::containers::Containers;
 use crate::volume::sources;
 use crate::volume::store::Volumes;
-
-const STORE: &str = "engine.redb";
 
 impl Engine {
     /// Opens the store and takes over the containers that are still running.

@@ -54,6 +54,7 @@ mod encrypted_tunnel;
 mod endpoint_settings;
 mod events;
 pub mod fuzzing;
+pub mod import;
 mod locks;
 pub mod model;
 mod network;
@@ -74,6 +75,7 @@ pub use controller::{
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;
 pub use locks::NetworkHold;
+pub use network::default_bridge::check_config;
 pub use network::host_subnets::routes;
 pub use userland_proxy::{
     HEADER_BITS, PortRelay, ProxyRelay, RelayedPort, mark, mark_for, proxy_port,

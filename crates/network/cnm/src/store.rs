@@ -129,6 +129,11 @@ impl Records {
         Ok(StoredNetwork(lock.id().to_owned(), network, PhantomData))
     }
 
+    /// [`Self::set_network`] for a program that has no networks in memory.
+    pub fn import_network(&self, id: &str, network: Option<&Network>) -> Result<()> {
+        self.set(NETWORKS, id, network)
+    }
+
     pub fn networks(&self) -> Result<Vec<StoredNetwork>> {
         let stored = |(id, network)| StoredNetwork(id, Some(network), PhantomData);
         Ok(self.all(NETWORKS)?.into_iter().map(stored).collect())

@@ -11,7 +11,7 @@
 //! | kernel | they exist and are as they should be |
 //! | firewall | the network lets its containers talk to each other |
 //! | encryption | the other host answers encrypted packets, if the network is encrypted |
-//! | reply | an echo request is answered |
+//! | reply | an echo request is answered, or a port; if not, which rule dropped the packet |
 //! | path | says whether packets to another host take the fast path |
 //!
 //! After a problem the diagnosis goes on as far as it can. The first problem is the one to solve.
@@ -28,6 +28,7 @@ mod names;
 mod networks;
 mod path;
 mod ping;
+mod probe;
 mod reply;
 mod report;
 mod resolver_query;
@@ -40,6 +41,7 @@ use engine_types::pontoon::Explanation;
 use netstate::KernelNetwork;
 
 pub use self::networks::{Container, Destination, Endpoint, Networks, Route, Sandbox, Target};
+pub use self::probe::Port;
 use self::report::Report;
 
 /// Diagnoses the path from a container to another one on this host, or to a name or address as the container would use it.
@@ -48,13 +50,14 @@ pub async fn explain(
     networks: &dyn Networks,
     from: Container<'_>,
     to: Target<'_>,
+    port: Option<Port>,
 ) -> Result<Explanation> {
     let asked = match to {
         Target::Container(container) => container.name,
         Target::Named(text) => text,
     };
     let mut report = Report::new(from.name, asked);
-    run_steps(&mut report, kernel, networks, from, to, asked).await?;
+    run_steps(&mut report, kernel, networks, from, to, asked, port).await?;
     Ok(report.finish())
 }
 
@@ -65,6 +68,7 @@ async fn run_steps(
     from: Container<'_>,
     to: Target<'_>,
     asked: &str,
+    port: Option<Port>,
 ) -> Result<()> {
     let Some((source, ns)) = containers::check_sandbox(report, networks, from) else {
         return Ok(());
@@ -98,6 +102,13 @@ async fn run_steps(
     route::check_kernel(report, kernel, &route).await?;
     route::check_firewall(report, &route);
     encryption::check(report, networks, &route).await;
-    reply::check_reply(report, kernel, &route, &ns).await?;
+    let ends: Vec<_> = [ns]
+        .into_iter()
+        .chain(target.and_then(|target| target.ns))
+        .collect();
+    match port {
+        Some(port) => probe::check_port(report, kernel, &route, &ends, port).await?,
+        None => reply::check_reply(report, kernel, &route, &ends).await?,
+    }
     path::check_path(report, kernel, &route).await
 }

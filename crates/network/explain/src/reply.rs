@@ -5,16 +5,19 @@ use netstate::{KernelNetwork, Ns, run_in};
 
 use crate::networks::{Destination, Route};
 use crate::ping::{Neighbour, Outcome, ping};
+use crate::probe::Traces;
 use crate::report::Report;
 
+/// `ends` begins with the sender's namespace.
 pub(crate) async fn check_reply(
     report: &mut Report,
     kernel: &dyn KernelNetwork,
     route: &Route,
-    ns: &Ns,
+    ends: &[Ns],
 ) -> Result<()> {
     let address = route.address;
-    let outcome = match run_in(kernel, ns, move || ping(address)).await {
+    let traces = Traces::of_ping(kernel, route, ends).await;
+    let outcome = match run_in(kernel, &ends[0], move || ping(address)).await {
         Ok(outcome) => outcome,
         Err(error) => {
             report.problem("reply", error.to_string(), "restart the container");
@@ -31,6 +34,7 @@ pub(crate) async fn check_reply(
             );
             return Ok(());
         }
+        _ if traces.report_drop(report, &format!("an echo request to {address}")) => return Ok(()),
         Outcome::Failed(error) => {
             report.problem(
                 "reply",

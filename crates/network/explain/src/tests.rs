@@ -131,7 +131,7 @@ fn container(name: &str) -> Container<'_> {
 
 async fn diagnose(networks: &FakeNetworks, from: &str, to: Target<'_>) -> Explanation {
     let kernel = FakeKernel(Comparison::default());
-    let found = explain(&kernel, networks, container(from), to).await;
+    let found = explain(&kernel, networks, container(from), to, None).await;
     found.unwrap()
 }
 
@@ -245,7 +245,7 @@ async fn kernel_difference_is_named_if_it_is_on_the_path() {
             ..Comparison::default()
         });
         let to = Target::Container(container("b"));
-        let found = explain(&kernel, &networks, container("a"), to).await;
+        let found = explain(&kernel, &networks, container("a"), to, None).await;
         let found = found.unwrap();
         assert_eq!(found.wrong.as_deref(), Some(problem));
         let named = step(&found, "kernel").text.contains("was missing");

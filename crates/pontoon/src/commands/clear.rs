@@ -33,9 +33,18 @@ pub fn command() -> Command {
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(matches: &ArgMatches) -> Result<()> {
     let exec_root = matches.get_one::<PathBuf>("exec-root").cloned();
-    let exec_root = exec_root.unwrap_or_default();
-    create_root(&exec_root)?;
-    let lock = InstanceLock::acquire(KERNEL_MARK, &exec_root, &exec_root).await;
+    let (had_forwarding, removed) = clear(&exec_root.unwrap_or_default()).await?;
+    if had_forwarding {
+        println!("Disabled IP forwarding, which Pontoon had enabled");
+    }
+    println!("Removed from the kernel: {removed} links, rules and namespaces");
+    Ok(())
+}
+
+/// Returns whether forwarding was disabled, and how many objects were removed.
+pub async fn clear(exec_root: &Path) -> Result<(bool, usize)> {
+    create_root(exec_root)?;
+    let lock = InstanceLock::acquire(KERNEL_MARK, exec_root, exec_root).await;
     let _lock = lock.context("stop the daemon first")?;
     // No daemon has these directories, so this finds the containers of any.
     check_other_containers(Path::new("/"), Path::new("/"))?;
@@ -47,10 +56,11 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let kernel = NetState::start(config).await?;
     // First: without the rules, the host would route between its neighbours. A running dockerd
     // needs the forwarding, though.
-    if check_dockerd().is_ok() && kernel.undo_forwarding().await? {
-        println!("Disabled IP forwarding, which Pontoon had enabled");
-    }
+    let is_alone = check_dockerd().is_ok();
+    let had_forwarding = is_alone && kernel.undo_forwarding().await?;
     let removed = kernel.remove_leftovers().await?;
-    println!("Removed from the kernel: {removed} links, rules and namespaces");
-    Ok(())
+    if is_alone {
+        netstate::clear_host_firewall()?;
+    }
+    Ok((had_forwarding, removed))
 }

@@ -39,23 +39,26 @@ pub fn wants_json(matches: &ArgMatches) -> bool {
         .is_some_and(|f| f == "json")
 }
 
-/// Returns the response body, or the daemon's own message as the error.
-pub fn request(matches: &ArgMatches, method: &str, path: &str) -> Result<Vec<u8>> {
-    let host = match matches.get_one::<String>("host") {
-        Some(host) => host.clone(),
-        None => {
+pub fn host(matches: &ArgMatches) -> String {
+    matches
+        .get_one::<String>("host")
+        .cloned()
+        .unwrap_or_else(|| {
             let exists = |path: &&str| Path::new(path).exists();
             let socket = DEFAULT_SOCKETS.into_iter().find(exists);
             format!("unix://{}", socket.unwrap_or(DEFAULT_SOCKETS[1]))
-        }
-    };
+        })
+}
+
+/// Returns the response body, or the daemon's own message as the error.
+pub fn request(matches: &ArgMatches, method: &str, path: &str) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(ask(&host, method, path, TIMEOUT))
+    runtime.block_on(ask(&host(matches), method, path, TIMEOUT))
 }
 
-async fn ask(host: &str, method: &str, path: &str, timeout: Duration) -> Result<Vec<u8>> {
+pub async fn ask(host: &str, method: &str, path: &str, timeout: Duration) -> Result<Vec<u8>> {
     let request = Request::builder()
         .method(method)
         .uri(path)
@@ -82,7 +85,7 @@ async fn ask(host: &str, method: &str, path: &str, timeout: Duration) -> Result<
         }
         Err(error) => return Err(error).context(NO_ANSWER),
     };
-    if head.status.is_success() {
+    if head.status.is_success() || head.status == hyper::StatusCode::NOT_MODIFIED {
         return Ok(body);
     }
     let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();

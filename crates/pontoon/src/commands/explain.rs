@@ -18,8 +18,8 @@ pub fn command() -> Command {
                 .about("Diagnose connectivity between two containers")
                 .long_about(
                     "Diagnose connectivity between two containers.\n\n\
-                     Checks each step on the way (name, address, endpoint, kernel state, firewall, reply), sends a real ping, and \
-                     reports the first problem with advice. Changes nothing.\n\n\
+                     Checks each step on the way (name, address, endpoint, kernel state, firewall, reply), sends a real ping or tries a port, and \
+                     reports the first problem with advice. It names the firewall rule that drops the packet.\n\n\
                      Exits with status 1 if there is a problem.",
                 )
                 .arg(arg("from", "Container on this host, by name or id"))
@@ -27,6 +27,7 @@ pub fn command() -> Command {
                     "to",
                     "What it should reach: a container on this host, or any name or address that it would connect to",
                 ))
+                .arg(Arg::new("port").help("Try this port instead of a ping: 80, 80/tcp or 53/udp"))
                 .arg(host_arg())
                 .arg(format_arg()),
         )
@@ -46,7 +47,10 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
             .map(|value| percent_encode(value))
             .unwrap_or_default()
     };
-    let path = format!("/pontoon/explain?from={}&to={}", arg("from"), arg("to"));
+    let mut path = format!("/pontoon/explain?from={}&to={}", arg("from"), arg("to"));
+    if matches.contains_id("port") {
+        path += &format!("&port={}", arg("port"));
+    }
     let body = request(matches, "GET", &path)?;
     let explanation: Explanation = serde_json::from_slice(&body)?;
     match wants_json(matches) {
@@ -71,7 +75,8 @@ fn as_text(explanation: &Explanation) -> String {
     }
     let (from, to) = (&explanation.from, &explanation.to);
     text += &match (&explanation.wrong, explanation.reached) {
-        (None, _) => format!("\n{from} reaches {to}\n"),
+        (None, true) => format!("\n{from} reaches {to}\n"),
+        (None, false) => format!("\nNo problem was found between {from} and {to}\n"),
         (Some(step), true) => format!("\n{from} reaches {to}, but there is a problem: {step}\n"),
         (Some(step), false) => format!("\n{from} does not reach {to}. First problem: {step}\n"),
     };

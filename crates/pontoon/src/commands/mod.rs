@@ -3,6 +3,7 @@
 pub mod attach;
 mod clear;
 mod client;
+pub mod doctor;
 pub mod drift;
 pub mod explain;
 pub mod lab;

@@ -56,11 +56,11 @@ pub fn shown_settings(settings: &Settings) -> system::Settings {
     }
 }
 
-/// Warns if the host has a security module that does not confine containers.
+/// Warns if the host has a security module that does not confine containers. Advice follows a colon.
 pub fn confinement_warnings() -> impl Iterator<Item = &'static str> {
     let selinux = std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.starts_with(b"1"));
     let selinux = selinux.then_some(
-        "this host enforces SELinux, but containers get no labels: SELinux does not separate them from the host or each other",
+        "this host enforces SELinux, but containers get no labels, so it does not confine them: run only containers that you trust",
     );
     let apparmor = (engine::has_apparmor() && engine::apparmor_parser().is_none()).then_some(
         "AppArmor is enabled, but apparmor_parser is missing, so containers get no profile: install the package apparmor",

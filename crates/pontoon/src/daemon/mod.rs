@@ -58,6 +58,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     let mut settings = Settings::read(matches)?;
     if matches.get_one::<bool>("validate") == Some(&true) {
         settings.refuse_mistakes()?;
+        settings.check_networks()?;
         for warning in &settings.warnings {
             eprintln!("warning: {warning}");
         }
@@ -92,6 +93,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
     let mut signals = Signals::register()?;
     crate::data_root::claim(data_root)?;
+    engine::migrate::Journal::check_complete(data_root)?;
     create_root(exec_root)?;
     let _pid_file = PidFile::create(&settings.pidfile)?;
     let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;
@@ -203,6 +205,8 @@ async fn start_kernel(
     let guards = drivers::forwarding_guards(&settings.firewall, drivers::Engine::Pontoon);
     let guarded = kernel.guard_forwarding(guards).await;
     guarded.context("cannot restrict IP forwarding to containers")?;
+    let host_firewall = drivers::host_firewall(&settings.firewall, settings.firewall_accept);
+    kernel.keep_host_firewall(host_firewall).await?;
     Ok(kernel)
 }
 

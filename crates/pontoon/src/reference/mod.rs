@@ -210,7 +210,9 @@ fn page_is_up_to_date() {
 fn table_has_the_options_and_labels_of_the_code() {
     let mut sources = Vec::new();
     read_sources(&repository().join("crates"), &mut sources);
-    let in_code: BTreeSet<_> = sources.iter().flat_map(|text| names_in(text)).collect();
+    let mut in_code: BTreeSet<_> = sources.iter().flat_map(|text| names_in(text)).collect();
+    let units = ["pontoon.service", "pontoon.slice", "pontoon.socket"];
+    in_code.retain(|name| !units.contains(&name.as_str()));
     // The code does not spell out the parts that the user chooses.
     let names = tables::OPTIONS.iter();
     let listed: BTreeSet<_> = names

@@ -68,7 +68,9 @@ pub fn cgroup_parent(options: &Options, problems: &mut Problems) -> String {
         match option.to_lowercase().replace(' ', "").as_str() {
             "native.cgroupdriver=cgroupfs" => driver = Some("cgroupfs"),
             "native.cgroupdriver=systemd" => driver = Some("systemd"),
-            _ => problems.warnings.push(format!("--exec-opt {option} has no effect")),
+            _ => problems
+                .warnings
+                .push(format!("--exec-opt {option} has no effect")),
         }
     }
     let default = || engine::default_cgroup_parent(driver != Some("cgroupfs")).into();

@@ -68,6 +68,8 @@ pub struct Settings {
     pub dns_search: Vec<String>,
     pub host_gateway: Vec<IpAddr>,
     pub firewall: Firewall,
+    /// Let containers' packets pass the host's own firewall.
+    pub firewall_accept: bool,
     /// Host address of published ports that name none.
     pub publish_address: IpAddr,
     /// Run a process that forwards published ports which the kernel cannot translate.
@@ -107,6 +109,14 @@ impl Settings {
         Self::read_with_defaults(matches, CONFIG_FILES)
     }
 
+    /// The settings of a daemon with these flags, if it would start with them.
+    pub fn with_flags<'a>(flags: impl IntoIterator<Item = &'a str>) -> Result<Self> {
+        let matches = flags::command().try_get_matches_from(["daemon"].into_iter().chain(flags))?;
+        let settings = Self::read(&matches)?;
+        settings.check_networks()?;
+        Ok(settings)
+    }
+
     /// Reads the flags and `--config-file`, or else one of the default files.
     fn read_with_defaults(matches: &ArgMatches, defaults: [&str; 2]) -> Result<Self> {
         let mut options = flags::given(matches);
@@ -123,6 +133,18 @@ impl Settings {
         }
         warnings.extend(check_support(&options)?);
         Self::parse(&options, warnings)
+    }
+
+    /// Fails where the daemon would, once it sets up its networks.
+    pub fn check_networks(&self) -> Result<()> {
+        Ok(cnm::check_config(&cnm::Config {
+            bridge: self.bridge.clone(),
+            mtu: self.mtu,
+            default_address_pools: self.address_pools.clone(),
+            excluded: self.excluded_subnets.clone(),
+            dns: self.dns.clone(),
+            ..cnm::Config::default()
+        })?)
     }
 
     /// Fails if there are mistakes. For `--validate` and reloading, where that takes no host down.
@@ -156,7 +178,10 @@ impl Settings {
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
             tls: tls::read(options).context("invalid TLS configuration")?,
-            metrics_address: options.non_empty("metrics-addr"),
+            metrics_address: options
+                .non_empty("metrics-addr")
+                .map(metrics_address)
+                .transpose()?,
             group: options.value("group").unwrap_or_else(|| "docker".into()),
             debug,
             log_level: log_level(&text("log-level", "info"), debug)?,
@@ -174,6 +199,7 @@ impl Settings {
             dns_search: options.list("dns-search"),
             host_gateway: network::host_gateway(options)?,
             firewall: network::firewall(options)?,
+            firewall_accept: options.bool("firewall-accept", true),
             publish_address: network::publish_address(options)?,
             userland_proxy: options.bool("userland-proxy", true),
             fast_path: network::fast_path(options)?,
@@ -312,6 +338,18 @@ fn hosts(options: &Options) -> Result<Vec<String>> {
     let hosts = hosts.iter().map(|host| listen::complete(host, port));
     let unique: BTreeSet<String> = hosts.collect::<Result<_>>()?;
     Ok(unique.into_iter().collect())
+}
+
+/// As in Go, a port alone means all addresses.
+fn metrics_address(text: String) -> Result<String> {
+    match text
+        .rsplit_once(':')
+        .map(|(host, port)| (host, port.parse::<u16>()))
+    {
+        Some(("", Ok(port))) => Ok(format!("0.0.0.0:{port}")),
+        Some((_, Ok(_))) => Ok(text),
+        _ => bail!("invalid --metrics-addr \"{text}\": want host:port"),
+    }
 }
 
 fn log_level(text: &str, debug: bool) -> Result<String> {

@@ -28,7 +28,11 @@ fn warns_if_one_default_file_hides_the_other() {
     assert_eq!(read(&[]), (1300, vec![]));
 
     std::fs::write(&own, "{ }\n").unwrap();
-    assert_eq!(read(&[]), (1300, vec![]), "the empty file of earlier packages");
+    assert_eq!(
+        read(&[]),
+        (1300, vec![]),
+        "the empty file of earlier packages"
+    );
 
     std::fs::write(&own, r#"{"mtu":1400}"#).unwrap();
     let (mtu, warnings) = read(&[]);
@@ -47,7 +51,11 @@ fn warns_if_one_default_file_hides_the_other() {
 fn dockers_data_root_is_left_to_docker() {
     let dir = tempfile::tempdir().unwrap();
     let file = format!("{}/daemon.json", dir.path().display());
-    std::fs::write(&file, serde_json::json!({"data-root": dir.path()}).to_string()).unwrap();
+    std::fs::write(
+        &file,
+        serde_json::json!({"data-root": dir.path()}).to_string(),
+    )
+    .unwrap();
     let root = || {
         let matches = flags::command().get_matches_from(["daemon"]);
         let settings = Settings::read_with_defaults(&matches, ["", &file]).unwrap();
@@ -58,6 +66,33 @@ fn dockers_data_root_is_left_to_docker() {
     // An earlier release has used it.
     std::fs::write(dir.path().join("engine.redb"), "").unwrap();
     assert_eq!(root(), (dir.path().into(), 0));
+}
+
+#[test]
+fn what_would_not_start_is_not_valid() {
+    for (flags, part) in [
+        ("--dns=foo", "bad nameserver address foo"),
+        (
+            "--bip=10.0.0.1/24 --fixed-cidr=10.9.0.0/24",
+            "it is not in 10.0.0.0/24",
+        ),
+        ("--default-gateway=1.2.3.4", "needs to know the subnet"),
+        ("--ipv6 --mtu=1000", "IPv6 needs 1280"),
+        ("--bridge=no-such-link", "must be created manually"),
+        ("--exclude-subnet=0.0.0.0/0", "no IPv4 address pool"),
+        (
+            "--default-address-pool=base=fd00::/48,size=64",
+            "no IPv4 address pool",
+        ),
+        ("--metrics-addr=foo", "want host:port"),
+    ] {
+        let settings = read(&flags.split(' ').collect::<Vec<_>>(), None);
+        let error = settings.and_then(|s| s.check_networks()).unwrap_err();
+        assert!(error.to_string().contains(part), "{flags}: {error}");
+    }
+    let settings = read(&["--metrics-addr=:9323"], None).unwrap();
+    settings.check_networks().unwrap();
+    assert_eq!(settings.metrics_address.unwrap(), "0.0.0.0:9323");
 }
 
 #[test]

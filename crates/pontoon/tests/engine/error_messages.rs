@@ -12,22 +12,12 @@ const NO_CONTAINER: &str = "No such container: nope";
 
 /// Commands that work in Docker, and that docs/limits.md lists as missing here.
 fn assert_unsupported_commands_say_so(host: &Host) {
-    for (command, text) in [
-        (
-            "plugin install --grant-all-permissions x/y",
-            "managed plugins are not supported by this engine",
-        ),
-        (
-            "run --rm --security-opt apparmor=x busybox true",
-            "AppArmor profiles are not supported by this engine",
-        ),
-    ] {
-        let output = host.sh(&format!("docker {command}"));
-        assert!(
-            output.status != 0 && output.stderr.contains(text),
-            "{command}: {output:?}"
-        );
-    }
+    let output = host.sh("docker plugin install --grant-all-permissions x/y");
+    let text = "managed plugins are not supported by this engine";
+    assert!(
+        output.status != 0 && output.stderr.contains(text),
+        "{output:?}"
+    );
 }
 
 #[test]

@@ -118,6 +118,11 @@ fn overlay_networks_need_vxlan() {
         .contains("Unknown device type");
     let attach = h1.sh("docker run -d --name c1 --stop-timeout 0 --network att busybox sleep 3600");
     assert_eq!(attach.status == 0, has_vxlan, "{}", attach.stderr);
+    let doctor = h1.sh(&format!("{} doctor", crate::common::binary().display()));
+    assert_eq!(
+        doctor.stdout.contains("the module vxlan is missing"),
+        !has_vxlan
+    );
     if !has_vxlan {
         let reason =
             "this kernel has no vxlan devices: load the module vxlan or use a kernel built with it";

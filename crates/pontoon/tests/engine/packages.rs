@@ -165,7 +165,7 @@ fn install_use_upgrade_and_remove() {
     let registry = Registry::start(&h1, 5000, Options::default());
     let settings = format!(r#"{{"insecure-registries": ["{}"]}}"#, registry.address);
     machine.ok(&format!(
-        "echo '{settings}' >/etc/pontoon/daemon.json && systemctl restart pontoon"
+        "mkdir /etc/docker && echo '{settings}' >/etc/docker/daemon.json && systemctl restart pontoon"
     ));
     machine.use_socket("/run/pontoon.sock");
     let image = format!("{}/busybox", registry.address);
@@ -211,6 +211,6 @@ fn install_use_upgrade_and_remove() {
     }
     assert_eq!(h1.ok("ip -o link | cut -d: -f2"), links);
     assert_eq!(h1.ok("nft list tables"), "");
-    machine.ok("dpkg -P pontoon && ! ls -d /var/lib/pontoon /etc/pontoon");
+    machine.ok("dpkg -P pontoon && ! ls -d /var/lib/pontoon");
     lab.assert_clean();
 }

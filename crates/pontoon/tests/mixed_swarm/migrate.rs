@@ -106,8 +106,8 @@ fn docker_worker_migrates_to_pontoon_and_back() {
         plan["Node"]["Managers"][0],
         format!("{}:2377", manager.addr)
     );
-    let leaves = plan["Leaves"].as_array().unwrap().iter();
-    let leaves: Vec<_> = leaves
+    let moves = plan["Moves"].as_array().unwrap().iter();
+    let moves: Vec<_> = moves
         .map(|l| {
             format!(
                 "{} {}",
@@ -117,12 +117,12 @@ fn docker_worker_migrates_to_pontoon_and_back() {
         })
         .collect();
     assert_eq!(
-        leaves,
+        moves,
         [
             "image busybox:latest",
             "volume vol",
-            "container own",
-            "network of this host only"
+            "network docker_gwbridge",
+            "container own"
         ]
     );
     let first = lines(&plan, "First");

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::values;
-use crate::netlink::wire::Msg;
+use crate::netlink::wire::{self, Msg};
 use crate::row::nft::{Distribution, Family, Field, Rule, Set, Statement, Type, Value, Word};
 
 const NFTA_LIST_ELEM: u16 = 1;
@@ -26,6 +26,7 @@ const META_MARK: u32 = 3;
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_NFPROTO: u32 = 15;
+const META_NFTRACE: u32 = 12;
 const META_L4PROTO: u32 = 16;
 const META_IIFKIND: u32 = 26;
 const META_OIFKIND: u32 = 27;
@@ -101,7 +102,7 @@ impl Field {
         match self {
             Field::IpSaddr | Field::IpDaddr => Type::Ipv4,
             Field::Ip6Saddr | Field::Ip6Daddr => Type::Ipv6,
-            Field::L4Proto => Type::Protocol,
+            Field::L4Proto | Field::IpProtocol | Field::Ip6NextHeader => Type::Protocol,
             Field::ThSport | Field::ThDport => Type::Port,
             Field::IifName | Field::OifName | Field::IifKind | Field::OifKind => Type::Ifname,
             Field::MetaMark | Field::CtMark => Type::Mark,
@@ -116,6 +117,8 @@ impl Field {
             Field::IpDaddr => payload(NETWORK, 16),
             Field::Ip6Saddr => payload(NETWORK, 8),
             Field::Ip6Daddr => payload(NETWORK, 24),
+            Field::IpProtocol => payload(NETWORK, 9),
+            Field::Ip6NextHeader => payload(NETWORK, 6),
             Field::ThSport => payload(TRANSPORT, 0),
             Field::ThDport => payload(TRANSPORT, 2),
             Field::EtherSaddr => payload(LINK_LAYER, 6),
@@ -197,8 +200,8 @@ impl Writer<'_> {
     /// Adds a check of the IP version if the field needs one and the table's family has packets of both.
     fn check_version(&mut self, field: Field) {
         let wanted = match field {
-            Field::IpSaddr | Field::IpDaddr => NFPROTO_IPV4,
-            Field::Ip6Saddr | Field::Ip6Daddr => NFPROTO_IPV6,
+            Field::IpSaddr | Field::IpDaddr | Field::IpProtocol => NFPROTO_IPV4,
+            Field::Ip6Saddr | Field::Ip6Daddr | Field::Ip6NextHeader => NFPROTO_IPV6,
             _ => return,
         };
         if self.checked_version.replace(wanted) == Some(wanted) {
@@ -308,7 +311,7 @@ impl Writer<'_> {
     }
 
     /// Translates to a fixed address.
-    fn nat_to(&mut self, kind: u32, to: IpAddr, port: Option<u16>) {
+    fn nat_to(&mut self, kind: u32, to: IpAddr, ports: &[u16]) {
         let family = if to.is_ipv4() {
             NFPROTO_IPV4
         } else {
@@ -323,13 +326,12 @@ impl Writer<'_> {
             self.check_version(field);
         }
         self.immediate(REG32, &values::value(&Value::Ip(to)));
-        // The first register after an IPv6 address.
-        let reg = REG32 + 4;
-        if let Some(port) = port {
-            self.immediate(reg, &port.to_be_bytes());
+        // From the first register after an IPv6 address on.
+        let registers: Vec<u32> = (REG32 + 4..).take(ports.len()).collect();
+        for (register, port) in registers.iter().zip(ports) {
+            self.immediate(*register, &port.to_be_bytes());
         }
-        let reg = port.map(|_| reg);
-        self.nat(kind, family, reg.as_slice());
+        self.nat(kind, family, &registers);
     }
 
     fn statement<'a>(
@@ -404,6 +406,10 @@ impl Writer<'_> {
                     m.be32(1, REG32);
                 });
             }
+            Statement::Trace => {
+                self.immediate(REG32, &[1]);
+                self.store(Location::Meta(META_NFTRACE), 1, None);
+            }
             Statement::Notrack => self.expr("notrack", |_| {}),
             Statement::Counter => self.expr("counter", |m| {
                 m.put(1, &[0; 8]).put(2, &[0; 8]);
@@ -413,8 +419,9 @@ impl Writer<'_> {
                 values::put_verdict(m, 2, verdict);
             }),
             Statement::Masquerade => self.expr("masq", |_| {}),
-            Statement::Snat { to, port } => self.nat_to(SNAT, *to, *port),
-            Statement::Dnat { to, port } => self.nat_to(DNAT, *to, *port),
+            Statement::Snat { to, port } => self.nat_to(SNAT, *to, port.as_slice()),
+            Statement::Dnat { to, port } => self.nat_to(DNAT, *to, port.as_slice()),
+            Statement::DnatShifted { to, ports } => self.nat_to(DNAT, *to, ports),
             Statement::SnatMap { key, map } => {
                 let found = find_set(key, map, &set)?;
                 let family = match found.data.as_deref() {
@@ -428,7 +435,7 @@ impl Writer<'_> {
             }
             Statement::DnatMap { key, map } => {
                 let found = find_set(key, map, &set)?;
-                let (family, ports) = nat_target(found, 2)?;
+                let (family, ports) = nat_target(found)?;
                 self.load_key(key);
                 self.lookup(map, Some(REG32), false);
                 self.nat(DNAT, family, &ports);
@@ -441,7 +448,7 @@ impl Writer<'_> {
             } => {
                 let found = set(map).ok_or_else(|| format!("there is no map {map}"))?;
                 let kinds = key.iter().map(|f| f.kind()).chain([Type::Mark]);
-                let (family, ports) = nat_target(found, 1)?;
+                let (family, ports) = nat_target(found)?;
                 if !kinds.eq(found.key.iter().copied()) {
                     return Err(format!(
                         "the types of the fields differ from those of {found}"
@@ -548,17 +555,28 @@ fn find_set<'a>(
 
 /// For a map whose data is an address and at most `max_ports` ports: the address family, and the registers of the ports
 /// after a lookup.
-fn nat_target(map: &Set, max_ports: usize) -> Result<(u8, Vec<u32>), String> {
+fn nat_target(map: &Set) -> Result<(u8, Vec<u32>), String> {
     let (family, width, ports) = match map.data.as_deref() {
         Some([Type::Ipv4, ports @ ..]) => (NFPROTO_IPV4, 1, ports),
         Some([Type::Ipv6, ports @ ..]) => (NFPROTO_IPV6, 4, ports),
         _ => return Err(format!("{map} does not hold addresses")),
     };
-    if ports.len() > max_ports || ports.iter().any(|p| *p != Type::Port) {
+    let first = REG32 + width;
+    if ports.len() > 1 || ports.iter().any(|p| *p != Type::Port) {
         return Err(format!("{map} holds more than addresses and ports"));
     }
-    let first = REG32 + width;
     Ok((family, (first..).take(ports.len()).collect()))
+}
+
+/// Whether `nft` has loaded this rule from its own listing, in which a shift of ports looks like a choice among them.
+pub fn has_lost_port_offset(expressions: &[u8]) -> bool {
+    wire::attrs(expressions).any(|(_, item)| {
+        let data = wire::attr(item, NFTA_EXPR_DATA).unwrap_or_default();
+        let number = |kind| wire::attr(data, kind).and_then(wire::be32).unwrap_or(0);
+        wire::attr(item, NFTA_EXPR_NAME).map(wire::text).as_deref() == Some("nat")
+            && number(5) != number(6)
+            && number(7) & NF_NAT_RANGE_PROTO_OFFSET == 0
+    })
 }
 
 fn netmask(prefix: &IpNet) -> Vec<u8> {

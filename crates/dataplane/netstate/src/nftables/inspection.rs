@@ -11,9 +11,9 @@ use super::expressions::{
 use super::read::{self, dump, field};
 use super::{messages as m, values};
 use crate::netlink::wire::{self, attr, attrs};
-use crate::netlink::{Nack, Socket};
-use crate::row::Ns;
-use crate::row::nft::{Family, Table};
+use crate::netlink::{Nack, Protocol, Socket};
+use crate::row::nft::{Family, Hook, Table};
+use crate::row::{Ns, Row};
 
 // Attributes of expressions, from `nf_tables.h` and `nf_tables_compat.h`.
 const PAYLOAD_DREG: u16 = 1;
@@ -125,6 +125,28 @@ fn port_checks(rule: &[u8]) -> Vec<Expression<'_>> {
         true => Vec::new(),
         false => all.into_iter().skip_while(|e| !e.reads_port()).collect(),
     }
+}
+
+/// Chains at the forward hook that drop by default and belong to neither `iptables` nor firewalld, such as `inet filter forward`.
+pub fn dropping_forward_chains() -> std::io::Result<Vec<String>> {
+    let mut socket = Socket::open(Protocol::Netfilter)?;
+    let mut found = Vec::new();
+    for table in read::tables(&mut socket, &Ns::Host).map_err(|nack| nack.errno)? {
+        let seen = read::table(&mut socket, &table).map_err(|nack| nack.errno)?;
+        for row in seen.iter().flat_map(|seen| seen.rows.values()) {
+            if let Row::NftChain(chain) = row
+                && chain
+                    .base
+                    .as_ref()
+                    .is_some_and(|b| b.hook == Hook::Forward && b.drop_by_default)
+                && (table.name.as_str(), chain.name.as_str()) != ("filter", "FORWARD")
+                && table.name != "firewalld"
+            {
+                found.push(format!("{} {} {}", table.family, table.name, chain.name));
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// Whether a notification may change the answer of [`find`].

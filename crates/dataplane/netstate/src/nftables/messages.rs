@@ -4,7 +4,7 @@ use super::expressions;
 use super::values;
 use crate::netlink::wire::{self, Msg};
 use crate::row::key::rule_hash;
-use crate::row::nft::{BaseKind, Chain, Element, Family, Hook, Rule, Set, Table, Type, Value};
+use crate::row::nft::{BaseKind, Chain, Element, Family, Hook, Rule, Set, Table, Value};
 
 pub(super) const SUBSYSTEM: u16 = 10 << 8;
 pub(super) const NEWTABLE: u16 = 0;
@@ -41,7 +41,7 @@ pub(super) const SET_FLAGS: u16 = 3;
 pub(super) const SET_KEY_TYPE: u16 = 4;
 const SET_KEY_LEN: u16 = 5;
 pub(super) const SET_DATA_TYPE: u16 = 6;
-const SET_DATA_LEN: u16 = 7;
+pub(super) const SET_DATA_LEN: u16 = 7;
 const SET_DESC: u16 = 9;
 const SET_ID: u16 = 10;
 const SET_USERDATA: u16 = 13;
@@ -209,9 +209,11 @@ pub fn add_set(set: &Set, id: u32) -> Result<Msg, String> {
         msg.be32(SET_DATA_TYPE, values::type_id(types))
             .be32(SET_DATA_LEN, values::width(types) as u32);
     }
-    if let [one] = set.key.as_slice() {
-        msg.put(SET_USERDATA, &byte_order(*one));
-    } else {
+    let notes = super::set_notes::notes(set);
+    if !notes.is_empty() {
+        msg.put(SET_USERDATA, &notes);
+    }
+    if set.key.len() > 1 {
         msg.nest(SET_DESC, |m| {
             m.nest(SET_DESC_CONCAT, |m| {
                 for field in &set.key {
@@ -223,19 +225,6 @@ pub fn add_set(set: &Set, id: u32) -> Result<Msg, String> {
         });
     }
     Ok(msg)
-}
-
-/// User data of a set that says how `nft` should print its keys.
-fn byte_order(key: Type) -> [u8; 6] {
-    const KEY_BYTE_ORDER: u8 = 0;
-    const HOST: u32 = 1;
-    const BIG_ENDIAN: u32 = 2;
-    let order = match key {
-        Type::Mark | Type::Ifname => HOST,
-        _ => BIG_ENDIAN,
-    };
-    let [a, b, c, d] = order.to_ne_bytes();
-    [KEY_BYTE_ORDER, 4, a, b, c, d]
 }
 
 pub fn delete_set(set: &Set) -> Msg {

@@ -13,4 +13,6 @@ pub mod inspection;
 pub mod messages;
 pub mod plan;
 pub mod read;
+mod set_notes;
+pub mod trace;
 mod values;

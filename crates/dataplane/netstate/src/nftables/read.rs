@@ -78,6 +78,12 @@ pub fn tables(socket: &mut Socket, ns: &Ns) -> Result<Vec<Table>, Nack> {
         .collect())
 }
 
+/// Lists all tables of the caller's network namespace.
+pub fn host_tables() -> std::io::Result<Vec<Table>> {
+    let mut socket = Socket::open(crate::netlink::Protocol::Netfilter)?;
+    Ok(tables(&mut socket, &Ns::Host).map_err(|nack| nack.errno)?)
+}
+
 /// Returns the table that a message is about.
 pub fn table_of(body: &[u8], ns: &Ns) -> Option<Table> {
     Some(Table {
@@ -247,6 +253,8 @@ fn intervals<'a>(set: &Set, edges: impl Iterator<Item = &'a [u8]>) -> Vec<Elemen
 pub fn rule(body: &[u8]) -> Option<(String, ObservedRule)> {
     let handle = wire::be64(field(body, m::RULE_HANDLE)?)?;
     let id = field(body, m::RULE_USERDATA).and_then(comment);
+    let expressions = field(body, m::RULE_EXPRESSIONS).unwrap_or_default();
+    let id = id.filter(|_| !super::expressions::has_lost_port_offset(expressions));
     let chain = wire::text(field(body, m::RULE_CHAIN)?);
     Some((chain, ObservedRule { id, handle }))
 }

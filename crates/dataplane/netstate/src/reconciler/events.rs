@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{Dirty, Reconciler};
 use crate::desired::Desired;
+use crate::host_firewall::Keeper;
 use crate::kernel::Kernel;
 use crate::netlink::wire;
 use crate::nftables::{inspection, read};
@@ -28,6 +29,7 @@ impl Reconciler {
             rtnetlink_monitor,
             nftables_monitor,
             dirty,
+            host_firewall,
             ..
         } = self;
         let mut routes_changed = false;
@@ -53,6 +55,9 @@ impl Reconciler {
                 firewall_changed |=
                     ns == Ns::Host && !own_change && inspection::is_affected_by(raw.kind, raw.body);
                 let table = read::notification(raw.kind, raw.body, &ns).filter(|_| !own_change);
+                if let (Ns::Host, Some(table), Some(keeper)) = (&ns, &table, &mut *host_firewall) {
+                    keeper.notice(table);
+                }
                 let wanted = |t: &Table| desired.get(&Key::nft(t, NftItem::Table)).is_some();
                 if table.is_some_and(|t| wanted(&t)) {
                     dirty.entry(ns.clone()).or_default().nftables = true;
@@ -67,6 +72,7 @@ impl Reconciler {
         }
         if rtnetlink.is_err() || nftables.is_err() {
             tracing::debug!("kernel notifications were lost: comparing all namespaces");
+            self.host_firewall.iter_mut().for_each(Keeper::look_soon);
             for ns in self.desired.namespaces() {
                 self.dirty.insert(ns, Dirty::all_declared());
             }

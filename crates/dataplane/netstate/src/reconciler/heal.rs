@@ -9,6 +9,7 @@ use crate::bpf::Balancer;
 use crate::desired::Change;
 use crate::drift::{self, Drift};
 use crate::error::Error;
+use crate::host_firewall::Keeper;
 use crate::nftables::diff::{self, Fix};
 use crate::nftables::plan::Work;
 use crate::nftables::read;
@@ -144,6 +145,7 @@ impl Reconciler {
     /// number of other differences that were repaired on the way.
     pub fn remove_leftovers(&mut self) -> usize {
         self.remove_undeclared = true;
+        self.host_firewall.iter_mut().for_each(Keeper::look_soon);
         // Before their links, to which they still lead packets.
         let fast_paths = self.kernel.remove_undeclared_fast_paths(&self.desired);
         let mut leftovers = Vec::new();

@@ -6,6 +6,7 @@
 mod events;
 mod forwarding;
 mod heal;
+mod host_firewall;
 mod host_routes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use crate::bpf::Balancer;
 use crate::conntrack::delete::{self, ConntrackFilter};
 use crate::desired::{Change, Desired, OwnerRows};
 use crate::error::{Error, missing_link_kind};
+use crate::host_firewall::Keeper;
 use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
@@ -118,6 +120,7 @@ pub struct Reconciler {
     own_routes_to: Vec<IpNet>,
     /// For IPv4 and IPv6: rows that wait until we enable the host's forwarding.
     forwarding_guards: [Vec<Row>; 2],
+    host_firewall: Option<Keeper>,
     host_routes_changed: watch::Sender<()>,
     rtnetlink_monitor: Monitor,
     nftables_monitor: Monitor,
@@ -167,6 +170,7 @@ impl Reconciler {
             remove_undeclared: false,
             own_routes_to: Vec::new(),
             forwarding_guards: Default::default(),
+            host_firewall: None,
             host_routes_changed: watch::Sender::new(()),
             rtnetlink_monitor: listen(Protocol::Route, ROUTE_GROUPS)?,
             nftables_monitor: listen(Protocol::Netfilter, NFTABLES_GROUP)?,
@@ -196,7 +200,8 @@ impl Reconciler {
         loop {
             let now = Instant::now();
             let audit = next_audit.max(self.paused_until);
-            let due = self.heal_due().map_or(audit, |due| due.min(audit));
+            let due = [self.heal_due(), self.host_firewall_due()];
+            let due = due.into_iter().flatten().fold(audit, Instant::min);
             let idle = due.saturating_duration_since(now);
             self.wait(wake, if more { Duration::ZERO } else { idle });
             more = true;
@@ -223,13 +228,21 @@ impl Reconciler {
             if self.heal_due().is_some_and(|due| due <= now) {
                 self.heal_dirty(now);
             }
+            if self.host_firewall_due().is_some_and(|due| due <= now) {
+                self.sync_host_firewall();
+            }
             if now >= next_audit.max(self.paused_until) {
+                self.host_firewall.iter_mut().for_each(Keeper::audit);
                 self.audit();
                 // Elements of sets may have changed.
                 self.kernel.follow_firewall(&self.desired);
                 next_audit = Instant::now() + AUDIT_INTERVAL;
             }
         }
+    }
+
+    fn host_firewall_due(&self) -> Option<Instant> {
+        Some(self.host_firewall.as_ref()?.due?.max(self.paused_until))
     }
 
     pub fn pause_healing(&mut self, time: Duration) {
@@ -339,6 +352,8 @@ impl Reconciler {
     fn apply_owners(&mut self, owners: Vec<OwnerRows>) -> Result<(), Error> {
         let (changes, undo) = self.desired.set(owners);
         let total = changes.len();
+        let keeper = self.host_firewall.as_ref();
+        let bridges_changed = keeper.is_some_and(|k| changes.iter().any(|c| k.depends_on(&c.key)));
         let mode = Mode::StopAtError;
         let mut outcome = self.kernel.apply(changes, &self.desired, mode);
         let Some(error) = outcome.errors.pop() else {
@@ -346,6 +361,9 @@ impl Reconciler {
             let rows = self.desired.len() as u64;
             self.counters.rows.store(rows, Ordering::Relaxed);
             self.restore_links(&outcome);
+            if bridges_changed {
+                self.sync_host_firewall();
+            }
             return Ok(());
         };
         self.desired.undo(undo);

@@ -127,6 +127,9 @@ pub enum Field {
     Ip6Daddr,
     /// `meta l4proto`
     L4Proto,
+    /// `ip protocol` and `ip6 nexthdr`, for keys of interval sets: `nft` cannot load `meta l4proto` there.
+    IpProtocol,
+    Ip6NextHeader,
     ThSport,
     ThDport,
     IifName,
@@ -207,6 +210,8 @@ pub enum Statement {
     MatchVni(u32),
     /// `notrack`: no connection tracking for this packet. The chain must run before tracking begins (priority raw).
     Notrack,
+    /// `meta nftrace set 1`
+    Trace,
     Counter,
     Verdict(Verdict),
     Masquerade,
@@ -219,11 +224,12 @@ pub enum Statement {
         to: std::net::IpAddr,
         port: Option<u16>,
     },
-    /// `dnat to a . b map @map`. The map's data is one of:
-    /// - an address: the port is kept;
-    /// - an address and a port;
-    /// - an address and the first and last port of a range: port `p` becomes `first + p % (last - first + 1)`, which
-    ///   shifts a whole port range.
+    /// `dnat to addr:first-last`, where port `p` becomes `first + p % (last - first + 1)`. That shifts a whole range.
+    DnatShifted {
+        to: std::net::IpAddr,
+        ports: [u16; 2],
+    },
+    /// `dnat to a . b map @map`. The map's data is an address, or an address and a port.
     DnatMap {
         key: Vec<Field>,
         map: String,

@@ -209,6 +209,8 @@ impl Display for Field {
             Field::Ip6Saddr => "ip6 saddr",
             Field::Ip6Daddr => "ip6 daddr",
             Field::L4Proto => "meta l4proto",
+            Field::IpProtocol => "ip protocol",
+            Field::Ip6NextHeader => "ip6 nexthdr",
             Field::ThSport => "th sport",
             Field::ThDport => "th dport",
             Field::IifName => "iifname",
@@ -263,12 +265,20 @@ impl Display for Statement {
             }
             Statement::MatchVni(vni) => write!(f, "@th,96,24 {vni}"),
             Statement::Dup(via) => write!(f, "dup to {via}"),
+            Statement::Trace => f.write_str("meta nftrace set 1"),
             Statement::Notrack => f.write_str("notrack"),
             Statement::Counter => f.write_str("counter"),
             Statement::Verdict(verdict) => verdict.fmt(f),
             Statement::Masquerade => f.write_str("masquerade"),
             Statement::Snat { to, port } => nat(f, "snat", *to, *port),
             Statement::Dnat { to, port } => nat(f, "dnat", *to, *port),
+            Statement::DnatShifted {
+                to,
+                ports: [first, last],
+            } => {
+                nat(f, "dnat", *to, Some(*first))?;
+                write!(f, "-{last} shifted")
+            }
             Statement::SnatMap { key, map } => nat_from_map(f, "snat", key, map),
             Statement::DnatMap { key, map } => nat_from_map(f, "dnat", key, map),
             Statement::DnatBalanced {

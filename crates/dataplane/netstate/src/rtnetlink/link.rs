@@ -232,10 +232,11 @@ pub fn create(link: &Link, refs: Refs, mark: &str) -> Msg {
     msg
 }
 
-/// Requests a link of a stacked kind without a parent. Every kernel refuses that; one without such links answers
+/// Requests a link with an invalid MAC address. Every kernel refuses that; one without such links answers
 /// `EOPNOTSUPP`.
 pub fn probe(kind: &str) -> Msg {
     let mut msg = Msg::new(RTM_NEWLINK, wire::CREATE | wire::EXCL, &header(0, 0, 0));
+    msg.put(IFLA_ADDRESS, &[0xff; 6]);
     msg.nest(IFLA_LINKINFO, |info| {
         info.str(INFO_KIND, kind);
     });

@@ -142,36 +142,56 @@ fn a_range_of_ports_is_one_element() {
                 data: Some(data.to_vec()),
             })
         };
-        let dnat = |order, map: &str| {
-            let key = vec![Field::L4Proto, Field::ThDport];
-            let map = map.into();
-            rule(&t, "pre", order, &[Statement::DnatMap { key, map }])
-        };
-        let c1 = addr("10.9.0.2");
-        let moved = [Type::Ipv4, Type::Port, Type::Port];
-        let rows = vec![
+        let fields = || vec![Field::L4Proto, Field::ThDport];
+        let mut rows = vec![
             Row::NftTable(t.clone()),
             base(&t, "pre", BaseKind::Nat, Hook::Prerouting, -100),
             set(&t, "same", &key, Some(&[Type::Ipv4]), true),
-            set(&t, "moved", &key, Some(&moved), true),
-            ports("same", 20_000, 35_999, std::slice::from_ref(&c1)),
-            // Up by 1,000: 8000 to 8099 become 9000 to 9099.
-            ports(
-                "moved",
-                8000,
-                8099,
-                &[c1.clone(), Value::Port(1000), Value::Port(65535)],
+            set(&t, "moved", &key, Some(&[Type::Verdict]), true),
+            ports("same", 20_000, 35_999, &[addr("10.9.0.2")]),
+            rule(
+                &t,
+                "pre",
+                1,
+                &[Statement::DnatMap {
+                    key: fields(),
+                    map: "same".into(),
+                }],
             ),
-            // Down by 7,920: 8200 to 8299 become 280 to 379, once around 8,200.
-            ports(
-                "moved",
-                8200,
-                8299,
-                &[c1, Value::Port(280), Value::Port(280 + 8199)],
+            rule(
+                &t,
+                "pre",
+                2,
+                &[Statement::Vmap {
+                    key: fields(),
+                    map: "moved".into(),
+                }],
             ),
-            dnat(1, "same"),
-            dnat(2, "moved"),
         ];
+        // Up by 1,000: 8000 to 8099 become 9000 to 9099. Down by 7,920: 8200 to 8299 become 280 to 379, once around 8,200.
+        for (name, first, into) in [
+            ("up", 8000, [1000, 65535]),
+            ("down", 8200, [280, 280 + 8199]),
+        ] {
+            let shift = Statement::DnatShifted {
+                to: [10, 9, 0, 2].into(),
+                ports: into,
+            };
+            rows.extend([
+                Row::NftChain(netstate::nft::Chain {
+                    table: t.clone(),
+                    name: name.into(),
+                    base: None,
+                }),
+                rule(&t, name, 1, &[shift]),
+                ports(
+                    "moved",
+                    first,
+                    first + 99,
+                    &[Value::Verdict(Verdict::Goto(name.into()))],
+                ),
+            ]);
+        }
         state.set("nat", rows).await.unwrap();
         run("nsenter --net=/mnt/netns/out ip route add 10.9.0.0/24 via 192.0.2.1");
         for (port, inside) in [

@@ -29,6 +29,7 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/drift", get(drift))
         .route("/pontoon/drift/hold", post(hold))
         .route("/pontoon/explain", get(explain))
+        .route("/pontoon/tunnels", get(tunnels))
         .route("/pontoon/attach", post(attach))
         .route("/pontoon/detach", post(detach))
         .route(
@@ -73,7 +74,15 @@ async fn explain(State(api): State<Api>, params: Params) -> Reply {
         params.optional(key).ok_or_else(missing)
     };
     let (from, to) = (wanted("from")?, wanted("to")?);
-    ok(&api.backend.engine.explain(from, to).await?)
+    ok(&api
+        .backend
+        .engine
+        .explain(from, to, params.optional("port"))
+        .await?)
+}
+
+async fn tunnels(State(api): State<Api>) -> Reply {
+    ok(&api.backend.networks.try_tunnels().await?)
 }
 
 async fn attach(State(api): State<Api>, params: Params) -> Reply {

@@ -72,13 +72,7 @@ pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io
         folder_times: FolderTimes::default(),
         content_size: 0,
     };
-    let mut tape = Tape {
-        inner: stream,
-        hasher: Sha256::new(),
-        total: 0,
-        split: options.split,
-        buffer: vec![0; 128 << 10],
-    };
+    let mut tape = Tape::new(stream, options.split);
     while let Some(header) = header::read(&mut tape)? {
         let end = tape.total.saturating_add(header.stored);
         let unpacked = unpacker.entry(&header, &mut tape);
@@ -91,18 +85,25 @@ pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io
         header::skip_padding(&mut tape, header.stored)?;
     }
     unpacker.folder_times.finish(root)?;
-    // The digest includes what follows the end mark.
-    if io::copy(&mut (&mut tape).take(PADDING_LIMIT), &mut io::sink())? == PADDING_LIMIT {
-        return Err(io::Error::other("too much data after the archive's end"));
+    tape.finish(unpacker.content_size)
+}
+
+/// Records how to restore a tar from files that another program has unpacked.
+pub(crate) fn describe(stream: impl Read, split: tar_split::Writer) -> io::Result<Unpacked> {
+    let (mut tape, mut content_size) = (Tape::new(stream, Some(split)), 0u64);
+    while let Some(header) = header::read(&mut tape)? {
+        let path = clean(Path::new(OsStr::from_bytes(&header.name))).unwrap_or_default();
+        let name = path.file_name().unwrap_or_default().as_bytes();
+        let is_file =
+            header.kind == Kind::File && header.parts.is_none() && !name.starts_with(b".wh.");
+        if let Some(split) = tape.split.as_mut().filter(|_| is_file) {
+            split.file(&path, header.size)?;
+            content_size = content_size.saturating_add(header.size);
+        }
+        tape.copy(header.stored, &mut io::sink(), !is_file)?;
+        header::skip_padding(&mut tape, header.stored)?;
     }
-    if let Some(split) = tape.split {
-        split.finish()?;
-    }
-    Ok(Unpacked {
-        digest: hex::encode(tape.hasher.finalize()),
-        tar_size: tape.total,
-        content_size: unpacker.content_size,
-    })
+    tape.finish(content_size)
 }
 
 /// Passes a stream on, hashes it, and records everything except file contents.
@@ -115,6 +116,31 @@ struct Tape<R> {
 }
 
 impl<R: Read> Tape<R> {
+    fn new(inner: R, split: Option<tar_split::Writer>) -> Self {
+        Self {
+            inner,
+            hasher: Sha256::new(),
+            total: 0,
+            split,
+            buffer: vec![0; 128 << 10],
+        }
+    }
+
+    fn finish(mut self, content_size: u64) -> io::Result<Unpacked> {
+        // The digest includes what follows the end mark.
+        if io::copy(&mut (&mut self).take(PADDING_LIMIT), &mut io::sink())? == PADDING_LIMIT {
+            return Err(io::Error::other("too much data after the archive's end"));
+        }
+        if let Some(split) = self.split {
+            split.finish()?;
+        }
+        Ok(Unpacked {
+            digest: hex::encode(self.hasher.finalize()),
+            tar_size: self.total,
+            content_size,
+        })
+    }
+
     fn pass(&mut self, buffer: &mut [u8], record: bool) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
         self.hasher.update(&buffer[..n]);

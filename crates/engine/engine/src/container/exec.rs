@@ -187,7 +187,8 @@ impl Engine {
         // That of the running process, which an earlier release may have started without one.
         let spec = std::fs::read(self.inner.bundle(&container.id).join("config.json"));
         let spec = spec.doing("read the container's configuration")?;
-        let spec: Value = serde_json::from_slice(&spec).doing("read the container's configuration")?;
+        let spec: Value =
+            serde_json::from_slice(&spec).doing("read the container's configuration")?;
         if let Some(profile) = spec["process"].get("apparmorProfile") {
             process["apparmorProfile"] = profile.clone();
         }

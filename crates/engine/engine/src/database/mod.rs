@@ -17,6 +17,9 @@ use crate::model::record::Record;
 #[cfg(test)]
 mod tests;
 
+/// The file's name in the data root.
+pub(crate) const STORE: &str = "engine.redb";
+
 /// Container id to record.
 pub(crate) const CONTAINERS: Table = Table::new("containers");
 /// `sha256:…` to image.

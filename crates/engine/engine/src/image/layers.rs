@@ -95,6 +95,26 @@ impl Layers {
             tar_size: unpacked.tar_size,
             content_size: unpacked.content_size,
         };
+        self.store(temporary, &diff_id, meta)?;
+        Ok(diff_id)
+    }
+
+    /// Adds a layer whose files `fill` puts at the path that it gets. It also records how to restore the tar.
+    pub fn adopt(
+        &self,
+        diff_id: &str,
+        fill: impl FnOnce(&Path, tar_split::Writer) -> Result<Meta>,
+    ) -> Result<()> {
+        let temporary = TempFolder::new(&self.dir, "tmp-").doing("create a layer")?;
+        let split = tar_split::Writer::create(&temporary.path().join("split.zst"));
+        let meta = fill(
+            &temporary.path().join("diff"),
+            split.doing("create a layer")?,
+        )?;
+        self.store(temporary, diff_id, meta)
+    }
+
+    fn store(&self, temporary: TempFolder, diff_id: &str, meta: Meta) -> Result<()> {
         let meta = serde_json::to_vec(&meta).doing("describe a layer")?;
         std::fs::write(temporary.path().join("meta.json"), meta).doing("describe a layer")?;
         // Sync before the layer gets its name: it must be complete even after a power failure.
@@ -105,7 +125,7 @@ impl Layers {
         )
         .doing("sync the layer")?;
         rustix::fs::syncfs(&folder).doing("sync the layer")?;
-        let target = self.folder(&diff_id);
+        let target = self.folder(diff_id);
         match disk::rename(temporary.path(), &target, disk::Survives::PowerCut) {
             Ok(()) => {}
             // The same layer came earlier, or at the same time in another blob.
@@ -113,7 +133,7 @@ impl Layers {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error).doing("store the layer"),
         }
-        Ok(diff_id)
+        Ok(())
     }
 
     /// Writes the layer's tar, byte for byte as it was loaded.

@@ -9,7 +9,8 @@ use crate::state::container::Container;
 
 impl Engine {
     /// Explains how a container reaches another one on this host, a name or an address, or why it does not.
-    pub async fn explain(&self, from: &str, to: &str) -> Result<Explanation> {
+    pub async fn explain(&self, from: &str, to: &str, port: Option<&str>) -> Result<Explanation> {
+        let port = port.map(str::parse).transpose()?;
         let name = |container: &Container| container.with(|record| record.name.clone());
         let source = self.inner.containers.find(from)?;
         let source_name = name(&source);
@@ -19,9 +20,9 @@ impl Engine {
             Ok(target) => {
                 let target_name = name(&target);
                 let to = Target::Container(named(&target.id, &target_name));
-                networks.explain(from, to).await
+                networks.explain(from, to, port).await
             }
-            Err(_) => networks.explain(from, Target::Named(to)).await,
+            Err(_) => networks.explain(from, Target::Named(to), port).await,
         }
     }
 }

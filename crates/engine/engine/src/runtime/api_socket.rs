@@ -58,7 +58,9 @@ pub fn held_sockets(exec_root: &Path) -> Vec<UnixListener> {
         Some(numbers.lines().filter_map(take).collect::<Vec<_>>())
     };
     let bundles = bundles.into_iter().flatten().flatten();
-    let held = bundles.filter_map(|entry| of_bundle(entry.path())).flatten();
+    let held = bundles
+        .filter_map(|entry| of_bundle(entry.path()))
+        .flatten();
     // conmon closes them when its container has ended, and may use the numbers again.
     held.filter(|fd| rustix::net::sockopt::socket_acceptconn(fd) == Ok(true))
         .map(UnixListener::from)

@@ -55,7 +55,7 @@ pub fn unified(parent: &str) -> Option<PathBuf> {
 }
 
 /// Whether the host's cgroups have any of `files`, which belong to `controller` (by its name in version 2).
-pub(crate) fn provides(controller: &str, files: &[&str]) -> bool {
+pub fn provides(controller: &str, files: &[&str]) -> bool {
     let root = if is_v2() {
         let lists = |file: &str| {
             let text = std::fs::read_to_string(Path::new(ROOT).join(file)).unwrap_or_default();

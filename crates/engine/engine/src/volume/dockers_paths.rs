@@ -44,7 +44,10 @@ mod tests {
         let path = |below: &str| docker.path().join(below).display().to_string();
         let redirect = |below| redirect_from(docker.path(), &path(below), Path::new("/ours"));
         assert_eq!(redirect("volumes/").unwrap(), "/ours/volumes");
-        assert_eq!(redirect("volumes/v/_data").unwrap(), "/ours/volumes/v/_data");
+        assert_eq!(
+            redirect("volumes/v/_data").unwrap(),
+            "/ours/volumes/v/_data"
+        );
         assert_eq!(redirect("volumes2").unwrap(), path("volumes2"));
         let error = redirect("containers").unwrap_err().message;
         assert!(error.contains("mount /ours/containers"), "{error}");

@@ -5,7 +5,7 @@ mod dockers_paths;
 pub(crate) mod fill;
 mod manage;
 pub(crate) mod mount_points;
-mod mount_request;
+pub(crate) mod mount_request;
 mod mounting;
 mod path_locks;
 mod plugins;

@@ -26,11 +26,11 @@ use crate::names;
 /// Label of volumes without a name from the user.
 pub(super) const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
-pub(super) const LOCAL: &str = "local";
+pub(crate) const LOCAL: &str = "local";
 
-const LABELS: &str = "labels.json";
-const OPTIONS: &str = "options.json";
-const DRIVER: &str = "driver";
+pub(crate) const LABELS: &str = "labels.json";
+pub(crate) const OPTIONS: &str = "options.json";
+pub(crate) const DRIVER: &str = "driver";
 
 pub(crate) type Labels = BTreeMap<String, String>;
 

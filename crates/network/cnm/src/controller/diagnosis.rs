@@ -1,9 +1,14 @@
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use engine_types::pontoon::{Encryption, Explanation};
+use engine_types::pontoon::{Encryption, Explanation, Tunnel};
 use engine_types::{Error, Result};
 use explain::{Container, Endpoint, Networks, Route, Target};
+use tokio::net::TcpSocket;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::Controller;
 use crate::desired::route;
@@ -12,8 +17,62 @@ use crate::state::State;
 
 impl Controller {
     /// Diagnoses connectivity from a container to another one, or to a name or address (`pontoon network explain`).
-    pub async fn explain(&self, from: Container<'_>, to: Target<'_>) -> Result<Explanation> {
-        explain::explain(self.0.kernel.as_ref(), self, from, to).await
+    pub async fn explain(
+        &self,
+        from: Container<'_>,
+        to: Target<'_>,
+        port: Option<explain::Port>,
+    ) -> Result<Explanation> {
+        explain::explain(self.0.kernel.as_ref(), self, from, to, port).await
+    }
+
+    /// Connects to a closed port of each other node's ingress sandbox (`pontoon doctor`).
+    pub async fn try_tunnels(&self) -> Result<Vec<Tunnel>> {
+        const DISCARD: u16 = 9;
+        let Some(ingress) = path_probe::Tunnels::ingress(self) else {
+            return Ok(Vec::new());
+        };
+        let hosts: BTreeMap<_, _> = {
+            let state = self.0.state();
+            let network = state.all_networks().find(|network| network.ingress);
+            let peers = network
+                .and_then(|network| state.remote.get(&network.id))
+                .into_iter();
+            peers
+                .flat_map(|remote| remote.peers.iter())
+                .map(|(_, peer)| (peer.mac, peer.vtep))
+                .collect()
+        };
+        let mut attempts = JoinSet::new();
+        for (address, mac) in ingress.others {
+            let open = move || {
+                if address.is_ipv4() {
+                    TcpSocket::new_v4()
+                } else {
+                    TcpSocket::new_v6()
+                }
+            };
+            let socket = netstate::run_in(self.0.kernel.as_ref(), &ingress.ns, open).await;
+            let socket = socket.map_err(Error::system)?.map_err(Error::system)?;
+            let Some(host) = hosts.get(&mac).copied() else {
+                continue;
+            };
+            attempts.spawn(async move {
+                let answer = timeout(Duration::from_millis(1500), socket.connect((address, DISCARD).into())).await;
+                let answers = matches!(answer, Ok(Err(e)) if e.kind() == std::io::ErrorKind::ConnectionRefused);
+                (host, answers)
+            });
+        }
+        // A task that is starting or stopping may be among a node's endpoints, and not answer.
+        let mut answered = BTreeMap::<IpAddr, bool>::new();
+        for (host, answers) in attempts.join_all().await {
+            *answered.entry(host).or_default() |= answers;
+        }
+        let tunnel = |(host, answers): (IpAddr, bool)| Tunnel {
+            address: host.to_string(),
+            answers,
+        };
+        Ok(answered.into_iter().map(tunnel).collect())
     }
 }
 

@@ -10,6 +10,7 @@ use netstate::Ns;
 use crate::config::Config;
 use crate::context::Context;
 use crate::model::Network;
+use crate::resolv_conf::parse_servers;
 
 /// The flags of one family.
 struct Family<'a> {
@@ -27,32 +28,68 @@ pub(crate) async fn default_bridge(context: &Context) -> Result<Option<CreateOpt
         return Ok(None);
     }
     let addresses = match &bridge.device {
-        Some(device) => device_addresses(context, device).await?,
+        Some(device) => {
+            let device = device.clone();
+            context
+                .run_in(&Ns::Host, move || device_addresses(&device))
+                .await??
+        }
         None => Vec::new(),
     };
     options(&context.config, &addresses).map(Some)
 }
 
-async fn device_addresses(context: &Context, device: &str) -> Result<Vec<IpNet>> {
-    let name = device.to_owned();
-    let found = context.run_in(&Ns::Host, move || {
-        let all = if_addrs::get_if_addrs()?.into_iter();
-        let own = all.filter(|i| i.name == name).filter_map(|i| {
-            let prefix = match &i.addr {
-                if_addrs::IfAddr::V4(a) => a.prefixlen,
-                if_addrs::IfAddr::V6(a) => a.prefixlen,
-            };
-            IpNet::new(i.ip(), prefix).ok()
-        });
-        Ok::<_, std::io::Error>(own.collect::<Vec<_>>())
-    });
-    let found = found.await?.map_err(Error::system)?;
-    match found.iter().any(|a| a.addr().is_ipv4()) {
-        true => Ok(found),
-        false => Err(Error::forbidden(format!(
-            "bridge device with non default name {device} must be created manually and have a valid IP address"
-        ))),
+/// Finds the mistakes that would keep a controller from starting in the caller's network namespace.
+pub fn check_config(config: &Config) -> Result<()> {
+    parse_servers(&config.dns)?;
+    let bridge = &config.bridge;
+    if bridge.disabled {
+        return Ok(());
     }
+    let addresses = bridge.device.as_deref().map(device_addresses).transpose()?;
+    let subnets = options(config, &addresses.unwrap_or_default())?
+        .ipam
+        .and_then(|ipam| ipam.config);
+    if bridge.ipv6 && config.mtu < 1280 {
+        return Err(Error::invalid(format!(
+            "invalid --mtu {}: IPv6 needs 1280",
+            config.mtu
+        )));
+    }
+    let has_subnet = subnets.iter().flatten().any(|c| !c.subnet.contains(':'));
+    let is_usable =
+        |base: IpNet| base.addr().is_ipv4() && !config.excluded.iter().any(|e| e.contains(&base));
+    // Without any, there are the built-in pools.
+    if !has_subnet
+        && !config.default_address_pools.is_empty()
+        && !config
+            .default_address_pools
+            .iter()
+            .any(|pool| is_usable(pool.base))
+    {
+        return Err(Error::invalid(
+            "no IPv4 address pool is left for the default bridge: add one, or give --bip",
+        ));
+    }
+    Ok(())
+}
+
+fn device_addresses(device: &str) -> Result<Vec<IpNet>> {
+    let all = if_addrs::get_if_addrs().map_err(Error::system)?.into_iter();
+    let own = all.filter(|i| i.name == device).filter_map(|i| {
+        let prefix = match &i.addr {
+            if_addrs::IfAddr::V4(a) => a.prefixlen,
+            if_addrs::IfAddr::V6(a) => a.prefixlen,
+        };
+        IpNet::new(i.ip(), prefix).ok()
+    });
+    let found: Vec<_> = own.collect();
+    if found.iter().any(|a| a.addr().is_ipv4()) {
+        return Ok(found);
+    }
+    Err(Error::forbidden(format!(
+        "bridge device with non default name {device} must be created manually and have a valid IP address"
+    )))
 }
 
 /// Whether a stored network has been created with these options. A subnet that was chosen by default does not matter.

@@ -103,7 +103,18 @@ pub(crate) fn new_endpoint(
             network.name
         )));
     }
-    let allocated = state.allocate(&network.id, &wanted)?;
+    // A container that has moved from Docker gets its former addresses while they are free.
+    let former = [
+        &endpoint.settings.ip_address,
+        &endpoint.settings.global_ipv6_address,
+    ];
+    let former: Vec<_> = former.iter().filter_map(|text| text.parse().ok()).collect();
+    let former =
+        (wanted.is_empty() && !former.is_empty()).then(|| state.allocate(&network.id, &former));
+    let allocated = match former {
+        Some(Ok(allocated)) => allocated,
+        _ => state.allocate(&network.id, &wanted)?,
+    };
     (endpoint.ipv4, endpoint.ipv6) = (allocated.ipv4, allocated.ipv6);
     if sandbox.spec.ipv6_disabled && given.is_none() {
         state.release(&network.id, endpoint.ipv6.take());

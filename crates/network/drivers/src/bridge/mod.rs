@@ -14,9 +14,9 @@ use ipnet::IpNet;
 use netstate::{Ns, Row};
 
 use crate::options::MIN_IPV6_MTU;
-pub use firewall::flannel_rows;
 pub(crate) use firewall::transit::plugin_network_rows;
 pub use firewall::transit::{Engine, forwarding_guards};
+pub use firewall::{flannel_rows, host_firewall};
 use settings::{GatewayMode, Settings, pools};
 
 pub struct Bridge;

@@ -3,8 +3,8 @@
 //! ```text
 //!   ports_at   host address, protocol, port            ─► container address, port
 //!   ports      protocol, port, at any host address     ─► container address, port
-//!   ranges     host addresses, protocol, port range    ─► container address; the port stays the same
-//!   shifted    host addresses, protocol, port range    ─► container address, port range to map to
+//!   shifts     host addresses, protocol, port range    ─► a chain that translates to other ports of the container
+//!   ranges     host addresses, protocol, port range    ─► container address; has the ranges of `shifts` too
 //! ```
 //! A range takes one entry, however many ports it has.
 
@@ -12,10 +12,10 @@ use std::net::IpAddr;
 
 use cnm::model::Mapping;
 use netstate::Row;
-use netstate::nft::{Field, Statement, Type, Value};
+use netstate::nft::{Field, Statement, Type, Value, Verdict};
 
 use super::port_ranges::{Shift, shifts};
-use super::statements::{port_key, protocol_number};
+use super::statements::{equals, port_key, protocol_number};
 use super::table::IpTable;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ impl PortMap {
     pub const ALL: [Self; 4] = [
         Self::AtAddress,
         Self::AtAnyAddress,
-        Self::Range,
         Self::ShiftedRange,
+        Self::Range,
     ];
 
     pub fn name(self) -> &'static str {
@@ -40,7 +40,7 @@ impl PortMap {
             Self::AtAddress => "ports_at",
             Self::AtAnyAddress => "ports",
             Self::Range => "ranges",
-            Self::ShiftedRange => "shifted",
+            Self::ShiftedRange => "shifts",
         }
     }
 
@@ -48,7 +48,8 @@ impl PortMap {
     pub fn key(self, table: &IpTable) -> Vec<Field> {
         match self {
             Self::AtAnyAddress => vec![Field::L4Proto, Field::ThDport],
-            _ => table.destination(),
+            Self::AtAddress => table.destination(),
+            Self::Range | Self::ShiftedRange => table.destination_in_ranges(),
         }
     }
 
@@ -63,17 +64,17 @@ impl PortMap {
                 table.map(name, key, vec![address, Type::Port])
             }
             Self::Range => table.interval_map(name, key, vec![address]),
-            Self::ShiftedRange => {
-                table.interval_map(name, key, vec![address, Type::Port, Type::Port])
-            }
+            Self::ShiftedRange => table.interval_map(name, key, vec![Type::Verdict]),
         }
     }
 
     /// The statement that translates a packet's destination if the map has an entry for it.
     pub fn translate(self, table: &IpTable) -> Statement {
-        Statement::DnatMap {
-            key: self.key(table),
-            map: self.name().into(),
+        let (key, map) = (self.key(table), self.name().into());
+        if self == Self::ShiftedRange {
+            Statement::Vmap { key, map }
+        } else {
+            Statement::DnatMap { key, map }
         }
     }
 }
@@ -116,14 +117,31 @@ pub fn port_entries_at(
         let key = |ip, port| vec![Value::Ip(ip), protocol.clone(), Value::Port(port)];
         table.interval_entry(map.name(), key(lowest, first), key(highest, last), data)
     };
-    let container = Value::Ip(container);
+    let mut rows = vec![entry(
+        PortMap::Range,
+        (first, last),
+        vec![Value::Ip(container)],
+    )];
     if first == port.target {
-        return vec![entry(PortMap::Range, (first, last), vec![container])];
+        return rows;
     }
-    let shifts = shifts(first, port.target, port.count).into_iter();
-    let shifts = shifts.map(|Shift { ports, into }| {
-        let data = vec![container.clone(), Value::Port(into.0), Value::Port(into.1)];
-        entry(PortMap::ShiftedRange, ports, data)
-    });
-    shifts.collect()
+    // Not a map to port ranges: `nft` could not load that from its own listing.
+    for Shift { ports, into } in shifts(first, port.target, port.count) {
+        let name =
+            format!("shift-{}-{container}-{}-{}", port.protocol, into.0, into.1).replace(':', "_");
+        let shift = Statement::DnatShifted {
+            to: container,
+            ports: into.into(),
+        };
+        rows.extend(table.chain(
+            &name,
+            vec![vec![equals(Field::L4Proto, protocol.clone()), shift]],
+        ));
+        rows.push(entry(
+            PortMap::ShiftedRange,
+            ports,
+            vec![Value::Verdict(Verdict::Goto(name))],
+        ));
+    }
+    rows
 }

@@ -55,6 +55,16 @@ impl IpTable {
         vec![self.daddr, Field::L4Proto, Field::ThDport]
     }
 
+    /// [`Self::destination`] as the key of an interval set. It misses IPv6 packets with extension headers.
+    pub fn destination_in_ranges(&self) -> Vec<Field> {
+        let protocol = if self.v6 {
+            Field::Ip6NextHeader
+        } else {
+            Field::IpProtocol
+        };
+        vec![self.daddr, protocol, Field::ThDport]
+    }
+
     /// The types of [`Self::destination`].
     pub fn destination_types(&self) -> Vec<Type> {
         vec![self.address, Type::Protocol, Type::Port]

@@ -288,7 +288,7 @@ impl Reader {
     /// Writes a file into the directory in which the commands run, on each host.
     fn write_file(&self, path: &str, text: &str) {
         assert!(
-            !path.starts_with('/') || path.starts_with("/etc/pontoon/"),
+            !path.starts_with('/') || path == "/etc/docker/daemon.json",
             "{}: {path} belongs to the machine",
             self.path
         );

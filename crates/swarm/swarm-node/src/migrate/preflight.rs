@@ -1,13 +1,12 @@
-//! Checks before a node is moved: lists what the user has to do first, and what makes the move impossible.
+//! Checks before a node is moved: what makes the move impossible.
 
 use std::path::Path;
 use std::time::SystemTime;
 
-use engine_types::{Result, id};
+use engine_types::Result;
 use swarm::agent::known_managers;
 use swarm::ca::Identity;
 
-use super::docker_data::{self, Container};
 use super::files::load_identity;
 use super::{DataRoots, MOVED_AWAY, Node, Plan, SWARM, addresses, manager_log};
 use crate::membership::state_file;
@@ -15,76 +14,42 @@ use crate::membership::state_file;
 impl DataRoots {
     /// Plans [`DataRoots::apply`]. Writes nothing.
     pub fn plan(&self) -> Plan {
-        let mut plan = Plan {
-            from: self.docker.clone(),
-            to: self.pontoon.clone(),
-            ..Default::default()
-        };
+        let mut plan = Plan::default();
         let (docker, pontoon) = (self.docker.join(SWARM), self.pontoon.join(SWARM));
-        let moved_away = self.docker.join(MOVED_AWAY);
-        if is_same_directory(&self.docker, &self.pontoon) {
-            plan.refuse(format!(
-                "{}: both engines cannot keep their data in one directory: give this engine another --data-root",
-                self.docker.display()
-            ));
+        if !is_member(&docker) {
+            return plan;
         }
-        if moved_away.exists() {
-            plan.refuse(format!(
-                "{}: this node was moved before; pontoon migrate --undo moves it back",
-                moved_away.display()
-            ));
-        } else if !is_member(&docker) {
-            plan.refuse(format!(
-                "{}: dockerd is not in a swarm; if its data is elsewhere, use --from",
-                docker.display()
-            ));
-        } else {
-            match load_node(&docker) {
-                Ok((node, identity)) => {
-                    if identity.is_manager()
-                        && let Err(error) = manager_log::read(&docker)
-                    {
-                        plan.refuse(error.message);
-                    }
-                    plan.node = Some(node);
+        match load_node(&docker) {
+            Ok((node, identity)) => {
+                if identity.is_manager()
+                    && let Err(error) = manager_log::read(&docker)
+                {
+                    plan.refuse(error.message);
                 }
-                Err(error) => plan.refuse(error.message),
+                plan.node = Some(node);
             }
+            Err(error) => plan.refuse(error.message),
         }
-        if is_member(&pontoon) {
+        if self.is_moved() {
+            plan.refuse(format!(
+                "{}: a node was moved before; pontoon migrate --undo moves it back",
+                self.docker.join(MOVED_AWAY).display()
+            ));
+        } else if is_member(&pontoon) {
             plan.refuse(format!(
                 "{}: this engine is already in a swarm; leave it first (docker swarm leave)",
                 pontoon.display()
             ));
         }
-        match docker_data::containers(&self.docker) {
-            Ok(containers) => {
-                self.require_docker_stopped(&mut plan, &containers);
-                match docker_data::not_moved(&self.docker, &containers) {
-                    Ok(not_moved) => plan.not_moved = not_moved,
-                    Err(error) => plan.refuse(error),
-                }
-            }
-            Err(error) => plan.refuse(error),
-        }
-        self.require_pontoon_stopped(&mut plan);
-        plan.afterwards = vec![
-            format!("keep dockerd from starting again: systemctl disable docker.socket docker; start this engine: pontoon daemon --data-root {}", self.pontoon.display()),
-            "Docker's firewall rules stay until the next boot, and its policy for forwarded packets blocks the ports that this engine \
-             publishes. Reboot, or: for b in docker0 docker_gwbridge br-+; do iptables -A FORWARD -i $b -j ACCEPT; \
-             iptables -A FORWARD -o $b -j ACCEPT; done"
-                .into(),
-        ];
         plan
     }
 
     /// Plans [`DataRoots::undo`]. Writes nothing.
     pub fn plan_undo(&self) -> Plan {
-        let mut plan = Plan {
-            from: self.pontoon.clone(),
-            to: self.docker.clone(),
-            ..Default::default()
-        };
+        let mut plan = Plan::default();
+        if !self.is_moved() {
+            return plan;
+        }
         let (docker, pontoon) = (self.docker.join(SWARM), self.pontoon.join(SWARM));
         let moved_away = self.docker.join(MOVED_AWAY);
         if is_member(&docker) {
@@ -94,10 +59,6 @@ impl DataRoots {
             ));
         }
         match load_identity(&moved_away) {
-            _ if !moved_away.exists() => plan.refuse(format!(
-                "{}: no such directory: no node was moved from there",
-                moved_away.display()
-            )),
             // Docker's copy of the certificate may have expired since. That does not matter if this engine has a newer one.
             moved if is_member(&pontoon) => match load_node(&pontoon) {
                 Ok((_, identity)) if has_expired(&identity) => plan.refuse(format!(
@@ -132,75 +93,7 @@ impl DataRoots {
             Ok(_) => plan.node = load_node(&moved_away).ok().map(|(node, _)| node),
             Err(error) => plan.refuse(error.message),
         }
-        if let Ok(containers) = docker_data::containers(&self.docker) {
-            self.require_docker_stopped(&mut plan, &containers);
-        }
-        self.require_pontoon_stopped(&mut plan);
-        plan.afterwards = vec!["start dockerd: systemctl enable --now docker.socket docker".into()];
         plan
-    }
-
-    /// If dockerd kept running, two engines would use the node's certificate, and its containers would lose their networks.
-    fn require_docker_stopped(&self, plan: &mut Plan, containers: &[Container]) {
-        let daemon = docker_data::dockerd_is_running(&self.docker);
-        let names = |is_task: bool| {
-            let running = containers
-                .iter()
-                .filter(|c| c.is_running && c.is_task == is_task);
-            running
-                .map(|c| c.name.as_str())
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
-        let (tasks, standalone) = (names(true), names(false));
-        if !daemon && (!tasks.is_empty() || !standalone.is_empty()) {
-            plan.todo.push(format!(
-                "containers are running although dockerd is not: start dockerd, so that they can be stopped cleanly: {tasks} {standalone}"
-            ));
-            return;
-        }
-        if !tasks.is_empty() {
-            plan.todo.push(format!(
-                "tasks run under dockerd and would be cut: {tasks}; move them to other nodes (on a manager: docker node update --availability drain {})",
-                plan.node.as_ref().map_or("NODE", |node| &node.id)
-            ));
-        }
-        if !standalone.is_empty() {
-            plan.todo.push(format!(
-                "containers run under dockerd and would be cut: {standalone}; stop them (docker stop)"
-            ));
-        }
-        if daemon {
-            plan.todo.push(format!(
-                "dockerd runs on {}: stop it (systemctl stop docker.socket docker)",
-                self.docker.display()
-            ));
-        }
-    }
-
-    /// This engine reads its membership only when it starts, and its running containers would lose their networks.
-    fn require_pontoon_stopped(&self, plan: &mut Plan) {
-        let dirs = std::fs::read_dir(self.exec.join("containers"));
-        let running = dirs.into_iter().flatten().flatten().filter_map(|dir| {
-            let id = dir.file_name().into_string().ok()?;
-            let pid = std::fs::read_to_string(dir.path().join("pid")).ok()?;
-            docker_data::container_is_running(pid.trim().parse().ok()?, &id)
-                .then(|| id::short(&id).to_owned())
-        });
-        let running: Vec<String> = running.collect();
-        if !running.is_empty() {
-            plan.todo.push(format!(
-                "containers run under this engine: {}; stop them (docker stop; tasks, on a manager: docker node update --availability drain {})",
-                running.join(", "),
-                plan.node.as_ref().map_or("NODE", |node| &node.id)
-            ));
-        }
-        if docker_data::is_locked(&self.pontoon.join("engine.redb")) {
-            plan.todo.push(format!(
-                "this engine runs on {}: stop it (SIGTERM to pontoon daemon)",
-                self.pontoon.display()
-            ));
-        }
     }
 }
 
@@ -258,9 +151,4 @@ fn format_time(time: SystemTime) -> String {
     engine_types::Time::from_unix(seconds, 0)
         .as_str()
         .to_owned()
-}
-
-fn is_same_directory(a: &Path, b: &Path) -> bool {
-    let canonical = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    canonical(a) == canonical(b)
 }

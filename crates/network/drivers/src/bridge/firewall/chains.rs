@@ -96,8 +96,13 @@ fn translate_published(table: &IpTable) -> Vec<Vec<Statement>> {
 }
 
 fn accept_published(table: &IpTable) -> Vec<Vec<Statement>> {
-    let accept = |set| vec![in_set(&table.destination(), set), ACCEPT];
-    vec![accept(PUBLISHED), accept(PUBLISHED_RANGES)]
+    vec![
+        vec![in_set(&table.destination(), PUBLISHED), ACCEPT],
+        vec![
+            in_set(&table.destination_in_ranges(), PUBLISHED_RANGES),
+            ACCEPT,
+        ],
+    ]
 }
 
 /// Decides which packets are forwarded to containers. [The module](super) lists the rules.

@@ -63,7 +63,8 @@ fn find_published(table: &IpTable) -> Vec<Vec<Statement>> {
         vec![Statement::CtEstablishedRelated, RETURN],
     ];
     let admit = || Statement::Verdict(Verdict::Goto(ADMIT.into()));
-    rules.extend(PortMap::ALL.map(|map| vec![in_set(&map.key(table), map.name()), admit()]));
+    let maps = [PortMap::AtAddress, PortMap::AtAnyAddress, PortMap::Range];
+    rules.extend(maps.map(|map| vec![in_set(&map.key(table), map.name()), admit()]));
     rules
 }
 

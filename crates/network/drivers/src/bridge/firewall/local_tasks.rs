@@ -3,7 +3,7 @@
 //! ```text
 //!   @services   protocol, port         ─► chain
 //!   one-of-10   a chain that draws one of ten slots: the service has ten tasks, on all nodes together
-//!   @tasks      protocol, port, slot   ─► address and port of a task on this host
+//!   @task_slots protocol, port, slot   ─► address and port of a task on this host
 //! ```
 //! The slots of tasks on other nodes have no entry. Their connections go on to the next rule, and so to the ingress sandbox.
 
@@ -16,7 +16,7 @@ use super::sets::{BRIDGES, PUBLISHED, host_table};
 use crate::nftables::{IpTable, not_in_set, not_in_subnet, port_key};
 
 const SERVICES: &str = "services";
-const TASKS: &str = "tasks";
+const TASKS: &str = "task_slots";
 
 pub(super) fn maps(table: &IpTable) -> [Row; 2] {
     let port = vec![Type::Protocol, Type::Port];

@@ -35,11 +35,11 @@ pub(super) mod transit;
 
 use std::net::IpAddr;
 
-use cnm::driver::Host;
+use cnm::driver::{Firewall, Host};
 use cnm::model::{Endpoint, Network};
 use ipnet::IpNet;
-use netstate::Row;
 use netstate::nft::Value;
+use netstate::{HostFirewall, Row};
 
 use super::settings::{GatewayMode, Settings, pools};
 use crate::nftables::port_key;
@@ -89,6 +89,16 @@ pub(super) fn network_rows(
         }
     }
     rows
+}
+
+/// Says what the host's own firewall has to let pass. `accept`: `--firewall-accept`.
+pub fn host_firewall(firewall: &Firewall, accept: bool) -> HostFirewall {
+    let families = [false, true].into_iter().filter(|v6| firewall.is_on(*v6));
+    HostFirewall {
+        tables: families.map(|v6| host_table(v6).table).collect(),
+        bridges: BRIDGES,
+        accept,
+    }
 }
 
 /// Opens all ports in `own`, this host's subnet of a flannel network, to the addresses `from` if

@@ -1,4 +1,6 @@
 //! Sets and maps of the firewall's table. Networks and endpoints add elements; the rules in `chains` never change.
+//!
+//! No name may be a keyword of `nft`, which could not load its own listing then.
 
 use netstate::nft::Type;
 use netstate::{Ns, Row};
@@ -23,9 +25,9 @@ pub(super) const HAIRPIN: &str = "hairpin";
 /// Containers that see the host's address instead of those of the host's other containers.
 pub(super) const CONCEALED: &str = "concealed";
 /// Subnets whose packets get the address of the outgoing interface as their source.
-pub(super) const MASQUERADE: &str = "masquerade";
+pub(super) const MASQUERADE: &str = "masqueraded";
 /// Subnets whose packets get an address from the network's options as their source.
-pub(super) const SNAT: &str = "snat";
+pub(super) const SNAT: &str = "snat_sources";
 /// Legacy links: client address, then address, protocol and port of the linked container.
 pub(super) const LINKS: &str = "links";
 /// Published ports: container address, protocol and port.

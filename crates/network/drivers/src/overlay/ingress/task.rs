@@ -62,13 +62,14 @@ fn translation_rows(
 ) -> Vec<Row> {
     let mut maps = vec![PortMap::AtAddress];
     if ports.iter().any(|port| port.count > 1) {
-        maps.extend([PortMap::Range, PortMap::ShiftedRange]);
+        maps.extend([PortMap::ShiftedRange, PortMap::Range]);
     }
     let mut rows = vec![Row::NftTable(table.table.clone())];
     rows.extend(maps.iter().map(|map| map.definition(table)));
     rows.extend(ports.iter().flat_map(|port| port_entries(table, port, to)));
-    let translate = maps.iter().map(|map| map.translate(table));
-    let rules = translate.map(|translate| [condition, &[translate]].concat());
+    let rules = maps
+        .iter()
+        .map(|map| [condition, &[map.translate(table)]].concat());
     let before_routing = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT);
     rows.extend(table.base_chain("in", before_routing, rules.collect()));
     rows

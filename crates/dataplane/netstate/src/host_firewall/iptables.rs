@@ -1,0 +1,201 @@
+//! The chain FORWARD of `iptables`, with either of its back ends.
+//!
+//! ```text
+//!   FORWARD   -j DOCKER-USER       first
+//!             …                    the administrator's rules
+//!             -j PONTOON-FORWARD   accepts our bridges; only if one of the next two drops
+//!             -j REJECT            a rule for all other packets
+//!             policy
+//! ```
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::program::run;
+
+const USER: &str = "DOCKER-USER";
+const OURS: &str = "PONTOON-FORWARD";
+
+fn program(v6: bool) -> &'static str {
+    if v6 { "ip6tables" } else { "iptables" }
+}
+
+/// The policies, chains and rules of a table, as commands. `None` without the program or the IP family.
+pub fn list(v6: bool, table: &str) -> io::Result<Option<String>> {
+    if v6 && !std::path::Path::new("/proc/sys/net/ipv6").exists() {
+        return Ok(None);
+    }
+    run(program(v6), &["-w", "5", "-t", table, "-S"], "")
+}
+
+/// Runs commands in one transaction.
+pub(crate) fn change(v6: bool, table: &str, commands: &[String]) -> io::Result<()> {
+    if commands.is_empty() {
+        return Ok(());
+    }
+    let input = format!("*{table}\n{}\nCOMMIT\n", commands.join("\n"));
+    let restore = format!("{}-restore", program(v6));
+    run(&restore, &["-w", "5", "--noflush"], &input).map(drop)
+}
+
+pub(super) fn has_legacy_filter() -> bool {
+    ["ip", "ip6"].iter().any(|family| {
+        let names = std::fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names"));
+        names.is_ok_and(|names| names.contains("filter"))
+    })
+}
+
+/// Adds what is missing. Returns whether the chain drops by default, so that `bridges` matter.
+pub(super) fn keep(
+    v6: bool,
+    bridges: Option<&BTreeSet<String>>,
+    complete: bool,
+) -> io::Result<bool> {
+    let Some(listing) = list(v6, "filter")? else {
+        return Ok(false);
+    };
+    let bridges = bridges.filter(|_| drops_by_default(&listing));
+    change(v6, "filter", &commands(&listing, bridges, complete))?;
+    Ok(bridges.is_some())
+}
+
+pub(super) fn clear(v6: bool) -> io::Result<()> {
+    let listing = list(v6, "filter")?.unwrap_or_default();
+    let mut commands = remove_chain(&listing, OURS);
+    if rules(&listing, USER).is_empty() {
+        commands.extend(remove_chain(&listing, USER));
+    }
+    change(v6, "filter", &commands)
+}
+
+fn rules<'a>(listing: &'a str, chain: &str) -> Vec<&'a str> {
+    let prefix = format!("-A {chain} ");
+    listing
+        .lines()
+        .filter_map(|line| line.strip_prefix(&prefix))
+        .collect()
+}
+
+fn has_chain(listing: &str, chain: &str) -> bool {
+    listing
+        .lines()
+        .any(|line| line.strip_prefix("-N ") == Some(chain))
+}
+
+/// Whether a rule is for all packets that no earlier one has accepted.
+fn is_last_word(rule: &str) -> bool {
+    let target = rule
+        .strip_prefix("-j ")
+        .and_then(|rest| rest.split(' ').next());
+    target.is_some_and(|target| {
+        matches!(target, "DROP" | "REJECT") || target.ends_with("-after-logging-forward")
+    })
+}
+
+pub fn drops_by_default(listing: &str) -> bool {
+    listing.lines().any(|line| line == "-P FORWARD DROP")
+        || rules(listing, "FORWARD").into_iter().any(is_last_word)
+}
+
+pub fn accepts_our_bridges(listing: &str) -> bool {
+    rules(listing, "FORWARD").contains(&&*format!("-j {OURS}"))
+}
+
+fn remove_chain(listing: &str, chain: &str) -> Vec<String> {
+    let jump = format!("-j {chain}");
+    let jumps = rules(listing, "FORWARD")
+        .into_iter()
+        .filter(|rule| *rule == jump);
+    let mut commands: Vec<_> = jumps.map(|rule| format!("-D FORWARD {rule}")).collect();
+    if has_chain(listing, chain) {
+        commands.extend([format!("-F {chain}"), format!("-X {chain}")]);
+    }
+    commands
+}
+
+/// A name that is one word to `iptables-restore`, and no wildcard.
+fn is_plain(name: &str) -> bool {
+    !name.ends_with('+')
+        && name
+            .bytes()
+            .all(|c| c.is_ascii_graphic() && !b"\"'\\".contains(&c))
+}
+
+fn commands(listing: &str, bridges: Option<&BTreeSet<String>>, complete: bool) -> Vec<String> {
+    let mut commands = Vec::new();
+    let create = |chain| (!has_chain(listing, chain)).then(|| format!("-N {chain}"));
+    let (to_user, to_ours) = (format!("-j {USER}"), format!("-j {OURS}"));
+    let mut forward = rules(listing, "FORWARD");
+    let place = |forward: &[&str], jump: &str| forward.iter().position(|rule| *rule == jump);
+    commands.extend(create(USER));
+    let (user, ours) = (place(&forward, &to_user), place(&forward, &to_ours));
+    if user.is_none() || ours.is_some_and(|ours| Some(ours) < user) {
+        commands.push(format!("-I FORWARD 1 {to_user}"));
+        forward.insert(0, &to_user);
+    }
+    let Some(bridges) = bridges else {
+        commands.extend(remove_chain(listing, OURS));
+        return commands;
+    };
+    commands.extend(create(OURS));
+    let accept = |name| ["-i", "-o"].map(|side| format!("{side} {name} -j ACCEPT"));
+    let wanted: Vec<String> = bridges
+        .iter()
+        .filter(|name| is_plain(name))
+        .flat_map(accept)
+        .collect();
+    let present = rules(listing, OURS);
+    let stale = present
+        .iter()
+        .filter(|rule| complete && !wanted.iter().any(|w| w == *rule));
+    commands.extend(stale.map(|rule| format!("-D {OURS} {rule}")));
+    let missing = wanted
+        .iter()
+        .filter(|rule| !present.contains(&rule.as_str()));
+    commands.extend(missing.map(|rule| format!("-A {OURS} {rule}")));
+    let end = forward.iter().position(|rule| is_last_word(rule));
+    let end = end.unwrap_or(forward.len());
+    match place(&forward, &to_ours) {
+        Some(ours) if ours < end => {}
+        late => {
+            commands.extend(late.map(|_| format!("-D FORWARD {to_ours}")));
+            commands.push(format!("-I FORWARD {} {to_ours}", end + 1));
+        }
+    }
+    commands
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn our_jump_follows_the_administrators_rules_and_precedes_the_last_word() {
+        let listing = "-P FORWARD ACCEPT\n-A FORWARD -d 10.0.0.1/32 -j DROP\n-A FORWARD -j REJECT --reject-with x";
+        assert!(drops_by_default(listing));
+        let bridges = ["docker0", "br-+", "a\"b"].map(String::from).into();
+        assert_eq!(
+            commands(listing, Some(&bridges), true),
+            [
+                "-N DOCKER-USER",
+                "-I FORWARD 1 -j DOCKER-USER",
+                "-N PONTOON-FORWARD",
+                "-A PONTOON-FORWARD -i docker0 -j ACCEPT",
+                "-A PONTOON-FORWARD -o docker0 -j ACCEPT",
+                "-I FORWARD 3 -j PONTOON-FORWARD",
+            ]
+        );
+    }
+
+    #[test]
+    fn a_daemon_that_is_still_starting_removes_no_bridge() {
+        let listing = "-N DOCKER-USER\n-N PONTOON-FORWARD\n-A FORWARD -j DOCKER-USER\n\
+                       -A FORWARD -j PONTOON-FORWARD\n-A PONTOON-FORWARD -i a -j ACCEPT";
+        let none = BTreeSet::new();
+        assert_eq!(commands(listing, Some(&none), false), [""; 0]);
+        assert_eq!(
+            commands(listing, Some(&none), true),
+            ["-D PONTOON-FORWARD -i a -j ACCEPT"]
+        );
+    }
+}

@@ -1,0 +1,309 @@
+//! The checks that need no daemon.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use anyhow::Result;
+use engine::migrate::Journal;
+use netstate::iptables;
+use rustix::mount::{FsOpenFlags, fsopen};
+
+use super::report::Report;
+use crate::daemon::docker_info::confinement_warnings;
+use crate::data_root;
+use crate::identity::KERNEL_MARK;
+use crate::instance_lock::check_dockerd;
+use crate::settings::{self, DATA_ROOT, Settings};
+
+const OLDEST_KERNEL: [u32; 2] = [5, 18];
+const LITTLE_SPACE: u64 = 1_000_000_000;
+const FEW_INODES: u64 = 10_000;
+
+pub fn check(report: &mut Report, settings: &Result<Settings>, is_running: bool) {
+    let known = settings.as_ref().ok();
+    let root = known.map_or(Path::new(DATA_ROOT), |settings| &settings.data_root);
+    kernel(report);
+    programs(report, known);
+    cgroups(report);
+    for (warning, advice) in confinement_warnings().filter_map(|text| text.rsplit_once(": ")) {
+        report.warning("security", warning, advice);
+    }
+    engines(report, root);
+    firewall(report, known, is_running);
+    files(report, settings);
+    clock(report, root);
+    disk(report, root);
+}
+
+fn kernel(report: &mut Report) {
+    let name = rustix::system::uname();
+    let release = name.release().to_string_lossy();
+    let numbers = release.split(|c: char| !c.is_ascii_digit()).take(2);
+    if numbers
+        .filter_map(|n| n.parse::<u32>().ok())
+        .lt(OLDEST_KERNEL)
+    {
+        let [major, minor] = OLDEST_KERNEL;
+        report.problem(
+            "kernel",
+            format!("Linux {release} is too old"),
+            &format!("install Linux {major}.{minor} or newer"),
+        );
+    }
+    let no_overlay =
+        fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).err() == Some(rustix::io::Errno::NODEV);
+    for module in netstate::missing_modules()
+        .into_iter()
+        .chain(no_overlay.then_some("overlay"))
+    {
+        let advice = "install the kernel's modules; after an upgrade of the kernel, reboot";
+        report.problem("kernel", format!("the module {module} is missing"), advice);
+    }
+    report.otherwise_ok(
+        "kernel",
+        format!("Linux {release}, with bridge, veth, VXLAN, nftables and overlayfs"),
+    );
+}
+
+fn programs(report: &mut Report, settings: Option<&Settings>) {
+    let runtime = settings.and_then(|s| s.runtimes.get(&s.default_runtime));
+    let runtime = runtime.map_or("runc", String::as_str);
+    let is_missing = |name| engine::find_program(name).is_none();
+    for name in [runtime, "conmon"]
+        .into_iter()
+        .filter(|name| is_missing(name))
+    {
+        report.problem(
+            "programs",
+            format!("{name} is missing: no container starts"),
+            &format!("install {name}"),
+        );
+    }
+    for (name, command, package) in [("ps", "top", "procps"), ("buildah", "build", "buildah")] {
+        if is_missing(name) {
+            report.warning(
+                "programs",
+                format!("{name} is missing: docker {command} needs it"),
+                &format!("install {package}"),
+            );
+        }
+    }
+    report.otherwise_ok(
+        "programs",
+        format!("{runtime}, conmon, ps and buildah are installed"),
+    );
+}
+
+fn cgroups(report: &mut Report) {
+    let controllers = [
+        ("memory", ["memory.max", "memory.limit_in_bytes"]),
+        ("cpu", ["cpu.max", "cpu.cfs_quota_us"]),
+        ("pids", ["pids.max", "pids.max"]),
+    ];
+    let has_v2 = engine::unified_cgroup("").is_some();
+    let missing = controllers
+        .iter()
+        .filter(|(name, files)| !engine::has_cgroup_controller(name, files));
+    // With version 1, the root group lacks `pids.max`, and there may be no other yet.
+    let missing = missing.filter(|(name, _)| {
+        !Path::new("/sys/fs/cgroup")
+            .join(name)
+            .join("tasks")
+            .exists()
+    });
+    let missing: Vec<_> = missing.map(|(name, _)| *name).collect();
+    if missing.len() == controllers.len() && !has_v2 {
+        report.problem(
+            "cgroups",
+            "none are mounted: no container starts",
+            "mount -t cgroup2 none /sys/fs/cgroup",
+        );
+    } else if !missing.is_empty() {
+        let advice =
+            "remove cgroup_disable from the kernel's command line, or add cgroup_enable=memory";
+        report.warning(
+            "cgroups",
+            format!("containers cannot have limits for {}", missing.join(", ")),
+            advice,
+        );
+    }
+    report.otherwise_ok(
+        "cgroups",
+        "containers can have limits for memory, CPU and processes",
+    );
+}
+
+fn engines(report: &mut Report, root: &Path) {
+    let migrate = "pontoon migrate shows how to move the host";
+    let journal = Journal::load(root).ok().flatten();
+    let docker = settings::dockers_root().unwrap_or("/var/lib/docker".into());
+    if journal.as_ref().is_some_and(|journal| !journal.complete) {
+        report.problem(
+            "engines",
+            "a move between Docker and Pontoon was interrupted",
+            "run pontoon migrate --apply or --undo again",
+        );
+    }
+    if data_root::is_dockers(root) && !root.join("engine.redb").exists() {
+        report.problem(
+            "engines",
+            format!("{} is Docker's data root", root.display()),
+            "choose another --data-root",
+        );
+    }
+    if check_dockerd().is_err() {
+        return report.problem(
+            "engines",
+            "Docker's daemon runs, and Pontoon does not start beside it",
+            migrate,
+        );
+    }
+    let leftovers = netstate::docker_leftovers(KERNEL_MARK).unwrap_or_default();
+    if !leftovers.is_empty() {
+        let text = format!(
+            "Docker has left what can block containers' packets: {}",
+            leftovers.join(", ")
+        );
+        report.problem(
+            "engines",
+            text,
+            "pontoon migrate --apply removes that, and so does a reboot",
+        );
+    }
+    if journal.is_none()
+        && docker_data::volumes(&docker.join("volumes")).is_ok_and(|all| !all.is_empty())
+    {
+        report.warning(
+            "engines",
+            format!(
+                "Docker has volumes in {} that Pontoon does not use",
+                docker.display()
+            ),
+            migrate,
+        );
+    }
+    report.otherwise_ok(
+        "engines",
+        "no other engine runs or has left links and rules",
+    );
+}
+
+fn firewall(report: &mut Report, settings: Option<&Settings>, is_running: bool) {
+    for chain in netstate::dropping_forward_chains().unwrap_or_default() {
+        let advice = "accept the packets from and to docker0, docker_gwbridge and br-* in that chain, if it does not yet";
+        report.warning(
+            "firewall",
+            format!("the nftables chain {chain} drops forwarded packets by default"),
+            advice,
+        );
+    }
+    let will_accept = !is_running && settings.is_none_or(|s| s.firewall.ipv4 && s.firewall_accept);
+    match iptables::list(false, "filter").map(Option::unwrap_or_default) {
+        Ok(rules)
+            if iptables::drops_by_default(&rules)
+                && !iptables::accepts_our_bridges(&rules)
+                && !will_accept =>
+        {
+            let text =
+                "iptables' chain FORWARD drops by default, and does not accept containers' packets";
+            if rules.contains("-A FORWARD -i docker0 -j ACCEPT") {
+                report.warning(
+                    "firewall",
+                    format!("{text} of all networks"),
+                    "remove \"firewall-accept\": false, or accept each bridge",
+                );
+            } else {
+                report.problem("firewall", text, "leave firewall-accept and iptables on in the settings; otherwise see the daemon's log");
+            }
+        }
+        Ok(_) => {}
+        Err(error) => report.problem(
+            "firewall",
+            format!("cannot read the rules: {error}"),
+            "make iptables -S work",
+        ),
+    }
+    report.otherwise_ok("firewall", "no chain drops containers' packets by default");
+}
+
+fn files(report: &mut Report, settings: &Result<Settings>) {
+    let advice = "correct the settings, and check them with pontoon daemon --validate";
+    match settings {
+        Err(error) => report.problem("settings", format!("{error:#}"), advice),
+        Ok(settings) => {
+            settings
+                .mistakes
+                .iter()
+                .for_each(|text| report.problem("settings", text, advice));
+            settings
+                .warnings
+                .iter()
+                .for_each(|text| report.warning("settings", text, "remove what has no effect"));
+        }
+    }
+    report.otherwise_ok("settings", "they are valid");
+}
+
+fn clock(report: &mut Report, root: &Path) {
+    let advice = "set the clock, and keep it right: timedatectl set-ntp true";
+    let files = [root.join("engine.redb"), "/proc/self/exe".into()];
+    let newest = files
+        .iter()
+        .filter_map(|file| file.metadata().ok()?.modified().ok())
+        .max();
+    let behind = newest.and_then(|time| time.duration_since(SystemTime::now()).ok());
+    if let Some(behind) = behind.filter(|behind| *behind > Duration::from_secs(3600)) {
+        let text = format!(
+            "it is {} hours behind Pontoon's own files: certificates are not valid yet",
+            behind.as_secs() / 3600
+        );
+        return report.problem("clock", text, advice);
+    }
+    let mut ask = Command::new("timeout");
+    ask.args([
+        "1",
+        "timedatectl",
+        "show",
+        "--value",
+        "--property=NTPSynchronized",
+    ]);
+    if engine::has_systemd() && ask.output().is_ok_and(|answer| answer.stdout == b"no\n") {
+        report.warning("clock", "it is not synchronised with a time server", advice);
+    }
+    report.otherwise_ok("clock", "it is not behind Pontoon's own files");
+}
+
+fn disk(report: &mut Report, root: &Path) {
+    const OVERLAYFS: i128 = 0x794c_7630;
+    const NFS: i128 = 0x6969;
+    let shown = root.display();
+    let Some(found) = root
+        .ancestors()
+        .find_map(|path| rustix::fs::statfs(path).ok())
+    else {
+        return;
+    };
+    if matches!(i128::from(found.f_type), OVERLAYFS | NFS) {
+        let text = format!("{shown} is on overlayfs or NFS, which cannot hold containers' layers");
+        report.problem("disk", text, "choose a data root on ext4 or XFS");
+    }
+    let free = found
+        .f_bavail
+        .saturating_mul(found.f_bsize.try_into().unwrap_or(0));
+    let text = format!("{shown} has {} MB free", free / 1_000_000);
+    if free < LITTLE_SPACE {
+        report.problem(
+            "disk",
+            &text,
+            "make room: docker system df shows what takes it",
+        );
+    } else if found.f_files > 0 && found.f_ffree < FEW_INODES {
+        report.problem(
+            "disk",
+            format!("{text}, but only {} inodes", found.f_ffree),
+            "remove unused images: docker image prune -a",
+        );
+    }
+    report.otherwise_ok("disk", text);
+}

@@ -1,0 +1,10 @@
+//! A host that has more than Pontoon: Docker and its data, a firewall, and faults that `pontoon doctor` finds.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod doctor;
+mod firewall;
+mod migrate;
+mod restarts;
