@@ -343,6 +343,7 @@ fn a_daemon_leases_the_subnet_of_its_default_bridge() {
     // The headers of a tunnel over IPv6 are longer, and both families have one MTU.
     assert!(can_ping_with_size(&h1, "c1", &v4, 1430 - 28));
     assert!(can_ping_v6(&h1, "c1", &v6, 1430 - 48));
+    h1.ok("nft list ruleset | unshare --net nft -f -");
     etcd.stop();
     h1.restart_daemon().unwrap();
     assert!(can_ping_with_size(&h1, "c1", &v4, 56));

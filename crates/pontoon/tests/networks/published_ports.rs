@@ -77,8 +77,8 @@ fn port_ranges_take_one_firewall_element_each() {
     );
     println!("16,000 ports and two ranges: {} KiB", resident() - before);
     // Each count has one line for the map's type beside its elements.
-    assert_eq!(elements("map ip pontoon ranges"), "2");
-    assert_eq!(elements("map ip pontoon shifted"), "3");
+    assert_eq!(elements("map ip pontoon ranges"), "4");
+    assert_eq!(elements("map ip pontoon shifts"), "3");
     assert_eq!(elements("set ip pontoon published_ranges"), "4");
     let answers = |port: u16| format!("nc -ll -p {port} -e echo {port}");
     for port in [20000, 27182, 35999, 9000, 9042, 9099] {

@@ -35,7 +35,7 @@ impl Firewall {
                 let hook = (BaseKind::Filter, Hook::Prerouting, MANGLE);
                 rows.extend(chain(
                     &table,
-                    "mark",
+                    "mark_arriving",
                     hook,
                     vec![mark_peers(pool.network, own, mark)],
                 ));
@@ -44,7 +44,7 @@ impl Firewall {
                 let hook = (BaseKind::Nat, Hook::Postrouting, SRCNAT);
                 rows.extend(chain(
                     &table,
-                    "masquerade",
+                    "masquerade_leaving",
                     hook,
                     masquerade(pool.network, own),
                 ));

@@ -57,16 +57,11 @@ pub fn check_config(config: &Config) -> Result<()> {
         )));
     }
     let has_subnet = subnets.iter().flatten().any(|c| !c.subnet.contains(':'));
-    let is_usable =
-        |base: IpNet| base.addr().is_ipv4() && !config.excluded.iter().any(|e| e.contains(&base));
-    // Without any, there are the built-in pools.
-    if !has_subnet
-        && !config.default_address_pools.is_empty()
-        && !config
-            .default_address_pools
-            .iter()
-            .any(|pool| is_usable(pool.base))
-    {
+    let mut pools = match &config.default_address_pools[..] {
+        [] => ipam::Pools::local(),
+        configured => ipam::Pools::new(configured.to_vec()),
+    };
+    if !has_subnet && pools.take_default(false, &config.excluded).is_err() {
         return Err(Error::invalid(
             "no IPv4 address pool is left for the default bridge: add one, or give --bip",
         ));

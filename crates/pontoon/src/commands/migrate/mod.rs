@@ -33,10 +33,9 @@ pub fn command() -> Command {
         .long_about(
             "Move this host from Docker to Pontoon, or back.\n\n\
              Images, volumes, networks and containers move, and so does the host's place in a swarm. Files are renamed or \
-             linked, not copied. Docker's bridges and firewall rules are removed.\n\n  \
-             pontoon migrate            shows what would move, the space needed, and what to do first\n  \
-             pontoon migrate --apply    moves the host, or goes on after an interruption\n  \
-             pontoon migrate --undo     moves it back, with what was written since\n\n\
+             linked, not copied. Docker's bridges and firewall rules are removed.\n\n\
+             Without --apply or --undo, the command only shows what would move, the space needed, and what to do first. After \
+             an interruption, run it again. --undo takes along what was written since.\n\n\
              With systemd and the default directories, the command stops the containers and their engine, puts the other \
              engine in its place, also for the next boot, and starts the containers there. Otherwise, stop the engine \
              first. Drain a swarm's node in either case.",
