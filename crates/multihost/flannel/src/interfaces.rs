@@ -30,26 +30,39 @@ pub enum InterfaceError {
     NoDefaultRoute,
 }
 
-/// Returns the interface's name and its addresses.
+/// Returns the interface's name and its addresses. The one that a rule has found comes first.
 pub fn find(rules: &InterfaceRules) -> Result<(String, Vec<IpNet>), InterfaceError> {
     let all = if_addrs::get_if_addrs().map_err(InterfaceError::List)?;
-    let name = find_in(rules, &all, source_for)?;
-    let addresses = all.iter().filter(|interface| interface.name == name);
-    let addresses = addresses.filter_map(|interface| match &interface.addr {
-        IfAddr::V4(v4) => IpNet::new(v4.ip.into(), v4.prefixlen).ok(),
-        // These are only valid together with an interface.
-        IfAddr::V6(v6) if v6.ip.is_unicast_link_local() => None,
-        IfAddr::V6(v6) => IpNet::new(v6.ip.into(), v6.prefixlen).ok(),
-    });
-    let addresses = addresses.collect();
-    Ok((name, addresses))
+    Ok(describe(&all, find_in(rules, &all, source_for)?))
 }
 
-fn find_in(
+/// An address with a label has that as its interface's name, such as `eth0:1`.
+fn link_of(interface: &Interface) -> &str {
+    interface.name.split(':').next().unwrap_or_default()
+}
+
+fn describe(all: &[Interface], found: &Interface) -> (String, Vec<IpNet>) {
+    let others = all
+        .iter()
+        .filter(|other| link_of(other) == link_of(found) && other.addr != found.addr);
+    let addresses =
+        [found]
+            .into_iter()
+            .chain(others)
+            .filter_map(|interface| match &interface.addr {
+                IfAddr::V4(v4) => IpNet::new(v4.ip.into(), v4.prefixlen).ok(),
+                // These are only valid together with an interface.
+                IfAddr::V6(v6) if v6.ip.is_unicast_link_local() => None,
+                IfAddr::V6(v6) => IpNet::new(v6.ip.into(), v6.prefixlen).ok(),
+            });
+    (link_of(found).to_owned(), addresses.collect())
+}
+
+fn find_in<'a>(
     rules: &InterfaceRules,
-    all: &[Interface],
+    all: &'a [Interface],
     source_for: impl Fn(IpAddr) -> Option<IpAddr>,
-) -> Result<String, InterfaceError> {
+) -> Result<&'a Interface, InterfaceError> {
     let with_address = |address: IpAddr| all.iter().find(|interface| interface.ip() == address);
     let named = |name: &String| {
         let address = name.parse().ok().and_then(with_address);
@@ -69,7 +82,7 @@ fn find_in(
     let found = found.or_else(|| rules.patterns.iter().find_map(like));
     let found = found.or_else(|| rules.can_reach.and_then(towards));
     if let Some(found) = found {
-        return Ok(found.name.clone());
+        return Ok(found);
     }
     if !rules.names.is_empty() || !rules.patterns.is_empty() || rules.can_reach.is_some() {
         return Err(InterfaceError::NoMatch);
@@ -79,12 +92,12 @@ fn find_in(
             IpAddr::from(Ipv4Addr::new(192, 0, 2, 1)),
             Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
         ];
-        somewhere.into_iter().find_map(towards)
+        // As in flanneld, its first address counts, whichever the route prefers.
+        let found = somewhere.into_iter().find_map(towards)?;
+        all.iter().find(|first| link_of(first) == link_of(found))
     };
     let found = rules.public.and_then(with_address).or_else(default);
-    found
-        .map(|found| found.name.clone())
-        .ok_or(InterfaceError::NoDefaultRoute)
+    found.ok_or(InterfaceError::NoDefaultRoute)
 }
 
 /// The address that the kernel would use as the source of packets to `address`. Nothing is sent.
@@ -121,6 +134,30 @@ mod tests {
     }
 
     #[test]
+    fn the_address_that_matched_comes_first() {
+        let all = [
+            interface("eth0", [10, 77, 0, 1]),
+            interface("eth0", [10, 88, 0, 1]),
+            interface("eth0:1", [10, 89, 0, 1]),
+        ];
+        for (name, first) in [
+            ("eth0", "10.77.0.1/24"),
+            ("10.88.0.1", "10.88.0.1/24"),
+            ("10.89.0.1", "10.89.0.1/24"),
+        ] {
+            let rules = InterfaceRules {
+                names: vec![name.into()],
+                ..InterfaceRules::default()
+            };
+            let (link, addresses) = describe(&all, find_in(&rules, &all, |_| None).unwrap());
+            assert_eq!(
+                (link.as_str(), addresses[0].to_string(), addresses.len()),
+                ("eth0", first.into(), 3)
+            );
+        }
+    }
+
+    #[test]
     fn rules_are_tried_in_flannels_order() {
         let all = [
             interface("eth0", [10, 0, 2, 15]),
@@ -134,7 +171,9 @@ mod tests {
             IpAddr::V6(_) => None,
         };
         let find = |rules: InterfaceRules| {
-            find_in(&rules, &all, source).map_err(|error| error.to_string())
+            find_in(&rules, &all, source)
+                .map(|found| found.name.clone())
+                .map_err(|error| error.to_string())
         };
         let patterns = |text: &str| vec![Regex::new(text).unwrap()];
         let names = |text: &str| vec!["eth7".into(), text.into()];

@@ -1,11 +1,18 @@
 //! What the clouds' APIs have in common.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
-use reqwest::RequestBuilder;
+use reqwest::{Client, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 use thiserror::Error;
+
+/// Longer than the clouds take for an answer.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+/// Pauses between attempts, which add up to about a minute.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const LAST_PAUSE: Duration = Duration::from_secs(32);
 
 #[derive(Debug, Error)]
 pub enum CloudError {
@@ -47,8 +54,41 @@ impl Endpoints {
     }
 }
 
+/// For the metadata service, which answers for whoever asks: through a proxy, that would be the proxy's host.
+pub(super) fn metadata_client() -> reqwest::Result<Client> {
+    Client::builder().timeout(TIMEOUT).no_proxy().build()
+}
+
+/// Sends a request, and again while the cloud throttles it: all hosts of a cluster may start at once.
+pub(super) async fn send(mut request: RequestBuilder) -> Result<(StatusCode, String), CloudError> {
+    let mut pause = FIRST_PAUSE;
+    loop {
+        let again = request.try_clone();
+        let answer = request.send().await?;
+        let (status, text) = (answer.status(), answer.text().await?);
+        // EC2 and Compute Engine have other statuses for it.
+        let says_so = ["RequestLimitExceeded", "Throttling", "ateLimitExceeded"]
+            .iter()
+            .any(|code| text.contains(code));
+        let is_throttled =
+            matches!(status.as_u16(), 429 | 503) || (says_so && !status.is_success());
+        match again {
+            Some(again) if is_throttled && pause <= LAST_PAUSE => request = again,
+            _ => return Ok((status, text)),
+        }
+        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+        pause *= 2;
+    }
+}
+
 pub(super) async fn text(request: RequestBuilder) -> Result<String, CloudError> {
-    Ok(request.send().await?.error_for_status()?.text().await?)
+    match send(request).await? {
+        (status, text) if status.is_success() => Ok(text),
+        (status, _) => Err(CloudError::Refused(
+            "describe this instance",
+            status.to_string(),
+        )),
+    }
 }
 
 pub(super) async fn json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, CloudError> {

@@ -7,7 +7,7 @@ use roxmltree::{Document, Node};
 use serde::Deserialize;
 use tracing::{info, warn};
 
-use super::api::{CloudError, Endpoints, Target, json, text};
+use super::api::{CloudError, Endpoints, Target, json, metadata_client, send, text};
 use super::signature::{self, Credentials};
 
 /// The host's network interface that has its address.
@@ -65,10 +65,11 @@ impl<'a> Api<'a> {
         let metadata = endpoints
             .metadata
             .unwrap_or_else(|| "http://169.254.169.254".to_owned());
-        let token = client.put(format!("{metadata}/latest/api/token"));
+        let direct = metadata_client()?;
+        let token = direct.put(format!("{metadata}/latest/api/token"));
         let token = text(token.header("x-aws-ec2-metadata-token-ttl-seconds", "300")).await?;
         let get = |path: &str| {
-            client
+            direct
                 .get(format!("{metadata}/latest/{path}"))
                 .header("x-aws-ec2-metadata-token", &token)
         };
@@ -144,8 +145,7 @@ impl<'a> Api<'a> {
         let request = headers.into_iter().fold(request, |request, (name, value)| {
             request.header(name, value)
         });
-        let answer = request.body(body).send().await?;
-        let (status, text) = (answer.status(), answer.text().await?);
+        let (status, text) = send(request.body(body)).await?;
         match status.is_success() {
             true => Ok(text),
             false => Err(CloudError::Refused(

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use tracing::info;
 
-use super::api::{CloudError, Endpoints, Target, json as get_json, text};
+use super::api::{CloudError, Endpoints, Target, json as get_json, metadata_client, send, text};
 
 /// Operations end within seconds. Each attempt waits for one second.
 const ATTEMPTS: usize = 100;
@@ -25,9 +25,10 @@ pub(super) async fn ensure_route(
     let host = endpoints
         .metadata
         .unwrap_or_else(|| "metadata.google.internal".to_owned());
+    let direct = metadata_client()?;
     let metadata = |path: &str| {
         let url = format!("http://{host}/computeMetadata/v1/{path}");
-        client.get(url).header("Metadata-Flavor", "Google")
+        direct.get(url).header("Metadata-Flavor", "Google")
     };
     let last = |path: String| path.rsplit('/').next().unwrap_or_default().to_owned();
     let project = text(metadata("project/project-id")).await?;
@@ -106,8 +107,7 @@ impl Api<'_> {
                 .header("content-type", "application/json")
                 .body(body.to_string());
         }
-        let answer = request.send().await?;
-        let (status, text) = (answer.status(), answer.text().await?);
+        let (status, text) = send(request).await?;
         let value: Value = serde_json::from_str(&text).unwrap_or_default();
         match status {
             status if status.is_success() => Ok(Some(value)),

@@ -5,16 +5,11 @@ mod aws;
 mod gce;
 mod signature;
 
-use std::time::Duration;
-
 use reqwest::Client;
 
-use self::api::Endpoints;
 pub use self::api::{CloudError, Target};
+use self::api::{Endpoints, TIMEOUT};
 use crate::config::Backend;
-
-/// Longer than the clouds take for an answer.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes the cloud route this host's subnet to it. Does nothing for backends that need no cloud.
 pub async fn ensure_route(backend: &Backend, target: Target) -> Result<(), CloudError> {

@@ -248,3 +248,23 @@ async fn gce_routes_the_subnet_to_this_host() {
             "https://x/projects/demo/zones/europe-west3-a/instances/h1".into();
     }
 }
+
+#[tokio::test]
+async fn a_throttled_request_is_sent_again() {
+    let answers = Arc::new(Mutex::new(vec![
+        (StatusCode::FORBIDDEN, "no rights"),
+        (StatusCode::FORBIDDEN, r#"{"reason": "rateLimitExceeded"}"#),
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "<Code>RequestLimitExceeded</Code>",
+        ),
+    ]));
+    let router = Router::new().route(
+        "/",
+        get(async move || answers.lock().unwrap().pop().unwrap()),
+    );
+    let request = super::api::metadata_client()
+        .unwrap()
+        .get(format!("http://{}", serve(router).await));
+    assert_eq!(super::api::send(request).await.unwrap().1, "no rights");
+}

@@ -259,6 +259,7 @@ impl Flags<'_> {
         };
         let ca = path("etcd-cafile").unwrap_or("/etc/ssl/certs/ca-certificates.crt".into());
         let options = Options {
+            token: None,
             tls: has_tls.then_some(Tls { ca, identity }),
             login: self.optional("etcd-username").map(|user| Login {
                 user,
