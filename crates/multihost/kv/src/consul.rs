@@ -1,4 +1,4 @@
-//! Consul, by its HTTP API. Every write is a transaction, because only these combine a condition with a session.
+//! Consul, by its HTTP API. Writes are transactions, because only these combine a condition with a session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,19 @@ use crate::http::{Answer, Http, escape};
 use crate::keys::Keys;
 use crate::lease::Renew;
 use crate::watch::changes;
-use crate::{Entry, Error, Event, Expected, Lease, Location, Options, Result, Store, Watch};
+use crate::{Entry, Error, Event, Expected, Lease, Location, Options, Result, Store, Token, Watch};
 
 /// How long the server waits for a change before it answers a watch all the same, with a sixteenth more at random.
 const LONG_POLL: Duration = Duration::from_secs(60);
 
 /// Limits of Consul for the time of a session, in seconds.
 const TTL: [u64; 2] = [10, 86400];
+
+/// A transaction may have 512 KiB, and its values are in base64.
+const LARGEST_IN_TRANSACTION: usize = 380 << 10;
+
+/// The node in Consul's catalog that our sessions belong to. It has no agent, so it never leaves.
+const NODE: &str = "pontoon-sessions";
 
 #[derive(Clone)]
 pub(crate) struct Consul {
@@ -41,12 +47,16 @@ struct Pair {
 impl Consul {
     pub fn new(location: &Location, options: &Options) -> Result<Self> {
         if options.login.is_some() {
-            let reason = "Consul has no users: a login is not supported with it";
+            let reason = "Consul has no users: give it a token with kv.tokenfile";
             return Err(Error::Refused(reason.to_owned()));
+        }
+        let mut options = options.clone();
+        if options.token.is_none() {
+            options.token = Token::of_environment().map_err(Error::Refused)?;
         }
         Ok(Self {
             keys: Keys::new("", &location.prefix),
-            http: Arc::new(Http::new(location, options, "/v1/")?),
+            http: Arc::new(Http::new(location, &options, "/v1/")?),
         })
     }
 
@@ -62,7 +72,17 @@ impl Consul {
         body: Option<Value>,
         poll: Duration,
     ) -> Result<Answer> {
-        let body = body.map(|body| body.to_string());
+        let body = body.map(|body| body.to_string().into_bytes());
+        self.exchange(method, path, body, poll).await
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Vec<u8>>,
+        poll: Duration,
+    ) -> Result<Answer> {
         let answer = self.http.send(method, path, body, poll).await?;
         let status = answer.status;
         if status.is_success() || matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
@@ -138,6 +158,46 @@ impl Consul {
         })
     }
 
+    /// Writes a value as it is, without a transaction.
+    async fn put_large(&self, key: &str, value: &[u8], expected: Expected) -> Result<u64> {
+        let condition = match expected {
+            Expected::Anything => String::new(),
+            Expected::Absent => "?cas=0".to_owned(),
+            Expected::Version(version) => format!("?cas={version}"),
+        };
+        let path = format!("kv/{}{condition}", escape(key));
+        let answer = self
+            .exchange(Method::PUT, &path, Some(value.to_vec()), Duration::ZERO)
+            .await?;
+        if !parse::<bool>(&answer.body)? {
+            return Err(Error::Conflict);
+        }
+        // The answer has no version. If the key has changed again, any earlier one is right.
+        let written = self
+            .read(key, "")
+            .await?
+            .0
+            .pop()
+            .filter(|entry| entry.value == value);
+        Ok(written.map_or(1, |entry| entry.version))
+    }
+
+    /// Creates a session that does not end with the agent that we talk to, if the token allows that.
+    async fn create_session(&self, mut session: Value) -> Result<Answer> {
+        let node =
+            json!({"Node": NODE, "Address": "127.0.0.1", "NodeMeta": {"external-node": "true"}});
+        match self.send(Method::PUT, "catalog/register", Some(node)).await {
+            Ok(_) => session["Node"] = json!(NODE),
+            Err(Error::Refused(reason)) => tracing::warn!(
+                reason,
+                "cannot register the node {NODE} in Consul: this host's records go when its Consul agent stops"
+            ),
+            Err(error) => return Err(error),
+        }
+        self.send(Method::PUT, "session/create", Some(session))
+            .await
+    }
+
     async fn follow(self, directory: String, events: mpsc::Sender<Event>) -> Result<()> {
         let directory = self.keys.directory(&directory);
         let (mut known, mut index) = self.read(&directory, "?recurse").await?;
@@ -186,6 +246,9 @@ impl Store for Consul {
         lease: Option<&Lease>,
     ) -> Result<u64> {
         let key = self.keys.stored(key)?;
+        if value.len() > LARGEST_IN_TRANSACTION && lease.is_none() {
+            return self.put_large(&key, value, expected).await;
+        }
         let value = BASE64_STANDARD.encode(value);
         let write = match lease {
             None => json!({"Verb": "set", "Key": key, "Value": value}),
@@ -204,13 +267,18 @@ impl Store for Consul {
 
     async fn lease(&self, ttl: Duration) -> Result<Lease> {
         let seconds = ttl.as_secs().clamp(TTL[0], TTL[1]);
-        // Without checks: the session of a host does not end with the Consul agent that it talks to.
+        if seconds != ttl.as_secs() {
+            let asked = ttl.as_secs();
+            tracing::info!(
+                asked,
+                granted = seconds,
+                "Consul's sessions last from 10 s to a day"
+            );
+        }
         let session = json!({
             "TTL": format!("{seconds}s"), "Behavior": "delete", "LockDelay": "0s", "Checks": [], "NodeChecks": []
         });
-        let answer = self
-            .send(Method::PUT, "session/create", Some(session))
-            .await?;
+        let answer = self.create_session(session).await?;
         let created: Value = parse(&answer.body)?;
         let id = created["ID"].as_str().unwrap_or_default().to_owned();
         Ok(Lease::start(id, Duration::from_secs(seconds), self.clone()))

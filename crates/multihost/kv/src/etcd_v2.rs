@@ -74,13 +74,20 @@ impl EtcdV2 {
         parameters: &[(&str, &str)],
     ) -> Result<(u64, Option<Answer>)> {
         let mut path = escape(key.trim_start_matches('/'));
-        for (number, (name, value)) in parameters.iter().enumerate() {
-            path.push(if number == 0 { '?' } else { '&' });
-            path += &format!("{name}={}", escape(value));
+        let mut form = None;
+        for (name, value) in parameters {
+            let parameter = format!("{name}={}", escape(value));
+            if *name == "value" {
+                // A URL holds 64 KiB at most.
+                form = Some(parameter.into_bytes());
+            } else {
+                path.push(if path.contains('?') { '&' } else { '?' });
+                path += &parameter;
+            }
         }
         let is_poll = parameters.contains(&("wait", "true"));
         let poll = if is_poll { LONG_POLL } else { Duration::ZERO };
-        let answer = self.http.send(method, &path, None, poll).await?;
+        let answer = self.http.send(method, &path, form, poll).await?;
         let index = answer.number("x-etcd-index").unwrap_or_default();
         if answer.status.is_success() {
             let change = serde_json::from_slice(&answer.body);

@@ -1,9 +1,9 @@
-//! HTTP requests to the first of several servers that accepts a connection.
+//! HTTP requests to the first of several servers that can serve them.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use reqwest::header::HeaderMap;
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Client, Method, StatusCode, Url};
 
 use crate::{Error, Location, Login, Options, Result};
@@ -34,6 +34,13 @@ impl Http {
         if let Some(files) = &options.tls {
             client = client.tls_backend_preconfigured(files.client().map_err(Error::Refused)?);
         }
+        if let Some(token) = &options.token {
+            let value = HeaderValue::from_str(&format!("Bearer {}", token.0));
+            let mut value =
+                value.map_err(|_| Error::Refused("the token has invalid characters".into()))?;
+            value.set_sensitive(true);
+            client = client.default_headers(HeaderMap::from_iter([(AUTHORIZATION, value)]));
+        }
         let scheme = if options.tls.is_some() {
             "https"
         } else {
@@ -54,7 +61,7 @@ impl Http {
         &self,
         method: Method,
         path: &str,
-        body: Option<String>,
+        body: Option<Vec<u8>>,
         poll: Duration,
     ) -> Result<Answer> {
         let first = self.first.load(Relaxed);
@@ -70,9 +77,23 @@ impl Http {
                 request = request.basic_auth(&login.user, Some(&login.password));
             }
             if let Some(body) = &body {
+                // etcd reads only a form, and Consul ignores the type.
+                request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
                 request = request.body(body.clone());
             }
             match request.send().await {
+                // It may have lost the other servers, while another one has not.
+                Ok(response) if response.status().is_server_error() => {
+                    self.first.store(place + 1, Relaxed);
+                    let answer = Answer::read(response).await?;
+                    let is_untouched =
+                        method == Method::GET || answer.body.ends_with(b"No known Consul servers");
+                    if !is_untouched || place + 1 == first + self.servers.len() {
+                        return Ok(answer);
+                    }
+                    last =
+                        Error::Unavailable(String::from_utf8_lossy(&answer.body).trim().to_owned());
+                }
                 Ok(response) => {
                     self.first.store(place, Relaxed);
                     return Answer::read(response).await;

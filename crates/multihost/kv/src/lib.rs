@@ -42,13 +42,16 @@ pub use keys::{Entry, Expected};
 pub use lease::Lease;
 pub use location::{Kind, Location};
 pub use memory::Memory;
-pub use options::{Login, Options};
+pub use options::{Login, Options, Token};
 pub use store::Store;
 pub use tls::{Identity, Tls};
 pub use watch::{Event, Watch};
 
 /// Opens a store. Connects only when needed, so that a store that is down is no error here.
 pub fn open(location: &Location, options: &Options) -> Result<Arc<dyn Store>> {
+    if options.token.is_some() && location.kind != Kind::Consul {
+        return Err(Error::Refused("kv.tokenfile is only for Consul".to_owned()));
+    }
     Ok(match location.kind {
         Kind::Etcd => Arc::new(etcd::Etcd::new(location, options)?),
         Kind::EtcdV2 => Arc::new(etcd_v2::EtcdV2::new(location, options)?),

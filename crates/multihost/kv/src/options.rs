@@ -1,4 +1,4 @@
-//! How to connect to a store: by TLS, and with a login.
+//! How to connect to a store: by TLS, and with a login or a token.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,6 +11,34 @@ use crate::{Identity, Tls};
 pub struct Options {
     pub tls: Option<Tls>,
     pub login: Option<Login>,
+    pub token: Option<Token>,
+}
+
+/// An ACL token of Consul.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token(pub String);
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token")
+    }
+}
+
+impl Token {
+    fn read(source: &str, file: &str) -> Result<Self, String> {
+        let token = read_password(file.as_ref()).map(Self);
+        token.map_err(|error| format!("{source} {file}: {error}"))
+    }
+
+    /// The token in the variables that Consul's own clients read.
+    pub(crate) fn of_environment() -> Result<Option<Self>, String> {
+        const FILE: &str = "CONSUL_HTTP_TOKEN_FILE";
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        match variable(FILE) {
+            Some(file) => Self::read(FILE, &file).map(Some),
+            None => Ok(variable("CONSUL_HTTP_TOKEN").map(Self)),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -28,17 +56,18 @@ impl fmt::Debug for Login {
 
 impl Options {
     /// Names of the options that users can set. The first three are Docker's.
-    pub const NAMES: [&str; 5] = [
+    pub const NAMES: [&str; 6] = [
         "kv.cacertfile",
         "kv.certfile",
         "kv.keyfile",
         "kv.username",
         "kv.passwordfile",
+        "kv.tokenfile",
     ];
 
     /// Parses the options that have one of [`Self::NAMES`], and reads the password.
     pub fn parse(options: &BTreeMap<String, String>) -> Result<Self, String> {
-        let [ca, certificate, key, user, password] =
+        let [ca, certificate, key, user, password, token] =
             Self::NAMES.map(|name| options.get(name).filter(|value| !value.is_empty()));
         let identity = match (certificate, key) {
             (None, None) => None,
@@ -73,7 +102,10 @@ impl Options {
                 );
             }
         };
-        Ok(Self { tls, login })
+        let token = token
+            .map(|file| Token::read("kv.tokenfile", file))
+            .transpose()?;
+        Ok(Self { tls, login, token })
     }
 }
 

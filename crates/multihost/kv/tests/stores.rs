@@ -166,6 +166,7 @@ async fn check(mut backend: Backend) {
     let store = backend.open("docker/test");
     wait_for("a first answer", async || store.get("x").await.is_ok()).await;
     writes_are_conditional(&*store).await;
+    large_values_fit(&*store).await;
     watches_see_every_change(&*store).await;
     keys_go_with_their_lease(&*store).await;
     a_stopped_store_comes_back(&mut backend, &*store).await;
@@ -191,6 +192,69 @@ async fn put(store: &dyn Store, key: &str, value: &str, lease: Option<&Lease>) -
 async fn keys(store: &dyn Store, directory: &str) -> Vec<String> {
     let entries = store.list(directory).await.unwrap();
     entries.into_iter().map(|entry| entry.key).collect()
+}
+
+/// The largest config of a swarm.
+async fn large_values_fit(store: &dyn Store) {
+    let value = vec![b'x'; 500 << 10];
+    let first = store
+        .put("large", &value, Expected::Absent, None)
+        .await
+        .unwrap();
+    assert_eq!(
+        store.put("large", &value, Expected::Absent, None).await,
+        Err(Error::Conflict)
+    );
+    assert_eq!(
+        store.get("large").await.unwrap().unwrap().value.len(),
+        value.len()
+    );
+    store
+        .delete("large", Expected::Version(first))
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consul_takes_a_token_and_outlives_an_agent_without_servers() {
+    if let Some(reason) = lab::missing_client("consul", "consul") {
+        return lab::skip(&reason);
+    }
+    const TOKEN: &str = "11111111-2222-3333-4444-555555555555";
+    let acl = format!(
+        "-hcl 'acl {{ enabled=true default_policy=\"deny\" tokens {{ master=\"{TOKEN}\" }} }}'"
+    );
+    let server = Server::start_with(StoreServer::Consul, &|line| format!("{line} {acl}"));
+    let lonely = Server::start_with(StoreServer::Consul, &|line| {
+        line.replace("-server -bootstrap", "")
+    });
+    let open = |token: Option<&str>| {
+        let location = format!("consul://{},{}", lonely.address, server.address);
+        let token = token.map(|token| kv::Token(token.into()));
+        kv::open(
+            &location.parse().unwrap(),
+            &Options {
+                token,
+                ..Options::default()
+            },
+        )
+        .unwrap()
+    };
+    let store = open(Some(TOKEN));
+    wait_for("the token is known", async || {
+        store.lease(Duration::from_secs(10)).await.is_ok()
+    })
+    .await;
+    let refused = open(None).put("a", b"", Expected::Anything, None).await;
+    assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+    let _lease = store.lease(Duration::from_secs(10)).await.unwrap();
+    let url = format!("http://{}/v1/session/list?token={TOKEN}", server.address);
+    let sessions = Command::new("curl")
+        .args(["-s", "--noproxy", "*", &url])
+        .output()
+        .unwrap()
+        .stdout;
+    assert!(String::from_utf8_lossy(&sessions).contains("pontoon-sessions"));
 }
 
 async fn writes_are_conditional(store: &dyn Store) {
@@ -389,7 +453,7 @@ async fn servers_and_clients_show_certificates() {
     let open = |tls: Tls| {
         let options = Options {
             tls: Some(tls),
-            login: None,
+            ..Options::default()
         };
         kv::open(&location, &options).unwrap()
     };
@@ -437,7 +501,14 @@ async fn etcd_asks_for_a_login() {
                 user: "root".to_owned(),
                 password: password.to_owned(),
             });
-            kv::open(&location, &Options { tls: None, login }).unwrap()
+            kv::open(
+                &location,
+                &Options {
+                    login,
+                    ..Options::default()
+                },
+            )
+            .unwrap()
         };
         put(&*open(Some("secret")), "a", "1", None).await;
         for wrong in [None, Some("wrong")] {

@@ -22,6 +22,9 @@ use crate::{Entry, Error, Event, Expected, Lease, Location, Login, Options, Resu
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Shorter, so that the request which logs in is still there to see it fail.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// Size limit for an answer: a complete list can be large.
 const MAX_MESSAGE: usize = 64 << 20;
 
@@ -59,7 +62,12 @@ impl Etcd {
             options = options.with_user(&login.user, &login.password);
         }
         let channel = Channel::Tonic(self.servers.channel());
-        let client = Arc::new(Client::from_channel(channel, Some(options)).await?);
+        // A login is a request, which a member without a leader does not answer.
+        let client = timeout(LOGIN_TIMEOUT, Client::from_channel(channel, Some(options))).await;
+        let client = client.unwrap_or_else(|_| {
+            Err(tonic::Status::deadline_exceeded("no answer to the login").into())
+        });
+        let client = Arc::new(client.inspect_err(|_| self.servers.skip())?);
         *slot = Some(client.clone());
         Ok(client)
     }
