@@ -88,6 +88,20 @@ impl Catalog {
         }
     }
 
+    /// Adds the networks of `known` that are missing, unless one that was created since has a name or VNI of theirs.
+    pub fn restore(&mut self, known: &Self) {
+        let vnis =
+            |network: &SharedNetwork| network.subnets.iter().map(|s| s.vni).collect::<Vec<_>>();
+        for (id, lost) in &known.0 {
+            let clashes = |other: &SharedNetwork| {
+                other.name == lost.name || vnis(other).iter().any(|vni| vnis(lost).contains(vni))
+            };
+            if !self.0.contains_key(id) && !self.0.values().any(clashes) {
+                self.0.insert(id.clone(), lost.clone());
+            }
+        }
+    }
+
     /// Finds a network by id or name.
     pub fn find(&self, term: &str) -> Result<&SharedNetwork> {
         let by_name = || self.0.values().find(|network| network.name == term);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use cnm::Controller;
 use cnm::model::Scope;
-use engine_types::Result;
-use kv::{Event, Store};
+use engine_types::{ErrorKind, Result};
+use kv::{Event, Lease, Store};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -56,6 +56,7 @@ impl Member {
             status: watch::Sender::new(Status::Connecting),
             catalog: watch::Sender::default(),
             release_failed: Notify::new(),
+            reconnected: Notify::new(),
             networks: networks.clone(),
         });
         networks.set_vtep(Some(address)).await;
@@ -136,8 +137,36 @@ impl Shared {
             .lease(self.config.options.ttl)
             .await
             .map_err(errors::from_store)?;
+        let stopped = loop {
+            tokio::select! {
+                how = async { stop.wait_for(Option::is_some).await.ok().and_then(|how| *how) } => break how,
+                () = lease.expired() => break None,
+                ended = self.write_records(exchange, &lease) => match ended {
+                    Ok(()) => break None,
+                    // Its records are still good: keep them, and the lease.
+                    Err(error) if error.kind == ErrorKind::Unavailable && *self.status.borrow() == Status::Registered => {
+                        sleep(RETRY_AFTER).await;
+                    }
+                    Err(error) => return Err(error),
+                },
+                // A store that was restored from a backup has the lease, but not what was written since.
+                () = self.reconnected.notified() => {}
+            }
+        };
+        match stopped {
+            Some(Stop::Detach) => lease.detach(),
+            Some(Stop::Remove) => lease.revoke().await,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Compares the store with what this host has, and then keeps it up to date until the lease has expired.
+    async fn write_records(&self, exchange: &Exchange, lease: &Lease) -> Result<()> {
         let Config { name, host, .. } = &self.config;
-        self.hosts.register(name, host, &lease).await?;
+        // First, so that nobody sees this host and then gives out the VNIs of its networks.
+        self.restore_catalog().await?;
+        self.hosts.register(name, host, lease).await?;
         let lost = self.reservations.confirm(&self.local()).await?;
         for (network, endpoint) in &lost {
             warn!(
@@ -149,19 +178,33 @@ impl Shared {
         // Containers that start now may want an address that they had before.
         let released = self.reservations.release_unused("", || self.local()).await;
         released.map_err(errors::from_store)?;
-        self.status.send_replace(Status::Registered);
-        info!(name, "sharing networks with other hosts");
-        let stopped = tokio::select! {
-            stopped = stop.wait_for(Option::is_some) => stopped.ok().and_then(|how| *how),
-            () = lease.expired() => None,
-            () = exchange.publish(&lease, &lost) => None,
-            () = self.release_later() => None,
-        };
-        match stopped {
-            Some(Stop::Detach) => lease.detach(),
-            Some(Stop::Remove) => lease.revoke().await,
-            None => {}
+        if self.status.send_replace(Status::Registered) != Status::Registered {
+            info!(name, "sharing networks with other hosts");
         }
+        tokio::select! {
+            () = exchange.publish(lease, &lost) => {}
+            () = self.release_later() => {}
+        }
+        Ok(())
+    }
+
+    /// Writes the known networks back if the store's list is older than they are: it was wiped, or restored from a backup.
+    async fn restore_catalog(&self) -> Result<()> {
+        let Some((known_version, known)) = self.catalog.borrow().clone() else {
+            return Ok(());
+        };
+        if Catalog::read(&*self.store).await?.0 >= known_version {
+            return Ok(());
+        }
+        warn!(
+            "the key-value store has gone back in time: writing back the networks that this host knows"
+        );
+        let restore = |catalog: &mut Catalog| {
+            catalog.restore(&known);
+            Ok(())
+        };
+        let (version, catalog) = Catalog::update(&*self.store, restore).await?;
+        self.set_catalog(version, catalog, true);
         Ok(())
     }
 
@@ -184,6 +227,23 @@ impl Shared {
         let mut watch = self.store.watch(catalog::DIRECTORY);
         loop {
             let (entry, is_complete) = match watch.next().await {
+                Event::Complete(_) if self.catalog.borrow().is_some() => {
+                    let current = loop {
+                        let read = async {
+                            self.restore_catalog().await?;
+                            self.store
+                                .list(catalog::DIRECTORY)
+                                .await
+                                .map_err(errors::from_store)
+                        };
+                        match read.await {
+                            Ok(mut entries) => break entries.pop(),
+                            Err(_) => sleep(RETRY_AFTER).await,
+                        }
+                    };
+                    self.reconnected.notify_one();
+                    (current, true)
+                }
                 Event::Complete(mut entries) => (entries.pop(), true),
                 Event::Put(entry) => (Some(entry), false),
                 Event::Deleted(_) => (None, true),

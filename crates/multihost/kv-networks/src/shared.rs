@@ -37,6 +37,8 @@ pub struct Shared {
     pub catalog: watch::Sender<Option<(u64, Catalog)>>,
     /// Notified when unused addresses could not be released: the store did not answer.
     pub release_failed: Notify,
+    /// Notified when the connection to the store was interrupted and is back.
+    pub reconnected: Notify,
     pub networks: Controller,
 }
 

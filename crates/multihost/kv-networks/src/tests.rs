@@ -399,3 +399,19 @@ async fn list_of_networks_keeps_the_fields_of_newer_hosts_and_refuses_their_form
     let error = add("third").await.unwrap_err();
     assert!(error.message.contains("format 2"), "{error}");
 }
+
+#[test]
+fn lost_networks_come_back_unless_a_newer_one_is_in_their_place() {
+    let catalog = |names: &[&str]| {
+        let mut catalog = Catalog::default();
+        for name in names {
+            catalog
+                .add(name, name, &CreateOptions::default(), &[])
+                .unwrap();
+        }
+        catalog
+    };
+    let mut wiped = catalog(&["newer"]);
+    wiped.restore(&catalog(&["same-vni", "lost"]));
+    assert_eq!(wiped.0.keys().collect::<Vec<_>>(), ["lost", "newer"]);
+}
