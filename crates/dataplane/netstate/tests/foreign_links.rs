@@ -144,3 +144,19 @@ fn the_other_end_of_a_handout_is_nobodys_here() {
         assert_eq!(inside("ip -o link | wc -l").trim(), "1");
     });
 }
+
+#[test]
+fn a_route_that_went_with_another_programs_address_comes_back() {
+    isolated(|| async {
+        let state = start().await;
+        plugin_makes("p0", "p1");
+        run("ip link set p1 up");
+        let rows = vec![route(Ns::Host, "10.5.0.0/24", None, "p0")];
+        state.set("peer", rows).await.unwrap();
+        run("ip addr flush dev p0");
+        within_a_second("the route is back", || {
+            run("ip route").contains("10.5.0.0/24")
+        })
+        .await;
+    });
+}

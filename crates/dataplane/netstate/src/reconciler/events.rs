@@ -165,6 +165,10 @@ fn mark_dirty(
         }
         return;
     }
+    // Routes go with an IPv4 address, also with another program's, and the kernel does not report them.
+    if raw.kind == address::RTM_DELADDR && may_change_routes(&raw) {
+        dirty.entry(ns.clone()).or_default().rtnetlink = true;
+    }
     let names = kernel.link_names.get(ns);
     let Some(seen) = names.and_then(|names| entry::parse(raw.kind, raw.body, ns, names)) else {
         return;

@@ -24,8 +24,9 @@ use crate::runtime::{cgroup, signal};
 use crate::spec::mounts::SHM_DIR;
 use crate::state::container::{Container, Process};
 
-/// Attempts to restart a container at boot: it may need a swarm network that comes up later than the engine.
+/// Attempts to restart a container at boot. There is no limit while something that it needs is missing or unavailable.
 const BOOT_ATTEMPTS: u32 = 10;
+const LONGEST_BOOT_PAUSE: Duration = Duration::from_secs(10);
 
 impl Engine {
     /// Compares the stored records with the containers that are really running, and corrects the differences. Returns the
@@ -276,18 +277,27 @@ impl Engine {
         for container in containers {
             let engine = self.clone();
             tokio::spawn(async move {
-                for attempt in 0..BOOT_ATTEMPTS {
+                let mut last = String::new();
+                for attempt in 0u32.. {
                     let id = &container.id;
                     let error = match engine.start_container(id).await {
                         Err(error) if error.kind != ErrorKind::NotModified => error,
                         _ => return,
                     };
-                    tracing::warn!(id, %error, "failed to start container at boot");
+                    if error.message != last {
+                        tracing::warn!(id, %error, "failed to start container at boot");
+                    }
                     // Networks, addresses and plugins may come back; wrong settings stay wrong.
-                    if attempt > 0 && error.kind == ErrorKind::InvalidParameter {
+                    let attempts = match error.kind {
+                        ErrorKind::Unavailable | ErrorKind::NotFound => u32::MAX,
+                        ErrorKind::InvalidParameter => 2,
+                        _ => BOOT_ATTEMPTS,
+                    };
+                    if attempt + 1 >= attempts {
                         return;
                     }
-                    let wait = Duration::from_millis(200 << attempt);
+                    last = error.message;
+                    let wait = Duration::from_millis(200 << attempt.min(8)).min(LONGEST_BOOT_PAUSE);
                     tokio::select! {
                         () = tokio::time::sleep(wait) => {}
                         () = engine.inner.closed() => return,

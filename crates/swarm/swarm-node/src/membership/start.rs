@@ -28,7 +28,7 @@ use crate::{errors, peer_exchange};
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the list of nodes to join gossip through is renewed although the managers have not changed.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(10);
-/// Pause between two attempts to resume a membership for which the external store is missing.
+/// Pause between two attempts to resume a membership: the external store, the right time or an address may be missing.
 const RESUME_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a session may seem to be open after its manager has gone.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,8 +46,8 @@ pub struct NewMember {
 }
 
 impl Cluster {
-    /// Resumes the membership whose files are in `config.dir`. If that fails the daemon starts all the same, and `docker info`
-    /// shows the error.
+    /// Resumes the membership whose files are in `config.dir`. If that fails the daemon starts all the same and keeps
+    /// trying, and `docker info` shows the error.
     pub async fn start(
         config: Config,
         engine: engine::Engine,
@@ -57,9 +57,7 @@ impl Cluster {
         if let Err(e) = node.resume(false, None).await {
             warn!(error = %e, "cannot resume this node's membership in the swarm");
             node.set_inactive(e.message);
-            if node.config.swarm_store.is_some() {
-                tokio::spawn(resume_later(Arc::downgrade(&node)));
-            }
+            tokio::spawn(resume_later(Arc::downgrade(&node)));
         }
         tokio::spawn(follow_address(Arc::downgrade(&node)));
         Ok(Self { node })

@@ -74,7 +74,7 @@ impl Renewal {
             let leaf = self.identity.live.get().leaf.clone();
             let due = leaf.renewal(rand::random_range(0.0..1.0));
             tokio::select! {
-                () = sleep(due.duration_since(SystemTime::now()).unwrap_or_default()) => {}
+                () = sleep_until(due) => {}
                 () = self.wait_for_request() => {}
                 () = self.identity.renew.notified() => {}
             }
@@ -105,5 +105,12 @@ impl Renewal {
         // What was asked for meanwhile is done, too. If not, the managers ask again.
         self.requested().certificate = false;
         Ok(())
+    }
+}
+
+/// Looks at the clock again every minute, because it may be set, or the host suspended.
+async fn sleep_until(due: SystemTime) {
+    while let Ok(left) = due.duration_since(SystemTime::now()) {
+        sleep(left.min(Duration::from_secs(60))).await;
     }
 }

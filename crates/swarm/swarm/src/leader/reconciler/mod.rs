@@ -37,6 +37,7 @@ pub struct Reconciler {
     scheduler: Scheduler,
     /// It is not known whether the last pass was committed.
     unconfirmed: bool,
+    last_run: Option<SystemTime>,
     /// Subnets that new networks do not get by default.
     excluded: Vec<IpNet>,
 }
@@ -52,11 +53,13 @@ impl Reconciler {
     /// Writes the changes that bring the state closer to the desired one. Returns when to run again even if nothing changes.
     /// Call [`Self::confirm`] once the transaction is committed.
     pub fn run(&mut self, pass: &mut Pass) -> Result<Option<SystemTime>, Error> {
-        if self.unconfirmed {
-            // Addresses and ports that were given out in a transaction that failed are free: start over from the state.
+        // Addresses and ports that were given out in a transaction that failed are free. After the clock was set back,
+        // every delay would be longer by that much. In both cases, start over from the state.
+        if self.unconfirmed || self.last_run > Some(pass.now) {
             *self = Self::new(std::mem::take(&mut self.excluded));
         }
         self.unconfirmed = true;
+        self.last_run = Some(pass.now);
         for round in 0..MAX_ROUNDS {
             let state = pass.state().clone();
             for change in self.seen.diff(&state) {

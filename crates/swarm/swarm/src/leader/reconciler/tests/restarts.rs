@@ -101,3 +101,19 @@ fn history_is_limited() {
     assert_eq!(sim.tasks("web").len(), 2);
     sim.check_leaks();
 }
+
+#[test]
+fn a_clock_that_is_set_back_does_not_prolong_a_delay() {
+    let mut sim = Simulation::new(1);
+    sim.service("web", 1, |spec| restart(spec).delay = seconds(7));
+    sim.run();
+    let mut task = sim.tasks("web")[0].clone();
+    task.status.as_mut().unwrap().set_state(TaskState::Failed);
+    sim.tx(|tx| tx.update(task));
+    sim.settle();
+    sim.now -= Duration::from_secs(600);
+    let begin = sim.now;
+    sim.run();
+    assert_eq!(sim.running("web").len(), 1);
+    assert_eq!(sim.now.duration_since(begin).unwrap().as_secs(), 7);
+}
