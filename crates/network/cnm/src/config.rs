@@ -89,6 +89,8 @@ pub struct DefaultBridge {
     /// Address and prefix length of the bridge (`--bip`, `--bip6`).
     pub bip: Option<String>,
     pub bip6: Option<String>,
+    /// These are leased (`--subnet-lease`): other hosts have no route to former ones.
+    pub leased: bool,
     /// Range of containers' addresses (`--fixed-cidr`, `--fixed-cidr-v6`).
     pub fixed_cidr: Option<String>,
     pub fixed_cidr_v6: Option<String>,
@@ -107,6 +109,7 @@ impl Default for DefaultBridge {
             disabled: false,
             bip: None,
             bip6: None,
+            leased: false,
             fixed_cidr: None,
             fixed_cidr_v6: None,
             gateway: None,

@@ -95,6 +95,7 @@ pub async fn apply(mut settings: Settings) -> Result<Settings> {
     (settings.bridge.bip, settings.bridge.bip6) = (bridge(false), bridge(true));
     settings.bridge.ipv6 |= settings.bridge.bip6.is_some();
     settings.bridge.masquerade = false;
+    settings.bridge.leased = true;
     settings.mtu = engine.mtu;
     Ok(settings)
 }

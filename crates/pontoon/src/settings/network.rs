@@ -56,6 +56,7 @@ pub fn default_bridge(options: &Options) -> Result<cnm::DefaultBridge> {
         }
     }
     Ok(cnm::DefaultBridge {
+        leased: false,
         disabled: device.as_deref() == Some("none"),
         device: device.filter(|name| name != "none"),
         bip: options.non_empty("bip"),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::common::background::Background;
 use crate::common::container::{
-    address, address_v6, can_ping_v6, can_ping_with_size, run, unclaimed_datagrams,
+    address, address_v6, can_ping, can_ping_v6, can_ping_with_size, pid, run, unclaimed_datagrams,
 };
 use crate::common::etcd::Etcd;
 use crate::common::{
@@ -354,6 +354,40 @@ fn a_daemon_leases_the_subnet_of_its_default_bridge() {
         lease().contains("VtepMAC")
     });
     h1.ok("docker rm -f c1");
+    h2.ok("docker rm -f c1");
+    lab.assert_clean();
+}
+
+#[test]
+fn a_restart_moves_running_containers_into_a_new_subnet() {
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    let config = |network| json!({"Network": network, "Backend": {"Type": "vxlan"}});
+    configure(&etcd, &config("10.5.0.0/16"));
+    let flag = format!("--subnet-lease=etcd://{}:2379{PREFIX}", etcd.host.addr);
+    for host in [&h1, &h2] {
+        start_daemon(host, &[&flag]);
+        host.import_busybox().unwrap();
+        run(host, "c1", "-p 8080:80");
+    }
+    run(&h1, "linked", "--link c1:db");
+    h1.ok("docker exec -d c1 httpd -f -h /etc");
+    let process = pid(&h1, "c1");
+    configure(&etcd, &config("10.6.0.0/16"));
+    for host in [&h1, &h2] {
+        host.restart_daemon().unwrap();
+    }
+    let moved = address(&h2, "c1", "bridge");
+    assert!(moved.starts_with("10.6."), "{moved}");
+    wait_until(10, "the hosts route the new subnets", || {
+        can_ping(&h1, "c1", &moved)
+    });
+    assert_eq!(pid(&h1, "c1"), process);
+    assert!(can_ping(&h1, "linked", "db"));
+    h2.ok(&format!("curl -sf -m 5 http://{}:8080/hosts", h1.addr));
+    assert!(!h1.ok("ip route").contains("10.5."));
+    h1.ok("docker rm -f linked c1");
     h2.ok("docker rm -f c1");
     lab.assert_clean();
 }

@@ -60,6 +60,9 @@ impl Engine {
             .map(|container| container.id.clone())
             .collect();
         inner.networks.restore(&alive).await?;
+        if inner.networks.has_lost_leased_subnet() {
+            inner.renumber_default_bridge().await;
+        }
         for container in containers.iter().filter(|c| c.process().is_some()) {
             self.repair_connections(container).await;
             self.announce_names(container).await;

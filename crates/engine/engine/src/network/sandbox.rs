@@ -27,15 +27,12 @@ impl Inner {
             .await
             .map_err(with_context)?;
         for (name, request) in &record.networks {
-            let mut request = request.clone();
-            if name == "bridge" {
-                if self.networks.default_network() != "bridge" {
-                    // Without a default bridge, the container only has a loopback interface.
-                    continue;
-                }
-                let links = legacy_link::legacy(&record).to_vec();
-                request.settings.links = Some(links).filter(|links| !links.is_empty());
-            }
+            let request = match name.as_str() {
+                // Without a default bridge, the container only has a loopback interface.
+                "bridge" if self.networks.default_network() != "bridge" => continue,
+                "bridge" => with_links(request, &record),
+                _ => request.clone(),
+            };
             let network = request.network.clone();
             match self.connect(&container.id, request).await {
                 Ok(id) => container.change(|record| record.remember_network(name, &id)),
@@ -50,6 +47,36 @@ impl Inner {
         }
         self.metrics.record(Action::Network("allocate"), begin);
         Ok(sandbox)
+    }
+
+    /// Moves the running containers of the default bridge into its new subnet. They keep running.
+    pub async fn renumber_default_bridge(&self) {
+        let mut moving = Vec::new();
+        for container in self.containers.all() {
+            let (id, record) = (container.id.clone(), container.record());
+            if let Some(request) = record.networks.get("bridge")
+                && container.process().is_some()
+            {
+                let request = with_links(request, &record);
+                match self.networks.disconnect(&id, "bridge", true).await {
+                    Ok(()) => moving.push((record.state.started_at, id, request)),
+                    Err(error) => tracing::warn!(id, %error, "cannot leave the former subnet"),
+                }
+            }
+        }
+        if let Err(error) = self.networks.renew_default_bridge().await {
+            tracing::error!(%error, "cannot give the default bridge its leased subnet");
+        }
+        // The target of a `--link` comes first.
+        moving.sort_by(|a, b| a.0.cmp(&b.0));
+        for (_, id, request) in moving {
+            match self.connect(&id, request).await {
+                Ok(_) => tracing::info!(id, "moved the container into the leased subnet"),
+                Err(error) => {
+                    tracing::warn!(id, %error, "cannot move the container into the leased subnet: restart it");
+                }
+            }
+        }
     }
 
     /// Returns the id of the network.
@@ -108,6 +135,14 @@ impl Inner {
         }
         self.metrics.record(Action::Network("release"), begin);
     }
+}
+
+/// The request for the default bridge, which also has the container's `--link`s.
+fn with_links(request: &ConnectRequest, record: &Record) -> ConnectRequest {
+    let mut request = request.clone();
+    let links = legacy_link::legacy(record).to_vec();
+    request.settings.links = Some(links).filter(|links| !links.is_empty());
+    request
 }
 
 impl Engine {

@@ -2,6 +2,7 @@ use std::sync::Arc;
 
 use engine_types::Result;
 use engine_types::network::CreateOptions;
+use ipnet::IpNet;
 use netstate::{KernelNetwork, NetState};
 use tokio::sync::mpsc;
 
@@ -17,6 +18,7 @@ use crate::context::Context;
 use crate::desired::network_rows;
 use crate::driver::Driver;
 use crate::events::{Events, NetworkEvent};
+use crate::model::Pool;
 use crate::network::default_bridge::{default_bridge, has_options};
 use crate::plugin::{self, Plugins};
 use crate::ports::Ports;
@@ -66,6 +68,22 @@ impl Controller {
         add_networks_to_kernel(&context).await;
         create_predefined(&context).await?;
         Ok(Self(context))
+    }
+
+    /// Whether running containers have kept the default bridge in a subnet that this host no longer leases.
+    pub fn has_lost_leased_subnet(&self) -> bool {
+        let bridge = &self.0.config.bridge;
+        let leased = [&bridge.bip, &bridge.bip6].into_iter().flatten();
+        let leased: Vec<IpNet> = leased.filter_map(|bip| bip.parse().ok()).collect();
+        let is_leased = |pool: &Pool| leased.iter().any(|bip| bip.trunc() == pool.subnet);
+        let state = self.0.state();
+        let network = state.resolve("bridge");
+        bridge.leased && network.is_ok_and(|network| !network.pools.iter().any(is_leased))
+    }
+
+    /// Gives the default bridge its new settings, once its containers have left it.
+    pub async fn renew_default_bridge(&self) -> Result<()> {
+        create_predefined(&self.0).await
     }
 }
 

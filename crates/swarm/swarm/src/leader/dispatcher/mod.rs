@@ -22,7 +22,7 @@ use swarm_wire::pb::update_task_status_request::TaskStatusUpdate;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use self::assignment_stream::dispatcher_stopped;
 use self::node_sessions::NodeSessions;
@@ -99,11 +99,18 @@ impl Dispatcher {
         if !state.nodes.contains_key(&caller.node_id) {
             return Err(Status::not_found("node not found"));
         }
+        let addr = self.node_addr(caller);
         let session_id = {
             let mut nodes = self.sessions.lock();
             match nodes.check(&caller.node_id, &request.session_id) {
                 Ok(()) => request.session_id,
                 Err(_) => {
+                    if let Some(other) = nodes.find_clone(&caller.node_id, addr) {
+                        warn!(
+                            node.id = caller.node_id, %addr, %other,
+                            "two hosts have the same node id: one is a clone. Run `docker swarm leave` on it, and join again"
+                        );
+                    }
                     let session_id = new_id();
                     let period = heartbeat_period(&state, &self.cluster.cluster_id);
                     nodes.register(Instant::now(), &caller.node_id, session_id.clone(), period)?;
@@ -114,7 +121,7 @@ impl Dispatcher {
         self.sessions.notify(&caller.node_id);
         let node = ReadyNode {
             id: caller.node_id.clone(),
-            addr: self.node_addr(caller),
+            addr,
             description: request.description,
         };
         self.ready_nodes.store(node).await?;

@@ -1,6 +1,7 @@
 //! Keeps track of the nodes' sessions and decides when a silent node is down. Has no clock and does no I/O.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use tonic::Status;
@@ -18,6 +19,8 @@ const RATE_PERIOD: Duration = Duration::from_secs(8);
 #[derive(Default)]
 pub struct NodeSessions {
     nodes: BTreeMap<String, Entry>,
+    /// By node: the last two addresses that it has opened sessions from, the later one first.
+    addresses: BTreeMap<String, [IpAddr; 2]>,
 }
 
 struct Entry {
@@ -94,6 +97,17 @@ impl NodeSessions {
         Ok(())
     }
 
+    /// Notes where a node opens a session from. If two addresses take the open session from each other, returns the other one.
+    pub fn find_clone(&mut self, node_id: &str, address: IpAddr) -> Option<IpAddr> {
+        let entry = self.nodes.get(node_id);
+        let is_open = entry.is_some_and(|entry| matches!(entry.phase, Phase::Session(_)));
+        let known = self.addresses.entry(node_id.to_owned());
+        let known = known.or_insert([address; 2]);
+        let [last, before] = *known;
+        *known = [address, last];
+        (is_open && address != last && address == before).then_some(last)
+    }
+
     pub fn check(&self, node_id: &str, session_id: &str) -> Result<(), Status> {
         match self.nodes.get(node_id).map(|entry| &entry.phase) {
             Some(Phase::Session(id)) if id == session_id => Ok(()),
@@ -122,6 +136,7 @@ impl NodeSessions {
     /// Forgets a node that was removed from the store.
     pub fn remove(&mut self, node_id: &str) {
         self.nodes.remove(node_id);
+        self.addresses.remove(node_id);
     }
 
     pub fn is_down(&self, node_id: &str) -> bool {
@@ -190,6 +205,17 @@ mod tests {
         };
         assert_eq!(nodes.handle_timeout(after(day)), [orphaned]);
         assert_eq!(nodes.poll_timeout(), None);
+    }
+
+    #[test]
+    fn a_clone_is_told_from_a_node_that_has_moved() {
+        let [a, b] = [1, 2].map(|n| IpAddr::from([192, 0, 2, n]));
+        let mut nodes = NodeSessions::default();
+        nodes.register(after(0), "n", "s".into(), PERIOD).unwrap();
+        let found = [a, a, b, b, a, b, a].map(|address| nodes.find_clone("n", address));
+        assert_eq!(found, [None, None, None, None, None, Some(a), Some(b)]);
+        nodes.handle_timeout(after(20));
+        assert_eq!(nodes.find_clone("n", b), None);
     }
 
     #[test]
