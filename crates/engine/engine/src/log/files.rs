@@ -69,8 +69,24 @@ impl LogFiles {
         path.into()
     }
 
+    fn dir(&self) -> &Path {
+        self.path.parent().unwrap_or(Path::new("/"))
+    }
+
+    /// Keeps other tasks from giving or deleting numbers, until the result is dropped.
+    fn lock(&self) -> Result<File> {
+        let dir = File::open(self.dir())?;
+        dir.lock()?;
+        Ok(dir)
+    }
+
     /// Creates the log if there is none, and gives conmon's file a number if it has none.
     pub fn prepare(&self) -> Result<()> {
+        let _lock = self.lock()?;
+        self.number_current()
+    }
+
+    fn number_current(&self) -> Result<()> {
         let current = match inode(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 create(&self.path)?;
@@ -88,19 +104,26 @@ impl LogFiles {
             std::fs::remove_file(self.with_suffix("tmp")),
         )?;
         let number = numbers.last().map_or(1, |last| last + 1);
-        // Another task may just have done the same.
+        // conmon may replace the file just now. The next call numbers the new one.
         let linked = std::fs::hard_link(&self.path, self.with_suffix(number));
-        ignore(ErrorKind::AlreadyExists, linked)
+        ignore(ErrorKind::NotFound, linked)
     }
 
-    /// Prepares the next file, and deletes old ones until `max_files` are left. Called by one task at a time.
+    /// Prepares the next file, and deletes old ones until `max_files` are left.
     pub fn tidy(&self, max_files: usize) -> Result<()> {
-        self.prepare()?;
+        let _lock = self.lock()?;
+        self.number_current()?;
         let next = self.with_suffix("tmp");
         if !next.exists() {
             let number = self.all_numbers()?.last().map_or(1, |last| last + 1);
             create(&self.with_suffix(number))?;
-            std::fs::hard_link(self.with_suffix(number), &next)?;
+            match std::fs::hard_link(self.with_suffix(number), &next) {
+                // conmon is rotating alone, with a file of its own. The next call numbers that.
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                    std::fs::remove_file(self.with_suffix(number))?;
+                }
+                linked => linked?,
+            }
         }
         let numbers = self.numbers()?;
         for number in &numbers[..numbers.len().saturating_sub(max_files.max(1))] {
@@ -154,10 +177,9 @@ impl LogFiles {
 
     /// The same with the next file, which is prepared but still empty.
     fn all_numbers(&self) -> Result<Vec<u64>> {
-        let dir = self.path.parent().unwrap_or(Path::new("/"));
         let own = self.path.file_name().unwrap_or_default().to_string_lossy();
         let mut numbers = Vec::new();
-        let entries = match std::fs::read_dir(dir) {
+        let entries = match std::fs::read_dir(self.dir()) {
             // The container was removed.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(numbers),
             other => other?,
@@ -200,8 +222,7 @@ impl LogFiles {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
-        let dir = self.path.parent().unwrap_or(Path::new("/"));
-        let mut file = tempfile::tempfile_in(dir)?;
+        let mut file = tempfile::tempfile_in(self.dir())?;
         copy(&mut GzDecoder::new(compressed), &mut file)?;
         Ok(Some(log_file(file, true)))
     }
@@ -221,5 +242,33 @@ fn ignore(kind: ErrorKind, result: Result<()>) -> Result<()> {
     match result {
         Err(error) if error.kind() == kind => Ok(()),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_and_conmon_do_not_make_a_rotation_fail() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = LogFiles::new(dir.path().join("container.log"));
+        files.prepare().unwrap();
+        let rotate = || {
+            let next = files.with_suffix("tmp");
+            File::options()
+                .append(true)
+                .create(true)
+                .open(&next)
+                .unwrap();
+            ignore(ErrorKind::NotFound, std::fs::rename(next, files.path())).unwrap();
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| (0..3000).for_each(|_| files.prepare().unwrap()));
+            scope.spawn(|| (0..3000).for_each(|_| rotate()));
+            (0..3000).for_each(|_| files.tidy(1).unwrap());
+        });
+        files.tidy(1).unwrap();
+        assert_eq!(files.numbers().unwrap().len(), 1);
     }
 }
