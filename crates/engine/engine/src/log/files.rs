@@ -250,6 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "renames as conmon does")]
     fn readers_and_conmon_do_not_make_a_rotation_fail() {
         let dir = tempfile::tempdir().unwrap();
         let files = LogFiles::new(dir.path().join("container.log"));
