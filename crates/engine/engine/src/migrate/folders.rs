@@ -77,7 +77,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<()> {
     disk::rename(from, to, Survives::PowerCut).doing(what())
 }
 
-/// Moves a folder. If that is interrupted, `from` is still there, or [`finish_transfers`] completes it.
+/// Moves a folder. If that is interrupted, `from` is still there, or `finish_transfers` completes it.
 pub fn transfer(from: &Path, to: &Path) -> Result<()> {
     if is_same_mount(from.parent().unwrap_or(from), to) {
         return rename(from, to);
