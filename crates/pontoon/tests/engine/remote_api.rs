@@ -137,6 +137,7 @@ fn context_with_ssh_needs_only_a_login() {
     let terminal = h2.ok(&format!(
         "script -qec '{docker} exec -it web tty' /dev/null"
     ));
-    assert!(terminal.ends_with("/dev/pts/0"), "{terminal}");
+    // At the end of its input, `script` sends a character that the terminal may echo.
+    assert!(terminal.contains("/dev/pts/0"), "{terminal}");
     lab.assert_clean();
 }
