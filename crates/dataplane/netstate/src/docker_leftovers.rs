@@ -100,7 +100,7 @@ fn links(socket: &mut Socket, own: &str, bridges: &[String]) -> io::Result<Vec<(
         .collect())
 }
 
-/// Those of Docker's nftables back end.
+/// Lists the tables of Docker's nftables back end.
 fn tables() -> io::Result<Vec<Table>> {
     let mut tables = host_tables()?;
     tables.retain(|table| table.name == "docker-bridges");

@@ -44,7 +44,7 @@ impl Containerd {
         self.snapshots.get(container).cloned()
     }
 
-    /// Of an image for several platforms, the one that suits this host best.
+    /// Lists the images. If one has several platforms, takes the one that suits this host best.
     pub fn images(&self) -> Result<Vec<Image>> {
         let file = self.root.join("io.containerd.metadata.v1.bolt/meta.db");
         let mut names = BTreeMap::<String, Vec<String>>::new();

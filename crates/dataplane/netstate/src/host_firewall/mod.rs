@@ -21,7 +21,7 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LAST_RETRY: Duration = Duration::from_secs(60);
 
-/// What to keep in the host's firewall.
+/// Settings of the chain that Pontoon keeps in the host's firewall.
 #[derive(Clone, Debug)]
 pub struct HostFirewall {
     /// Our tables, one for each IP family that is managed.

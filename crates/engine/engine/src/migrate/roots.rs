@@ -12,7 +12,7 @@ use super::networks;
 #[derive(Clone, Debug)]
 pub struct Roots {
     pub docker: PathBuf,
-    /// That of a containerd which dockerd does not start itself.
+    /// The root of containerd, if dockerd does not start it itself.
     pub containerd: Option<PathBuf>,
     pub pontoon: PathBuf,
 }

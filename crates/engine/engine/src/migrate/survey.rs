@@ -31,7 +31,7 @@ pub struct Survey {
     pub moves: Vec<Object>,
     pub stays: Vec<Object>,
     pub conflicts: Vec<String>,
-    /// What will be different afterwards.
+    /// Notes for the user on what the move changes.
     pub notes: Vec<String>,
     /// Space for what cannot be renamed or linked.
     pub bytes: u64,

@@ -24,7 +24,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
         .doing(format!("write {}", path.display()))
 }
 
-/// Of a plugin's volume there is only a description.
+/// Takes over a volume from Docker. A plugin keeps its volumes' data, so only their description moves.
 pub fn take(volume: &Volume, dockers: &Path, ours: &Path) -> Result<()> {
     let is_local = volume.driver.is_empty();
     let folder = if is_local { dockers } else { ours };

@@ -21,7 +21,7 @@ use crate::commands::client::ask;
 const CHECK: &str = "nodes";
 const PATIENCE: Duration = Duration::from_millis(1200);
 const GOSSIP: u16 = 7946;
-/// What overlay networks count on, unless they have an MTU of their own.
+/// The path MTU that overlay networks assume, unless they have an MTU of their own.
 const USUAL_MTU: usize = 1500;
 
 async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {

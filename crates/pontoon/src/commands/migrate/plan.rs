@@ -1,4 +1,4 @@
-//! What `pontoon migrate` prints.
+//! Formats the plan and the result of `pontoon migrate`.
 
 use std::fmt;
 use std::path::PathBuf;
