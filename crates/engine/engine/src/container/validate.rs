@@ -27,7 +27,10 @@ pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -
     }
     // With cgroup version 1, a privileged container is in the host's namespace unless it asks.
     if host.cgroupns_mode.is_empty() && (!host.privileged || cgroup::is_v2()) {
-        host.cgroupns_mode.clone_from(&own.cgroupns_mode);
+        host.cgroupns_mode = match own.cgroupns_mode.as_str() {
+            "" if cgroup::is_v2() => "private".to_owned(),
+            mode => mode.to_owned(),
+        };
     }
     if host.restart_policy.name.is_empty() {
         host.restart_policy.name = "no".to_owned();
