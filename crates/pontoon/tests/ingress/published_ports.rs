@@ -249,7 +249,9 @@ fn node_publishes_more_ports_than_its_file_limit() {
     let open = h1.ok(&sockets).parse::<u32>().unwrap();
     assert!(open > 300, "{open}");
     // Containers get the limit that the daemon was started with.
-    let limit = h1.ok("docker exec $(docker ps -q) sh -c 'ulimit -n'");
+    // That of the first process: `runc exec` before 1.1.13 sometimes raises its own (opencontainers/runc#4195).
+    let limits = "/proc/$(docker inspect -f '{{.State.Pid}}' $(docker ps -q))/limits";
+    let limit = h1.ok(&format!("awk '/open files/ {{ print $4 }}' {limits}"));
     assert_eq!(limit, "200");
     lab.assert_clean();
 }
