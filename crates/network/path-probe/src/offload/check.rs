@@ -38,6 +38,10 @@ pub(super) async fn check_node(
         if probes.answered_with(offload).await? || !probes.answered_without(offload).await? {
             continue;
         }
+        // The node may have come back between these two.
+        if probes.answered_with(offload).await? {
+            continue;
+        }
         tunnels.disable_offload(Some(offload)).await?;
         let name = offload.name();
         // After an error it is unknown whether this helps: enable the offload again.
@@ -80,6 +84,8 @@ mod tests {
 
     #[derive(Default)]
     struct State {
+        /// The node is down for so many more probes.
+        down_for: u8,
         disabled: Option<Offload>,
         changes: Vec<Option<Offload>>,
         enabled_again: Vec<Offload>,
@@ -95,6 +101,10 @@ mod tests {
     #[async_trait]
     impl Probes for Host {
         async fn answered_with(&self, offload: Offload) -> Result<bool> {
+            if self.state().down_for > 0 {
+                self.state().down_for -= 1;
+                return Ok(false);
+            }
             let works = !self.lost.contains(&offload)
                 || (!self.filtered && self.state().disabled >= Some(offload));
             Ok(works && !self.is_down)
@@ -178,11 +188,12 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_changes_if_offloads_work_or_the_node_is_down() {
-        for is_down in [false, true] {
+        for (is_down, down_for) in [(false, 0), (true, 0), (false, 1)] {
             let host = Host {
                 is_down,
                 ..Host::default()
             };
+            host.state().down_for = down_for;
             check(&host, &mut Unhelpful::new()).await;
             assert!(host.state().changes.is_empty());
         }
