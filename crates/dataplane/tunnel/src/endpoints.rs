@@ -56,6 +56,13 @@ impl PathState {
         self.answered.is_some_and(|at| now < at + DEAD_AFTER)
     }
 
+    /// An answer takes much longer than the last one did.
+    fn is_overdue(&self, now: Instant) -> bool {
+        let expected = 3 * self.round_trip + ANSWER_WITHIN / 10;
+        self.waiting_since
+            .is_some_and(|since| now > since + expected)
+    }
+
     /// It is alive and has missed no ping.
     fn is_good(&self, now: Instant) -> bool {
         let in_time = |since: Instant| now < since + ANSWER_WITHIN;
@@ -130,6 +137,33 @@ impl Paths {
         self.paths.entry(from).or_default().origin = origin;
         self.check_current();
         true
+    }
+
+    /// Handles a new packet with data. If that comes from another address than the current one, the peer may have moved: both
+    /// are pinged, and the packets' address is taken as soon as only that has answered. Returns whether to poll at once; `None` if the
+    /// address is unknown.
+    pub fn handle_data(&mut self, now: Instant, from: SocketAddr) -> Option<bool> {
+        if self.current == Some(from) {
+            return Some(false);
+        }
+        let current = self.current.and_then(|at| self.paths.get(&at));
+        let is_overdue = current.is_some_and(|path| path.is_overdue(now));
+        let path = self.paths.get_mut(&from)?;
+        if path.origin == Origin::Relay {
+            return Some(false);
+        }
+        if is_overdue && path.is_good(now) {
+            self.current = Some(from);
+            return Some(false);
+        }
+        let is_due = path
+            .pinged
+            .take_if(|at| now >= *at + ANSWER_WITHIN)
+            .is_some();
+        if is_due {
+            self.check_current();
+        }
+        Some(is_due)
     }
 
     /// Has the next [`Self::poll`] ping the current address.
@@ -293,6 +327,21 @@ mod tests {
         assert!(!paths.handle_ping(address(5), false));
         pass(&mut paths, &mut now, 3, &[5], &[]);
         assert_eq!(current(&paths), Some((address(5), false)));
+    }
+
+    #[test]
+    fn data_from_another_address_is_followed_once_only_that_answers() {
+        for former_answers in [false, true] {
+            let (mut paths, mut now) = (Paths::default(), Instant::now());
+            paths.configure([address(1), address(5)]);
+            pass(&mut paths, &mut now, 5, &[1], &[]);
+            assert_eq!(paths.handle_data(now, address(9)), None);
+            assert_eq!(paths.handle_data(now, address(5)), Some(true));
+            let answering = if former_answers { &[1, 5][..] } else { &[5] };
+            pass(&mut paths, &mut now.clone(), 1, answering, &[]);
+            assert_eq!(paths.handle_data(now + SECOND / 5, address(5)), Some(false));
+            assert_eq!(current(&paths), Some((address(answering[0]), false)));
+        }
     }
 
     #[test]

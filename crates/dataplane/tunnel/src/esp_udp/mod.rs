@@ -300,6 +300,14 @@ impl EspUdp {
             peer.count_dropped(Reason::Repeated);
             return None;
         }
+        let is_due = peer.paths().handle_data(now, from);
+        let learn = || {
+            let is_relay = self.is_relay(peer, from);
+            peer.paths().handle_ping(from, is_relay)
+        };
+        if is_due.unwrap_or_else(learn) {
+            peer.poll(&[], &self.counters, socket);
+        }
         let data = datagram.start + opened.data.start..datagram.start + opened.data.end;
         let sender = peer.address.octets();
         if opened.next_header == IPV4 {
