@@ -1,7 +1,10 @@
 //! Swarms with several managers.
 
+use crate::common::container::{address, run};
 use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join_as, task_on, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, swarm_init, wait_until};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, swarm_init, wait_until,
+};
 
 /// What `docker node ls` says about the managers, in one line.
 fn manager_states(host: &lab::Host) -> String {
@@ -121,4 +124,50 @@ fn last_manager_forces_a_new_cluster() {
     eventually_eq(10, "Leader".to_owned(), || manager_states(&h3));
     assert_eq!(h3.ok("docker service ls --format '{{.Name}}'"), "web");
     assert_eq!(task_on(&h3, "web"), task);
+}
+
+#[test]
+fn a_restored_manager_leaves_running_containers_their_addresses() {
+    if skip_on_docker("Docker's managers give these addresses out again") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("docker network create -d overlay --attachable app");
+    let data = h1.dir().join("data").display().to_string();
+    let while_stopped = |line: &str| {
+        h1.stop_daemon().unwrap();
+        h1.ok(&format!("cd {data} && {line}"));
+        h1.start_daemon().unwrap();
+    };
+    while_stopped("cp -a swarm backup");
+    let names = ["c1", "c2", "c3"];
+    let later = names.map(|name| {
+        run(&h2, name, "--network app");
+        address(&h2, name, "app")
+    });
+    while_stopped("rm -r swarm && mv backup swarm");
+    // This does not wait for the worker to connect.
+    run(&h1, "new", "--network app");
+    assert!(!later.contains(&address(&h1, "new", "app")), "{later:?}");
+    for address in &later {
+        let taken = h1.sh(&format!(
+            "docker run --rm --network app --ip {address} busybox true"
+        ));
+        assert!(
+            taken.stderr.contains("already in use"),
+            "{address}: {}",
+            taken.stderr
+        );
+    }
+    h2.ok("docker rm -f c1");
+    wait_until(10, "the address is free again", || {
+        h1.sh(&format!(
+            "docker run --rm --network app --ip {} busybox true",
+            later[0]
+        ))
+        .status
+            == 0
+    });
+    lab.assert_clean();
 }

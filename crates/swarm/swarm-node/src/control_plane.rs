@@ -11,7 +11,8 @@ use engine_types::{Error, Result, network};
 use ipnet::IpNet;
 use swarm::agent::Agent;
 use swarm_wire::pb;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
@@ -19,7 +20,7 @@ use crate::convert::{inspect_json, network_spec_pb};
 use crate::encryption::describe;
 use crate::errors;
 use crate::node::{LocalNode, Member};
-use crate::tasks::ATTACH_TIMEOUT;
+use crate::tasks::{ATTACH_TIMEOUT, Attachment};
 
 /// Pause between two attempts to reach a manager.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -190,6 +191,40 @@ impl ControlPlane for SwarmControlPlane {
 
     fn is_manager(&self) -> bool {
         self.member().is_ok_and(|m| m.manager.get().is_some())
+    }
+}
+
+/// Reserves the addresses of running containers again that the managers have forgotten, as after a restore from a backup.
+pub async fn reclaim_addresses(agent: Agent, mut forgotten: mpsc::UnboundedReceiver<Attachment>) {
+    let reclaim = |attachment: Attachment, agent: Agent| async move {
+        let (container, network) = (attachment.container_id, attachment.network.id);
+        let config = pb::NetworkAttachmentConfig {
+            target: network.clone(),
+            addresses: attachment
+                .addresses
+                .iter()
+                .map(|a| a.addr().to_string())
+                .collect(),
+            ..Default::default()
+        };
+        match ask_to_attach(&agent, config, &container).await {
+            Ok(_) => tracing::info!(
+                container,
+                network,
+                "the managers had forgotten a container's address: it is reserved again"
+            ),
+            Err(status) => tracing::warn!(
+                container,
+                network,
+                error = status.message(),
+                "the managers have forgotten a container's address, and may give it to another: restart the container"
+            ),
+        }
+    };
+    let mut asking = JoinSet::new();
+    while let Some(attachment) = forgotten.recv().await {
+        while asking.try_join_next().is_some() {}
+        asking.spawn(reclaim(attachment, agent.clone()));
     }
 }
 

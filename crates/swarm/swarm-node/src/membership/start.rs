@@ -18,7 +18,7 @@ use super::role::Role;
 use super::state_file::{self, StateFile};
 use crate::addresses::Addresses;
 use crate::config::Config;
-use crate::control_plane::SwarmControlPlane;
+use crate::control_plane::{SwarmControlPlane, reclaim_addresses};
 use crate::encryption::encrypt_tunnels;
 use crate::node::{Cluster, LocalNode, Member, Membership, OwnManager};
 use crate::tasks::{NodeContext, NodeExecutor};
@@ -161,10 +161,12 @@ impl LocalNode {
             ..
         } = new;
         state_file::save(&self.config.dir, &new.state)?;
+        let (forget, forgotten) = tokio::sync::mpsc::unbounded_channel();
         let context = Arc::new(NodeContext::new(
             self.engine.clone(),
             self.networks.clone(),
             self.config.exec_root.clone(),
+            forget,
         ));
         self.networks.set_vtep(Some(addresses.data_path)).await;
         let agent_config = agent::Config {
@@ -212,6 +214,7 @@ impl LocalNode {
         background.spawn(async move { networks.follow_path_mtus(addresses.local).await });
         let networks = self.networks.clone();
         background.spawn(async move { networks.follow_offloads().await });
+        background.spawn(reclaim_addresses(agent.clone(), forgotten));
         self.set_membership(Membership::Active(Arc::new(Member {
             identity,
             addresses,

@@ -95,8 +95,17 @@ impl TaskController for AttachmentTask {
 
     async fn remove(&mut self) -> Result<(), TaskError> {
         self.context.attachments.release(&self.task.id);
-        if let Ok(a) = self.attachment() {
-            self.context.forget_unused_network(&a.network.id).await;
+        let Ok(a) = self.attachment() else {
+            return Ok(());
+        };
+        let others = self
+            .context
+            .attachments
+            .find(&a.network.id, &a.container_id);
+        match others.is_empty() && self.is_in_use(&a) {
+            // This only fails while the node leaves the swarm.
+            true => drop(self.context.forgotten.send(a)),
+            false => self.context.forget_unused_network(&a.network.id).await,
         }
         Ok(())
     }

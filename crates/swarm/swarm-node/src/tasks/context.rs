@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use cnm::Controller;
 use engine::Engine;
 use swarm_wire::pb;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tracing::debug;
 use tunnel::SwarmKey;
 
-use super::attachments::Attachments;
+use super::attachments::{Attachment, Attachments};
 use crate::peer_exchange::GossipSlot;
 
 pub struct NodeContext {
@@ -19,6 +19,8 @@ pub struct NodeContext {
     pub hostname: String,
     pub exec_root: PathBuf,
     pub attachments: Attachments,
+    /// Attachments that containers use, but that the managers no longer know.
+    pub forgotten: mpsc::UnboundedSender<Attachment>,
     pub gossip: GossipSlot,
     /// Keys for packets of encrypted networks; empty until a manager has sent them.
     pub tunnel_keys: watch::Sender<Vec<SwarmKey>>,
@@ -26,7 +28,12 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
-    pub fn new(engine: Engine, networks: Controller, exec_root: PathBuf) -> Self {
+    pub fn new(
+        engine: Engine,
+        networks: Controller,
+        exec_root: PathBuf,
+        forgotten: mpsc::UnboundedSender<Attachment>,
+    ) -> Self {
         let uname = rustix::system::uname();
         Self {
             engine,
@@ -34,6 +41,7 @@ impl NodeContext {
             hostname: uname.nodename().to_string_lossy().into_owned(),
             exec_root,
             attachments: Attachments::default(),
+            forgotten,
             gossip: GossipSlot::default(),
             tunnel_keys: watch::Sender::default(),
             vxlan_port: AtomicU32::new(0),

@@ -12,7 +12,7 @@ mod executor;
 mod logs;
 mod secret_files;
 
-pub use attachments::ATTACH_TIMEOUT;
+pub use attachments::{ATTACH_TIMEOUT, Attachment};
 pub use context::NodeContext;
 pub use executor::NodeExecutor;
 #[cfg(test)]

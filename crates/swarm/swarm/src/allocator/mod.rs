@@ -9,6 +9,7 @@
 //! What is in use follows from the stored objects: a new leader first passes every object to [`Allocator::handle_change`]. When
 //! an allocation fails, the reason is stored in the task's status, and it is tried again once something was released.
 
+mod absent_workers;
 mod address_check;
 mod addresses;
 mod fixed;
@@ -21,6 +22,7 @@ mod subnets;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use ipnet::IpNet;
 use raft_store::{Change, Error, Kind, Object};
@@ -28,6 +30,7 @@ use swarm_wire::pb;
 
 use crate::ext::{NetworkExt, NodeExt, TaskExt};
 use crate::pass::Pass;
+use absent_workers::{AbsentWorkers, names_its_addresses};
 use ports::Ports;
 use subnets::{Holder, Networks};
 
@@ -46,6 +49,7 @@ pub struct Allocator {
     failed: Work,
     /// Why the allocation of a service has failed.
     failures: BTreeMap<String, String>,
+    absent_workers: AbsentWorkers,
 }
 
 /// Ids of objects to allocate something for.
@@ -180,8 +184,21 @@ impl Allocator {
             self.pending.append(&mut self.failed);
         }
         self.allocate_networks(pass, avoid)?;
+        self.absent_workers.update(pass.state(), pass.now);
+        if self.next_run().is_some() {
+            let tasks = &pass.state().tasks;
+            let may_go = |id: &String| tasks.get(id).is_some_and(|task| names_its_addresses(task));
+            let now = self.pending.tasks.extract_if(.., may_go).collect();
+            return self.allocate_tasks(pass, now);
+        }
         self.allocate_services(pass)?;
-        self.allocate_tasks(pass)?;
+        let all = std::mem::take(&mut self.pending.tasks);
+        self.allocate_tasks(pass, all)?;
         self.allocate_nodes(pass)
+    }
+
+    /// When to run again even if nothing changes.
+    pub fn next_run(&self) -> Option<SystemTime> {
+        self.absent_workers.until()
     }
 }

@@ -1,5 +1,7 @@
 //! Allocates addresses for new tasks, which are then PENDING.
 
+use std::collections::BTreeSet;
+
 use raft_store::{Error, Kind, State};
 use swarm_wire::pb;
 
@@ -9,8 +11,12 @@ use crate::ext::{NetworkExt, ServiceExt, TaskExt};
 use crate::pass::Pass;
 
 impl Allocator {
-    pub(super) fn allocate_tasks(&mut self, pass: &mut Pass) -> Result<(), Error> {
-        for id in std::mem::take(&mut self.pending.tasks) {
+    pub(super) fn allocate_tasks(
+        &mut self,
+        pass: &mut Pass,
+        ids: BTreeSet<String>,
+    ) -> Result<(), Error> {
+        for id in ids {
             let state = pass.state();
             let Some(task) = state.tasks.get(&id) else {
                 continue;

@@ -73,7 +73,8 @@ impl Reconciler {
             self.allocator.run(pass, &self.excluded)?;
             self.scheduler.run(pass)?;
             if pass.tx.writes() == writes {
-                return Ok(self.orchestrator.next_run());
+                let next = [self.orchestrator.next_run(), self.allocator.next_run()];
+                return Ok(next.into_iter().flatten().min());
             }
             if round + 1 == MAX_ROUNDS {
                 tracing::error!(
