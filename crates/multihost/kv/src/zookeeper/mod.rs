@@ -22,6 +22,8 @@ use crate::{Entry, Error, Event, Expected, Lease, Location, Options, Result, Sto
 
 /// Time of the session for everything but leases.
 const SESSION: Duration = Duration::from_secs(10);
+/// The default of `jute.maxbuffer`, less the rest of a request.
+const USUAL_LIMIT: usize = 0xfffff - 100;
 
 #[derive(Clone)]
 pub(crate) struct ZooKeeper {
@@ -200,6 +202,12 @@ impl Store for ZooKeeper {
                 Err(error) if is_race(&error) && expected == Expected::Anything => {}
                 Err(error) if is_race(&error) => return Err(Error::Conflict),
                 Err(ZkError::SessionExpired) if lease.is_some() => return Err(Error::LeaseExpired),
+                Err(ZkError::ConnectionLoss) if value.len() + path.len() > USUAL_LIMIT => {
+                    return Err(Error::Refused(format!(
+                        "ZooKeeper closed the connection at a value of {} bytes, as it does if that is more than its jute.maxbuffer",
+                        value.len()
+                    )));
+                }
                 written => return Ok(written?),
             }
         }
@@ -235,8 +243,11 @@ impl Store for ZooKeeper {
         let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
         leases.retain(|_, session| session.strong_count() > 0);
         leases.insert(id.clone(), Arc::downgrade(&session));
-        let ttl = session.session_timeout();
-        Ok(Lease::start(id, ttl, Session(session)))
+        let granted = session.session_timeout();
+        if granted < ttl {
+            tracing::warn!(asked = ?ttl, ?granted, "ZooKeeper allows no longer session, so this host counts as gone sooner: raise its maxSessionTimeout");
+        }
+        Ok(Lease::start(id, granted, Session(session)))
     }
 
     async fn remaining(&self, _: &Entry) -> Result<Option<Duration>> {
