@@ -4,12 +4,13 @@
 //   hook on the containers' cgroup     program          what it does
 //   connect, sendmsg                   forward_*        network of the address, service, backend: the new destination
 //   recvmsg, getpeername               back_*           the service that this socket uses the backend for
-//   the socket is closed               release          its connection no longer counts for the backend
+//   the socket is closed               release          its connection no longer counts for the backend, and its flow is forgotten
 //
 // The daemon fills `subnets`, `services` and `backends`; the programs fill the other maps. A lookup that finds nothing ends a
 // program without any effect. Programs and maps stay on the cgroup while the daemon restarts, also into another version: a map
 // whose layout changes starts empty.
 #include <linux/bpf.h>
+#include <linux/in.h>
 #include <stdbool.h>
 
 #include <bpf/bpf_endian.h>
@@ -103,6 +104,22 @@ struct {
 	__type(value, __u32); // number of open connections
 } load SEC(".maps");
 
+struct flow {
+	__u64 cgroup; // of the process that connected it first
+	__u32 network;
+	struct address address; // what it asked for
+	struct address backend; // what it got: the same unless that is a service
+} COMPACT;
+
+// UDP sockets that are connected to an address of a network. The daemon connects them again when their backend is gone.
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1 << 16);
+	__type(key, __u64); // socket
+	__type(value, struct flow);
+} flows SEC(".maps");
+
 // Returns the index of the backend with the fewest connections, of those that follow `first`.
 static __always_inline __u32 least_loaded(struct service service, __u32 first, __u32 count)
 {
@@ -159,14 +176,9 @@ static __always_inline void count_connection(__u64 socket, const struct backend 
 }
 
 // Replaces a service's address by that of a backend. Only connections are counted, not datagrams.
-static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *address, bool connects)
+static __always_inline bool choose(struct bpf_sock_addr *ctx, __u32 network, struct address *address, bool connects)
 {
-	struct subnet subnet = { 64 + 128, bpf_get_netns_cookie(ctx), *address };
-	__u32 *network = bpf_map_lookup_elem(&subnets, &subnet);
-	if (!network)
-		return false;
-
-	struct service service = { *network, *address, 0 };
+	struct service service = { network, *address, 0 };
 	__u32 *value = bpf_map_lookup_elem(&services, &service);
 	if (!value)
 		return false;
@@ -176,7 +188,7 @@ static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *a
 		return false;
 
 	__u64 socket = bpf_get_socket_cookie(ctx);
-	__u64 number = sticky ? subnet.netns : socket;
+	__u64 number = sticky ? bpf_get_netns_cookie(ctx) : socket;
 	service.index = (__u32)(number * HASH_MULTIPLIER >> 16) % count;
 	if (counted)
 		service.index = least_loaded(service, service.index, count);
@@ -191,6 +203,32 @@ static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *a
 	bpf_map_update_elem(&peers, &peer, address, BPF_ANY);
 	*address = backend.address;
 	return true;
+}
+
+static __always_inline void forget_flow(__u64 socket)
+{
+	if (bpf_map_lookup_elem(&flows, &socket))
+		bpf_map_delete_elem(&flows, &socket);
+}
+
+static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *address, bool connects)
+{
+	struct subnet subnet = { 64 + 128, bpf_get_netns_cookie(ctx), *address };
+	__u32 *network = bpf_map_lookup_elem(&subnets, &subnet);
+	bool replaced = network && choose(ctx, *network, address, connects);
+
+	if (connects && ctx->protocol == IPPROTO_UDP) {
+		__u64 socket = bpf_get_socket_cookie(ctx);
+		// When the daemon connects a socket again, it still belongs to the container.
+		struct flow *former = bpf_map_lookup_elem(&flows, &socket);
+		__u64 cgroup = former ? former->cgroup : bpf_get_current_cgroup_id();
+		forget_flow(socket);
+		if (network) {
+			struct flow flow = { cgroup, *network, subnet.address, *address };
+			bpf_map_update_elem(&flows, &socket, &flow, BPF_ANY);
+		}
+	}
+	return replaced;
 }
 
 // Replaces a backend's address by that of the service that the socket uses it for.
@@ -236,7 +274,11 @@ SEC("cgroup/getpeername6") int back_getpeername6(struct bpf_sock_addr *ctx) { re
 
 SEC("cgroup/sock_release") int release(struct bpf_sock *ctx)
 {
-	uncount_connection(bpf_get_socket_cookie(ctx));
+	__u64 socket = bpf_get_socket_cookie(ctx);
+
+	uncount_connection(socket);
+	if (ctx->protocol == IPPROTO_UDP)
+		forget_flow(socket);
 	return 1;
 }
 

@@ -4,9 +4,9 @@
 //! calling thread's network namespace.
 
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 
-use rustix::net::netdevice;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netdevice, socket_with};
 
 use crate::row::Mac;
 
@@ -50,14 +50,7 @@ pub fn send_tcp(
     frame.extend(from.0);
     frame.extend(ETHER_TYPES[usize::from(v6)].to_be_bytes());
     frame.extend(packet);
-    // With protocol 0 the socket receives nothing.
-    // SAFETY: no pointers are passed.
-    let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, 0) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the descriptor was just opened and has no other owner.
-    let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+    let socket = packet_socket()?;
     let on: libc::c_int = 1;
     // SAFETY: the kernel reads an int, which outlives the call.
     let set = unsafe {
@@ -72,11 +65,21 @@ pub fn send_tcp(
     if set != 0 {
         return Err(io::Error::last_os_error());
     }
+    send(&socket, link, ETHER_TYPES[usize::from(v6)], &frame)
+}
+
+/// With protocol 0 the socket receives nothing.
+pub(crate) fn packet_socket() -> io::Result<OwnedFd> {
+    let (family, kind) = (AddressFamily::PACKET, SocketType::RAW);
+    Ok(socket_with(family, kind, SocketFlags::CLOEXEC, None)?)
+}
+
+pub(crate) fn send(socket: &OwnedFd, link: &str, ether_type: u16, frame: &[u8]) -> io::Result<()> {
     // SAFETY: all fields are plain data, for which zero is valid.
     let mut target: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     target.sll_family = libc::AF_PACKET as libc::c_ushort;
-    target.sll_protocol = ETHER_TYPES[usize::from(v6)].to_be();
-    target.sll_ifindex = netdevice::name_to_index(&socket, link)?.cast_signed();
+    target.sll_protocol = ether_type.to_be();
+    target.sll_ifindex = netdevice::name_to_index(socket, link)?.cast_signed();
     // SAFETY: the kernel reads `frame` and one `sockaddr_ll`; both outlive the call.
     let sent = unsafe {
         libc::sendto(

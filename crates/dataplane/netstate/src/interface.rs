@@ -1,13 +1,14 @@
 //! [`NetState`] as a trait, so that its callers can be tested without root.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
+use crate::announcement::announce;
 use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
@@ -33,6 +34,8 @@ pub trait KernelNetwork: Send + Sync + 'static {
     async fn compare(&self) -> Result<Comparison, Error>;
     async fn pause_healing(&self, time: Duration) -> Result<(), Error>;
     fn netns_path(&self, ns: &Ns) -> PathBuf;
+    /// Tells the neighbours on a link that it has these addresses.
+    async fn announce(&self, ns: &Ns, link: String, addresses: Vec<IpAddr>) -> Result<(), Error>;
     /// Runs `job` inside a namespace, on a thread of its own. [`run_in`] also returns its result.
     async fn run_job(&self, ns: &Ns, job: Box<dyn FnOnce() + Send>) -> Result<(), Error>;
 }
@@ -84,6 +87,10 @@ impl KernelNetwork for NetState {
     }
     fn netns_path(&self, ns: &Ns) -> PathBuf {
         Self::netns_path(self, ns)
+    }
+    async fn announce(&self, ns: &Ns, link: String, addresses: Vec<IpAddr>) -> Result<(), Error> {
+        let sent = self.run_in(ns, move || announce(&link, &addresses)).await?;
+        sent.map_err(|error| Error::new("cannot announce an address", error))
     }
     async fn run_job(&self, ns: &Ns, job: Box<dyn FnOnce() + Send>) -> Result<(), Error> {
         self.run_in(ns, job).await

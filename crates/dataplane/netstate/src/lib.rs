@@ -46,6 +46,7 @@
 //! 2. `reconciler/heal.rs` compares the namespace with its rows (`drift.rs`, `nftables/diff.rs`).
 //! 3. `apply/` restores what is missing.
 
+mod announcement;
 mod apply;
 mod bpf;
 mod conntrack;
@@ -66,6 +67,7 @@ mod netlink;
 mod netns;
 mod nftables;
 mod observe;
+mod own_address;
 mod path_mtu;
 mod reconciler;
 mod rendezvous;
@@ -88,9 +90,11 @@ pub use handle::{Config, NetState};
 pub use host_firewall::{HostFirewall, clear_host_firewall, iptables};
 pub use interface::{KernelNetwork, run_in};
 pub use localnet::LOOPBACK_REPLY_MARK;
+pub use netlink::netns_cookie;
 pub use netns::{move_into, run_in_netns};
 pub use nftables::inspection::dropping_forward_chains;
 pub use nftables::trace::Trace;
+pub use own_address::{ADDRESS_CHECK, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
 pub use report::{Comparison, Difference, FastPathUse, Stats, Traffic};

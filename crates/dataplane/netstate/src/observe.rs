@@ -36,10 +36,9 @@ impl Kernel {
         for (key, row) in desired.in_ns(ns) {
             match row {
                 Row::Address { .. } => addresses = true,
-                Row::Route(_)
-                | Row::MultipathRoute { .. }
-                | Row::Unreachable { .. }
-                | Row::RouteLocalhost { .. } => routes = true,
+                Row::Route(_) | Row::MultipathRoute { .. } | Row::Unreachable { .. } => {
+                    routes = true
+                }
                 Row::Nexthop(_) | Row::NexthopGroup(_) => nexthops = true,
                 Row::Neighbour { .. } => neighbours = true,
                 Row::FwmarkRule { .. } => rules = true,

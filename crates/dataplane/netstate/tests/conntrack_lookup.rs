@@ -38,6 +38,7 @@ fn spread(asked: SocketAddr, to: &[SocketAddr]) -> Vec<Row> {
             key: vec![Type::Mark],
             data: Some(vec![kind, Type::Port]),
             interval: false,
+            timeout: None,
         }),
         Row::NftChain(Chain {
             table: table.clone(),

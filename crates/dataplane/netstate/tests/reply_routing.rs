@@ -209,6 +209,7 @@ fn connections_are_spread_over_a_map() {
                 key: vec![Type::Protocol, Type::Mark],
                 data: Some(vec![Type::Ipv4]),
                 interval: false,
+                timeout: None,
             }));
             rows.extend((0..).zip(to).map(|(i, n)| {
                 Row::NftElement(Element {

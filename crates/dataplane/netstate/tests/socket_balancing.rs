@@ -272,6 +272,63 @@ fn datagrams_find_a_backend_and_answers_come_from_the_service() {
 }
 
 #[test]
+fn datagrams_find_another_backend_when_that_of_their_socket_is_gone() {
+    isolated(|| async {
+        let group = Cgroup::new("moved");
+        let state = start_on(&group).await;
+        group.enter();
+        state.set("sandbox", sandbox()).await.unwrap();
+        // The service's address leads nowhere by itself.
+        let route = address(named("c"), "lo", &format!("{SERVICE}/32"));
+        state.set("route", vec![route]).await.unwrap();
+        let (servers, clients) = inside(&state, || {
+            let connect = |from, to: String| {
+                let client = UdpSocket::bind(from).unwrap();
+                client.connect((to, 7)).unwrap();
+                client
+            };
+            let clients = [
+                connect("0.0.0.0:0", SERVICE.into()),
+                connect("[::]:0", format!("::ffff:{SERVICE}")),
+            ];
+            let servers = [BACKENDS[0], BACKENDS[1], SERVICE];
+            (servers.map(|at| UdpSocket::bind((at, 7)).unwrap()), clients)
+        })
+        .await;
+        // They connected before the service had a backend.
+        for (backends, server) in [
+            (&BACKENDS[..1], 0),
+            (&BACKENDS[1..2], 1),
+            (&[], 2),
+            (&BACKENDS[..1], 0),
+        ] {
+            state.set("service", service(backends)).await.unwrap();
+            let server = &servers[server];
+            let pause = std::time::Duration::from_millis(20);
+            server.set_read_timeout(Some(pause)).unwrap();
+            for client in &clients {
+                let port = client.local_addr().unwrap().port();
+                let arrives = |_| {
+                    client.send(b"?").unwrap();
+                    server
+                        .recv_from(&mut [0])
+                        .is_ok_and(|(_, from)| from.port() == port)
+                };
+                assert!((0..250).any(arrives), "{backends:?}");
+                let peer = client.peer_addr().unwrap().ip().to_canonical();
+                assert_eq!(peer, ip(SERVICE));
+            }
+            while servers.iter().any(|s| {
+                s.set_read_timeout(Some(pause))
+                    .and(s.recv(&mut [0]))
+                    .is_ok()
+            }) {}
+        }
+        group.leave();
+    });
+}
+
+#[test]
 fn services_of_ipv6_are_balanced_as_well() {
     isolated(|| async {
         let group = Cgroup::new("six");

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::{Entry, Event, Store};
-use netstate::{NetState, Row};
+use netstate::{ADDRESS_CHECK, NetState, Row, has_address};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::cloud::{self, CloudError};
 use crate::config::{Backend, NetworkConfig};
@@ -35,9 +35,11 @@ const CLOUD_CHECK: Duration = Duration::from_secs(10 * 60);
 const FIRST_ANNOUNCEMENT: Range<u64> = 5_000..10_000;
 const ANNOUNCEMENT: Duration = Duration::from_secs(60 * 60);
 
+pub type StoreSettings = (kv::Location, kv::Options);
+
 pub struct Settings {
     /// Stores that may have the network configuration. The first one that has it is used.
-    pub stores: Vec<Arc<dyn Store>>,
+    pub stores: Vec<StoreSettings>,
     pub interface: InterfaceRules,
     pub public: PublicAddresses,
     pub firewall: Firewall,
@@ -54,6 +56,10 @@ pub struct Settings {
 pub struct Agent {
     site: Arc<Site>,
     store: Arc<dyn Store>,
+    /// For a move to another address.
+    store_settings: StoreSettings,
+    interface: InterfaceRules,
+    public: PublicAddresses,
     kernel: NetState,
     own: OwnLease,
     peers: Peers,
@@ -62,16 +68,15 @@ pub struct Agent {
 impl Agent {
     /// Waits for the network configuration, leases subnets and sets up this host's end of the data path.
     pub async fn start(settings: Settings, kernel: NetState) -> Result<Self, Error> {
-        let (store, config) = wait_for_config(&settings.stores).await;
-        let (link, addresses) = interfaces::find(&settings.interface)?;
-        let mtu = kernel.mtu(&link).await?;
-        let mtu = mtu.ok_or_else(|| Error::InterfaceGone(link.clone()))?;
-        let underlay = Underlay {
-            link,
-            mtu,
-            addresses,
-        };
-        info!(interface = underlay.link, mtu, backend = ?config.backend, "network configuration found");
+        let stores = settings
+            .stores
+            .iter()
+            .map(open)
+            .collect::<Result<Vec<_>, _>>()?;
+        let (chosen, config) = wait_for_config(&stores).await;
+        let store = stores[chosen].clone();
+        let underlay = find_underlay(&settings.interface, &kernel).await?;
+        info!(interface = underlay.link, mtu = underlay.mtu, backend = ?config.backend, "network configuration found");
         let key = match config.backend {
             Backend::WireGuard(_) => {
                 let file = settings.wireguard_key;
@@ -91,6 +96,9 @@ impl Agent {
             peers: Peers::new(site.clone(), kernel.clone(), settings.tunnel),
             site,
             store,
+            store_settings: settings.stores[chosen].clone(),
+            interface: settings.interface,
+            public: settings.public,
             kernel,
             own,
         })
@@ -116,6 +124,8 @@ impl Agent {
         let mut cloud = interval_at(Instant::now() + CLOUD_CHECK, CLOUD_CHECK);
         let first = Duration::from_millis(rand::random_range(FIRST_ANNOUNCEMENT));
         let mut announcement = interval_at(Instant::now() + first, ANNOUNCEMENT);
+        let mut address_check = interval(ADDRESS_CHECK);
+        address_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_first = true;
         loop {
             let event = tokio::select! {
@@ -123,6 +133,15 @@ impl Agent {
                 _ = retry.tick() => {
                     self.own.retry().await;
                     self.peers.retry().await;
+                    continue;
+                }
+                _ = address_check.tick() => {
+                    match self.follow_address().await {
+                        Ok(false) => {}
+                        Ok(true) => watch = self.store.watch(LEASES),
+                        Err(error @ Error::Lost(_)) => return Err(error),
+                        Err(error) => debug!(%error, "this host's address is gone, and it cannot use another one yet"),
+                    }
                     continue;
                 }
                 _ = cloud.tick() => {
@@ -151,6 +170,31 @@ impl Agent {
         }
     }
 
+    /// Moves the lease and the data path to the interface's new address, if it has lost its former one. Returns whether it has.
+    async fn follow_address(&mut self) -> Result<bool, Error> {
+        let used = self
+            .site
+            .config
+            .networks()
+            .filter_map(|network| self.site.underlay.address(network.addr().is_ipv6()));
+        if Vec::from_iter(used).into_iter().all(has_address) {
+            return Ok(false);
+        }
+        let underlay = find_underlay(&self.interface, &self.kernel).await?;
+        if underlay == self.site.underlay {
+            return Ok(false);
+        }
+        let site = Arc::new(self.site.at(underlay, self.public)?);
+        // The connections from the former address are dead.
+        let store = open(&self.store_settings)?;
+        self.own.move_to(store.clone(), &site).await?;
+        set_up(&site, self.own.subnets, &self.kernel).await?;
+        info!(addresses = ?site.underlay.addresses, "this host's address has changed");
+        self.peers.move_to(site.clone()).await;
+        (self.site, self.store) = (site, store);
+        Ok(true)
+    }
+
     async fn replace_all(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
         let present: BTreeSet<&String> = entries.iter().map(|entry| &entry.key).collect();
         let known = self.peers.keys().chain([self.own.key()]);
@@ -174,7 +218,13 @@ impl Agent {
                 self.peers.update(entry.key, lease).await;
             }
             Some(lease) if !lease.attributes.is_same_host(&self.site.attributes) => {
-                return Err(Error::Lost(self.own.subnets));
+                // A store that was restored from a backup may have a former address of this host.
+                if !self.own.is_newer_than(&entry) {
+                    return Err(Error::Lost(self.own.subnets));
+                }
+                if let Err(error) = self.own.move_to(self.store.clone(), &self.site).await {
+                    warn!(%error, "cannot write this host's address into its lease");
+                }
             }
             Some(_) => {}
         }
@@ -187,6 +237,21 @@ impl Agent {
             false => self.peers.remove(key).await,
         }
     }
+}
+
+fn open((location, options): &StoreSettings) -> Result<Arc<dyn Store>, Error> {
+    kv::open(location, options).map_err(Error::Open)
+}
+
+async fn find_underlay(rules: &InterfaceRules, kernel: &NetState) -> Result<Underlay, Error> {
+    let (link, addresses) = interfaces::find(rules)?;
+    let mtu = kernel.mtu(&link).await?;
+    let mtu = mtu.ok_or_else(|| Error::InterfaceGone(link.clone()))?;
+    Ok(Underlay {
+        link,
+        mtu,
+        addresses,
+    })
 }
 
 /// Sets up this host's end of the data path.
@@ -221,16 +286,17 @@ async fn route_in_cloud(site: &Site, subnets: Subnets) -> Result<(), CloudError>
     Ok(())
 }
 
-async fn wait_for_config(stores: &[Arc<dyn Store>]) -> (Arc<dyn Store>, NetworkConfig) {
+/// Also returns the index of the store that has it.
+async fn wait_for_config(stores: &[Arc<dyn Store>]) -> (usize, NetworkConfig) {
     let mut last = String::new();
     loop {
         let mut problem = "no store has the key config".to_owned();
-        for store in stores {
+        for (index, store) in stores.iter().enumerate() {
             match store.get("config").await {
                 Ok(None) => {}
                 Ok(Some(entry)) => {
                     match NetworkConfig::parse(&String::from_utf8_lossy(&entry.value)) {
-                        Ok(config) => return (store.clone(), config),
+                        Ok(config) => return (index, config),
                         Err(error) => problem = error.to_string(),
                     }
                 }

@@ -20,6 +20,8 @@ pub enum Error {
     InterfaceGone(String),
     #[error(transparent)]
     Site(#[from] SiteError),
+    #[error("cannot use the store")]
+    Open(#[source] kv::Error),
     #[error("cannot lease a subnet")]
     Store(#[from] kv::Error),
     #[error("cannot lease a subnet")]

@@ -21,6 +21,8 @@ pub struct OwnLease {
     pub subnets: Subnets,
     /// What other hosts need to know, as JSON.
     value: Vec<u8>,
+    /// Of the last time that this host wrote it.
+    version: u64,
     /// `None` for a reservation: an administrator made the lease, and it has no end.
     lease: Option<kv::Lease>,
     ttl: Duration,
@@ -71,12 +73,13 @@ impl OwnLease {
             let key = key(subnets);
             let put = store.put(&key, &value, expected, lease.as_ref());
             match put.await {
-                Ok(_) => {
+                Ok(version) => {
                     info!(%subnets, reserved = is_reserved, "subnet leased");
                     return Ok(Self {
                         store,
                         subnets,
                         value,
+                        version,
                         lease,
                         ttl,
                         is_new: expected == Expected::Absent,
@@ -111,10 +114,12 @@ impl OwnLease {
         let leased = async {
             let lease = store.lease(self.ttl).await?;
             let put = store.put(&key, &self.value, Expected::Absent, Some(&lease));
-            put.await.map(|_| lease)
+            put.await.map(|version| (lease, version))
         };
         match leased.await {
-            Ok(lease) => (self.lease, self.is_lost) = (Some(lease), false),
+            Ok((lease, version)) => {
+                (self.lease, self.version, self.is_lost) = (Some(lease), version, false)
+            }
             // The next event tells whose it is.
             Err(kv::Error::Conflict) => self.is_lost = false,
             Err(error) => {
@@ -122,6 +127,38 @@ impl OwnLease {
                 self.is_lost = true;
             }
         }
+    }
+
+    /// Writes this host's present address into its lease.
+    pub async fn move_to(&mut self, store: Arc<dyn Store>, site: &Site) -> Result<(), Error> {
+        let (key, value) = (
+            self.key(),
+            serde_json::to_vec(&site.attributes).unwrap_or_default(),
+        );
+        let is_own = |entry: &Entry| [&self.value, &value].contains(&&entry.value);
+        let expected = match store.get(&key).await? {
+            None => Expected::Absent,
+            Some(entry) if is_own(&entry) || self.is_newer_than(&entry) => {
+                Expected::Version(entry.version)
+            }
+            Some(_) => return Err(Error::Lost(self.subnets)),
+        };
+        let lease = match self.lease {
+            Some(_) => Some(store.lease(self.ttl).await?),
+            None => None,
+        };
+        self.version = store.put(&key, &value, expected, lease.as_ref()).await?;
+        // It has no key any more.
+        if let Some(former) = std::mem::replace(&mut self.lease, lease) {
+            former.detach();
+        }
+        (self.store, self.value, self.is_lost) = (store, value, false);
+        Ok(())
+    }
+
+    /// Whether this host has written its lease after this entry: the store was restored from a backup.
+    pub fn is_newer_than(&self, entry: &Entry) -> bool {
+        entry.version < self.version
     }
 
     pub async fn retry(&mut self) {

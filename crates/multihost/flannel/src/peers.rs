@@ -65,6 +65,13 @@ impl Peers {
         }
     }
 
+    /// This host has another address: which hosts are on its link, for one, may have changed.
+    pub async fn move_to(&mut self, site: Arc<Site>) {
+        self.site = site;
+        self.failed.extend(self.leases.keys().cloned());
+        self.retry().await;
+    }
+
     pub async fn retry(&mut self) {
         for key in std::mem::take(&mut self.failed) {
             self.program(&key).await;

@@ -16,6 +16,9 @@ pub struct Host {
     pub id: String,
     /// Where other hosts send tunnelled packets to.
     pub address: IpAddr,
+    /// The kernel's boot id, which tells a host with a new address from a clone.
+    #[serde(default)]
+    pub boot: String,
 }
 
 impl disk::json::Record for Host {
@@ -46,8 +49,8 @@ impl Hosts {
             .collect())
     }
 
-    /// Registers a host under its name. Fails if another host has the same name or id. A host that has changed its address is
-    /// another one until its former records have expired.
+    /// Registers a host under its name. Fails if another host has the same name or id. A host at another address is another
+    /// one until its records have expired, unless it has not booted since.
     pub async fn register(&self, name: &str, host: &Host, lease: &Lease) -> Result<()> {
         let key = format!("{}/{name}", self.directory);
         let mut expected = Expected::Absent;
@@ -56,8 +59,10 @@ impl Hosts {
             let Some((other_name, other)) = read(&entry) else {
                 continue;
             };
-            if other == *host && other_name == name {
-                // From before the daemon was restarted.
+            let is_own =
+                other.id == host.id && (other.address == host.address || other.boot == host.boot);
+            if is_own && other_name == name {
+                // From before the daemon was restarted, or the host was moved.
                 expected = Expected::Version(entry.version);
             } else if other_name == name {
                 return Err(Error::conflict(format!(

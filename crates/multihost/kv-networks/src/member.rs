@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cnm::Controller;
 use cnm::model::Scope;
-use engine_types::{ErrorKind, Result};
+use engine_types::{Error, ErrorKind, Result};
 use kv::{Event, Lease, Store};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -21,6 +21,7 @@ use crate::hosts::Hosts;
 use crate::reservations::Reservations;
 use crate::shared::{Config, Shared, Status};
 
+const FLAG: &str = "--cluster-store";
 /// Pause before the next attempt to register.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -59,7 +60,9 @@ impl Member {
             reconnected: Notify::new(),
             networks: networks.clone(),
         });
-        networks.set_vtep(Some(address)).await;
+        if !address.is_unspecified() {
+            networks.set_vtep(Some(address)).await;
+        }
         let plane = Arc::new(StoreControlPlane(shared.clone()));
         networks.set_control_plane(Scope::Global, Some(plane));
         let stop = watch::Sender::default();
@@ -117,6 +120,8 @@ impl Shared {
                 is_new
             });
             if let (true, Status::Failed(reason)) = (is_new, failed) {
+                self.networks
+                    .set_waiting(FLAG, Some(reason.message.clone()));
                 warn!(%reason, "cannot share networks with other hosts: trying again");
             }
             tokio::select! {
@@ -132,6 +137,11 @@ impl Shared {
         exchange: &Exchange,
         stop: &mut watch::Receiver<Option<Stop>>,
     ) -> Result<()> {
+        if self.config.host.address.is_unspecified() {
+            return Err(Error::unavailable(
+                "the interface of --cluster-advertise has no address",
+            ));
+        }
         let lease = self
             .store
             .lease(self.config.options.ttl)
@@ -179,6 +189,7 @@ impl Shared {
         let released = self.reservations.release_unused("", || self.local()).await;
         released.map_err(errors::from_store)?;
         if self.status.send_replace(Status::Registered) != Status::Registered {
+            self.networks.set_waiting(FLAG, None);
             info!(name, "sharing networks with other hosts");
         }
         tokio::select! {

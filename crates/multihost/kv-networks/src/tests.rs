@@ -237,6 +237,7 @@ fn host(id: &str, last: u8) -> Host {
     Host {
         id: id.into(),
         address: [192, 0, 2, last].into(),
+        boot: format!("boot {last}"),
     }
 }
 
@@ -248,12 +249,19 @@ async fn hosts_with_the_same_name_or_id_are_refused() {
     hosts.register("h1", &host("a", 1), &lease).await.unwrap();
     // Its daemon restarts.
     hosts.register("h1", &host("a", 1), &lease).await.unwrap();
+    // It had another address when the record was written.
+    let mut moved = host("a", 1);
+    moved.address = [192, 0, 2, 9].into();
+    for host in [moved, host("a", 1)] {
+        hosts.register("h1", &host, &lease).await.unwrap();
+    }
     let refused = async |name: &str, id: &str| {
         let other = hosts.register(name, &host(id, 2), &lease).await;
         other.unwrap_err().message
     };
     let same_name = "the host at 192.0.2.1 is called h1 as well: each host needs a name of its own";
     assert_eq!(refused("h1", "b").await, same_name);
+    assert_eq!(refused("h1", "a").await, same_name, "a clone");
     let same_id = refused("h2", "a").await;
     assert!(
         same_id.starts_with("host h1 at 192.0.2.1 has the same engine id"),

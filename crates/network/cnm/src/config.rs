@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use crate::driver::Firewall;
+use crate::resolvers::Resolvers;
 use crate::userland_proxy::{PortRelay, ProxyRelay};
 
 #[derive(Clone, Debug)]
@@ -37,6 +38,8 @@ pub struct Config {
     pub proxy_relay: Option<Arc<dyn ProxyRelay>>,
     /// Without it, ports that the kernel does not translate cannot be published.
     pub port_relay: Option<Arc<dyn PortRelay>>,
+    /// Without it, containers cannot resolve names.
+    pub resolvers: Option<Arc<dyn Resolvers>>,
 }
 
 impl Default for Config {
@@ -59,6 +62,7 @@ impl Default for Config {
             labels: Vec::new(),
             proxy_relay: None,
             port_relay: None,
+            resolvers: None,
         }
     }
 }

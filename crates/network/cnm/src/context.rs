@@ -58,6 +58,10 @@ pub(crate) struct Context {
     pub link_rows: tokio::sync::Mutex<Vec<Row>>,
     /// The ports that the port relay serves. `None` until it has been told. Locked while they change.
     pub relayed_ports: tokio::sync::Mutex<Option<BTreeSet<RelayedPort>>>,
+    /// What other parts of the daemon wait for, by the flag that they serve.
+    pub waiting: Mutex<BTreeMap<&'static str, String>>,
+    /// Held while the resolvers get their names, so that older ones never follow newer ones.
+    pub telling_resolvers: tokio::sync::Mutex<()>,
     state: Arc<Mutex<State>>,
 }
 
@@ -101,6 +105,8 @@ impl Context {
             nodes_changed: Arc::default(),
             link_rows: tokio::sync::Mutex::default(),
             relayed_ports: tokio::sync::Mutex::default(),
+            waiting: Mutex::default(),
+            telling_resolvers: tokio::sync::Mutex::default(),
             state: Arc::new(Mutex::new(state)),
         }
     }

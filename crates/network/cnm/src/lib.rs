@@ -10,7 +10,7 @@
 //!        │                  state ──► desired ──► rows by owner ──► netstate
 //!        │                    │         └── calls the drivers
 //!        ▼                    ▼
-//!      store                zones ──► dns::Resolver
+//!      store                zones ──► resolvers
 //! ```
 //!
 //! | directory or file | contains |
@@ -61,6 +61,7 @@ mod network;
 pub mod plugin;
 pub mod ports;
 mod resolv_conf;
+pub mod resolvers;
 mod sandbox;
 mod service;
 mod state;
@@ -77,6 +78,7 @@ pub use events::NetworkEvent;
 pub use locks::NetworkHold;
 pub use network::default_bridge::check_config;
 pub use network::host_subnets::routes;
+pub use store::boot_id;
 pub use userland_proxy::{
     HEADER_BITS, PortRelay, ProxyRelay, RelayedPort, mark, mark_for, proxy_port,
 };

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use engine_types::{Error, Result};
 
 /// Address of a sandbox's own resolver, in its namespace.
-pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// Which name server a container uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -193,7 +193,8 @@ fn destinations_of_peer(peer: &mut Value) {
     peer["destinations"] = json!(destinations);
 }
 
-fn boot_id() -> Result<String> {
+/// Tells the boots of this host apart.
+pub fn boot_id() -> Result<String> {
     const PATH: &str = "/proc/sys/kernel/random/boot_id";
     let id = std::fs::read_to_string(PATH);
     let id = id.map_err(|e| Error::system(format!("read {PATH}: {e}")))?;

@@ -1,7 +1,7 @@
 //! The DNS resolver that containers reach at 127.0.0.11: answers for names in their networks, forwards the rest.
 //!
 //! ```text
-//!            sandbox                         │            daemon
+//!            sandbox                         │        resolver process
 //!  client ──► 127.0.0.11:53 ─(redirect)─► UDP/TCP sockets ──► answer(query, View) ──► known name: answered here
 //!                                            │                     │
 //!                                            │                     └─ unknown ──► Cache ──► Forwarder ──► upstreams
@@ -24,7 +24,7 @@
 //!
 //! This crate does not validate DNSSEC, and it does not decide which names exist: `cnm` does.
 //!
-//! `cnm` opens the sockets in each container's namespace, and redirects 127.0.0.11:53 to them with
+//! `resolver-process` opens the sockets in each container's namespace. `cnm` redirects 127.0.0.11:53 to them with
 //! nftables rules (its `desired/resolver.rs`).
 #![forbid(unsafe_code)]
 

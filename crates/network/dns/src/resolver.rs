@@ -12,8 +12,8 @@ use arc_swap::ArcSwap;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 use crate::answer::{Decision, Transport, answer_or_parse};
@@ -36,10 +36,14 @@ static CONNECTIONS: LazyLock<Strangers> = LazyLock::new(|| {
 static RESOLVERS: AtomicU64 = AtomicU64::new(0);
 /// Large enough for bursts of queries. The kernel may grant less.
 const RECEIVE_BUFFER: usize = 1 << 20;
+/// Longer than any query takes.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The resolver of one sandbox. Dropping it closes its sockets.
 pub struct Resolver {
-    task: AbortHandle,
+    task: JoinHandle<()>,
+    /// Without it, the task reads no more queries.
+    serving: Option<oneshot::Sender<()>>,
 }
 
 impl Drop for Resolver {
@@ -78,8 +82,17 @@ impl Resolver {
             connections: JoinSet::new(),
             socket_tasks: JoinSet::new(),
         };
-        let task = tokio::spawn(server.run()).abort_handle();
-        Ok(Self { task })
+        let (serving, finished) = oneshot::channel();
+        Ok(Self {
+            task: tokio::spawn(server.run(finished)),
+            serving: Some(serving),
+        })
+    }
+
+    /// Leaves new queries to another process that has the same sockets. Returns when the open ones are answered.
+    pub async fn finish(mut self) {
+        self.serving = None;
+        let _ = tokio::time::timeout(FINISH_TIMEOUT, &mut self.task).await;
     }
 }
 
@@ -99,11 +112,16 @@ struct Server {
 }
 
 impl Server {
-    async fn run(mut self) {
+    async fn run(mut self, mut finished: oneshot::Receiver<()>) {
+        let mut serving = true;
         loop {
             let timeout = self.forwarder.poll_timeout();
+            if !serving && timeout.is_none() && self.connections.is_empty() {
+                return;
+            }
             tokio::select! {
-                ready = self.udp.readable() => {
+                _ = &mut finished, if serving => serving = false,
+                ready = self.udp.readable(), if serving => {
                     if let Err(error) = ready.and_then(|()| self.answer_queries()) {
                         return tracing::error!(%error, "DNS resolver stopped: its socket failed");
                     }
@@ -113,7 +131,7 @@ impl Server {
                     Err(_) => self.forwarder.handle_unreachable(now(), upstream),
                 },
                 () = sleep_until(timeout), if timeout.is_some() => self.forwarder.handle_timeout(now()),
-                (stream, _) = admission::accept(|| self.tcp.accept()) => self.serve_tcp(stream),
+                (stream, _) = admission::accept(|| self.tcp.accept()), if serving => self.serve_tcp(stream),
                 Some(_) = self.connections.join_next() => {}
                 Some(_) = self.socket_tasks.join_next() => self.upstream_sockets.retain(|_, socket| !socket.is_stale()),
             }

@@ -3,10 +3,11 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 
+use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 
 /// A server to which unknown names are forwarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Upstream {
     pub addr: SocketAddr,
     /// Connect from the host's namespace (for servers from the host's resolv.conf) instead of the sandbox's (for `--dns`).

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::cache::Cache;
 use crate::upstream::Upstream;
 
 /// The names in one network. Always replaced as a whole, so that readers need no lock.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Zone {
     /// The network's name. `name.network` resolves, too, and names in PTR records end with it.
     pub network: String,

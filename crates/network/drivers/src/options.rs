@@ -2,7 +2,9 @@
 
 use cnm::model::Network;
 use cnm::model::option::ENCRYPTED;
-pub use cnm::model::option::{ENABLE_IPV4, ENABLE_IPV6, MTU, MULTICAST};
+pub use cnm::model::option::{
+    ANNOUNCEMENT_INTERVAL, ANNOUNCEMENTS, ENABLE_IPV4, ENABLE_IPV6, MTU, MULTICAST,
+};
 use engine_types::{Error, Result};
 
 pub const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
@@ -49,6 +51,11 @@ pub fn boolean(network: &Network, key: &str, default: bool) -> Result<bool> {
 /// Whether packets between hosts are encrypted. As in Docker, the option's value does not matter.
 pub fn is_encrypted(network: &Network) -> bool {
     network.option(ENCRYPTED).is_some()
+}
+
+/// Whether broadcasts and multicasts of an overlay network reach other hosts.
+pub fn multicasts(network: &Network) -> bool {
+    boolean(network, MULTICAST, false).unwrap_or(false)
 }
 
 /// The MTU option. `None` if it is absent or 0.

@@ -105,7 +105,6 @@ fn rank(row: &Row) -> u8 {
         | Row::NexthopGroup(_)
         | Row::MultipathRoute { .. }
         | Row::RouteLocalnet { .. }
-        | Row::RouteLocalhost { .. }
         | Row::Unreachable { .. }
         | Row::FwmarkRule { .. } => 3,
         Row::Sysctl { .. } => 4,

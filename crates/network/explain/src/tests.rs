@@ -19,6 +19,14 @@ impl KernelNetwork for FakeKernel {
     async fn compare(&self) -> Result<Comparison, Error> {
         Ok(self.0.clone())
     }
+    async fn announce(
+        &self,
+        _: &Ns,
+        _: String,
+        _: Vec<std::net::IpAddr>,
+    ) -> std::result::Result<(), netstate::Error> {
+        Ok(())
+    }
     async fn run_job(&self, _: &Ns, _: Box<dyn FnOnce() + Send>) -> Result<(), Error> {
         Err(Error("no namespaces here".into()))
     }

@@ -8,7 +8,6 @@ use anyhow::{Context as _, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Runtime;
 use tracing::debug;
 
 use crate::connection::reset;
@@ -18,15 +17,6 @@ const FILES_PER_CONNECTION: u64 = 6;
 const OTHER_FILES: u64 = 64;
 const MAX_CONNECTIONS: u64 = 32 << 10;
 const BACKLOG: i32 = 4096;
-const MAX_WORKERS: usize = 4;
-
-pub fn runtime() -> io::Result<Runtime> {
-    let workers = std::thread::available_parallelism().map_or(1, |n| n.get().min(MAX_WORKERS));
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers)
-        .enable_all()
-        .build()
-}
 
 /// Raises the limit of open files, and admits as many connections as it allows.
 pub fn clients(name: &'static str) -> Result<Clients> {

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tracing::info;
 
 use crate::connection::forward;
-use crate::listener::{accept, clients, listen, runtime};
+use crate::listener::{accept, clients, listen};
 
 /// How long the process waits for another port when it has none.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs until there are neither ports nor connections left.
 pub fn serve_ports() -> Result<()> {
     let clients = clients("published ports")?;
-    runtime()?.block_on(serve(clients))
+    sidecar::runtime()?.block_on(serve(clients))
 }
 
 async fn serve(clients: Clients) -> Result<()> {

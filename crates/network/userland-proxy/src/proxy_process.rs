@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tracing::{debug, info};
 
 use crate::connection::forward_with_header;
-use crate::listener::{accept, clients, listen, runtime};
+use crate::listener::{accept, clients, listen};
 use crate::process::{DRAINING, SERVING};
 
 /// Serves in the network namespace at `sandbox` until SIGTERM, then waits for the last connection to end. Must be called in
@@ -23,7 +23,7 @@ pub fn serve_proxy(sandbox: &Path) -> Result<()> {
     let origins = ConntrackLookup::open()?;
     netstate::move_into(sandbox)?;
     let clients = clients("published ports with a PROXY header")?;
-    runtime()?.block_on(run(origins, clients))
+    sidecar::runtime()?.block_on(run(origins, clients))
 }
 
 async fn run(origins: ConntrackLookup, clients: Clients) -> Result<()> {

@@ -11,6 +11,7 @@ pub mod mesh;
 pub mod migrate;
 pub mod plugin;
 pub mod relay;
+pub mod resolver;
 pub mod subnet;
 pub mod swarm;
 pub mod tunnel;

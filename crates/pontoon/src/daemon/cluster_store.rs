@@ -19,6 +19,7 @@ pub async fn start(
         host: Host {
             id: system.id.clone(),
             address: settings.advertise.ip(),
+            boot: cnm::boot_id()?,
         },
         options: settings.options.clone(),
     };
@@ -53,5 +54,33 @@ pub async fn reload(
     }
     let system = backend.system.load();
     *member = Some(start(settings, &system, &backend.networks).await?);
+    Ok(())
+}
+
+/// Returns the settings with another address once the advertised interface has one.
+pub async fn moved(settings: Option<&ClusterStore>) -> ClusterStore {
+    let Some(settings) = settings else {
+        return std::future::pending().await;
+    };
+    loop {
+        tokio::time::sleep(netstate::ADDRESS_CHECK).await;
+        if let Some(moved) = settings.moved() {
+            return moved;
+        }
+    }
+}
+
+/// Registers this host at its new address. The connections from the former one are dead, so this starts afresh.
+pub async fn follow(
+    member: &mut Option<Member>,
+    moved: &ClusterStore,
+    backend: &Backend,
+) -> Result<()> {
+    tracing::info!(new = %moved.advertise.ip(), "this host's address has changed");
+    if let Some(member) = member.take() {
+        member.shutdown().await;
+    }
+    let system = backend.system.load();
+    *member = Some(start(moved, &system, &backend.networks).await?);
     Ok(())
 }

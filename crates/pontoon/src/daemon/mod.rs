@@ -110,8 +110,8 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         None => None,
     };
 
-    let settings = &tokio::select! {
-        settings = subnet_lease::apply(settings.clone()) => settings?,
+    let (ref settings, awaited_lease) = tokio::select! {
+        applied = subnet_lease::apply(settings.clone()) => applied?,
         // It may wait for the store for a long time.
         () = signals.stop() => return Ok(()),
     };
@@ -123,6 +123,9 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let authorization = plugin_client::Authorization::new(plugins.clone(), names).await;
     let authorization = authorization.context("invalid authorization plugin")?;
     let networks = start_networks(settings, kernel.clone(), plugins.clone(), &events).await?;
+    if let Some(lease) = awaited_lease {
+        lease.show(networks.clone());
+    }
     let system = SystemInfo::gather(docker_info::shown_settings(settings))?;
     // Before the containers, which may need these networks.
     let mesh = mesh::start(settings, &networks, kernel).await?;
@@ -172,6 +175,12 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
                     systemd::notify(NotifyState::Ready);
                 }
             },
+            moved = cluster_store::moved(reload.settings.cluster_store.as_ref()) => {
+                if let Err(error) = cluster_store::follow(&mut reload.cluster_store, &moved, &reload.backend).await {
+                    tracing::error!(error = format!("{error:#}"), "cannot share networks from the new address: restart the daemon");
+                }
+                reload.settings.cluster_store = Some(moved);
+            }
             ended = api.unexpected_end() => return ended,
         }
     }
@@ -244,6 +253,10 @@ async fn start_networks(
                 relay_arguments,
             )) as _
         }),
+        resolvers: Some(Arc::new(resolver_process::Supervisor::start(
+            settings.exec_root.join("dns.sock"),
+            logging::process_arguments("resolver", &settings.log_level, settings.log_json),
+        ))),
     };
     let (sender, mut network_events) = tokio::sync::mpsc::unbounded_channel::<cnm::NetworkEvent>();
     let networks =

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -24,9 +23,10 @@ const RETRY: Duration = Duration::from_secs(10);
 const TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Leases a subnet, if the settings ask for one, and enters it into them. Then follows the other hosts in the background.
-pub async fn apply(mut settings: Settings) -> Result<Settings> {
+/// Also returns the lease that is still to come, if the store has not answered in time.
+pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)> {
     let Some(wanted) = settings.subnet_lease.clone() else {
-        return Ok(settings);
+        return Ok((settings, None));
     };
     lock_namespace(MARK, &settings.data_root).await?;
     let file = settings.data_root.join("subnet.env");
@@ -36,12 +36,11 @@ pub async fn apply(mut settings: Settings) -> Result<Settings> {
         .firewall
         .accept_mark
         .get_or_insert((ACCEPT_MARK, u32::MAX));
-    let store =
-        kv::open(&wanted.store, &wanted.store_options).context("cannot use --subnet-lease")?;
+    kv::open(&wanted.store, &wanted.store_options).context("cannot use --subnet-lease")?;
     let exec_root = settings.exec_root.clone();
     let arguments = logging::process_arguments("tunnel", &settings.log_level, settings.log_json);
     let agent = move |previous| flannel::Settings {
-        stores: vec![Arc::clone(&store)],
+        stores: vec![(wanted.store.clone(), wanted.store_options.clone())],
         interface: InterfaceRules {
             names: wanted.interface.iter().cloned().collect(),
             ..InterfaceRules::default()
@@ -72,6 +71,7 @@ pub async fn apply(mut settings: Settings) -> Result<Settings> {
             }
         }
     });
+    let mut awaited = None;
     let engine = match previous {
         // The containers of the last run need the daemon, whether the store answers or not.
         Some(previous) => match timeout(PATIENCE, leased.recv()).await {
@@ -80,6 +80,7 @@ pub async fn apply(mut settings: Settings) -> Result<Settings> {
                 warn!(
                     "the store of --subnet-lease does not answer: using the subnet of the last run"
                 );
+                awaited = Some(Awaited(leased));
                 previous
             }
         },
@@ -97,7 +98,24 @@ pub async fn apply(mut settings: Settings) -> Result<Settings> {
     settings.bridge.masquerade = false;
     settings.bridge.leased = true;
     settings.mtu = engine.mtu;
-    Ok(settings)
+    Ok((settings, awaited))
+}
+
+pub struct Awaited(mpsc::Receiver<EngineSettings>);
+
+impl Awaited {
+    /// Has `docker info` warn until the lease is there.
+    pub fn show(mut self, networks: cnm::Controller) {
+        let (flag, reason) = (
+            "--subnet-lease",
+            "the store has not confirmed this host's subnet",
+        );
+        networks.set_waiting(flag, Some(reason.into()));
+        tokio::spawn(async move {
+            self.0.recv().await;
+            networks.set_waiting(flag, None);
+        });
+    }
 }
 
 /// Runs the agent until it fails.

@@ -4,7 +4,7 @@
 #[rustfmt::skip]
 pub const OPTIONS: &[[&str; 4]] = &[
     ["pontoon.multicast", "option of an overlay network (`-o`)", "`false`, `true`; in a mesh the default is `true`",
-     "Broadcast and multicast packets reach the containers on all hosts."],
+     "Broadcast and multicast packets reach the containers on all hosts, and [addresses can float](services.md#multicast-and-floating-addresses)."],
     ["pontoon.ip", "`driver-opt` of a service's network", "any free address; an address, or a range `FIRST-LAST`",
      "[Fixed IPv4 addresses](services.md#fixed-addresses): the task in slot n gets the n-th one."],
     ["pontoon.ip6", "`driver-opt` of a service's network", "as for `pontoon.ip`",

@@ -1,6 +1,6 @@
 //! `--cluster-store`, with the rules and errors of dockerd 20.10.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 
@@ -9,9 +9,32 @@ use super::options::Options;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterStore {
     pub location: kv::Location,
-    /// Where other hosts reach this one.
+    /// Where other hosts reach this one. 0.0.0.0 while its interface has no address.
     pub advertise: SocketAddr,
+    /// `--cluster-advertise` as it was given.
+    advertise_text: String,
     pub options: kv_networks::Options,
+}
+
+impl ClusterStore {
+    /// The same settings with the address that the advertised interface has now, if it has lost its former one.
+    pub fn moved(&self) -> Option<Self> {
+        let (old, is_fixed) = (
+            self.advertise.ip(),
+            self.advertise_text.parse::<SocketAddr>().is_ok(),
+        );
+        if is_fixed || !old.is_unspecified() && netstate::has_address(old) {
+            return None;
+        }
+        let advertise = parse_advertise(&self.advertise_text).ok()?;
+        let new = advertise.ip();
+        let has_same_family = old.is_unspecified() || new.is_ipv4() == old.is_ipv4();
+        let is_successor = new != old && !new.is_unspecified() && has_same_family;
+        is_successor.then(|| Self {
+            advertise,
+            ..self.clone()
+        })
+    }
 }
 
 pub fn cluster_store(options: &Options) -> Result<Option<ClusterStore>> {
@@ -35,6 +58,7 @@ pub fn cluster_store(options: &Options) -> Result<Option<ClusterStore>> {
     Ok(Some(ClusterStore {
         location: store.parse().context("invalid --cluster-store")?,
         advertise: parse_advertise(&advertise).context("discovery advertise parsing failed")?,
+        advertise_text: advertise,
         options: parsed.context("discovery initialization failed")?,
     }))
 }
@@ -53,6 +77,10 @@ fn parse_advertise(text: &str) -> Result<SocketAddr> {
         .clone()
         .find(IpAddr::is_ipv4)
         .or_else(|| addresses.next());
+    // At boot, DHCP may not have answered yet.
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    let exists = rustix::net::netdevice::name_to_index(socket, name).is_ok();
+    let address = address.or(exists.then_some(Ipv4Addr::UNSPECIFIED.into()));
     let address = address.with_context(|| {
         format!("invalid cluster advertise IP address or interface name ({text})")
     })?;

@@ -16,6 +16,11 @@ pub struct Background {
 
 impl Background {
     pub fn start(host: &Host, line: &str) -> Self {
+        Self::start_for(300, host, line)
+    }
+
+    /// For a command that may run longer than any ordinary test.
+    pub fn start_for(seconds: u32, host: &Host, line: &str) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let output = host.dir().join(format!("background-{number}"));
@@ -24,7 +29,14 @@ impl Background {
         let file = File::create(&output).unwrap();
         let child = host
             .command("timeout")
-            .args(["-s", "KILL", "300", "sh", "-c", &format!("exec {line}")])
+            .args([
+                "-s",
+                "KILL",
+                &seconds.to_string(),
+                "sh",
+                "-c",
+                &format!("exec {line}"),
+            ])
             .stdin(Stdio::null())
             .stdout(file.try_clone().unwrap())
             .stderr(file)

@@ -195,23 +195,14 @@ fn ports_are_published_for_ipv4_and_ipv6() {
     for at in ["127.0.0.1 8080", "fd99::1 8080"] {
         assert!(connect(&h1, at).starts_with("web"), "{at}");
     }
-    // With bridge-nf-call-ip6tables the kernel drops answers to ::1.
     let calls = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
-    if h1.sh(&format!("echo 1 > {calls}")).status == 0 {
-        assert_errors(
-            &h1,
-            &[row(
-                "docker run --rm --network dual -p [::1]:8083:80 busybox true 2>&1 | grep -o 'ports cannot be .*' >&2",
-                0,
-                "ports cannot be published on [::1] while net.bridge.bridge-nf-call-ip6tables is on: the kernel drops the answers; switch it off, or use 127…",
-            )],
-        );
-        h1.ok(&format!("echo 0 > {calls}"));
-    } else {
-        lab::skip_part("this kernel has not loaded br_netfilter");
-    }
-    for at in ["::1 8080", "::1 20777"] {
-        assert!(connect(&h1, at).starts_with("web"), "{at}");
+    for setting in [0, 1] {
+        if h1.sh(&format!("echo {setting} > {calls}")).status != 0 {
+            lab::skip_part("this kernel has not loaded br_netfilter");
+        }
+        for at in ["::1 8080", "::1 20777"] {
+            assert!(connect(&h1, at).starts_with("web"), "{at}, {setting}");
+        }
     }
     // A port published on [::1] is reached from the host only.
     h1.ok("docker network create --ipv6 --subnet fd66::/64 local");

@@ -1,14 +1,16 @@
 //! The resolver at 127.0.0.11 with real upstream servers; containers' `resolv.conf` and `hosts` files.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
+use crate::common::background::Background;
 use crate::common::container::{address, pid, run};
 use crate::common::dns_server::{
     DnsServer, dig, dig_short, dig_status, query_time_ms, wait_for_resolver,
 };
 use crate::common::{
-    Differences, Shell as _, TestLab, is_docker, skip_on_docker, skip_part_on_docker, start_daemon,
-    wait_until,
+    Differences, Shell as _, TestLab, binary, eventually_eq, is_docker, skip_on_docker,
+    skip_part_on_docker, start_daemon, wait_until,
 };
 use lab::Host;
 
@@ -405,5 +407,82 @@ fn contents_of_resolv_conf_and_hosts_files() {
         conf == "nameserver 192.0.2.77" || skip_part_on_docker(),
         "{conf}"
     );
+    lab.assert_clean();
+}
+
+/// Asks for a container's name and for new outside names in turn, each once, and prints the status of each answer.
+const ASK: &str = r#"import socket, time
+s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+s.connect(('127.0.0.11', 53))
+s.settimeout(4)
+for n in range(60000):
+    name = ['c1', f'x{n}.world.test'][n % 2]
+    labels = b''.join(bytes([len(l)]) + l.encode() for l in name.split('.'))
+    try: s.send(n.to_bytes(2, 'big') + b'\1\0\0\1\0\0\0\0\0\0' + labels + b'\0\0\1\0\1'); print(n % 2, s.recv(999)[3] & 15, flush=True)
+    except OSError as e: print(repr(e), flush=True)
+    time.sleep(0.001)"#;
+
+#[test]
+fn no_lookup_fails_while_the_daemon_is_killed_stopped_or_upgraded() {
+    if skip_on_docker("Docker's daemon answers the queries itself") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let upstream = DnsServer::with_test_zone(&lab.outside());
+    h1.ok("docker network create net");
+    run(
+        &h1,
+        "c1",
+        &format!("--network net --dns {}", lab.outside().addr),
+    );
+    let (p1, script) = (pid(&h1, "c1"), h1.dir().join("ask.py"));
+    wait_for_resolver(&h1, &p1);
+    std::fs::write(&script, ASK).unwrap();
+    let asking = Background::start(
+        &h1,
+        &format!("nsenter -t {p1} -n python3 {}", script.display()),
+    );
+    let goes_on = || {
+        let before = asking.lines();
+        wait_until(10, "more queries are answered", || {
+            asking.lines() > before + 50
+        });
+    };
+    let processes = || -> Vec<String> {
+        let found = h1.sh("pgrep -x pontoon-dns --ns $$ --nslist net").stdout;
+        found.lines().map(str::to_owned).collect()
+    };
+    goes_on();
+    let first = processes();
+    h1.kill_daemon().unwrap();
+    goes_on();
+    assert_eq!(dig_short(&h1, &p1, "+tcp n7.world.test"), "192.0.2.7");
+    start_daemon(&h1, &[]);
+    goes_on();
+    assert_eq!((first.len(), processes()), (1, first.clone()));
+    h1.stop_daemon().unwrap();
+    goes_on();
+    let upgraded = h1.dir().join("upgraded");
+    std::fs::copy(binary(), &upgraded).unwrap();
+    h1.spawn_pontoon(&upgraded, &[]).unwrap();
+    wait_until(15, "the former process has ended", || {
+        !processes().contains(&first[0])
+    });
+    goes_on();
+    let output = asking.output();
+    let answers: BTreeSet<&str> = output.rsplit_once('\n').unwrap().0.lines().collect();
+    assert_eq!(answers, ["0 0", "1 3"].into());
+    drop(asking);
+
+    // A process that is killed is replaced, and the new one gets all names.
+    run(&h1, "c2", "--network net");
+    h1.ok(&format!("kill -9 {}", processes()[0]));
+    eventually_eq(10, address(&h1, "c2", "net"), || dig_short(&h1, &p1, "c2"));
+    h1.ok("docker rm -f c1 c2");
+    wait_until(15, "the process ends with the last resolver", || {
+        processes().is_empty()
+    });
+    drop(upstream);
     lab.assert_clean();
 }

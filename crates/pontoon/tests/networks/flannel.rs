@@ -347,7 +347,13 @@ fn a_daemon_leases_the_subnet_of_its_default_bridge() {
     etcd.stop();
     h1.restart_daemon().unwrap();
     assert!(can_ping_with_size(&h1, "c1", &v4, 56));
+    let is_waiting = || {
+        h1.ok("docker info -f '{{.Warnings}}'")
+            .contains("--subnet-lease is waiting")
+    };
+    assert!(is_waiting());
     etcd.start_again();
+    eventually_eq(20, false, is_waiting);
     let get = format!("--user root:secret get --print-value-only '{LEASES}/{reserved}'");
     let lease = || etcd.ctl(&get);
     wait_until(20, "the lease has the host's data", || {
@@ -500,5 +506,41 @@ fn ipip_and_wireguard_where_the_kernel_has_them() {
             h1.sh(&format!("ping -c1 -W1 -s1392 -I {from} {to}")).status == 0
         });
     }
+    lab.assert_clean();
+}
+
+#[test]
+fn a_host_keeps_its_subnet_at_a_new_address() {
+    let lab = TestLab::without_daemons(&[2]);
+    let hosts: [Host; 2] = lab.hosts();
+    let mut etcd = Etcd::start(&lab.outside());
+    configure(
+        &etcd,
+        &json!({"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}),
+    );
+    let agents = hosts
+        .each_ref()
+        .map(|host| Agent::start(host, &etcd, "--accept-fwmark=7"));
+    agents
+        .iter()
+        .for_each(|agent| agent.start_engine(&["--bridge-accept-fwmark=7"]));
+    let get = format!("get --print-value-only {}", agents[1].key());
+    let outside = etcd.host.clone();
+    let mut while_stopped = |line: &str| {
+        etcd.stop();
+        outside.ok(&format!("cd {} && {line}", outside.dir().display()));
+        etcd.start_again();
+    };
+    while_stopped("cp -a etcd backup");
+    let new = crate::common::swarm::change_address(&hosts[1], 99);
+    wait_until(10, "the containers reach each other", || {
+        agents[0].can_reach(&agents[1], 56)
+    });
+    while_stopped("rm -r etcd && mv backup etcd");
+    wait_until(10, "the lease has the new address", || {
+        etcd.ctl(&get).contains(&new)
+    });
+    assert_eq!(leases(&etcd), agents.iter().map(Agent::key).collect());
+    drop((agents, etcd));
     lab.assert_clean();
 }

@@ -16,6 +16,7 @@ mod drift_and_explain;
 mod error_messages;
 mod firewall;
 mod flannel;
+mod floating_addresses;
 mod links;
 mod macvlan_ipvlan;
 mod mesh;

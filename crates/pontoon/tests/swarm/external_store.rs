@@ -209,3 +209,42 @@ fn consul_and_zookeeper() {
     }
     lab.assert_clean();
 }
+
+#[test]
+fn a_host_follows_the_address_of_its_interface() {
+    if crate::common::skip_on_docker("Docker keeps the address that it started with") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let store = Store::new(StoreServer::Etcd, &lab.outside());
+    // With the usual time, the former record would stand in the way for a minute.
+    let flag = format!("--cluster-store={}", store.location());
+    for host in [&h1, &h2] {
+        start_daemon(host, &[&flag, "--cluster-advertise=eth0:2376"]);
+        host.import_busybox().unwrap();
+    }
+    h1.ok("docker network create -d overlay app");
+    run(&h1, "c1", "--network app");
+    run(&h2, "c2", "--network app");
+    crate::common::swarm::change_address(&h2, 99);
+    wait_for_pings(&[(&h1, "c1", "c2"), (&h2, "c2", "c1")]);
+    // The daemon starts before the interface has an address.
+    h2.stop_daemon().unwrap();
+    let gateway = h2.ok("ip -4 route show default | cut -d' ' -f3; ip -4 address flush dev eth0");
+    h2.start_daemon().unwrap();
+    let warnings = || h2.ok("docker info -f '{{.Warnings}}'");
+    wait_until(5, "docker info says what is missing", || {
+        warnings().contains(
+            "--cluster-store is waiting: the interface of --cluster-advertise has no address",
+        )
+    });
+    h2.ok(&format!(
+        "ip address add {}/24 dev eth0 && ip route add default via {gateway}",
+        h2.addr
+    ));
+    wait_for_pings(&[(&h1, "c1", "c2"), (&h2, "c2", "c1")]);
+    assert!(!warnings().contains("waiting"), "{}", warnings());
+    drop(store);
+    lab.assert_clean();
+}

@@ -209,3 +209,121 @@ fn virtual_ip_works_while_the_daemon_is_down() {
     assert!(can_ping(&hosts[2], "c2", "web"));
     lab.assert_clean();
 }
+
+/// Answers each datagram at port 7 with its first argument, in both families.
+const UDP_SERVER: &str = "import socket, sys
+s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+s.bind(('::', 7))
+while True: s.sendto(sys.argv[1].encode() * 1000, s.recvfrom(9999)[1])";
+/// Sends a datagram in fragments from a connected socket, and prints the first byte of the answer or the error.
+const UDP_CLIENT: &str = "import socket, sys, time
+s = socket.socket(socket.getaddrinfo(sys.argv[1], 7)[0][0], socket.SOCK_DGRAM)
+s.settimeout(0.3)
+s.connect((sys.argv[1], int(sys.argv[2])))
+for _ in range(int(sys.argv[3])):
+    try: s.send(b'?' * 3000); print(s.recv(9999)[:1].decode(), flush=True)
+    except OSError as e: print(type(e).__name__, flush=True)
+    time.sleep(0.05)";
+
+/// A shell command that runs a Python script of the host in a container's network namespace and cgroup.
+fn python(host: &Host, container: &str, script: &str, arguments: &str) -> String {
+    let file = host.dir().join(format!("script-{}.py", script.len()));
+    std::fs::write(&file, script).unwrap();
+    let (pid, file) = (pid(host, container), file.display());
+    let group = format!(
+        "$(ls -d /sys/fs/cgroup{{/unified,}}$(sed -n s/^0:://p /proc/{pid}/cgroup) 2>/dev/null)"
+    );
+    format!(
+        "bash -c 'echo $$ >{group}/cgroup.procs; exec nsenter -t {pid} -n python3 {file} {arguments}'"
+    )
+}
+
+#[test]
+fn sockets_and_gateways_reach_a_service_at_an_address_that_no_task_has() {
+    if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("docker network create -d overlay --attachable --ipv6 --subnet 10.8.0.0/24 --subnet fd08::/64 app");
+    // It listens at its own addresses only.
+    let server = "for a in \\$(ip -o a | grep -o '10.8.0.[0-9]*/\\|fd08[^/]*' | sed 's/fd.*/[&]/; s,/,,'); \
+        do httpd -p \\$a:80 -h /bin; done; sleep 3600";
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name web --network app --constraint node.role==manager busybox sh -c \"{server}\""
+    ));
+    wait_for_replicas(20, &h1, "web", "1/1");
+    // `far` is behind `gateway`, which masquerades.
+    h2.ok("docker network create --ipv6 --subnet 10.9.0.0/24 --subnet fd09::/64 vpn");
+    let forward = "--sysctl net.ipv4.ip_forward=1 --sysctl net.ipv6.conf.all.forwarding=1";
+    run(
+        &h2,
+        "gateway",
+        &format!("--network name=vpn,ip=10.9.0.2,ip6=fd09::2 --network app {forward}"),
+    );
+    run(&h2, "far", "--network vpn");
+    let enter = |container| format!("nsenter -t {} -n", pid(&h2, container));
+    h2.ok(&format!(
+        "{} nft 'add table inet t; add chain inet t c {{ type nat hook postrouting priority 100; }}; add rule inet t c masquerade'
+         {1} ip route add 10.8.0.0/24 via 10.9.0.2 && {1} ip route add fd08::/64 via fd09::2",
+        enter("gateway"),
+        enter("far")
+    ));
+    let addresses = virtual_ips(&h1, "web");
+    let addresses: Vec<&str> = addresses
+        .iter()
+        .filter_map(|a| a.split('/').next())
+        .collect();
+    assert_eq!(addresses.len(), 2);
+    let task = task_on(&h1, "web");
+    let interfaces = h1.ok(&format!("docker exec {task} ip address"));
+    let serve = |name| Background::start(&h1, &python(&h1, &task_on(&h1, "web"), UDP_SERVER, name));
+    let mut server = serve("1");
+    let mut clients = Vec::new();
+    for address in addresses {
+        assert!(
+            !interfaces.contains(&format!(" {address}/")),
+            "{interfaces}"
+        );
+        wait_until(10, "the service answers", || can_ping(&h2, "far", address));
+        assert!(can_ping(&h1, &task, address));
+        let url = match address.contains(':') {
+            true => format!("http://[{address}]/busybox"),
+            false => format!("http://{address}/busybox"),
+        };
+        h2.ok(&format!(
+            "docker exec far sh -c 'timeout 20 wget -qO- {url} | cmp - /bin/busybox'"
+        ));
+        // The first datagram may only teach the client the path's MTU.
+        let closed = h2.ok(&python(&h2, "far", UDP_CLIENT, &format!("{address} 9 3")));
+        assert!(closed.ends_with("ConnectionRefusedError"), "{closed}");
+        for container in ["far", "gateway"] {
+            let ask = python(&h2, container, UDP_CLIENT, &format!("{address} 7 9999"));
+            clients.push(Background::start(&h2, &ask));
+        }
+    }
+    let all_hear = |name: &str| {
+        for client in &clients {
+            eventually_eq(10, Some(name.to_owned()), || {
+                client.output().lines().last().map(str::to_owned)
+            });
+        }
+    };
+    all_hear("1");
+    assert_eq!(
+        h1.ok(&format!("nsenter -t {} -n conntrack -C", pid(&h1, &task))),
+        "0"
+    );
+    for name in ["2", "3"] {
+        drop(server);
+        let former = h1.ok("docker ps -q");
+        h1.ok("docker service update -d --force web");
+        wait_until(40, "the task is replaced", || {
+            ![former.as_str(), ""].contains(&h1.ok("docker ps -q").as_str())
+        });
+        server = serve(name);
+        all_hear(name);
+    }
+    drop((clients, server));
+    lab.assert_clean();
+}

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   daemon                                       process (this program, started again)
-//!   Supervisor ── complete configuration ──► unix socket ──► Control
+//!   Supervisor ── configuration ───────────► unix socket ──► Control
 //!              ◄── status, or an error ─────
 //! ```
 //!
@@ -17,5 +17,5 @@ mod process;
 mod supervisor;
 
 pub use control::Control;
-pub use process::{FileId, block_hangup, command, file_id, predecessor, program};
+pub use process::{FileId, block_hangup, command, file_id, predecessor, program, runtime};
 pub use supervisor::Supervisor;

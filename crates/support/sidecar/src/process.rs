@@ -7,6 +7,9 @@ use std::path::Path;
 
 use rustix::process::Pid;
 use tokio::process::Command;
+use tokio::runtime::Runtime;
+
+const MAX_WORKERS: usize = 4;
 
 /// The environment variable with the id of the process that a new one replaces.
 pub(crate) const PREDECESSOR: &str = "PONTOON_PREDECESSOR";
@@ -16,6 +19,15 @@ pub(crate) const PREDECESSOR: &str = "PONTOON_PREDECESSOR";
 pub fn predecessor() -> Option<Pid> {
     let id = std::env::var(PREDECESSOR).ok()?.parse().ok();
     Pid::from_raw(id.filter(|id| *id > 0)?)
+}
+
+/// A runtime for a process that serves many clients.
+pub fn runtime() -> io::Result<Runtime> {
+    let workers = std::thread::available_parallelism().map_or(1, |n| n.get().min(MAX_WORKERS));
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(workers)
+        .enable_all()
+        .build()
 }
 
 /// Device and inode number, which identify a file.

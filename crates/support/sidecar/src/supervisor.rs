@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::control::{Answer, Connection, Greeting, VERSION};
-use crate::process::{PREDECESSOR, command, program};
+use crate::process::{PREDECESSOR, command, file_id, program};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -42,11 +42,22 @@ where
     /// `name` is for the log. `socket` is the path of the process's control socket. `arguments` start this program as that
     /// process.
     pub fn start(name: &'static str, socket: PathBuf, arguments: Vec<OsString>) -> Self {
+        Self::with_changes(name, socket, arguments, |all, _| all.clone())
+    }
+
+    /// For large configurations. A process gets the first one as it is, and then `changes(next, former)`.
+    pub fn with_changes(
+        name: &'static str,
+        socket: PathBuf,
+        arguments: Vec<OsString>,
+        changes: fn(&C, &C) -> C,
+    ) -> Self {
         let (sender, requests) = mpsc::unbounded_channel();
         let supervision = Supervision {
             name,
             socket,
             arguments,
+            changes,
             configuration: C::default(),
             process: None,
             outdated: None,
@@ -74,6 +85,7 @@ struct Supervision<C> {
     name: &'static str,
     socket: PathBuf,
     arguments: Vec<OsString>,
+    changes: fn(&C, &C) -> C,
     configuration: C,
     process: Option<Process>,
     /// A process of another release, which works until its successor does.
@@ -120,17 +132,20 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
 
     async fn configure<S: Default + DeserializeOwned>(&mut self, configuration: &C) -> Result<S> {
         let name = self.name;
+        let is_known = self.process.is_some();
+        let changes = is_known.then(|| (self.changes)(configuration, &self.configuration));
         if self.process.is_none() && self.outdated.is_none() {
             match Process::connect(&self.socket, None).await {
-                Ok(process) if process.greeting.program() == Some(program()?) => {
-                    self.process = Some(process)
-                }
+                Ok(process) if process.is_current()? => self.process = Some(process),
                 Ok(process) => self.outdated = Some(process),
                 Err(error) => debug!(%error, "cannot connect to a {name} process"),
             }
         }
         if let Some(process) = &mut self.process {
-            match process.configure(configuration).await {
+            match process
+                .configure(changes.as_ref().unwrap_or(configuration))
+                .await
+            {
                 Ok(answer) => return answer.map_err(anyhow::Error::msg),
                 // The process ends by itself when it has been idle.
                 Err(error) => debug!(%error, "the {name} process has ended"),
@@ -195,6 +210,16 @@ impl Process {
         };
         process.greeting = process.receive().await?;
         Ok(process)
+    }
+
+    /// Whether it runs this program, and finds the same files under the paths that it is given.
+    fn is_current(&self) -> io::Result<bool> {
+        let mounts = |id: Pid| file_id(format!("/proc/{}/ns/mnt", id.as_raw_nonzero())).ok();
+        let has_own_mounts = self
+            .id
+            .and_then(mounts)
+            .is_some_and(|its| Some(its) != mounts(getpid()));
+        Ok(self.greeting.program() == Some(program()?) && !has_own_mounts)
     }
 
     /// Stops a process of another release: by its `idle` configuration, or by a signal if it speaks

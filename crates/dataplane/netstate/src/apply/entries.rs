@@ -175,10 +175,7 @@ impl Batch<'_> {
             };
             match row {
                 // They have no contents beside their key, so the existing one is equal.
-                Row::Address { .. }
-                | Row::FwmarkRule { .. }
-                | Row::Unreachable { .. }
-                | Row::RouteLocalhost { .. } => continue,
+                Row::Address { .. } | Row::FwmarkRule { .. } | Row::Unreachable { .. } => continue,
                 Row::Route(Route { dst, .. }) | Row::MultipathRoute { dst, .. } => {
                     let namespace = self.kernel.namespaces.get(ns)?;
                     let replies = namespace

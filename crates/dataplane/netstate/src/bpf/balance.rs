@@ -8,16 +8,19 @@
 //! into IPv6.
 //!
 //! A connection has no state outside its socket: no address translation, no tracking, no timeout. It survives any change of
-//! the backends. Programs and maps stay with the cgroup, where a restarted daemon finds them.
+//! the backends. UDP would not notice that its backend is gone, so [such sockets are moved](super::connected_udp). Programs and maps stay with the cgroup, where a restarted daemon finds them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 
 use ipnet::IpNet;
 
+use super::connected_udp;
 use super::object::{File, Hook, Loaded, Program, Source, attached};
 use super::sys::{self, Map, Target};
 use crate::rendezvous::assign_slots;
@@ -28,15 +31,41 @@ static BALANCE: &File = &File(*include_bytes!(concat!(env!("OUT_DIR"), "/balance
 // Flags in the map of services, beside the number of backends. The programs have the same.
 const STICKY: u32 = 1 << 31;
 const LEAST_CONNECTIONS: u32 = 1 << 30;
+const FLAGS: u32 = STICKY | LEAST_CONNECTIONS;
 
 /// The programs on the containers' cgroup, and their maps.
 pub struct Balancer {
     cgroup: OwnedFd,
     programs: BTreeMap<String, Program>,
     subnets: Map,
-    services: Map,
-    backends: Map,
+    services: Arc<Services>,
     load: Map,
+    /// Wakes the thread that moves connected UDP sockets.
+    changed: SyncSender<()>,
+}
+
+/// The maps with the services and their backends.
+pub(super) struct Services {
+    counts: Map,
+    backends: Map,
+}
+
+impl Services {
+    /// The number of a service's slots and its flags; 0 if there is no such service.
+    fn value(&self, network: u32, address: IpAddr) -> io::Result<u32> {
+        let value = self.counts.get(&service_key(network, address, 0))?;
+        let value = value.and_then(|value| value.try_into().ok());
+        Ok(value.map_or(0, u32::from_ne_bytes))
+    }
+
+    pub fn backends(&self, network: u32, address: IpAddr) -> io::Result<BTreeSet<IpAddr>> {
+        let mut found = BTreeSet::new();
+        for i in 0..self.value(network, address)? & !FLAGS {
+            let backend = self.backends.get(&service_key(network, address, i))?;
+            found.extend(backend.and_then(|bytes| parse_address(&bytes)));
+        }
+        Ok(found)
+    }
 }
 
 /// The number of slots of a sticky service. Each network namespace hashes to one of them.
@@ -47,9 +76,9 @@ pub type NetnsCookie = u64;
 
 impl Balancer {
     /// Attaches the programs to a cgroup of version 2, which is created if necessary. Takes over the maps of a previous run.
-    pub fn start(cgroup: &Path) -> io::Result<Self> {
-        std::fs::create_dir_all(cgroup)?;
-        let cgroup: OwnedFd = std::fs::File::open(cgroup)?.into();
+    pub fn start(path: &Path) -> io::Result<Self> {
+        std::fs::create_dir_all(path)?;
+        let cgroup: OwnedFd = std::fs::File::open(path)?.into();
         let source = Source::read(BALANCE)?;
         let attached = attached_programs(&cgroup, source.hooks()?)?;
         let mut found = BTreeMap::new();
@@ -58,13 +87,17 @@ impl Balancer {
         }
         let Loaded { programs, mut maps } = source.load(found)?;
         let mut map = |name| maps.remove(name).ok_or(io::ErrorKind::NotFound);
+        let services = Arc::new(Services {
+            counts: map("services")?,
+            backends: map("backends")?,
+        });
         let balancer = Self {
             cgroup,
             programs,
             subnets: map("subnets")?,
-            services: map("services")?,
-            backends: map("backends")?,
             load: map("load")?,
+            changed: connected_udp::start(path.into(), map("flows")?, services.clone())?,
+            services,
         };
         balancer.attach(&attached)?;
         Ok(balancer)
@@ -111,37 +144,35 @@ impl Balancer {
         policy: BalancePolicy,
     ) -> io::Result<()> {
         let service = service_key(network, address, 0);
-        let count = |value: Vec<u8>| value.try_into().map(u32::from_ne_bytes).unwrap_or(0);
-        let old_value = self.services.get(&service)?.map_or(0, count);
-        let old_count = old_value & !(STICKY | LEAST_CONNECTIONS);
+        let old_value = self.services.value(network, address)?;
+        let old_count = old_value & !FLAGS;
         let all = || backends.iter().copied().collect();
         let (slots, flag) = match policy {
             BalancePolicy::Random => (all(), 0),
             BalancePolicy::Sticky => (assign_slots(backends, STICKY_SLOTS), STICKY),
             BalancePolicy::LeastConnections => (all(), LEAST_CONNECTIONS),
         };
-        let mut removed = BTreeSet::new();
-        if old_value & LEAST_CONNECTIONS != 0 {
-            for i in 0..old_count {
-                let old = self.backends.get(&service_key(network, address, i))?;
-                let old = old.and_then(|b| parse_address(&b));
-                removed.extend(old.filter(|b| !backends.contains(b)));
-            }
-        }
+        let counted = match old_value & LEAST_CONNECTIONS {
+            0 => BTreeSet::new(),
+            _ => self.services.backends(network, address)?,
+        };
+        let maps = &self.services;
         for (i, backend) in (0..).zip(&slots) {
-            self.backends
-                .set(&service_key(network, address, i), &sixteen_bytes(*backend))?;
+            let key = service_key(network, address, i);
+            maps.backends.set(&key, &sixteen_bytes(*backend))?;
         }
         let count = slots.len() as u32;
         match count {
-            0 => self.services.remove(&service)?,
-            _ => self.services.set(&service, &(count | flag).to_ne_bytes())?,
+            0 => maps.counts.remove(&service)?,
+            _ => maps.counts.set(&service, &(count | flag).to_ne_bytes())?,
         }
         for i in count..old_count {
-            self.backends.remove(&service_key(network, address, i))?;
+            maps.backends.remove(&service_key(network, address, i))?;
         }
-        for backend in removed {
-            let key = [&network.to_ne_bytes()[..], &sixteen_bytes(backend)].concat();
+        // A full channel means that the thread has yet to look.
+        let _ = self.changed.try_send(());
+        for backend in counted.difference(backends) {
+            let key = [&network.to_ne_bytes()[..], &sixteen_bytes(*backend)].concat();
             self.load.remove(&key)?;
         }
         Ok(())
@@ -161,7 +192,7 @@ impl Balancer {
                 removed += 1;
             }
         }
-        for key in self.services.keys()? {
+        for key in self.services.counts.keys()? {
             let Some((network, address)) = parse_service_key(&key) else {
                 continue;
             };
@@ -220,7 +251,7 @@ fn parse_service_key(key: &[u8]) -> Option<(u32, IpAddr)> {
     Some((u32::from_ne_bytes(network), parse_address(key.get(4..20)?)?))
 }
 
-fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
+pub(super) fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     let octets: [u8; 16] = bytes.try_into().ok()?;
     Some(Ipv6Addr::from(octets).to_canonical())
 }
@@ -243,6 +274,7 @@ mod tests {
         });
         let expected = [
             "pontoon_backend 1 24 16 131072 1",
+            "pontoon_flows 1 8 44 65536 1",
             "pontoon_load 1 20 4 65536 1",
             "pontoon_open 1 8 20 131072 1",
             "pontoon_peers 9 24 16 16384 0",

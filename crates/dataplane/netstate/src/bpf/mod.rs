@@ -1,6 +1,7 @@
 //! BPF programs. Their source is C, in `bpf/*.bpf.c` beside `src`; `build.rs` compiles it.
 //!
 //! * `balance`: load balancing in sockets
+//! * `connected_udp`: moves connected UDP sockets off backends that are gone
 //! * `fast_path`: packets between hosts, past bridge and VXLAN device
 //! * `link`: attaches programs to links
 //! * `object`: loads the compiled programs and their maps
@@ -8,6 +9,7 @@
 //! * `tun_offload`: long VXLAN packets through TUN devices of older kernels
 
 mod balance;
+mod connected_udp;
 mod fast_path;
 mod link;
 mod object;

@@ -114,6 +114,7 @@ pub struct Map {
     pub fd: OwnedFd,
     key: usize,
     value: usize,
+    entries: usize,
 }
 
 impl Map {
@@ -133,6 +134,7 @@ impl Map {
             fd,
             key: shape.key as usize,
             value: shape.value as usize,
+            entries: shape.entries as usize,
         }
     }
 
@@ -171,18 +173,20 @@ impl Map {
         }
     }
 
+    /// While programs delete entries, the kernel may start over: keys are then repeated, and in the worst case missing.
     pub fn keys(&self) -> io::Result<Vec<Vec<u8>>> {
         let mut keys: Vec<Vec<u8>> = Vec::new();
-        loop {
+        while keys.len() <= 2 * self.entries {
             let mut next = vec![0u8; self.key];
             let last = keys.last().map_or(std::ptr::null(), |key| key.as_ptr());
             let attr = Fields::new().fd(0, &self.fd).pointer(8, last);
             match call(MAP_NEXT_KEY, &mut attr.pointer(16, next.as_mut_ptr())) {
                 Ok(_) => keys.push(next),
-                Err(error) if is_absent(&error) => return Ok(keys),
+                Err(error) if is_absent(&error) => break,
                 Err(error) => return Err(error),
             }
         }
+        Ok(keys)
     }
 }
 

@@ -5,4 +5,4 @@ mod socket;
 pub mod wire;
 
 pub use monitor::Monitor;
-pub use socket::{Nack, Protocol, Reply, Socket};
+pub use socket::{Nack, Protocol, Reply, Socket, netns_cookie};

@@ -271,8 +271,8 @@ pub(super) fn open_socket(protocol: Protocol, groups: u32) -> Result<(OwnedFd, u
     Ok((fd, port))
 }
 
-/// Reads a socket option that rustix does not support.
-fn netns_cookie(fd: &OwnedFd) -> Result<u64, Errno> {
+/// The number that identifies a socket's network namespace, since Linux 5.14. rustix does not support this option.
+pub fn netns_cookie(fd: &impl AsRawFd) -> Result<u64, Errno> {
     const SO_NETNS_COOKIE: libc::c_int = 71;
     let (mut cookie, mut len) = (0u64, size_of::<u64>() as libc::socklen_t);
     // SAFETY: both pointers are to live variables, and the length is that of the first.

@@ -148,6 +148,7 @@ mod tests {
                 key: vec![Type::Port],
                 data: Some(vec![Type::Port]),
                 interval: false,
+                timeout: None,
             }),
         ]
     }

@@ -51,6 +51,14 @@ const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
 const TCPOPT_MAXSEG: u8 = 2;
 /// Update the internet checksum after changing the payload.
 const NFT_PAYLOAD_CSUM_INET: u32 = 1;
+const NFT_PAYLOAD_CSUM_NONE: u32 = 0;
+/// Also update the checksum of TCP, UDP or ICMPv6, which covers the addresses.
+const NFT_PAYLOAD_L4CSUM_PSEUDOHDR: u32 = 1;
+const IPV4_CHECKSUM: u32 = 10;
+const ICMP_CHECKSUM: u32 = 2;
+
+const NFT_DYNSET_OP_UPDATE: u32 = 1;
+const NFT_DYNSET_OP_DELETE: u32 = 2;
 
 pub(super) const LINK_LAYER: u32 = 0;
 pub(super) const NETWORK: u32 = 1;
@@ -100,13 +108,19 @@ impl Word {
 impl Field {
     fn kind(self) -> Type {
         match self {
-            Field::IpSaddr | Field::IpDaddr => Type::Ipv4,
-            Field::Ip6Saddr | Field::Ip6Daddr => Type::Ipv6,
+            Field::IpSaddr | Field::IpDaddr | Field::QuotedSaddr | Field::QuotedDaddr => Type::Ipv4,
+            Field::Ip6Saddr | Field::Ip6Daddr | Field::Quoted6Saddr | Field::Quoted6Daddr => {
+                Type::Ipv6
+            }
             Field::L4Proto | Field::IpProtocol | Field::Ip6NextHeader => Type::Protocol,
             Field::ThSport | Field::ThDport => Type::Port,
             Field::IifName | Field::OifName | Field::IifKind | Field::OifKind => Type::Ifname,
             Field::MetaMark | Field::CtMark => Type::Mark,
             Field::EtherSaddr => Type::Mac,
+            Field::EtherType | Field::ArpOperation => Type::Port,
+            Field::ArpTarget => Type::Ipv4,
+            Field::Icmp6Type => Type::Protocol,
+            Field::NdpTarget => Type::Ipv6,
         }
     }
 
@@ -117,11 +131,20 @@ impl Field {
             Field::IpDaddr => payload(NETWORK, 16),
             Field::Ip6Saddr => payload(NETWORK, 8),
             Field::Ip6Daddr => payload(NETWORK, 24),
+            Field::QuotedSaddr => payload(TRANSPORT, 20),
+            Field::QuotedDaddr => payload(TRANSPORT, 24),
+            Field::Quoted6Saddr => payload(TRANSPORT, 16),
+            Field::Quoted6Daddr => payload(TRANSPORT, 32),
             Field::IpProtocol => payload(NETWORK, 9),
             Field::Ip6NextHeader => payload(NETWORK, 6),
             Field::ThSport => payload(TRANSPORT, 0),
             Field::ThDport => payload(TRANSPORT, 2),
             Field::EtherSaddr => payload(LINK_LAYER, 6),
+            Field::EtherType => payload(LINK_LAYER, 12),
+            Field::ArpOperation => payload(NETWORK, 6),
+            Field::ArpTarget => payload(NETWORK, 24),
+            Field::Icmp6Type => payload(NETWORK, 40),
+            Field::NdpTarget => payload(NETWORK, 48),
             Field::L4Proto => Location::Meta(META_L4PROTO),
             Field::IifName => Location::Meta(META_IIFNAME),
             Field::OifName => Location::Meta(META_OIFNAME),
@@ -251,6 +274,9 @@ impl Writer<'_> {
                     .be32(5, REG32);
                 if let Some((kind, offset)) = checksum {
                     m.be32(6, kind).be32(7, offset);
+                    if base == NETWORK {
+                        m.be32(8, NFT_PAYLOAD_L4CSUM_PSEUDOHDR);
+                    }
                 }
             }),
             Location::Meta(key) => self.expr("meta", |m| {
@@ -531,6 +557,35 @@ impl Writer<'_> {
                 self.immediate(REG32, &to.to_be_bytes());
                 let checksum = (NFT_PAYLOAD_CSUM_INET, checksum_offset);
                 self.store(field.location(), 2, Some(checksum));
+            }
+            Statement::Rewrite { field, to } => {
+                let checksum = match field {
+                    _ if field.kind() != to.kind() => Err(format!("{field} cannot be set to {to}")),
+                    Field::EtherType => Ok(None),
+                    Field::IpSaddr | Field::IpDaddr => {
+                        Ok(Some((NFT_PAYLOAD_CSUM_INET, IPV4_CHECKSUM)))
+                    }
+                    Field::Ip6Saddr | Field::Ip6Daddr => Ok(Some((NFT_PAYLOAD_CSUM_NONE, 0))),
+                    Field::QuotedSaddr
+                    | Field::QuotedDaddr
+                    | Field::Quoted6Saddr
+                    | Field::Quoted6Daddr => Ok(Some((NFT_PAYLOAD_CSUM_INET, ICMP_CHECKSUM))),
+                    _ => Err(format!("{field} cannot be set")),
+                }?;
+                self.check_version(*field);
+                self.immediate(REG32, &values::value(to));
+                self.store(field.location(), to.kind().bytes() as u32, checksum);
+            }
+            Statement::Remember { key, set: name } | Statement::Forget { key, set: name } => {
+                let operation = match statement {
+                    Statement::Remember { .. } => NFT_DYNSET_OP_UPDATE,
+                    _ => NFT_DYNSET_OP_DELETE,
+                };
+                find_set(key, name, &set)?;
+                self.load_key(key);
+                self.expr("dynset", |m| {
+                    m.str(1, name).be32(3, operation).be32(4, REG32);
+                });
             }
         }
         Ok(())

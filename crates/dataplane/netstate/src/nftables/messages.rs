@@ -44,12 +44,16 @@ pub(super) const SET_DATA_TYPE: u16 = 6;
 pub(super) const SET_DATA_LEN: u16 = 7;
 const SET_DESC: u16 = 9;
 const SET_ID: u16 = 10;
+pub(super) const SET_TIMEOUT: u16 = 11;
+const SET_GC_INTERVAL: u16 = 12;
 const SET_USERDATA: u16 = 13;
 const SET_DESC_CONCAT: u16 = 2;
 const LIST_ELEM: u16 = 1;
 const SET_FIELD_LEN: u16 = 1;
 pub(super) const SET_INTERVAL: u32 = 0x4;
 pub(super) const SET_MAP: u32 = 0x8;
+/// `NFT_SET_TIMEOUT` and `NFT_SET_EVAL`
+const SET_DYNAMIC: u32 = 0x30;
 const SET_CONCAT: u32 = 0x80;
 
 pub(super) const ELEMENTS_SET: u16 = 2;
@@ -103,13 +107,14 @@ impl Hook {
             Hook::Output => 3,
             Hook::Postrouting => 4,
             // Families number their hooks separately.
+            Hook::Ingress => 0,
             Hook::Egress => 1,
         }
     }
 
     pub(super) fn from_number(family: Family, number: u32) -> Option<Self> {
         let hooks: &[Hook] = match family {
-            Family::Netdev => &[Hook::Egress],
+            Family::Netdev => &[Hook::Ingress, Hook::Egress],
             _ => &[
                 Hook::Prerouting,
                 Hook::Input,
@@ -194,6 +199,7 @@ pub fn add_set(set: &Set, id: u32) -> Result<Msg, String> {
     let interval = if set.interval { SET_INTERVAL } else { 0 };
     let map = if set.data.is_some() { SET_MAP } else { 0 };
     let concat = if set.key.len() > 1 { SET_CONCAT } else { 0 };
+    let dynamic = set.timeout.map_or(0, |_| SET_DYNAMIC);
     if let ([one], true) = (&set.key[..], set.interval)
         && !one.sorts()
     {
@@ -201,13 +207,18 @@ pub fn add_set(set: &Set, id: u32) -> Result<Msg, String> {
     }
     let mut msg = in_table(NEWSET, wire::CREATE, &set.table);
     msg.str(SET_NAME, &set.name)
-        .be32(SET_FLAGS, interval | map | concat)
+        .be32(SET_FLAGS, interval | map | concat | dynamic)
         .be32(SET_KEY_TYPE, values::type_id(&set.key))
         .be32(SET_KEY_LEN, values::width(&set.key) as u32)
         .be32(SET_ID, id);
     if let Some(types) = &set.data {
         msg.be32(SET_DATA_TYPE, values::type_id(types))
             .be32(SET_DATA_LEN, values::width(types) as u32);
+    }
+    if let Some(milliseconds) = set.timeout.map(|seconds| seconds.saturating_mul(1000)) {
+        // By default the kernel would look for expired elements every second, in every set.
+        msg.put(SET_TIMEOUT, &u64::from(milliseconds).to_be_bytes())
+            .be32(SET_GC_INTERVAL, milliseconds / 4);
     }
     let notes = super::set_notes::notes(set);
     if !notes.is_empty() {

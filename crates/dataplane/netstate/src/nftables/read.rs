@@ -55,8 +55,10 @@ pub fn table(socket: &mut Socket, table: &Table) -> Result<Option<ObservedTable>
         let Some(set) = set(table, body) else {
             continue;
         };
-        for element in elements(&set, &set_elements(socket, table, &set.name)?) {
-            add(Row::NftElement(element));
+        if set.timeout.is_none() {
+            for element in elements(&set, &set_elements(socket, table, &set.name)?) {
+                add(Row::NftElement(element));
+            }
         }
         add(Row::NftSet(set));
     }
@@ -175,12 +177,14 @@ fn set(table: &Table, body: &[u8]) -> Option<Set> {
             .and_then(values::types_of)
             .unwrap_or_default()
     };
+    let timeout = field(body, m::SET_TIMEOUT).and_then(wire::be64);
     Some(Set {
         table: table.clone(),
         name: wire::text(field(body, m::SET_NAME)?),
         key: types(m::SET_KEY_TYPE),
         data: (flags & m::SET_MAP != 0).then(|| types(m::SET_DATA_TYPE)),
         interval: flags & m::SET_INTERVAL != 0,
+        timeout: timeout.and_then(|milliseconds| u32::try_from(milliseconds / 1000).ok()),
     })
 }
 

@@ -10,8 +10,6 @@ use super::{Mac, Ns, Row};
 
 /// The main routing table.
 pub const MAIN_TABLE: u32 = 254;
-/// The routing table of the host's own addresses.
-pub const LOCAL_TABLE: u32 = 255;
 
 /// Identifies a kernel object. Keys sort by namespace first, so that the objects of a namespace form a range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +29,6 @@ pub enum Item {
     Route(IpNet, u32),
     Unreachable(IpNet),
     RouteLocalnet(String),
-    RouteLocalhost(String),
     /// Whether it is for IPv6; mark, mask and routing table.
     FwmarkRule(bool, u32, u32, u32),
     Neighbour(String, IpAddr),
@@ -114,7 +111,6 @@ impl Row {
             Row::MultipathRoute { ns, dst, .. } => (ns, Item::Route(dst.trunc(), MAIN_TABLE)),
             Row::Unreachable { ns, dst } => (ns, Item::Unreachable(dst.trunc())),
             Row::RouteLocalnet { ns, link } => (ns, Item::RouteLocalnet(link.clone())),
-            Row::RouteLocalhost { ns, link } => (ns, Item::RouteLocalhost(link.clone())),
             Row::FwmarkRule {
                 ns,
                 v6,

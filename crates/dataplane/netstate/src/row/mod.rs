@@ -76,12 +76,6 @@ pub enum Row {
         ns: Ns,
         link: String,
     },
-    /// Accepts packets to `::1` that arrive on this link: replies to the host's own connections whose destination was
-    /// translated. It needs no filter: the kernel drops packets that arrive with this address.
-    RouteLocalhost {
-        ns: Ns,
-        link: String,
-    },
     /// A policy rule: packets whose firewall mark, under `mask`, equals `mark` are routed by `table`.
     FwmarkRule {
         ns: Ns,

@@ -50,6 +50,8 @@ pub enum Hook {
     Forward,
     Output,
     Postrouting,
+    /// Frames that a link has received ([`Family::Netdev`] only).
+    Ingress,
     /// Frames about to be sent on a link ([`Family::Netdev`] only).
     Egress,
 }
@@ -63,6 +65,9 @@ pub struct Set {
     pub data: Option<Vec<Type>>,
     /// Elements are intervals, such as a port range or a prefix.
     pub interval: bool,
+    /// Its elements are not rows: [`Statement::Remember`] adds them, and they expire after this many seconds. The kernel keeps
+    /// at most 65,535.
+    pub timeout: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -125,6 +130,11 @@ pub enum Field {
     IpDaddr,
     Ip6Saddr,
     Ip6Daddr,
+    /// The addresses of the packet that an ICMP or ICMPv6 error quotes. An earlier statement of the rule must match the protocol.
+    QuotedSaddr,
+    QuotedDaddr,
+    Quoted6Saddr,
+    Quoted6Daddr,
     /// `meta l4proto`
     L4Proto,
     /// `ip protocol` and `ip6 nexthdr`, for keys of interval sets: `nft` cannot load `meta l4proto` there.
@@ -140,6 +150,15 @@ pub enum Field {
     MetaMark,
     CtMark,
     EtherSaddr,
+    /// As a [`Value::Port`].
+    EtherType,
+    /// Of ARP: the operation as a [`Value::Port`], and the address that it asks for. An earlier statement of the rule must match the
+    /// EtherType.
+    ArpOperation,
+    ArpTarget,
+    /// Of ICMPv6 without extension headers: the type as a [`Value::Protocol`], and the address that a neighbour solicitation asks for.
+    Icmp6Type,
+    NdpTarget,
 }
 
 /// Four bytes of a packet or of its metadata, for [`Statement::Copy`].
@@ -272,5 +291,20 @@ pub enum Statement {
         protocol: u8,
         field: Field,
         to: u16,
+    },
+    /// `ip daddr set value`: rewrites an address or the EtherType in this packet only, without connection tracking.
+    Rewrite {
+        field: Field,
+        to: Value,
+    },
+    /// `update @set { a . b }`: adds an element to a set with a timeout, or starts its timeout again.
+    Remember {
+        key: Vec<Field>,
+        set: String,
+    },
+    /// `delete @set { a . b }`
+    Forget {
+        key: Vec<Field>,
+        set: String,
     },
 }

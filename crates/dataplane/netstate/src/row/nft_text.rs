@@ -52,6 +52,7 @@ impl Display for Chain {
                 Hook::Forward => "forward",
                 Hook::Output => "output",
                 Hook::Postrouting => "postrouting",
+                Hook::Ingress => "ingress",
                 Hook::Egress => "egress",
             };
             let policy = if base.drop_by_default {
@@ -82,6 +83,9 @@ impl Display for Set {
         if let Some(data) = &self.data {
             f.write_str(" : ")?;
             concatenation(f, data)?;
+        }
+        if let Some(seconds) = self.timeout {
+            write!(f, "; flags dynamic; timeout {seconds}s")?;
         }
         f.write_str(if self.interval {
             "; flags interval; }"
@@ -208,6 +212,10 @@ impl Display for Field {
             Field::IpDaddr => "ip daddr",
             Field::Ip6Saddr => "ip6 saddr",
             Field::Ip6Daddr => "ip6 daddr",
+            Field::QuotedSaddr => "@th,160,32",
+            Field::QuotedDaddr => "@th,192,32",
+            Field::Quoted6Saddr => "@th,128,128",
+            Field::Quoted6Daddr => "@th,256,128",
             Field::L4Proto => "meta l4proto",
             Field::IpProtocol => "ip protocol",
             Field::Ip6NextHeader => "ip6 nexthdr",
@@ -220,6 +228,11 @@ impl Display for Field {
             Field::MetaMark => "meta mark",
             Field::CtMark => "ct mark",
             Field::EtherSaddr => "ether saddr",
+            Field::EtherType => "ether type",
+            Field::ArpOperation => "arp operation",
+            Field::ArpTarget => "arp daddr ip",
+            Field::Icmp6Type => "@nh,320,8",
+            Field::NdpTarget => "@nh,384,128",
         })
     }
 }
@@ -323,8 +336,17 @@ impl Display for Statement {
                 let port = field.trim_start_matches("th ");
                 write!(f, "{} {port} set {to}", Value::Protocol(*protocol))
             }
+            Statement::Rewrite { field, to } => write!(f, "{field} set {to}"),
+            Statement::Remember { key, set } => change_set(f, "update", key, set),
+            Statement::Forget { key, set } => change_set(f, "delete", key, set),
         }
     }
+}
+
+fn change_set(f: &mut Formatter<'_>, verb: &str, key: &[Field], set: &str) -> fmt::Result {
+    write!(f, "{verb} @{set} {{ ")?;
+    concatenation(f, key)?;
+    f.write_str(" }")
 }
 
 fn nat_from_map(f: &mut Formatter<'_>, verb: &str, key: &[Field], map: &str) -> fmt::Result {

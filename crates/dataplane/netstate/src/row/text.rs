@@ -76,7 +76,6 @@ impl Display for Row {
             Row::RouteLocalnet { ns, link } => {
                 write!(f, "route_localnet with filter dev {link}{}", In(ns))
             }
-            Row::RouteLocalhost { ns, link } => write!(f, "localhost by dev {link}{}", In(ns)),
             Row::FwmarkRule {
                 ns,
                 v6,

@@ -23,7 +23,6 @@ pub fn link_of(row: &Row) -> Option<&str> {
         Row::Address { link, .. }
         | Row::Neighbour { link, .. }
         | Row::Fdb { link, .. }
-        | Row::RouteLocalhost { link, .. }
         | Row::MultipathRoute { link, .. } => Some(link),
         Row::Route(route) => Some(&route.link),
         Row::WireGuard(device) => Some(&device.link),
@@ -51,7 +50,6 @@ pub fn message(row: &Row, index: u32, verb: Verb) -> Option<Msg> {
         }
         Row::Route(r) => route::via_link(r, index, kind(route::RTM_NEWROUTE), flags),
         Row::Unreachable { dst, .. } => route::unreachable(*dst, kind(route::RTM_NEWROUTE), flags),
-        Row::RouteLocalhost { .. } => route::localhost(index, kind(route::RTM_NEWROUTE), flags),
         Row::MultipathRoute { dst, group, .. } => {
             route::via_group(*dst, *group, kind(route::RTM_NEWROUTE), flags)
         }

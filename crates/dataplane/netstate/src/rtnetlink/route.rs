@@ -1,13 +1,13 @@
 //! Routes: `RTM_NEWROUTE` and related messages.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 use super::common::{AF_INET, AF_INET6, ObservedEntry, PROTOCOL, family};
 use crate::netlink::wire::{self, Msg, attrs, ip_bytes};
-use crate::row::key::{LOCAL_TABLE, MAIN_TABLE};
+use crate::row::key::MAIN_TABLE;
 use crate::row::{Ns, Route, Row};
 
 pub const RTM_NEWROUTE: u16 = 24;
@@ -22,7 +22,6 @@ const RTA_TABLE: u16 = 15;
 const RTA_NH_ID: u16 = 30;
 
 const RTN_UNICAST: u8 = 1;
-const RTN_LOCAL: u8 = 2;
 const RTN_UNREACHABLE: u8 = 7;
 
 /// The protocols of the kernel's routes, of those that were added without one, and of ours.
@@ -62,18 +61,6 @@ pub fn unreachable(dst: IpNet, kind: u16, flags: u16) -> Msg {
     let fixed = header(RTN_UNREACHABLE, dst, None, kind);
     let mut msg = message(fixed, dst, MAIN_TABLE, None, kind, flags);
     msg.u32(RTA_PRIORITY, u32::MAX);
-    msg
-}
-
-/// A local route for `::1` on another link than `lo`.
-///
-/// There is one for each link. The link's index is its metric, so that these routes differ and come after that of `lo`,
-/// which has metric 0.
-pub fn localhost(index: u32, kind: u16, flags: u16) -> Msg {
-    let dst = IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST));
-    let fixed = header(RTN_LOCAL, dst, None, kind);
-    let mut msg = message(fixed, dst, LOCAL_TABLE, None, kind, flags);
-    msg.u32(RTA_OIF, index).u32(RTA_PRIORITY, index);
     msg
 }
 
@@ -187,11 +174,6 @@ pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<Obse
     let (ns, dst) = (ns.clone(), IpNet::new(dst.unwrap_or(default), prefix).ok()?);
     let row = match group {
         _ if kind == RTN_UNREACHABLE => Row::Unreachable { ns, dst },
-        _ if kind == RTN_LOCAL => {
-            let localhost = table == LOCAL_TABLE && dst.addr() == Ipv6Addr::LOCALHOST;
-            let link = link.filter(|_| localhost)?.clone();
-            Row::RouteLocalhost { ns, link }
-        }
         Some(group) if kind == RTN_UNICAST && table == MAIN_TABLE => Row::MultipathRoute {
             ns,
             dst,

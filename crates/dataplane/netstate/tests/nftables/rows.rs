@@ -42,6 +42,7 @@ pub fn set(table: &Table, name: &str, key: &[Type], data: Option<&[Type]>, inter
         key: key.to_vec(),
         data: data.map(<[_]>::to_vec),
         interval,
+        timeout: None,
     })
 }
 

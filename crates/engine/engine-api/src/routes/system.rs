@@ -72,6 +72,9 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
         id,
     };
     info.discovered_devices = devices.map(device).collect();
+    for warning in backend.networks.waiting() {
+        info.warnings.get_or_insert_default().push(warning);
+    }
     info.swarm = backend.cluster.info().await;
     info.n_events_listener = backend.engine.events().listeners();
     if version.at_least(50) {

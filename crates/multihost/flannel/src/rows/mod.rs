@@ -89,6 +89,17 @@ impl Site {
         Ok(site)
     }
 
+    /// The same host on another underlay.
+    pub fn at(&self, underlay: Underlay, public: PublicAddresses) -> Result<Self, SiteError> {
+        Self::new(
+            self.config.clone(),
+            underlay,
+            public,
+            self.firewall,
+            self.key.clone(),
+        )
+    }
+
     /// Adds what other hosts need to know to reach this one by IPv4 or IPv6.
     fn announce(&mut self, v6: bool, public: PublicAddresses) -> Result<(), SiteError> {
         let name = backend_name(&self.config.backend);

@@ -18,7 +18,7 @@ use crate::locks::NetworkHold;
 use crate::model::{GATEWAY_BRIDGE, Network, Sandbox, Scope, is_predefined};
 use crate::network::inspect;
 use crate::plugin;
-use crate::sandbox::announce::announce_address;
+use crate::sandbox::announce::announce_endpoint;
 use crate::sandbox::endpoint::{check_join, check_not_connected, new_endpoint};
 use crate::state::State;
 
@@ -46,7 +46,7 @@ impl Controller {
         drop(hold);
         match &joined {
             Ok(()) => {
-                announce_address(context, container_id, &network).await;
+                announce_endpoint(context, container_id, &network);
                 let events = &context.events;
                 events.emit("connect", &network, Some(container_id));
             }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dns::Caches;
 use engine_types::{Result, id};
 use netstate::KernelNetwork;
 use peers::{NameRecord, RemoteEndpoint};
@@ -52,7 +51,6 @@ pub(super) fn load_state(
         ports,
         ingress_ports: IngressPorts::default(),
         resolvers: BTreeMap::new(),
-        caches: Caches::default(),
         host_gateway: config.host_gateway.clone(),
     };
     for stored in store.networks()? {

@@ -9,6 +9,7 @@ use path_probe::Tunnels as _;
 use super::Controller;
 use super::paths::tunnel_devices;
 use crate::network::inspect;
+use crate::sandbox::resolver::tell_resolvers;
 
 #[derive(Debug, Default)]
 pub struct Metrics {
@@ -35,7 +36,7 @@ impl Controller {
     pub async fn metrics(&self) -> Metrics {
         let mut metrics = Metrics {
             kernel: self.0.kernel.stats(),
-            resolver: dns::stats(),
+            resolver: tell_resolvers(&self.0).await,
             ..Metrics::default()
         };
         let mut links = BTreeMap::<Ns, Vec<_>>::new();

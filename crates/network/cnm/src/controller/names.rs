@@ -7,6 +7,7 @@ use tokio::sync::Notify;
 use super::Controller;
 use crate::context::Context;
 use crate::locks::lock;
+use crate::sandbox::resolver::tell_resolvers;
 use crate::service::update::update_services;
 
 impl Controller {
@@ -27,8 +28,10 @@ pub(super) fn update_names_soon(context: &Context, network: &str) {
 /// See [`Controller::apply_names`].
 pub(super) async fn update_names(context: &Context, networks: &[String]) -> bool {
     let updated = update_services(context, networks).await;
-    let state = context.state();
-    networks.iter().for_each(|n| state.refresh_zone(n));
+    networks
+        .iter()
+        .for_each(|n| context.state().refresh_zone(n));
+    tell_resolvers(context).await;
     updated
 }
 

@@ -6,6 +6,7 @@ use engine_types::network::{EndpointSettings, Inspect, SubnetStatus};
 use engine_types::{Filters, Result};
 
 use super::Controller;
+use crate::locks::lock;
 use crate::model::Scope;
 use crate::network::{filter, inspect};
 use crate::sandbox;
@@ -80,5 +81,20 @@ impl Controller {
         let used = networks.map(|n| &n.driver);
         let names: BTreeSet<_> = state.drivers.built_in_names().chain(used).collect();
         names.into_iter().cloned().collect()
+    }
+
+    /// Notes why the networks of a flag do not work yet, or with `None` that they do.
+    pub fn set_waiting(&self, flag: &'static str, reason: Option<String>) {
+        let mut waiting = lock(&self.0.waiting);
+        match reason {
+            Some(reason) => waiting.insert(flag, reason),
+            None => waiting.remove(flag),
+        };
+    }
+
+    /// The warnings of `docker info` about what the daemon waits for.
+    pub fn waiting(&self) -> Vec<String> {
+        let warning = |(flag, reason)| format!("WARNING: {flag} is waiting: {reason}");
+        lock(&self.0.waiting).iter().map(warning).collect()
     }
 }

@@ -11,8 +11,7 @@ use crate::model::Sandbox;
 use crate::plugin;
 use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::ports::{reserve_again, update_port_relay};
-use crate::sandbox::resolver::start_resolver;
-use crate::sandbox::resolver::update_resolver;
+use crate::sandbox::resolver::{start_resolver, tell_resolvers};
 use crate::service::update::update_services;
 
 impl Controller {
@@ -50,6 +49,8 @@ impl Controller {
                 tracing::warn!(container, %error, "error while removing the sandbox of a container that has ended");
             }
         }
+        // Also ends a process whose containers have all ended.
+        tell_resolvers(context).await;
         if let Err(error) = update_port_relay(context).await {
             tracing::error!(%error, "published ports that the kernel does not translate are unavailable");
         }
@@ -67,9 +68,7 @@ async fn restore_sandbox(context: &Context, sandbox: &Sandbox, first_on: &[&str]
     let container = &sandbox.spec.container_id;
     let needs_resolver = context.state().needs_resolver(sandbox);
     reserve_again(context, sandbox).await;
-    if let (true, Some(ns)) = (needs_resolver, sandbox.ns())
-        && let Err(error) = start_resolver(context, container, &ns).await
-    {
+    if needs_resolver && let Err(error) = start_resolver(context, container).await {
         tracing::error!(container, %error, "names cannot be resolved in a container");
     }
     let (own, peers) = {
@@ -90,6 +89,5 @@ async fn restore_sandbox(context: &Context, sandbox: &Sandbox, first_on: &[&str]
     if let Err(error) = restored {
         tracing::error!(container, %error, "cannot restore a sandbox in the kernel");
     }
-    update_resolver(context, container);
     announce_endpoints(context);
 }

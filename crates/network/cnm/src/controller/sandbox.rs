@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::model::{Endpoint, Mode, Network, Sandbox, SandboxSpec};
 use crate::sandbox::files::write_files;
 use crate::sandbox::legacy_links::update_links;
-use crate::sandbox::resolver::update_resolver;
+use crate::sandbox::resolver::{tell_resolvers, update_resolver};
 use crate::service::update::update_services;
 use crate::state::dns_names;
 use crate::store::SANDBOXES;
@@ -180,6 +180,7 @@ async fn amend(
         context.state().refresh_zone(network);
     }
     update_resolver(context, container);
+    tell_resolvers(context).await;
     announce_endpoints(context);
     Ok(())
 }

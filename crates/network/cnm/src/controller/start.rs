@@ -23,7 +23,7 @@ use crate::network::default_bridge::{default_bridge, has_options};
 use crate::plugin::{self, Plugins};
 use crate::ports::Ports;
 use crate::resolv_conf::{Overrides, parse_servers};
-use crate::sandbox::resolver::follow_host_resolv_conf;
+use crate::sandbox::resolver::{follow_host_resolv_conf, update_resolver};
 use crate::state::Drivers;
 use crate::store::Records;
 
@@ -59,6 +59,9 @@ impl Controller {
         state.host.kernel_esp = kernel_esp(kernel.as_ref(), state.host.vtep).await?;
         let context = Context::new(config, dns, kernel, store, Events(events), state);
         let context = Arc::new(context);
+        // Running resolvers that their process is not told of would stop.
+        let containers = Vec::from_iter(context.state().sandboxes.keys().cloned());
+        containers.iter().for_each(|c| update_resolver(&context, c));
         let (names, nodes) = (context.names_changed.clone(), context.nodes_changed.clone());
         tokio::spawn(follow_names(Arc::downgrade(&context), names));
         tokio::spawn(plugin::follow_nodes(Arc::downgrade(&context), nodes));

@@ -29,8 +29,7 @@ use crate::sandbox::endpoint::settle_gateway_endpoint;
 use crate::sandbox::files::write_files;
 use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::ports::{publish, update_port_relay};
-use crate::sandbox::resolver::start_resolver;
-use crate::sandbox::resolver::update_resolver;
+use crate::sandbox::resolver::{start_resolver, tell_resolvers, update_resolver};
 use crate::service::ingress::{end_connections_to, update_ingress};
 use crate::state::State;
 
@@ -159,8 +158,8 @@ async fn prepare_host(context: &Context, container: &str) -> Result<()> {
         }
         state.needs_resolver(&sandbox)
     };
-    if let (true, Some(ns)) = (needs_resolver, sandbox.ns()) {
-        start_resolver(context, container, &ns).await?;
+    if needs_resolver {
+        start_resolver(context, container).await?;
     }
     write_files(context, &sandbox)
 }
@@ -200,6 +199,7 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
         }
     }
     update_resolver(context, container);
+    tell_resolvers(context).await;
     announce_endpoints(context);
     plugin::release_difference(context, before, after).await;
     update_links(context, container).await;
@@ -224,6 +224,8 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
         changes.extend(services.take_rows());
         (failed, changes, services)
     };
+    update_resolver(context, container);
+    tell_resolvers(context).await;
     // The failed sandbox is in the store if a plugin was asked.
     if let Err(error) = context.store_sandbox(container) {
         tracing::warn!(container, %error, "cannot store a sandbox again after a failed change");

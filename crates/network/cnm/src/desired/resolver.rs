@@ -4,7 +4,7 @@ use netstate::nft::{
 use netstate::{Ns, Row};
 
 use crate::resolv_conf::RESOLVER;
-use crate::state::RunningResolver;
+use crate::resolvers::Ports;
 
 const DNS: u16 = 53;
 const UDP: u8 = 17;
@@ -16,7 +16,7 @@ const RAW_PRIORITY: i32 = -300;
 ///
 /// The ports of each packet are replaced on its way to loopback. This needs no connection tracking, neither for queries nor for
 /// the container's other packets.
-pub(super) fn resolver_rows(resolver: &RunningResolver, ns: &Ns) -> Vec<Row> {
+pub(super) fn resolver_rows(ports: Ports, ns: &Ns) -> Vec<Row> {
     let table = Table {
         ns: ns.clone(),
         family: Family::Ip,
@@ -36,7 +36,7 @@ pub(super) fn resolver_rows(resolver: &RunningResolver, ns: &Ns) -> Vec<Row> {
     let is = |field, not, value| Statement::Match { field, not, value };
     let not_loopback = is(Field::OifName, true, Value::Ifname("lo".into()));
     let mut rules = vec![vec![not_loopback, Statement::Verdict(Verdict::Accept)]];
-    for (protocol, port) in [(UDP, resolver.udp_port), (TCP, resolver.tcp_port)] {
+    for (protocol, port) in [(UDP, ports.udp), (TCP, ports.tcp)] {
         for (address, field, from, to) in [
             (Field::IpDaddr, Field::ThDport, DNS, port),
             (Field::IpSaddr, Field::ThSport, port, DNS),

@@ -23,8 +23,9 @@ pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
         key: key.clone(),
         value: value.clone(),
     }));
-    if let Some(resolver) = state.resolvers.get(&sandbox.spec.container_id) {
-        own.extend(resolver_rows(resolver, &ns));
+    let resolver = state.resolvers.get(&sandbox.spec.container_id);
+    if let Some(ports) = resolver.and_then(|resolver| resolver.ports) {
+        own.extend(resolver_rows(ports, &ns));
     }
     owners.insert(format!("sandbox/{}", sandbox.id), own);
     for endpoint in &sandbox.endpoints {

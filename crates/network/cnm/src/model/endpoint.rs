@@ -1,4 +1,4 @@
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use engine_types::network::EndpointSettings;
 use ipnet::IpNet;
@@ -94,11 +94,6 @@ impl Endpoint {
     /// Addresses of the service that the endpoint's task belongs to.
     pub fn virtual_ips(&self) -> impl Iterator<Item = IpAddr> {
         self.service.iter().flat_map(ServiceBinding::virtual_ips)
-    }
-
-    /// The IPv4 address of the service.
-    pub fn virtual_ip(&self) -> Option<Ipv4Addr> {
-        self.service.as_ref()?.virtual_ip.parse().ok()
     }
 
     pub fn has(&self, ip: &IpAddr) -> bool {

@@ -1,5 +1,6 @@
 //! Plain data: networks, sandboxes, their endpoints and published ports. The store holds exactly this.
 
+mod announcements;
 mod attached;
 mod endpoint;
 pub(crate) mod interface_options;
@@ -9,6 +10,7 @@ mod port;
 mod sandbox;
 mod service;
 
+pub(crate) use announcements::Announcements;
 pub use attached::{AttachedInterface, HostLink};
 pub(crate) use endpoint::GivenAddresses;
 pub use endpoint::{Endpoint, Joined, StaticRoute};

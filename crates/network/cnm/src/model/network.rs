@@ -10,6 +10,8 @@ pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
 /// Names of the driver options (`-o`) that are read outside of the drivers as well.
 pub mod option {
+    pub const ANNOUNCEMENTS: &str = "com.docker.network.advertise_addr_nmsgs";
+    pub const ANNOUNCEMENT_INTERVAL: &str = "com.docker.network.advertise_addr_ms";
     pub const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
     pub const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
     pub const ENCRYPTED: &str = "encrypted";

@@ -133,6 +133,7 @@ pub(crate) fn check_shared(state: &State, name: &str, options: &mut CreateOption
             options.driver
         )));
     }
+    network.announcements()?;
     // Drivers without addresses allow one network on each host.
     let others = state.all_networks();
     let others = others.filter(|n| !capability.addresses && n.driver == network.driver);

@@ -37,6 +37,7 @@ pub(crate) fn allocate_subnets(
         let skip = (skip(skip_gateway.0, false), skip(skip_gateway.1, true));
         choose_gateways(network, skip)?;
     }
+    network.announcements()?;
     validate(state, network)
 }
 

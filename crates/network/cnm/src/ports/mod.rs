@@ -13,7 +13,7 @@ mod requests;
 mod sockets;
 mod table;
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use engine_types::{Error, Result};
@@ -22,7 +22,7 @@ use netstate::{KernelNetwork, Ns};
 use crate::driver::Firewall;
 use crate::model::{Mapping, Publish};
 use requests::PortRequest;
-use sockets::{check_localhost_answers, ephemeral_range, error_text, has_ipv6};
+use sockets::{ephemeral_range, error_text, has_ipv6};
 use table::PortTable;
 
 pub(crate) use parse::ingress_mappings;
@@ -124,11 +124,6 @@ impl Ports {
     async fn allocate(&self, request: &PortRequest, paths: &PublishPaths) -> Result<Vec<Mapping>> {
         if !request.translated {
             return Ok(request.at(None));
-        }
-        let mut wanted = request.at(None).into_iter();
-        let localhost = wanted.find(|m| m.host_ip == Ipv6Addr::LOCALHOST);
-        if localhost.is_some_and(|mapping| !is_relayed(&mapping, paths)) {
-            self.on_host(check_localhost_answers).await??;
         }
         let range = match request.host {
             Some((first, last)) => first..=last,

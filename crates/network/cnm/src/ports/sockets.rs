@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use engine_types::{Error, Result};
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Docker's default if the kernel does not tell its own.
@@ -18,7 +17,7 @@ pub(crate) fn open_all(
     ip: IpAddr,
     first: u16,
     last: u16,
-) -> std::result::Result<Vec<Socket>, (u16, std::io::Error)> {
+) -> Result<Vec<Socket>, (u16, std::io::Error)> {
     let mut held = Vec::new();
     for port in first..=last {
         match open(protocol, SocketAddr::new(ip, port)) {
@@ -67,18 +66,6 @@ pub(super) fn ephemeral_range() -> RangeInclusive<u16> {
         Some(first.trim().parse().ok()?..=last.trim().parse().ok()?)
     });
     parsed.filter(|r| r.start() < r.end()).unwrap_or(EPHEMERAL)
-}
-
-/// Fails if answers to `::1` would be lost. With br_netfilter, the firewall restores this address too early, and
-/// the IPv6 stack then drops the answers.
-pub(super) fn check_localhost_answers() -> Result<()> {
-    let called = std::fs::read_to_string("/proc/sys/net/bridge/bridge-nf-call-ip6tables");
-    match called.is_ok_and(|text| text.trim() != "0") {
-        true => Err(Error::invalid(
-            "ports cannot be published on [::1] while net.bridge.bridge-nf-call-ip6tables is on: the kernel drops the answers; switch it off, or use 127.0.0.1",
-        )),
-        false => Ok(()),
-    }
 }
 
 /// EPROTONOSUPPORT and ESOCKTNOSUPPORT

@@ -1,35 +1,54 @@
+//! Announces new addresses. They may have belonged to another container or host a moment ago.
+
 use std::net::{IpAddr, UdpSocket};
+use std::sync::Arc;
 
 use netstate::Ns;
 
 use crate::context::Context;
-use crate::driver::Gateway;
-use crate::model::Network;
+use crate::model::{Announcements, Network};
 
 /// RFC 863
 const DISCARD: u16 = 9;
 
-/// Announces a new endpoint's address to the other hosts on its network. The address may have belonged to another host a
-/// moment ago. To announce it, the container's kernel is made to send an ARP request or neighbour solicitation, from which
-/// bridges and neighbours learn.
-pub(crate) async fn announce_address(context: &Context, container: &str, network: &Network) {
-    let found = {
+/// Announces a new endpoint's addresses as often as its network says, in the background.
+pub(crate) fn announce_endpoint(context: &Arc<Context>, container: &str, network: &Network) {
+    // Releases have stored these options without a check.
+    let Announcements { count, interval } = network.announcements().unwrap_or_default();
+    let (context, container, network) = (
+        Arc::downgrade(context),
+        container.to_owned(),
+        network.id.clone(),
+    );
+    let find = move || {
+        let context = context.upgrade()?;
         let state = context.state();
-        let is_shared = state.driver(network).is_ok_and(|driver| {
-            driver.capability().on_demand || driver.gateway(network) == Gateway::Router
-        });
-        let sandbox = state.sandboxes.get(container).filter(|_| is_shared);
-        sandbox.and_then(|s| Some((s.ns()?, s.endpoint_on(&network.id)?.ips().next()?)))
+        let sandbox = state.sandboxes.get(&container)?;
+        let endpoint = sandbox.endpoint_on(&network)?;
+        let addresses = Some(Vec::from_iter(endpoint.ips())).filter(|all| !all.is_empty())?;
+        Some((
+            context.kernel.clone(),
+            sandbox.ns()?,
+            endpoint.ifname.clone(),
+            addresses,
+        ))
     };
-    let Some((ns, own)) = found else {
-        return;
-    };
-    let pool = network.pool_of(&own).map(|(_, pool)| pool);
-    let other = pool.and_then(|p| p.gateway.or_else(|| p.subnet.hosts().next()));
-    announce(context, container, &ns, own, other).await;
+    tokio::spawn(async move {
+        for _ in 0..count {
+            let Some((kernel, ns, link, addresses)) = find() else {
+                return;
+            };
+            if let Err(error) = kernel.announce(&ns, link, addresses).await {
+                tracing::debug!(%ns, %error, "cannot announce a new address");
+            }
+            drop(kernel);
+            tokio::time::sleep(interval).await;
+        }
+    });
 }
 
-/// Makes the container send a packet from its address `own` to another one of the subnet.
+/// Makes the container send a packet from its address `own` to another one of the subnet. Bridges and neighbours learn from
+/// the ARP request or neighbour solicitation that this needs.
 pub(crate) async fn announce(
     context: &Context,
     container: &str,

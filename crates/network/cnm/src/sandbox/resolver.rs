@@ -1,75 +1,98 @@
-//! The resolver of a sandbox at 127.0.0.11: its sockets, and what it answers from.
+//! The resolver of a sandbox at 127.0.0.11: what it answers from.
 
 use std::cmp::Reverse;
-use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use dns::{Cache, Dial, NetworkView, Resolver, Upstream, View};
+use dns::Upstream;
 use engine_types::{Error, Result};
-use netstate::{KernelNetwork, Ns};
-use tokio::runtime::Handle;
 
 use super::files::resolv_conf;
 use crate::context::Context;
 use crate::model::{Sandbox, Scope};
-use crate::resolv_conf::{RESOLVER, Rendered, ResolvConf};
-use crate::state::{RunningResolver, State, parse_links};
+use crate::resolv_conf::{RESOLVER, ResolvConf};
+use crate::resolvers::{Names, Resolver, Served};
+use crate::state::{State, parse_links};
 
 const DNS: u16 = 53;
 /// How often the host's `resolv.conf` is read.
 const HOST_FILE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Opens the resolver's sockets inside the sandbox and starts it, unless it runs already.
-pub(crate) async fn start_resolver(context: &Context, container: &str, ns: &Ns) -> Result<()> {
-    if context.state().resolvers.contains_key(container) {
+/// Starts the sandbox's resolver, unless it runs already.
+pub(crate) async fn start_resolver(context: &Context, container: &str) -> Result<()> {
+    let resolver = context.state().resolvers.get(container).cloned();
+    if resolver.is_some_and(|resolver| resolver.ports.is_some()) {
         return Ok(());
     }
-    let failed = |error: io::Error| {
+    update_resolver(context, container);
+    let failed = |error| {
         Error::system(format!(
             "cannot start the sandbox's resolver at {RESOLVER}: {error}"
         ))
     };
-    let (udp, tcp) = context.run_in(ns, open).await?.map_err(failed)?;
-    let udp_port = udp.local_addr().map_err(failed)?.port();
-    let tcp_port = tcp.local_addr().map_err(failed)?.port();
-    let view = Arc::new(ArcSwap::default());
-    let dialer = Arc::new(Dialer {
-        kernel: context.kernel.clone(),
-        ns: ns.clone(),
-        runtime: Handle::current(),
-    });
-    let resolver = Resolver::serve(udp, tcp, view.clone(), dialer).map_err(failed)?;
-    let running = RunningResolver {
-        _resolver: resolver,
-        view,
-        udp_port,
-        tcp_port,
-    };
-    let mut state = context.state();
-    state.resolvers.insert(container.to_owned(), running);
-    Ok(())
+    let mut served = serve(context)
+        .await
+        .map_err(|error| failed(error.message))?;
+    let started = served.started.remove(container).transpose();
+    started.map(drop).map_err(failed)
 }
 
-fn open() -> io::Result<(UdpSocket, TcpListener)> {
-    Ok((
-        UdpSocket::bind((RESOLVER, 0))?,
-        TcpListener::bind((RESOLVER, 0))?,
-    ))
-}
-
-/// Updates what the sandbox's resolver answers from, after a change of its networks or of the host's name servers. Changes of
-/// names on these networks do not need this.
+/// Works out the settings of the sandbox's resolver, after a change of its networks or of the host's name servers. Changes of
+/// names on these networks do not need this. The resolver gets them from [`tell_resolvers`].
 pub(crate) fn update_resolver(context: &Context, container: &str) {
-    let state = context.state();
-    if let Some(running) = state.resolvers.get(container)
-        && let Some(sandbox) = state.sandboxes.get(container)
-        && let Ok(conf) = resolv_conf(&state, sandbox, &context.dns)
-    {
-        running.view.store(Arc::new(view(&state, sandbox, &conf)));
+    let mut state = context.state();
+    let former = state.resolvers.get(container);
+    let sandbox = state.sandboxes.get(container);
+    let sandbox = sandbox.filter(|sandbox| former.is_some() || state.needs_resolver(sandbox));
+    let Some(mut resolver) = sandbox.and_then(|sandbox| settings(context, &state, sandbox)) else {
+        return;
+    };
+    resolver.ports = former.and_then(|former| former.ports);
+    if former.is_none_or(|former| **former != resolver) {
+        state
+            .resolvers
+            .insert(container.to_owned(), Arc::new(resolver));
     }
+}
+
+/// Returns once all resolvers answer from the present zones and settings.
+pub(crate) async fn tell_resolvers(context: &Context) -> dns::Stats {
+    let served = serve(context).await.inspect_err(|error| {
+        tracing::error!(%error, "the containers' resolvers keep their former names");
+    });
+    served.unwrap_or_default().stats
+}
+
+async fn serve(context: &Context) -> Result<Served> {
+    let Some(resolvers) = &context.config.resolvers else {
+        return Ok(Served::default());
+    };
+    let _in_order = context.telling_resolvers.lock().await;
+    let names = names(&context.state());
+    let served = resolvers.serve(names).await?;
+    let mut state = context.state();
+    for (container, ports) in &served.started {
+        if let (Some(resolver), Ok(ports)) = (state.resolvers.get_mut(container), ports) {
+            Arc::make_mut(resolver).ports = Some(*ports);
+        }
+    }
+    Ok(served)
+}
+
+fn names(state: &State) -> Names {
+    let mut names = Names {
+        resolvers: state.resolvers.clone(),
+        ..Names::default()
+    };
+    for (id, _) in state.resolvers.values().flat_map(|r| &r.networks) {
+        if !names.zones.contains_key(id)
+            && let Some(entry) = state.networks.get(id)
+        {
+            names.zones.insert(id.clone(), entry.zone.load_full());
+        }
+    }
+    names
 }
 
 /// Updates all resolvers when the host's `resolv.conf` changes: a laptop joins another network, for example, or a VPN starts.
@@ -87,13 +110,15 @@ pub(crate) async fn follow_host_resolv_conf(context: Weak<Context>) {
             known = conf;
             let containers: Vec<_> = context.state().resolvers.keys().cloned().collect();
             containers.iter().for_each(|c| update_resolver(&context, c));
+            tell_resolvers(&context).await;
         }
     }
 }
 
 /// The zones and servers that a sandbox's resolver uses. Shared networks come first, then those with the highest gateway
 /// priority, then by name.
-fn view(state: &State, sandbox: &Sandbox, conf: &Rendered) -> View {
+fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resolver> {
+    let conf = resolv_conf(state, sandbox, &context.dns).ok()?;
     let endpoints = sandbox.endpoints.iter().filter_map(|endpoint| {
         let entry = state.networks.get(&endpoint.network)?;
         let network = &entry.network;
@@ -105,13 +130,11 @@ fn view(state: &State, sandbox: &Sandbox, conf: &Rendered) -> View {
         let is_local = entry.network.scope == Scope::Local;
         (is_local, priority, &entry.network.name)
     });
-    let networks = endpoints.into_iter().map(|(endpoint, entry)| NetworkView {
-        zone: entry.zone.clone(),
-        links: parse_links(endpoint.settings.links.as_deref())
-            .map(|(target, alias)| (alias.to_lowercase(), target.to_lowercase()))
-            .collect(),
+    let networks = endpoints.into_iter().map(|(endpoint, _)| {
+        let links = parse_links(endpoint.settings.links.as_deref());
+        let links = links.map(|(target, alias)| (alias.to_lowercase(), target.to_lowercase()));
+        (endpoint.network.clone(), links.collect())
     });
-    let networks: Vec<NetworkView> = networks.collect();
     // A sandbox without a default route must not reach the outside by way of the host's servers. Servers that the user named
     // are asked from the sandbox itself, and may be on its own networks.
     let may_ask = !conf.from_host || state.has_default_route(sandbox);
@@ -120,66 +143,11 @@ fn view(state: &State, sandbox: &Sandbox, conf: &Rendered) -> View {
         addr: SocketAddr::new(*ip, DNS),
         from_host: conf.from_host,
     });
-    let upstreams: Vec<Upstream> = upstreams.collect();
-    let cache = match conf.from_host {
-        true => state.caches.get(&upstreams),
-        false => own_cache(state, sandbox, &networks, &upstreams),
-    };
-    View {
-        networks,
-        upstreams,
-        cache,
+    Some(Resolver {
+        netns: context.kernel.netns_path(&sandbox.ns()?),
+        ports: None,
+        networks: networks.collect(),
+        upstreams: upstreams.collect(),
         ndots_set: conf.ndots_set,
-    }
-}
-
-/// The cache for servers that are asked from within the sandbox. It is kept as long as the sandbox is on the same networks,
-/// because on others different servers may have the same addresses.
-fn own_cache(
-    state: &State,
-    sandbox: &Sandbox,
-    networks: &[NetworkView],
-    upstreams: &[Upstream],
-) -> Arc<Cache> {
-    let running = state.resolvers.get(&sandbox.spec.container_id);
-    let former = running.map(|running| running.view.load_full());
-    let is_same = |former: &Arc<View>| {
-        let zones = |networks: &[NetworkView]| -> Vec<_> {
-            networks.iter().map(|n| Arc::as_ptr(&n.zone)).collect()
-        };
-        former.upstreams == upstreams && zones(&former.networks) == zones(networks)
-    };
-    let cache = former.filter(is_same).map(|former| former.cache.clone());
-    cache.unwrap_or_default()
-}
-
-/// Connects to name servers from the sandbox's namespace or the host's.
-struct Dialer {
-    kernel: Arc<dyn KernelNetwork>,
-    ns: Ns,
-    runtime: Handle,
-}
-
-impl Dialer {
-    fn open<T: Send + 'static>(
-        &self,
-        upstream: Upstream,
-        open: fn(SocketAddr) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let ns = match upstream.from_host {
-            true => &Ns::Host,
-            false => &self.ns,
-        };
-        let job = netstate::run_in(self.kernel.as_ref(), ns, move || open(upstream.addr));
-        self.runtime.block_on(job).map_err(io::Error::other)?
-    }
-}
-
-impl Dial for Dialer {
-    fn udp(&self, upstream: Upstream) -> io::Result<UdpSocket> {
-        self.open(upstream, dns::open_udp)
-    }
-    fn tcp(&self, upstream: Upstream) -> io::Result<TcpStream> {
-        self.open(upstream, dns::open_tcp)
-    }
+    })
 }

@@ -2,8 +2,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
-use dns::{Caches, Resolver, View};
 use ipam::Pools;
 
 use super::drivers::Drivers;
@@ -13,6 +11,7 @@ use super::remote_endpoints::RemoteEndpoints;
 use crate::driver::Host;
 use crate::model::Sandbox;
 use crate::ports::Ports;
+use crate::resolvers::Resolver;
 
 /// Everything that this host knows about its networks.
 pub(crate) struct State {
@@ -33,19 +32,7 @@ pub(crate) struct State {
     pub ports: Arc<Ports>,
     pub ingress_ports: IngressPorts,
     /// By container.
-    pub resolvers: BTreeMap<String, RunningResolver>,
-    /// Answers of the host's name servers.
-    pub caches: Caches,
+    pub resolvers: BTreeMap<String, Arc<Resolver>>,
     /// See [`crate::Config::host_gateway`].
     pub host_gateway: Vec<IpAddr>,
-}
-
-/// The resolver of a sandbox. Dropping it stops it.
-pub(crate) struct RunningResolver {
-    pub _resolver: Resolver,
-    /// The source of its answers. Replaced when the sandbox's networks change.
-    pub view: Arc<ArcSwap<View>>,
-    /// The ports that it listens on in the sandbox.
-    pub udp_port: u16,
-    pub tcp_port: u16,
 }

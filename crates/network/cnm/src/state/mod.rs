@@ -19,7 +19,7 @@ mod sandboxes;
 mod service_tracker;
 mod services;
 
-pub(crate) use contents::{RunningResolver, State};
+pub(crate) use contents::State;
 pub(crate) use drivers::{Drivers, driver_not_found};
 pub(crate) use ingress_ports::{IngressPorts, PortRange};
 pub(crate) use legacy_links::parse_links;

@@ -63,7 +63,7 @@ impl State {
         })
     }
 
-    /// Rebuilds the zone of a network. Resolvers answer from the new one at once. An unchanged zone stays the same object.
+    /// Rebuilds the zone of a network. An unchanged zone stays the same object.
     pub fn refresh_zone(&self, network: &str) {
         if let Some(entry) = self.networks.get(network) {
             let zone = self.build_zone(&entry.network);

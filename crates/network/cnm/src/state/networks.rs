@@ -21,7 +21,7 @@ pub(crate) struct NetworkEntry {
     pub network: Network,
     /// Free and used addresses of each pool.
     pub addresses: Vec<Addresses>,
-    pub zone: Arc<ArcSwap<Zone>>,
+    pub zone: ArcSwap<Zone>,
     pub services: ServiceTracker,
     /// Held while endpoints or peers of an on-demand network change, so that nobody adds rows of a peer to a network that is
     /// being removed from the kernel.
@@ -71,7 +71,7 @@ impl NetworkEntry {
         Self {
             addresses: network.pools.iter().map(address_space).collect(),
             network,
-            zone: Arc::default(),
+            zone: ArcSwap::default(),
             services: ServiceTracker::default(),
             lock: Arc::default(),
         }

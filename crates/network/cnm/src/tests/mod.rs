@@ -157,6 +157,14 @@ impl KernelNetwork for FakeKernel {
     fn netns_path(&self, _ns: &Ns) -> PathBuf {
         "/".into()
     }
+    async fn announce(
+        &self,
+        _: &Ns,
+        _: String,
+        _: Vec<std::net::IpAddr>,
+    ) -> std::result::Result<(), netstate::Error> {
+        Ok(())
+    }
     async fn run_job(
         &self,
         _ns: &Ns,
@@ -480,10 +488,20 @@ impl World {
     /// The addresses that a container's resolver returns.
     pub fn lookup(&self, container: &str, name: &str) -> Vec<String> {
         let state = self.controller.0.state();
-        let Some(running) = state.resolvers.get(container) else {
+        let Some(resolver) = state.resolvers.get(container) else {
             return vec!["no resolver".into()];
         };
-        let view = running.view.load();
+        let networks = resolver
+            .networks
+            .iter()
+            .map(|(id, links)| dns::NetworkView {
+                zone: Arc::new(state.networks[id].zone.load_full().into()),
+                links: links.clone(),
+            });
+        let view = dns::View {
+            networks: networks.collect(),
+            ..dns::View::default()
+        };
         let found = view.lookup(name, Clone::clone).unwrap_or_default();
         found.iter().map(|ip| ip.to_string()).collect()
     }

@@ -47,7 +47,7 @@ pub(super) fn network_rows(
         if has(false) && firewall.forward {
             rows.push(Row::host_forwarding(false));
         }
-        // Published ports are open on 127.0.0.1 and ::1 too, so answers from the bridge to these addresses must be accepted.
+        // Published ports are open on 127.0.0.1 too, so answers from the bridge to this address must be accepted.
         if has(false) && firewall.ipv4 {
             rows.push(Row::RouteLocalnet {
                 ns: Ns::Host,
@@ -59,12 +59,6 @@ pub(super) fn network_rows(
         }
         if has(true) {
             rows.push(skip_address_detection(&Ns::Host, name));
-        }
-        if has(true) && firewall.ipv6 && !isolated(true) {
-            rows.push(Row::RouteLocalhost {
-                ns: Ns::Host,
-                link: name.clone(),
-            });
         }
     }
     if settings.has_legacy_links() && firewall.ipv4 {

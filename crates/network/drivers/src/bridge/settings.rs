@@ -36,7 +36,7 @@ pub(super) struct Settings {
 }
 
 /// The options that a bridge network may have, including some that only other crates read.
-const SUPPORTED: [&str; 15] = [
+const SUPPORTED: [&str; 17] = [
     options::DEFAULT_BRIDGE,
     options::ENABLE_IPV4,
     options::ENABLE_IPV6,
@@ -52,6 +52,8 @@ const SUPPORTED: [&str; 15] = [
     options::HOST_IPV4,
     options::HOST_IPV6,
     options::IFACE_PREFIX,
+    options::ANNOUNCEMENTS,
+    options::ANNOUNCEMENT_INTERVAL,
 ];
 
 impl Settings {

@@ -1,5 +1,7 @@
 //! Short forms for the statements and keys of rules.
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 use netstate::nft::{Field, Statement, Value, Verdict};
 
@@ -53,6 +55,11 @@ pub fn not_in_subnet(field: Field, subnet: IpNet) -> Statement {
         not: true,
         prefix: subnet,
     }
+}
+
+pub fn set_address(field: Field, to: IpAddr) -> Statement {
+    let to = Value::Ip(to);
+    Statement::Rewrite { field, to }
 }
 
 /// The data of a map entry that sends packets to `chain`.

@@ -95,6 +95,29 @@ impl IpTable {
             key,
             data,
             interval,
+            timeout: None,
+        })
+    }
+
+    /// A set that rules fill. Its elements expire after this many seconds.
+    pub fn dynamic_set(&self, name: &str, key: Vec<Type>, seconds: u32) -> Row {
+        Row::NftSet(Set {
+            table: self.table.clone(),
+            name: name.into(),
+            key,
+            data: None,
+            interval: false,
+            timeout: Some(seconds),
+        })
+    }
+
+    /// One rule of a chain that several owners add rules to.
+    pub fn rule(&self, chain: &str, order: u32, body: Vec<Statement>) -> Row {
+        Row::NftRule(Rule {
+            table: self.table.clone(),
+            chain: chain.into(),
+            order,
+            body,
         })
     }
 

@@ -67,6 +67,7 @@ pub fn network_rows(network: &Network, port: u16, host: &Host) -> Vec<Row> {
             key: vec![address],
             data: None,
             interval: false,
+            timeout: None,
         }));
         let not_spoofed = differs(Field::MetaMark, Value::Mark(SPOOFED_MAC_MARK));
         let body = vec![in_set(&[source], name), not_spoofed, ACCEPT];

@@ -9,7 +9,7 @@ use netstate::{BridgePort, Link, LinkKind, Mac, Ns, Route, Row};
 use peers::RemoteEndpoint;
 
 use super::segments::{self, namespace};
-use super::{encryption, fast_path, firewall, mtu, service_address};
+use super::{encryption, fast_path, firewall, floating_addresses, mtu, service_task};
 use crate::options;
 use crate::rows::{addresses, link, skip_address_detection, sysctl, veth};
 
@@ -70,6 +70,7 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
     } else {
         rows.extend(firewall::network_rows(network, vxlan_port, host));
     }
+    rows.extend(floating_addresses::network_rows(network, host));
     if segments::all(network).count() > 1 {
         rows.push(sysctl(&ns, "net/ipv4/ip_forward", "1"));
     }
@@ -93,12 +94,12 @@ pub fn endpoint_rows(network: &Network, endpoint: &Endpoint, sandbox: &Ns) -> Ve
         rows.push(skip_address_detection(sandbox, "default"));
     }
     if !network.ingress {
-        rows.extend(service_address::backend_rows(endpoint, sandbox));
+        rows.extend(service_task::rows(endpoint, sandbox));
     }
     if options::is_encrypted(network) {
         rows.extend(encryption::endpoint_rows(network, sandbox));
     }
-    if network.enable_ipv4 && multicasts(network) {
+    if network.enable_ipv4 && options::multicasts(network) {
         rows.push(Row::Route(Route {
             ns: sandbox.clone(),
             dst: MULTICAST,
@@ -148,7 +149,7 @@ pub fn peer_rows(
         return Vec::new();
     };
     let (ns, link) = (namespace(network), segment.vxlan());
-    let flooded = multicasts(network).then(|| Row::Fdb {
+    let flooded = options::multicasts(network).then(|| Row::Fdb {
         ns: ns.clone(),
         link: link.clone(),
         mac: Mac::ANY,
@@ -169,14 +170,11 @@ pub fn peer_rows(
         },
     ];
     let mut rows: Vec<_> = known.into_iter().chain(flooded).collect();
+    rows.extend(floating_addresses::known_row(network, address, host));
     if !options::is_encrypted(network) {
         rows.extend(firewall::peer_rows(network, peer, host));
     } else if host.uses_docker_esp(peer) {
         rows.push(encryption::route_to_docker(peer.vtep));
     }
     rows
-}
-
-fn multicasts(network: &Network) -> bool {
-    options::boolean(network, options::MULTICAST, false).unwrap_or(false)
 }

@@ -11,16 +11,18 @@
 //!
 //! All this exists only while the host has an endpoint on the network. The VXLAN device answers ARP requests and neighbour
 //! solicitations for peers from its permanent entries, so nothing is flooded to other hosts, unless the network has the option
-//! `pontoon.multicast`.
+//! `pontoon.multicast`. That also lets addresses [float](floating_addresses).
 
 mod encryption;
 mod fast_path;
 mod firewall;
+mod floating_addresses;
 mod ingress;
 mod links;
 mod mtu;
 mod segments;
 mod service_address;
+mod service_task;
 
 use std::net::IpAddr;
 

@@ -3,19 +3,18 @@
 //! ```text
 //!   at connect   the container's socket connects to a task's address instead (a BPF program)
 //!   by route     the client's ARP request for the service is answered with the MAC of br0 ──► br0 routes the packet to a task
-//!                ──► the task has the service's address on `lo` and answers the client directly
+//!                ──► the task puts its own address in the service's place, and answers the client directly (`service_task.rs`)
 //! ```
-//! The first way is for TCP and UDP, on hosts that support it. The second is for everything else: ping, SCTP, and other
-//! hosts. It needs tasks that have the service's address, which those on Docker's nodes do not. Neither way translates or
-//! tracks packets.
+//! The first way is for TCP and UDP sockets, on hosts that support it. The second is for everything else: ping, SCTP, packets
+//! that a container forwards, and other hosts. Tasks on Docker's nodes do not take part in it.
 
 use std::net::IpAddr;
 
 use cnm::driver::Host;
-use cnm::model::{Endpoint, Network, Pool, Service, short_address};
-use ipnet::IpNet;
+use cnm::model::{Network, Pool, Service, short_address};
 use netstate::{Nexthop, NexthopGroup, Ns, Row};
 
+use super::floating_addresses;
 use super::segments::{self, namespace};
 use crate::rows::sysctl;
 
@@ -45,6 +44,7 @@ pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
             ip: address,
             mac: segment.bridge_mac(host.vtep),
         });
+        rows.extend(floating_addresses::known_row(network, address, host));
     }
     rows
 }
@@ -94,24 +94,6 @@ fn route_rows(ns: &Ns, link: &str, service: IpAddr, backends: &[IpAddr]) -> Vec<
         ],
     };
     rows.extend(sysctls.iter().map(|(key, value)| sysctl(ns, *key, value)));
-    rows
-}
-
-/// Gives a task the addresses of its service. The sysctls keep it from answering ARP requests for the IPv4 address; IPv6 needs
-/// no such setting.
-pub fn backend_rows(endpoint: &Endpoint, sandbox: &Ns) -> Vec<Row> {
-    let addresses = endpoint.virtual_ips().map(|address| Row::Address {
-        ns: sandbox.clone(),
-        link: "lo".into(),
-        address: IpNet::from(address),
-    });
-    let mut rows: Vec<Row> = addresses.collect();
-    if endpoint.virtual_ip().is_some() {
-        rows.extend([
-            sysctl(sandbox, "net/ipv4/conf/all/arp_ignore", "1"),
-            sysctl(sandbox, "net/ipv4/conf/all/arp_announce", "2"),
-        ]);
-    }
     rows
 }
 

@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cnm::model::SandboxSpec;
+use cnm::resolvers::{Names, Resolvers, Served};
 use cnm::{Config, ConnectRequest, Controller};
 use engine_types::PortMap;
 use engine_types::container::PortBinding;
@@ -161,9 +163,27 @@ async fn start_netstate(dir: &Path) -> NetState {
     NetState::start(config).await.unwrap()
 }
 
+/// Runs the resolvers in the test's process.
+#[derive(Default)]
+struct OwnResolvers(Mutex<resolver_process::Running>);
+
+impl std::fmt::Debug for OwnResolvers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OwnResolvers")
+    }
+}
+
+#[async_trait::async_trait]
+impl Resolvers for OwnResolvers {
+    async fn serve(&self, names: Names) -> engine_types::Result<Served> {
+        Ok(self.0.lock().unwrap().set(names, None))
+    }
+}
+
 async fn start_controller(netstate: &NetState, dir: &Path) -> Controller {
     let config = Config {
         dir: dir.join("network"),
+        resolvers: Some(Arc::new(OwnResolvers::default())),
         ..Config::default()
     };
     let (events, _) = tokio::sync::mpsc::unbounded_channel();

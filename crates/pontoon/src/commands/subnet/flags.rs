@@ -3,13 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use clap::builder::BoolishValueParser;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use kv::{Identity, Kind, Location, Login, Options, Store, Tls};
+use kv::{Identity, Kind, Location, Login, Options, Tls};
 use regex::Regex;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -238,7 +237,7 @@ impl Flags<'_> {
     }
 
     /// etcd with its current API, and with that of version 2, which flannel used until 0.17.
-    pub fn stores(&self) -> Result<Vec<Arc<dyn Store>>> {
+    pub fn stores(&self) -> Result<Vec<(Location, Options)>> {
         let (mut servers, mut has_tls) = (Vec::new(), false);
         let endpoints = self.text("etcd-endpoints");
         let endpoints = endpoints.split(',').map(str::trim);
@@ -267,15 +266,15 @@ impl Flags<'_> {
             }),
         };
         let prefix = self.text("etcd-prefix").trim_matches('/').to_owned();
-        let open = |kind| {
+        let at = |kind| {
             let location = Location {
                 kind,
                 servers: servers.clone(),
                 prefix: prefix.clone(),
             };
-            kv::open(&location, &options).context("cannot use etcd")
+            (location, options.clone())
         };
-        Ok(vec![open(Kind::Etcd)?, open(Kind::EtcdV2)?])
+        Ok([Kind::Etcd, Kind::EtcdV2].map(at).into())
     }
 }
 

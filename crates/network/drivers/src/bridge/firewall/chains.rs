@@ -1,6 +1,6 @@
 //! The chains of the firewall's table. They are the same for all networks: what differs is in the sets.
 
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use cnm::driver::Firewall;
 use ipnet::Ipv6Net;
@@ -14,11 +14,13 @@ use super::sets::{
 use super::{host_input_rules, local_tasks};
 use crate::nftables::{
     ACCEPT, DROP, IpTable, PortMap, RETURN, base, differs, equals, in_set, in_subnet, not_in_set,
-    priority,
+    priority, set_address,
 };
 
 /// Interfaces whose packets may have loopback addresses. On WSL, `loopback0` brings packets from Windows on the same machine.
 const LOOPBACK_INTERFACES: [&str; 2] = ["lo", "loopback0"];
+/// A chain of the IPv6 table, with a rule for each network.
+const TO_GATEWAY: &str = "to_gateway";
 
 /// The table with all sets and chains. Every bridge network has these rows, so they stay until the last one is removed.
 pub(super) fn rows(table: &IpTable, firewall: &Firewall) -> Vec<Row> {
@@ -38,9 +40,12 @@ pub(super) fn rows(table: &IpTable, firewall: &Firewall) -> Vec<Row> {
     rows.extend(table.base_chain("raw", raw, protect_loopback(table)));
     let before_routing = nat(Hook::Prerouting, priority::DSTNAT);
     rows.extend(table.base_chain("prerouting", before_routing, prerouting));
-    if !table.v6 {
-        let translated = filter(Hook::Prerouting, priority::FILTER);
-        rows.extend(table.base_chain("loopback", translated, mark_loopback_replies(table)));
+    let translated = filter(Hook::Prerouting, priority::FILTER);
+    rows.extend(table.base_chain("loopback", translated, mark_loopback_replies(table)));
+    if table.v6 {
+        rows.extend(table.chain(TO_GATEWAY, Vec::new()));
+        let delivered = filter(Hook::Input, priority::RAW);
+        rows.extend(table.base_chain("to_loopback", delivered, restore_loopback(table)));
     }
     let from_host = nat(Hook::Output, priority::DSTNAT);
     rows.extend(table.base_chain("output", from_host, translate_published(table)));
@@ -63,13 +68,33 @@ fn protect_loopback(table: &IpTable) -> Vec<Vec<Statement>> {
     vec![drop(table.daddr), drop(table.saddr)]
 }
 
-/// Lets replies to the host's own connections pass the filter of [`Row::RouteLocalnet`]. After
-/// [`protect_loopback`], only translated packets have such a destination.
+/// Marks replies to the host's own connections. After [`protect_loopback`], only translated packets have such a destination.
+///
+/// With IPv4, the mark lets them pass the filter of [`Row::RouteLocalnet`]. IPv6 has no such setting, and with br_netfilter it
+/// drops them right after this hook. So they carry their bridge's address until they are delivered.
 fn mark_loopback_replies(table: &IpTable) -> Vec<Vec<Statement>> {
-    vec![vec![
+    let mut rule = vec![
         in_subnet(table.daddr, table.loopback),
         in_set(&[Field::IifName], BRIDGES),
         Statement::SetMetaMark(LOOPBACK_REPLY_MARK),
+    ];
+    if table.v6 {
+        rule.push(Statement::Verdict(Verdict::Goto(TO_GATEWAY.into())));
+    }
+    vec![rule]
+}
+
+/// A bridge's part in [`mark_loopback_replies`] for IPv6.
+pub(super) fn loopback_reply_row(table: &IpTable, bridge: Value, gateway: IpAddr) -> Row {
+    let from = equals(Field::IifName, bridge);
+    table.rule(TO_GATEWAY, 1, vec![from, set_address(table.daddr, gateway)])
+}
+
+fn restore_loopback(table: &IpTable) -> Vec<Vec<Statement>> {
+    vec![vec![
+        equals(Field::MetaMark, Value::Mark(LOOPBACK_REPLY_MARK)),
+        in_set(&[Field::IifName], BRIDGES),
+        set_address(table.daddr, table.loopback.addr()),
     ]]
 }
 

@@ -6,7 +6,7 @@
 //! ```text
 //!   raw                  drop packets from the network that have a loopback address
 //!   prerouting, output   translate packets to published ports (DNAT)
-//!   loopback             mark replies to the host's connections to 127.0.0.1
+//!   loopback             mark replies to the host's connections to 127.0.0.1 and ::1
 //!   forward              the first match decides:
 //!                          within a bridge                  accept
 //!                          from or to an internal network   drop
@@ -74,6 +74,9 @@ pub(super) fn network_rows(
             let trusted = settings.trusted.iter().cloned().map(Value::Ifname);
             rows.extend(trusted.map(|from| table.element(TRUSTED, vec![from, bridge()])));
         }
+    }
+    if v6 && let Some(gateway) = pools(network, v6).find_map(|pool| pool.gateway) {
+        rows.push(chains::loopback_reply_row(&table, bridge(), gateway));
     }
     for pool in pools(network, v6) {
         let first = Value::Ip(pool.subnet.network());

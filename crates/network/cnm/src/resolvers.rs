@@ -1,0 +1,52 @@
+//! The interface to the crate `resolver-process`, which runs the containers' resolvers, also while the daemon is stopped.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dns::{Stats, Upstream, Zone};
+use serde::{Deserialize, Serialize};
+
+pub use crate::resolv_conf::RESOLVER;
+
+#[async_trait]
+pub trait Resolvers: std::fmt::Debug + Send + Sync + 'static {
+    /// Runs these resolvers and no others. Returns once they answer from these zones.
+    async fn serve(&self, names: Names) -> engine_types::Result<Served>;
+}
+
+/// What this host's resolvers answer from. Unchanged parts keep their `Arc`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Names {
+    /// By network id.
+    pub zones: BTreeMap<String, Arc<Zone>>,
+    /// By container.
+    pub resolvers: BTreeMap<String, Arc<Resolver>>,
+}
+
+/// The settings of a sandbox's resolver.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Resolver {
+    pub netns: PathBuf,
+    /// `None` until it has reported them.
+    pub ports: Option<Ports>,
+    /// In search order: the network's id, and the sandbox's [links](dns::NetworkView::links) there.
+    pub networks: Vec<(String, BTreeMap<String, String>)>,
+    pub upstreams: Vec<Upstream>,
+    pub ndots_set: bool,
+}
+
+/// Where a resolver listens in its sandbox.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Ports {
+    pub udp: u16,
+    pub tcp: u16,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Served {
+    /// By container, for the resolvers that came without ports: their ports, or why they do not run.
+    pub started: BTreeMap<String, Result<Ports, String>>,
+    pub stats: Stats,
+}

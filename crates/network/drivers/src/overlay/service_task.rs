@@ -1,0 +1,134 @@
+//! A task's end of the [route to its service's address](super::service_address).
+//!
+//! The address is on none of the task's interfaces, where programs would take it for their own. Rules replace it by the task's
+//! address in requests, and put it back in the answers. They recognize an answer
+//!
+//! * of TCP and ICMP by a mark, which the kernel copies from the request to the accepted socket or to its own reply;
+//! * of UDP and SCTP by a set of the flows that came to the service's address.
+//!
+//! Connection tracking would do the same, but it costs all other connections of the task a tenth of their rate.
+
+use std::net::IpAddr;
+
+use cnm::model::Endpoint;
+use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value, Verdict};
+use netstate::{Ns, Row};
+
+use crate::nftables::{
+    ACCEPT, IpTable, base, differs, equals, in_set, priority, protocol_number, set_address,
+};
+use crate::rows::sysctl;
+
+const TABLE: &str = "pontoon-service";
+/// Client's address, protocol, client's port and task's port.
+const FLOWS: &str = "flows";
+const FLOW_SECONDS: u32 = 180;
+/// No address starts with these bytes, so the routing mesh's return path, whose marks are addresses, does not match it.
+const MARK: u32 = 0x7f00_007f;
+
+pub fn rows(endpoint: &Endpoint, ns: &Ns) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for service in endpoint.virtual_ips() {
+        let v6 = service.is_ipv6();
+        let Some(own) = endpoint.ips().find(|own| own.is_ipv6() == v6) else {
+            continue;
+        };
+        let table = IpTable::new(ns.clone(), TABLE, v6);
+        rows.extend(common_rows(&table));
+        rows.extend(request_rows(&table, &endpoint.ifname, service, own));
+        rows.extend(answer_rows(&table, &endpoint.ifname, service, own));
+        // A task's packet to its own service may be routed back to it.
+        let accept_local = format!("net/ipv4/conf/{}/accept_local", endpoint.ifname);
+        rows.push(sysctl(ns, accept_local, "1"));
+    }
+    rows
+}
+
+/// What the networks of a task share. They add rules of order 1 to `in`, and of order 3 to `out`.
+fn common_rows(table: &IpTable) -> Vec<Row> {
+    let ns = &table.table.ns;
+    let key = vec![table.address, Type::Protocol, Type::Port, Type::Port];
+    let family = if table.v6 { "ipv6" } else { "ipv4" };
+    let mut rows = vec![
+        Row::NftTable(table.table.clone()),
+        table.dynamic_set(FLOWS, key, FLOW_SECONDS),
+        sysctl(ns, "net/ipv4/tcp_fwmark_accept", "1"),
+        sysctl(ns, format!("net/{family}/fwmark_reflect"), "1"),
+    ];
+    // Outside of the container's own connection tracking, if it has any.
+    let before = base(BaseKind::Filter, Hook::Prerouting, priority::RAW);
+    let after = base(BaseKind::Filter, Hook::Postrouting, priority::SRCNAT + 1);
+    rows.extend(table.base_chain("in", before, Vec::new()));
+    rows.extend(table.base_chain("out", after, Vec::new()));
+    // The client now uses these ports with the task's own address.
+    let forget = Statement::Forget {
+        key: request_key(table),
+        set: FLOWS.into(),
+    };
+    let answer = vec![table.daddr, Field::L4Proto, Field::ThDport, Field::ThSport];
+    let not_tcp = || differs(Field::L4Proto, Value::Protocol(protocol_number("tcp")));
+    let mark_answer = vec![
+        not_tcp(),
+        in_set(&answer, FLOWS),
+        remember(answer),
+        Statement::SetMetaMark(MARK),
+    ];
+    let unmarked = differs(Field::MetaMark, Value::Mark(MARK));
+    rows.extend([
+        table.rule("in", 2, vec![not_tcp(), forget]),
+        table.rule("out", 1, mark_answer),
+        table.rule("out", 2, vec![unmarked, ACCEPT]),
+    ]);
+    rows
+}
+
+fn request_rows(table: &IpTable, link: &str, service: IpAddr, own: IpAddr) -> Vec<Row> {
+    let note = |protocol| vec![is(protocol_number(protocol)), remember(request_key(table))];
+    let quoted = [Field::QuotedSaddr, Field::Quoted6Saddr][usize::from(table.v6)];
+    let rules = vec![
+        note("udp"),
+        note("sctp"),
+        replace_quoted(table, quoted, service, own),
+        vec![Statement::SetMetaMark(MARK), set_address(table.daddr, own)],
+    ];
+    let chain = format!("request-{link}");
+    let mut rows = table.chain(&chain, rules);
+    rows.push(table.rule("in", 1, enter(table.daddr, service, chain)));
+    rows
+}
+
+fn answer_rows(table: &IpTable, link: &str, service: IpAddr, own: IpAddr) -> Vec<Row> {
+    let quoted = [Field::QuotedDaddr, Field::Quoted6Daddr][usize::from(table.v6)];
+    let rules = vec![
+        replace_quoted(table, quoted, own, service),
+        vec![set_address(table.saddr, service)],
+    ];
+    let chain = format!("answer-{link}");
+    let mut rows = table.chain(&chain, rules);
+    rows.push(table.rule("out", 3, enter(table.saddr, own, chain)));
+    rows
+}
+
+/// An ICMP error only finds its socket if the packet that it quotes is translated, too.
+fn replace_quoted(table: &IpTable, field: Field, from: IpAddr, to: IpAddr) -> Vec<Statement> {
+    let quotes = equals(field, Value::Ip(from));
+    vec![is(table.icmp), quotes, set_address(field, to)]
+}
+
+fn enter(field: Field, address: IpAddr, chain: String) -> Vec<Statement> {
+    let goto = Statement::Verdict(Verdict::Goto(chain));
+    vec![equals(field, Value::Ip(address)), goto]
+}
+
+fn request_key(table: &IpTable) -> Vec<Field> {
+    vec![table.saddr, Field::L4Proto, Field::ThSport, Field::ThDport]
+}
+
+fn remember(key: Vec<Field>) -> Statement {
+    let set = FLOWS.into();
+    Statement::Remember { key, set }
+}
+
+fn is(protocol: u8) -> Statement {
+    equals(Field::L4Proto, Value::Protocol(protocol))
+}

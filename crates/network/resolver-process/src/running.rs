@@ -1,0 +1,147 @@
+//! The resolvers that run, and their zones.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use cnm::resolvers::{Names, Ports, Resolver as Settings, Served};
+use dns::{Caches, NetworkView, Resolver, View, Zone};
+use rustix::process::Pid;
+
+use crate::sockets::{Dialer, Inherited};
+
+#[derive(Default)]
+pub struct Running {
+    /// By network.
+    zones: BTreeMap<String, Arc<ArcSwap<Zone>>>,
+    /// By container.
+    sandboxes: BTreeMap<String, Sandbox>,
+    caches: Caches,
+    inherited: Inherited,
+}
+
+struct Sandbox {
+    resolver: Resolver,
+    ports: Ports,
+    settings: Arc<Settings>,
+    view: Arc<ArcSwap<View>>,
+}
+
+impl Running {
+    pub(crate) fn succeeding(predecessor: Option<Pid>) -> Self {
+        let inherited = predecessor.map(Inherited::of).transpose().inspect_err(|error| {
+            tracing::warn!(%error, "cannot take over the sockets of the former DNS process: some queries will be lost");
+        });
+        Self {
+            inherited: inherited.ok().flatten().unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sandboxes.is_empty()
+    }
+
+    /// Adds or replaces zones and resolvers. Removes those with the ids in `removed`; without it, all others.
+    pub fn set(&mut self, names: Names, removed: Option<Vec<String>>) -> Served {
+        match removed {
+            Some(ids) => ids.iter().for_each(|id| {
+                self.zones.remove(id);
+                self.sandboxes.remove(id);
+            }),
+            None => {
+                self.zones.retain(|id, _| names.zones.contains_key(id));
+                self.sandboxes
+                    .retain(|id, _| names.resolvers.contains_key(id));
+            }
+        }
+        for (id, zone) in names.zones {
+            self.zones.entry(id).or_default().store(zone);
+        }
+        let mut started = BTreeMap::new();
+        for (container, settings) in names.resolvers {
+            let is_new = settings.ports.is_none();
+            match self.set_sandbox(&container, settings) {
+                result if is_new => {
+                    drop(started.insert(container, result.map_err(|e| e.to_string())))
+                }
+                Err(error) => {
+                    tracing::error!(container, %error, "names cannot be resolved in a container")
+                }
+                Ok(_) => {}
+            }
+        }
+        self.inherited = Inherited::default();
+        let stats = dns::stats();
+        Served { started, stats }
+    }
+
+    /// Stops all resolvers, once they have answered the queries that they have read.
+    pub(crate) fn finish(&mut self) -> Served {
+        for sandbox in std::mem::take(self).sandboxes.into_values() {
+            tokio::spawn(sandbox.resolver.finish());
+        }
+        self.set(Names::default(), None)
+    }
+
+    fn set_sandbox(&mut self, container: &str, settings: Arc<Settings>) -> io::Result<Ports> {
+        let former = self.sandboxes.remove(container);
+        let former = former.filter(|former| former.settings.netns == settings.netns);
+        let view = Arc::new(self.view(&settings, former.as_ref()));
+        let sandbox = match former {
+            Some(former) => {
+                former.view.store(view);
+                Sandbox { settings, ..former }
+            }
+            None => {
+                let (udp, tcp) = self
+                    .inherited
+                    .open(&settings.netns, settings.ports.unwrap_or_default())?;
+                let ports = Ports {
+                    udp: udp.local_addr()?.port(),
+                    tcp: tcp.local_addr()?.port(),
+                };
+                let view = Arc::new(ArcSwap::new(view));
+                let dialer = Arc::new(Dialer(settings.netns.clone()));
+                let resolver = Resolver::serve(udp, tcp, view.clone(), dialer)?;
+                Sandbox {
+                    resolver,
+                    ports,
+                    settings,
+                    view,
+                }
+            }
+        };
+        let ports = sandbox.ports;
+        self.sandboxes.insert(container.to_owned(), sandbox);
+        Ok(ports)
+    }
+
+    fn view(&self, settings: &Settings, former: Option<&Sandbox>) -> View {
+        let networks = settings.networks.iter().filter_map(|(id, links)| {
+            Some(NetworkView {
+                zone: self.zones.get(id)?.clone(),
+                links: links.clone(),
+            })
+        });
+        // Servers that are asked from within the sandbox have a cache of their own. It is kept as long as the sandbox is on the
+        // same networks, because on others different servers may have the same addresses.
+        let is_same = |former: &&Sandbox| {
+            former.settings.upstreams == settings.upstreams
+                && former.settings.networks == settings.networks
+        };
+        let cache = match settings.upstreams.iter().all(|server| server.from_host) {
+            true => Some(self.caches.get(&settings.upstreams)),
+            false => former
+                .filter(is_same)
+                .map(|former| former.view.load().cache.clone()),
+        };
+        View {
+            networks: networks.collect(),
+            upstreams: settings.upstreams.clone(),
+            cache: cache.unwrap_or_default(),
+            ndots_set: settings.ndots_set,
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The sockets of a resolver: in its sandbox, and to the servers that it forwards to.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use cnm::resolvers::{Ports, RESOLVER};
+use dns::{Dial, Upstream};
+use netstate::{netns_cookie, run_in_netns};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use socket2::{Socket, Type};
+
+/// The sockets of the process that this one replaces, by the cookie of their namespace.
+#[derive(Debug, Default)]
+pub struct Inherited {
+    udp: BTreeMap<u64, UdpSocket>,
+    tcp: BTreeMap<u64, TcpListener>,
+}
+
+impl Inherited {
+    pub fn of(predecessor: Pid) -> io::Result<Self> {
+        let process = pidfd_open(predecessor, PidfdFlags::empty())?;
+        let files = std::fs::read_dir(format!("/proc/{}/fd", predecessor.as_raw_nonzero()))?;
+        let mut inherited = Self::default();
+        for number in files.filter_map(|file| file.ok()?.file_name().to_str()?.parse().ok()) {
+            let socket = match pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) {
+                Err(rustix::io::Errno::BADF) => continue,
+                file => Socket::from(file?),
+            };
+            let at = socket.local_addr().ok().and_then(|at| at.as_socket_ipv4());
+            if at.is_some_and(|at| *at.ip() == RESOLVER) && socket.peer_addr().is_err() {
+                let cookie = netns_cookie(&socket)?;
+                match socket.r#type()? {
+                    Type::DGRAM => drop(inherited.udp.insert(cookie, socket.into())),
+                    _ if socket.is_listener()? => drop(inherited.tcp.insert(cookie, socket.into())),
+                    _ => {}
+                }
+            }
+        }
+        Ok(inherited)
+    }
+
+    /// Takes the sandbox's sockets, or opens new ones. Port 0 is any port.
+    pub fn open(&mut self, netns: &Path, ports: Ports) -> io::Result<(UdpSocket, TcpListener)> {
+        let open = || {
+            let cookie = netns_cookie(&UdpSocket::bind((RESOLVER, 0))?);
+            let inherited = cookie
+                .ok()
+                .and_then(|c| self.udp.remove(&c).zip(self.tcp.remove(&c)));
+            match inherited {
+                Some(sockets) => Ok(sockets),
+                None => Ok((
+                    UdpSocket::bind((RESOLVER, ports.udp))?,
+                    TcpListener::bind((RESOLVER, ports.tcp))?,
+                )),
+            }
+        };
+        run_in_netns(netns, open).map_err(io::Error::other)?
+    }
+}
+
+/// Connects to name servers from this sandbox's namespace, or from the host's.
+pub struct Dialer(pub PathBuf);
+
+impl Dialer {
+    fn open<T: Send>(
+        &self,
+        upstream: Upstream,
+        open: fn(SocketAddr) -> io::Result<T>,
+    ) -> io::Result<T> {
+        match upstream.from_host {
+            true => open(upstream.addr),
+            false => run_in_netns(&self.0, || open(upstream.addr)).map_err(io::Error::other)?,
+        }
+    }
+}
+
+impl Dial for Dialer {
+    fn udp(&self, upstream: Upstream) -> io::Result<UdpSocket> {
+        self.open(upstream, dns::open_udp)
+    }
+    fn tcp(&self, upstream: Upstream) -> io::Result<TcpStream> {
+        self.open(upstream, dns::open_tcp)
+    }
+}
