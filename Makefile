@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo check test upgrade-test fixtures deb host-test vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test upgrade-test fixtures deb host-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -14,6 +14,7 @@ help:
 	@echo "make deb       Debian packages in target/debian"
 	@echo "make vm        all tests of what this kernel may lack, in a virtual machine that has it"
 	@echo "make host-test a server with systemd, AppArmor and ufw moves from Docker and back, in a virtual machine; both ways to install"
+	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm mesh external_store flannel\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
 	@echo "make upgrade-test FROM=<commit>  upgrades running swarms, a mesh and a store cluster from that release, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
@@ -56,6 +57,12 @@ host-test: deb
 	@scripts/setup test
 	scripts/test-host target/debian
 	scripts/test-install target/debian
+
+MODES ?= swarm mesh external_store flannel
+soak: build
+	@scripts/setup test
+	cargo build --locked --release -p pontoon --example probe
+	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --locked --workspace --test failures -- --ignored --nocapture --test-threads=1 $(MODES:%=soak::%)
 
 vm: build
 	@scripts/setup vm

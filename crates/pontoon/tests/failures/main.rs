@@ -16,3 +16,4 @@ mod managers;
 mod many_containers;
 mod network_partition;
 mod random_kills;
+mod soak;

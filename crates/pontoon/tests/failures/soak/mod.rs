@@ -1,0 +1,63 @@
+//! `make soak`: seeded random faults under steady traffic, in each way that hosts share a network.
+//!
+//! `MINUTES` and `SEED` choose the length and the faults, `STORE` the server of `external_store` (etcd, consul or zk).
+
+mod faults;
+mod losses;
+mod site;
+
+use std::time::{Duration, Instant};
+
+use crate::random_kills::Random;
+use site::{Mode, Site};
+
+/// The time without faults after each one. It is longer than the time in which losses are put down to it.
+const CALM: Duration = Duration::from_secs(6);
+
+fn soak(mode: Mode) {
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let seed = number("SEED").unwrap_or_else(losses::now);
+    let end = Instant::now() + Duration::from_secs(60 * number("MINUTES").unwrap_or(60));
+    println!("{mode:?}: SEED={seed}");
+    let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+    let mut site = Site::start(mode);
+    let began = losses::now();
+    let mut faults = Vec::new();
+    while Instant::now() < end {
+        let fault = faults::cause(&mut site, &mut random);
+        println!("{:5} s  {fault}", (fault.start - began) / 1000);
+        faults.push(fault);
+        std::thread::sleep(CALM);
+    }
+    let late = losses::report(&site.probes(), &faults, began);
+    site.assert_whole();
+    assert_eq!(
+        late, 0,
+        "losses that lie within a second of no fault on their path"
+    );
+    site.lab.assert_clean();
+}
+
+#[test]
+#[ignore = "make soak"]
+fn swarm() {
+    soak(Mode::Swarm);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn mesh() {
+    soak(Mode::Mesh);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn external_store() {
+    soak(Mode::Store);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn flannel() {
+    soak(Mode::Flannel);
+}
