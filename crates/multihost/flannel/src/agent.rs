@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv::{Entry, Event, Store};
+use kv::{Entry, Event, RollbackFilter, Store};
 use netstate::{ADDRESS_CHECK, NetState, Row, has_address};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep};
 use tracing::{debug, info, warn};
@@ -126,10 +126,14 @@ impl Agent {
         let mut announcement = interval_at(Instant::now() + first, ANNOUNCEMENT);
         let mut address_check = interval(ADDRESS_CHECK);
         address_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut is_first = true;
+        let (mut filter, mut is_first) = (RollbackFilter::default(), true);
         loop {
-            let event = tokio::select! {
-                event = watch.next() => event,
+            let events = tokio::select! {
+                event = watch.next() => {
+                    self.check_own(&event).await?;
+                    filter.pass(event)
+                }
+                events = filter.settled() => events,
                 _ = retry.tick() => {
                     self.own.retry().await;
                     self.peers.retry().await;
@@ -155,16 +159,18 @@ impl Agent {
                     continue;
                 }
             };
-            match event {
-                Event::Complete(entries) => {
-                    self.replace_all(entries).await?;
-                    if std::mem::take(&mut is_first) {
-                        // Routes to hosts that have gone while this agent was stopped.
-                        self.kernel.remove_leftovers().await?;
+            for event in events {
+                match event {
+                    Event::Complete(entries) => {
+                        self.replace_all(entries).await;
+                        if std::mem::take(&mut is_first) {
+                            // Routes to hosts that have gone while this agent was stopped.
+                            self.kernel.remove_leftovers().await?;
+                        }
                     }
+                    Event::Put(entry) => self.update(entry).await,
+                    Event::Deleted(key) => self.peers.remove(&key).await,
                 }
-                Event::Put(entry) => self.update(entry).await?,
-                Event::Deleted(key) => self.remove(&key).await,
             }
             self.peers.configure_tunnel().await;
         }
@@ -195,46 +201,54 @@ impl Agent {
         Ok(true)
     }
 
-    async fn replace_all(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
-        let present: BTreeSet<&String> = entries.iter().map(|entry| &entry.key).collect();
-        let known = self.peers.keys().chain([self.own.key()]);
-        let gone: Vec<String> = known.filter(|key| !present.contains(key)).collect();
-        for key in gone {
-            self.remove(&key).await;
-        }
-        for entry in entries {
-            self.update(entry).await?;
-        }
-        Ok(())
-    }
-
-    async fn update(&mut self, entry: Entry) -> Result<(), Error> {
-        match parse(&entry) {
-            None => {
-                warn!(key = entry.key, "ignoring an invalid lease");
-                self.remove(&entry.key).await;
-            }
-            Some(lease) if lease.subnets != self.own.subnets => {
-                self.peers.update(entry.key, lease).await;
-            }
-            Some(lease) if !lease.attributes.is_same_host(&self.site.attributes) => {
-                // A store that was restored from a backup may have a former address of this host.
-                if !self.own.is_newer_than(&entry) {
-                    return Err(Error::Lost(self.own.subnets));
-                }
+    /// Writes this host's lease again if an event shows that it is gone or out of date.
+    async fn check_own(&mut self, event: &Event) -> Result<(), Error> {
+        let key = self.own.key();
+        let own = match event {
+            Event::Complete(entries) => entries.iter().find(|entry| entry.key == key),
+            Event::Put(entry) if entry.key == key => Some(entry),
+            Event::Deleted(deleted) if *deleted == key => None,
+            _ => return Ok(()),
+        };
+        match own.and_then(|entry| Some((entry, parse(entry)?))) {
+            None => self.own.lease_again().await,
+            Some((_, lease)) if lease.attributes.is_same_host(&self.site.attributes) => {}
+            // A store that was restored from a backup may have a former address of this host.
+            Some((entry, _)) if self.own.is_newer_than(entry) => {
                 if let Err(error) = self.own.move_to(self.store.clone(), &self.site).await {
                     warn!(%error, "cannot write this host's address into its lease");
                 }
             }
-            Some(_) => {}
+            Some(_) => return Err(Error::Lost(self.own.subnets)),
         }
         Ok(())
     }
 
-    async fn remove(&mut self, key: &str) {
-        match *key == self.own.key() {
-            true => self.own.lease_again().await,
-            false => self.peers.remove(key).await,
+    async fn replace_all(&mut self, entries: Vec<Entry>) {
+        let present: BTreeSet<&String> = entries.iter().map(|entry| &entry.key).collect();
+        let gone: Vec<String> = self
+            .peers
+            .keys()
+            .filter(|key| !present.contains(key))
+            .collect();
+        for key in gone {
+            self.peers.remove(&key).await;
+        }
+        for entry in entries {
+            self.update(entry).await;
+        }
+    }
+
+    async fn update(&mut self, entry: Entry) {
+        match parse(&entry) {
+            None => {
+                warn!(key = entry.key, "ignoring an invalid lease");
+                self.peers.remove(&entry.key).await;
+            }
+            Some(lease) if lease.subnets != self.own.subnets => {
+                self.peers.update(entry.key, lease).await
+            }
+            Some(_) => {}
         }
     }
 }

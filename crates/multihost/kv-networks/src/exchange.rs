@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kv::{Entry, Event, Expected, Lease, Store};
+use kv::{Entry, Event, Expected, Lease, RollbackFilter, Store};
 use peers::{LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
@@ -194,26 +194,33 @@ async fn follow_network(
             names_news(&network, id(&entry.key), record.names),
         ])
     };
+    let mut filter = RollbackFilter::default();
     loop {
-        let changes: Vec<News> = match watch.next().await {
-            Event::Complete(entries) => {
-                let present = entries
-                    .iter()
-                    .filter_map(|entry| Some((id(&entry.key), set(entry)?)));
-                let present: BTreeMap<_, _> = present.collect();
-                let complete = News::Complete {
-                    network: network.clone(),
-                    endpoints: present.keys().cloned().collect(),
-                };
-                present.into_values().flatten().chain([complete]).collect()
-            }
-            Event::Put(entry) => set(&entry).into_iter().flatten().collect(),
-            Event::Deleted(key) => vec![
-                peer_news(&network, id(&key), None),
-                names_news(&network, id(&key), None),
-            ],
+        let events = tokio::select! {
+            event = watch.next() => filter.pass(event),
+            events = filter.settled() => events,
         };
-        for change in changes {
+        let changes = |event| -> Vec<News> {
+            match event {
+                Event::Complete(entries) => {
+                    let present = entries
+                        .iter()
+                        .filter_map(|entry| Some((id(&entry.key), set(entry)?)));
+                    let present: BTreeMap<_, _> = present.collect();
+                    let complete = News::Complete {
+                        network: network.clone(),
+                        endpoints: present.keys().cloned().collect(),
+                    };
+                    present.into_values().flatten().chain([complete]).collect()
+                }
+                Event::Put(entry) => set(&entry).into_iter().flatten().collect(),
+                Event::Deleted(key) => vec![
+                    peer_news(&network, id(&key), None),
+                    names_news(&network, id(&key), None),
+                ],
+            }
+        };
+        for change in Vec::from_iter(events.into_iter().flat_map(changes)) {
             if news.send(change).await.is_err() {
                 return;
             }

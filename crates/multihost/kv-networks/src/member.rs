@@ -153,6 +153,7 @@ impl Shared {
                 () = lease.expired() => break None,
                 ended = self.write_records(exchange, &lease) => match ended {
                     Ok(()) => break None,
+                    Err(error) if error == errors::from_store(kv::Error::LeaseExpired) => break None,
                     // Its records are still good: keep them, and the lease.
                     Err(error) if error.kind == ErrorKind::Unavailable && *self.status.borrow() == Status::Registered => {
                         sleep(RETRY_AFTER).await;
@@ -164,9 +165,9 @@ impl Shared {
             }
         };
         match stopped {
-            Some(Stop::Detach) => lease.detach(),
+            // What an expired lease may still have moves to the next one.
+            Some(Stop::Detach) | None => lease.detach(),
             Some(Stop::Remove) => lease.revoke().await,
-            None => {}
         }
         Ok(())
     }

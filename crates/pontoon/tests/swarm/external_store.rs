@@ -212,7 +212,7 @@ fn consul_and_zookeeper() {
 
 #[test]
 fn a_host_follows_the_address_of_its_interface() {
-    if crate::common::skip_on_docker("Docker keeps the address that it started with") {
+    if skip_on_docker("Docker keeps the address that it started with") {
         return;
     }
     let lab = TestLab::without_daemons(&[2]);
@@ -247,4 +247,58 @@ fn a_host_follows_the_address_of_its_interface() {
     assert!(!warnings().contains("waiting"), "{}", warnings());
     drop(store);
     lab.assert_clean();
+}
+
+#[test]
+fn no_packet_is_lost_when_the_store_is_restored_from_a_backup() {
+    if skip_on_docker("Docker does not write its records back") {
+        return;
+    }
+    let restore = |kind: StoreServer| {
+        let lab = TestLab::without_daemons(&[2]);
+        let [h1, h2] = lab.hosts();
+        let outside = lab.outside();
+        let mut store = Store::new(kind, &outside);
+        // The usual time of a lease, so that no host notices by its renewal.
+        let flag = format!("--cluster-store={}", store.location());
+        let mut while_stopped = |line: &str| {
+            store.stop();
+            outside.ok(&format!(
+                "cd {}; store={}; {line}",
+                outside.dir().display(),
+                kind.scheme()
+            ));
+            store.start();
+        };
+        while_stopped("cp -a $store backup");
+        for (host, name) in [(&h1, "c1"), (&h2, "c2")] {
+            start_daemon(host, &[&flag, "--cluster-advertise=eth0:2376"]);
+            host.import_busybox().unwrap();
+            wait_until(30, "the host shares the network", || {
+                host.sh("docker network create -d overlay app; docker run --rm --network app busybox true").status == 0
+            });
+            run(host, name, "--network app");
+        }
+        wait_for_pings(&[(&h1, "c1", "c2")]);
+        let pings = PingMonitor::start(&h1, "c1", &address(&h2, "c2", "app"));
+        while_stopped("rm -r $store && mv backup $store");
+        wait_until(15, "the hosts have written their records back", || {
+            [&h1, &h2].iter().all(|host| {
+                std::fs::read_to_string(host.log())
+                    .unwrap()
+                    .contains("writing them again")
+            })
+        });
+        wait_until(10, "a new container is reached", || {
+            h2.sh("docker run --rm --network app busybox ping -c1 -W1 c1")
+                .status
+                == 0
+        });
+        assert_eq!(pings.lost(), [""; 0], "{kind:?}");
+        drop(store);
+        lab.assert_clean();
+    };
+    StoreServer::installed(&StoreServer::ALL)
+        .into_iter()
+        .for_each(restore);
 }

@@ -57,14 +57,9 @@ impl ZooKeeper {
 
     async fn client(&self) -> Result<Client> {
         let mut slot = self.client.lock().await;
-        if let Some(client) = slot
-            .as_ref()
-            .filter(|client| !client.state().is_terminated())
-        {
-            return match client.state() {
-                SessionState::Disconnected => Err(ZkError::ConnectionLoss.into()),
-                _ => Ok(client.clone()),
-            };
+        // A server that was restored from a backup refuses the sessions that have seen later changes, so none is waited for.
+        if let Some(client) = slot.as_ref().filter(|client| is_connected(client)) {
+            return Ok(client.clone());
         }
         let client = self
             .connect(Client::connector().with_session_timeout(SESSION))
@@ -164,6 +159,11 @@ impl ZooKeeper {
     }
 }
 
+fn is_connected(client: &Client) -> bool {
+    let state = client.state();
+    !state.is_terminated() && state != SessionState::Disconnected
+}
+
 #[async_trait]
 impl Store for ZooKeeper {
     async fn get(&self, key: &str) -> Result<Option<Entry>> {
@@ -202,6 +202,12 @@ impl Store for ZooKeeper {
                 Err(error) if is_race(&error) && expected == Expected::Anything => {}
                 Err(error) if is_race(&error) => return Err(Error::Conflict),
                 Err(ZkError::SessionExpired) if lease.is_some() => return Err(Error::LeaseExpired),
+                Err(ZkError::ConnectionLoss)
+                    if is_connected(&client)
+                        && lease.as_ref().is_some_and(|session| !is_connected(session)) =>
+                {
+                    return Err(Error::LeaseExpired);
+                }
                 Err(ZkError::ConnectionLoss) if value.len() + path.len() > USUAL_LIMIT => {
                     return Err(Error::Refused(format!(
                         "ZooKeeper closed the connection at a value of {} bytes, as it does if that is more than its jute.maxbuffer",

@@ -40,8 +40,6 @@ impl Fault {
                 from == self.host || to.is_none_or(|to| to == self.host)
             }
             Kind::TasksReplaced => to.is_none(),
-            // The backup may have any host at a former address.
-            Kind::StoreRestored => true,
             _ => false,
         }
     }

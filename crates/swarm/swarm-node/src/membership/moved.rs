@@ -5,9 +5,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use engine_types::{Error, Result};
+use netstate::{ADDRESS_CHECK, has_address};
 use swarm::ca::{Identity, UnlockKey};
 use tracing::{error, info};
 
@@ -15,16 +15,14 @@ use super::state_file::{self, StateFile};
 use crate::addresses::{self, Interface};
 use crate::node::{LocalNode, Member};
 
-const INTERVAL: Duration = Duration::from_millis(500);
-
 /// Runs as long as the node exists.
 pub async fn follow_address(node: Weak<LocalNode>) {
     // The interface that has had the advertised address.
-    let mut interface = None;
+    let (mut interface, mut found_for) = (None, None);
     // The identity of a member that could not enter the swarm again yet.
     let mut moving: Option<Identity> = None;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(ADDRESS_CHECK).await;
         let Some(node) = node.upgrade() else { return };
         if let Some(identity) = &moving {
             let unlock_key = identity.unlock_key();
@@ -36,11 +34,15 @@ pub async fn follow_address(node: Weak<LocalNode>) {
         let Some(member) = node.member().filter(|m| m.addresses.dynamic) else {
             continue;
         };
-        let (Ok(present), own) = (addresses::interfaces(), member.addresses.advertise.ip()) else {
+        let own = member.addresses.advertise.ip();
+        if found_for == Some(own) && has_address(own) {
+            continue;
+        }
+        let Ok(present) = addresses::interfaces() else {
             continue;
         };
         if let Some(found) = present.iter().find(|i| i.ip == own) {
-            interface = Some(found.name.clone());
+            (interface, found_for) = (Some(found.name.clone()), Some(own));
             continue;
         }
         let status = member.agent.status().borrow().clone();

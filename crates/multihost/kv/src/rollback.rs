@@ -1,0 +1,91 @@
+//! Keeps a store that was restored from a backup from taking back what a watch has reported.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::{Entry, Event};
+
+/// How long the owners of keys may take to write them back.
+const WRITE_BACK: Duration = Duration::from_secs(5);
+
+/// Filters a watch's events. If keys are missing or older after an interruption, that is reported only if it stays so.
+#[derive(Default)]
+pub struct RollbackFilter {
+    stored: BTreeMap<String, Entry>,
+    doubted_until: Option<Instant>,
+}
+
+impl RollbackFilter {
+    /// Returns the events to act on now.
+    pub fn pass(&mut self, event: Event) -> Vec<Event> {
+        match &event {
+            Event::Put(entry) => drop(self.stored.insert(entry.key.clone(), entry.clone())),
+            Event::Deleted(key) => drop(self.stored.remove(key)),
+            Event::Complete(entries) => {
+                let present = entries
+                    .iter()
+                    .map(|entry| (entry.key.clone(), entry.clone()));
+                let former = std::mem::replace(&mut self.stored, present.collect());
+                let is_kept = |old: &Entry| {
+                    self.stored
+                        .get(&old.key)
+                        .is_some_and(|new| new.version >= old.version)
+                };
+                if self.doubted_until.is_some() || !former.values().all(is_kept) {
+                    self.doubted_until = Some(Instant::now() + WRITE_BACK);
+                    let is_newer = |new: &&Entry| {
+                        former
+                            .get(&new.key)
+                            .is_none_or(|old| new.version > old.version)
+                    };
+                    return entries
+                        .iter()
+                        .filter(is_newer)
+                        .cloned()
+                        .map(Event::Put)
+                        .collect();
+                }
+            }
+        }
+        vec![event]
+    }
+
+    /// Returns all keys once a doubt is over. Can be cancelled.
+    pub async fn settled(&mut self) -> Vec<Event> {
+        match self.doubted_until {
+            Some(end) => sleep_until(end).await,
+            None => std::future::pending().await,
+        }
+        self.doubted_until = None;
+        vec![Event::Complete(self.stored.values().cloned().collect())]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(key: &str, version: u64) -> Entry {
+        Entry {
+            key: key.into(),
+            value: Vec::new(),
+            version,
+            lease: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_what_nobody_writes_back_is_reported_as_gone() {
+        let mut filter = RollbackFilter::default();
+        let first = Event::Complete(vec![entry("back", 7), entry("gone", 8), entry("older", 9)]);
+        assert_eq!(filter.pass(first.clone()), std::slice::from_ref(&first));
+        assert_eq!(filter.pass(first.clone()), [first], "a mere interruption");
+        let restored = Event::Complete(vec![entry("new", 1), entry("older", 2)]);
+        assert_eq!(filter.pass(restored), [Event::Put(entry("new", 1))]);
+        filter.pass(Event::Put(entry("back", 3)));
+        let settled = vec![entry("back", 3), entry("new", 1), entry("older", 2)];
+        assert_eq!(filter.settled().await, [Event::Complete(settled)]);
+    }
+}
