@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -22,16 +22,14 @@ use ipnet::IpNet;
 
 use super::connected_udp;
 use super::object::{File, Hook, Loaded, Program, Source, attached};
+use super::service_maps::{
+    FLAGS, LEAST_CONNECTIONS, STICKY, Services, parse_service_key, service_key, sixteen_bytes,
+};
 use super::sys::{self, Map, Target};
 use crate::rendezvous::assign_slots;
 use crate::row::BalancePolicy;
 
 static BALANCE: &File = &File(*include_bytes!(concat!(env!("OUT_DIR"), "/balance.o")));
-
-// Flags in the map of services, beside the number of backends. The programs have the same.
-const STICKY: u32 = 1 << 31;
-const LEAST_CONNECTIONS: u32 = 1 << 30;
-const FLAGS: u32 = STICKY | LEAST_CONNECTIONS;
 
 /// The programs on the containers' cgroup, and their maps.
 pub struct Balancer {
@@ -42,30 +40,6 @@ pub struct Balancer {
     load: Map,
     /// Wakes the thread that moves connected UDP sockets.
     changed: SyncSender<()>,
-}
-
-/// The maps with the services and their backends.
-pub(super) struct Services {
-    counts: Map,
-    backends: Map,
-}
-
-impl Services {
-    /// The number of a service's slots and its flags; 0 if there is no such service.
-    fn value(&self, network: u32, address: IpAddr) -> io::Result<u32> {
-        let value = self.counts.get(&service_key(network, address, 0))?;
-        let value = value.and_then(|value| value.try_into().ok());
-        Ok(value.map_or(0, u32::from_ne_bytes))
-    }
-
-    pub fn backends(&self, network: u32, address: IpAddr) -> io::Result<BTreeSet<IpAddr>> {
-        let mut found = BTreeSet::new();
-        for i in 0..self.value(network, address)? & !FLAGS {
-            let backend = self.backends.get(&service_key(network, address, i))?;
-            found.extend(backend.and_then(|bytes| parse_address(&bytes)));
-        }
-        Ok(found)
-    }
 }
 
 /// The number of slots of a sticky service. Each network namespace hashes to one of them.
@@ -220,13 +194,6 @@ fn attached_programs(
     Ok(found)
 }
 
-fn sixteen_bytes(address: IpAddr) -> [u8; 16] {
-    match address {
-        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
-        IpAddr::V6(ip) => ip.octets(),
-    }
-}
-
 /// Prefix length (of namespace and subnet together), namespace, address.
 fn subnet_key(netns: NetnsCookie, subnet: IpNet) -> [u8; 28] {
     let mapped = 128 - u32::from(subnet.max_prefix_len());
@@ -235,25 +202,6 @@ fn subnet_key(netns: NetnsCookie, subnet: IpNet) -> [u8; 28] {
     key[4..12].copy_from_slice(&netns.to_ne_bytes());
     key[12..].copy_from_slice(&sixteen_bytes(subnet.network()));
     key
-}
-
-/// Network, service address, index of the backend (0 in the map of services).
-fn service_key(network: u32, address: IpAddr, index: u32) -> [u8; 24] {
-    let mut key = [0; 24];
-    key[..4].copy_from_slice(&network.to_ne_bytes());
-    key[4..20].copy_from_slice(&sixteen_bytes(address));
-    key[20..].copy_from_slice(&index.to_ne_bytes());
-    key
-}
-
-fn parse_service_key(key: &[u8]) -> Option<(u32, IpAddr)> {
-    let network = key.get(..4)?.try_into().ok()?;
-    Some((u32::from_ne_bytes(network), parse_address(key.get(4..20)?)?))
-}
-
-pub(super) fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
-    let octets: [u8; 16] = bytes.try_into().ok()?;
-    Some(Ipv6Addr::from(octets).to_canonical())
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use std::{fs, io};
 use rustix::net::sockopt::socket_cookie;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-use super::balance::{Services, parse_address};
+use super::service_maps::{Services, parse_address};
 use super::sys::Map;
 
 /// The least time between two searches.

@@ -5,6 +5,7 @@
 //! * `fast_path`: packets between hosts, past bridge and VXLAN device
 //! * `link`: attaches programs to links
 //! * `object`: loads the compiled programs and their maps
+//! * `service_maps`: the maps of services and their backends
 //! * `sys`: the system call
 //! * `tun_offload`: long VXLAN packets through TUN devices of older kernels
 
@@ -13,6 +14,7 @@ mod connected_udp;
 mod fast_path;
 mod link;
 mod object;
+mod service_maps;
 mod sys;
 mod tun_offload;
 
