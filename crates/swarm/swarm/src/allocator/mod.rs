@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use ipnet::IpNet;
-use raft_store::{Change, Error, Kind, Object};
+use raft_store::{Change, Error, Kind, Object, State};
 use swarm_wire::pb;
 
 use crate::ext::{NetworkExt, NodeExt, TaskExt};
@@ -195,6 +195,11 @@ impl Allocator {
         let all = std::mem::take(&mut self.pending.tasks);
         self.allocate_tasks(pass, all)?;
         self.allocate_nodes(pass)
+    }
+
+    /// Notes which workers a new leader has not heard from. They may connect before the first [`Self::run`].
+    pub fn await_workers(&mut self, state: &State, now: SystemTime) {
+        self.absent_workers.update(state, now);
     }
 
     /// When to run again even if nothing changes.

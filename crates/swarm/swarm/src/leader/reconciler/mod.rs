@@ -92,10 +92,21 @@ impl Reconciler {
     }
 }
 
-/// Runs a pass after every commit, and when a delay is over.
-pub(super) async fn run(store: Store, excluded: Vec<IpNet>, background: Background) {
-    let mut changed = store.changed();
+/// Runs a pass after every commit, and when a delay is over. Call it before nodes can open sessions.
+pub(super) fn run(
+    store: Store,
+    excluded: Vec<IpNet>,
+    background: Background,
+) -> impl Future<Output = ()> {
     let mut reconciler = Reconciler::new(excluded);
+    reconciler
+        .allocator
+        .await_workers(&store.view(), SystemTime::now());
+    run_passes(reconciler, store, background)
+}
+
+async fn run_passes(mut reconciler: Reconciler, store: Store, background: Background) {
+    let mut changed = store.changed();
     loop {
         let committed = store
             .update(|tx| {
