@@ -404,3 +404,40 @@ async fn directory_in_a_newer_format_is_refused() {
         .unwrap();
     assert!(error.to_string().contains("format 2"), "{error}");
 }
+
+#[tokio::test]
+async fn managers_write_back_what_a_restored_or_wiped_store_has_lost() {
+    for is_wiped in [false, true] {
+        let first = open(Memory::default(), 1, 7, true).await.unwrap();
+        first.create_eventually("early").await;
+        let second = join(&first, 2).await;
+        let server = first.host.another_host();
+        let backup = server.list("cluster/log").await.unwrap();
+        first.create_eventually("late").await;
+        assert_eq!(second.ids().await, ["early", "late"]);
+        for entry in server
+            .list(if is_wiped { "cluster" } else { "cluster/log" })
+            .await
+            .unwrap()
+        {
+            if is_wiped || !backup.contains(&entry) {
+                server
+                    .delete(&entry.key, kv::Expected::Anything)
+                    .await
+                    .unwrap();
+            }
+        }
+        for manager in [&first, &second] {
+            assert_eq!(manager.ids().await, ["early", "late"]);
+        }
+        leader(&[&first, &second])
+            .await
+            .create_eventually("next")
+            .await;
+        // One that starts now has only the store.
+        let third = join(leader(&[&first, &second]).await, 3).await;
+        for manager in [&first, &second, &third] {
+            assert_eq!(manager.ids().await, ["early", "late", "next"]);
+        }
+    }
+}

@@ -6,6 +6,8 @@
 use std::sync::atomic::Ordering;
 
 use kv::Expected;
+use prost011::Message as _;
+use raft::eraftpb::Entry;
 
 use super::{Log, failed};
 use crate::applied::Applied;
@@ -14,6 +16,8 @@ use crate::storage::{Position, Stored, from_bytes, to_bytes};
 
 /// Consul takes 512 KiB, ZooKeeper and etcd more.
 const PART: usize = 400 << 10;
+/// More entries than one manager is behind another.
+const WRITE_BACK_GAP: u64 = 1 << 16;
 
 /// The contents of the key `snapshot`. Snapshots are numbered by the index of their last entry.
 #[derive(Clone, Copy, Default)]
@@ -98,16 +102,7 @@ impl Log {
         if index < old.index + interval {
             return Ok(());
         }
-        let encoded = tokio::task::spawn_blocking(move || applied.to_snapshot()).await;
-        let encoded = encoded.map_err(|error| Error::Storage(error.to_string()))??;
-        let mut parts = 0;
-        for part in encoded.data.chunks(PART) {
-            let sealed = self.keys.seal(place(index, parts), part)?;
-            let key = self.part_key(index, parts);
-            let put = || self.store.put(&key, &sealed, Expected::Anything, None);
-            self.request(put).await.map_err(failed)?;
-            parts += 1;
-        }
+        let parts = self.write_parts(applied, index).await?;
         // From the oldest on: see `Log`. The last entry of a snapshot stays, because it shows that the next one was not deleted.
         for entry in old.previous.max(1)..old.index {
             self.delete(&self.key(entry)).await?;
@@ -123,6 +118,76 @@ impl Log {
             Ok(_) | Err(kv::Error::Conflict) => self.latest().await.map(drop),
             Err(error) => Err(failed(error)),
         }
+    }
+
+    /// Returns their number.
+    async fn write_parts(&self, applied: Applied, index: u64) -> Result<u64, Error> {
+        let encoded = tokio::task::spawn_blocking(move || applied.to_snapshot()).await;
+        let encoded = encoded.map_err(|error| Error::Storage(error.to_string()))??;
+        let mut parts = 0;
+        for part in encoded.data.chunks(PART) {
+            let sealed = self.keys.seal(place(index, parts), part)?;
+            let key = self.part_key(index, parts);
+            let put = || self.store.put(&key, &sealed, Expected::Anything, None);
+            self.request(put).await.map_err(failed)?;
+            parts += 1;
+        }
+        Ok(parts)
+    }
+
+    /// Whether the store has less than this manager: it was wiped, or restored from a backup.
+    pub async fn is_ahead_of_store(&self) -> Result<bool, Error> {
+        let last = self.last();
+        Ok(last > 0
+            && self.get(&self.key(last)).await?.is_none()
+            && self.latest().await?.0.index <= last)
+    }
+
+    /// Replaces the log of such a store by a snapshot of what this manager has. Its index is beyond every manager's, so all take it.
+    pub async fn write_back(&self) -> Result<(), Error> {
+        let applied = self.applied.lock().clone();
+        let (old, expected) = self.latest().await?;
+        if old.index > applied.last.index {
+            return Ok(());
+        }
+        let index = applied.last.index + WRITE_BACK_GAP;
+        self.check_format().await?;
+        let parts = self.write_parts(applied, index).await?;
+        let first = self.key(index);
+        let empty = Entry {
+            index,
+            ..Entry::default()
+        };
+        let sealed = self.keys.seal(index, &empty.encode_to_vec())?;
+        let put = || self.store.put(&first, &sealed, Expected::Anything, None);
+        self.request(put).await.map_err(failed)?;
+        let (key, latest) = (self.latest_key(), to_bytes(&[index, parts, index, 0]));
+        match self
+            .request(|| self.store.put(&key, &latest, expected, None))
+            .await
+        {
+            Ok(_) => {}
+            // Another manager was faster, or an attempt without an answer has succeeded.
+            Err(kv::Error::Conflict) if self.latest().await?.0.index == index => {}
+            Err(kv::Error::Conflict) => return Ok(()),
+            Err(error) => return Err(failed(error)),
+        }
+        // A manager that has started from the backup may still add entries, until it misses its last one.
+        for (directory, kept) in [("log", first), ("snapshots", self.part_key(index, 0))] {
+            let directory = format!("{}/{directory}", self.root);
+            loop {
+                let listed = self.request(|| self.store.list(&directory)).await;
+                let mut older = listed.map_err(failed)?;
+                older.retain(|entry| entry.key < kept);
+                if older.is_empty() {
+                    break;
+                }
+                for entry in older {
+                    self.delete(&entry.key).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn delete(&self, key: &str) -> Result<(), Error> {

@@ -56,7 +56,7 @@ impl Manager {
             let first = self.log.append(term, EntryType::EntryNormal, Vec::new());
             match first.await {
                 Ok(()) => {
-                    self.office = Some(Office { lease, term });
+                    (self.office, self.own_term) = (Some(Office { lease, term }), Some(term));
                     return Ok(());
                 }
                 // The former leader has just written its last entry.

@@ -3,6 +3,7 @@
 mod elections;
 mod new_key;
 mod status;
+mod write_back;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -59,6 +60,10 @@ pub struct Manager {
     snapshot: Option<JoinHandle<()>>,
     /// Why the log cannot be read.
     problem: Option<String>,
+    /// The last term in which this manager has led.
+    own_term: Option<u64>,
+    /// For how many ticks the store has had less than this manager.
+    ticks_ahead: u32,
 }
 
 struct Office {
@@ -89,6 +94,8 @@ impl Manager {
             rest_until: Instant::now(),
             snapshot: None,
             problem: None,
+            own_term: None,
+            ticks_ahead: 0,
         };
         let holder = manager.store.get(&manager.leader_key()).await;
         manager.holder = holder.map_err(failed)?;
@@ -221,6 +228,7 @@ impl Manager {
     }
 
     async fn tick(&mut self) {
+        self.write_back_if_lost().await;
         // What a watch has reported is not reported again.
         if self.problem.is_some() {
             let read = self.log.catch_up().await;
