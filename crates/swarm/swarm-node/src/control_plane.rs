@@ -39,6 +39,13 @@ impl SwarmControlPlane {
     fn member(&self) -> Result<Arc<Member>> {
         self.node()?.member().ok_or_else(errors::not_in_swarm)
     }
+
+    /// Returns when this member is no longer the node's. It gets no more tasks then.
+    async fn ended(&self, member: &Arc<Member>) {
+        while self.member().is_ok_and(|now| Arc::ptr_eq(&now, member)) {
+            sleep(RETRY_AFTER).await;
+        }
+    }
 }
 
 #[async_trait]
@@ -82,18 +89,26 @@ impl ControlPlane for SwarmControlPlane {
             addresses,
             ..Default::default()
         };
-        let task = ask_to_attach(&member.agent, config, container_id)
-            .await
-            .map_err(|s| {
-                errors::from_status(s).context(format!("Could not attach to network {network}"))
-            })?;
-        match member.context.attachments.wait_for(&task).await {
-            Ok(a) => Ok((a.network, a.addresses)),
-            Err(e) => {
-                // It may still be granted later: give it back now.
-                let _ = member.agent.detach_network(&task).await;
-                Err(e)
+        let attached = async {
+            let task = ask_to_attach(&member.agent, config, container_id)
+                .await
+                .map_err(|s| {
+                    errors::from_status(s).context(format!("Could not attach to network {network}"))
+                })?;
+            match member.context.attachments.wait_for(&task).await {
+                Ok(a) => Ok((a.network, a.addresses)),
+                Err(e) => {
+                    // It may still be granted later: give it back now.
+                    let _ = member.agent.detach_network(&task).await;
+                    Err(e)
+                }
             }
+        };
+        tokio::select! {
+            attached = attached => attached,
+            () = self.ended(&member) => Err(Error::unavailable(format!(
+                "cannot attach to network {network}: this node has left the swarm, or enters it with another address"
+            ))),
         }
     }
 
