@@ -21,7 +21,7 @@ pub struct OwnLease {
     pub subnets: Subnets,
     /// What other hosts need to know, as JSON.
     value: Vec<u8>,
-    /// Of the last time that this host wrote it.
+    /// The store's version of this host's last write.
     version: u64,
     /// `None` for a reservation: an administrator made the lease, and it has no end.
     lease: Option<kv::Lease>,

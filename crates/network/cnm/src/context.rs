@@ -58,7 +58,7 @@ pub(crate) struct Context {
     pub link_rows: tokio::sync::Mutex<Vec<Row>>,
     /// The ports that the port relay serves. `None` until it has been told. Locked while they change.
     pub relayed_ports: tokio::sync::Mutex<Option<BTreeSet<RelayedPort>>>,
-    /// What other parts of the daemon wait for, by the flag that they serve.
+    /// Reasons why `--cluster-store` or `--subnet-lease` does not work yet, by flag.
     pub waiting: Mutex<BTreeMap<&'static str, String>>,
     /// Held while the resolvers get their names, so that older ones never follow newer ones.
     pub telling_resolvers: tokio::sync::Mutex<()>,

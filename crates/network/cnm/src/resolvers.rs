@@ -16,7 +16,7 @@ pub trait Resolvers: std::fmt::Debug + Send + Sync + 'static {
     async fn serve(&self, names: Names) -> engine_types::Result<Served>;
 }
 
-/// What this host's resolvers answer from. Unchanged parts keep their `Arc`.
+/// The zones and settings of all resolvers on this host. Unchanged parts keep their `Arc`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Names {
     /// By network id.

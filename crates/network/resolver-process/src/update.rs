@@ -1,4 +1,4 @@
-//! What the daemon sends to the process.
+//! The daemon's messages to the process: all names, or only the changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -150,14 +150,15 @@ pub enum Field {
     MetaMark,
     CtMark,
     EtherSaddr,
-    /// As a [`Value::Port`].
+    /// The EtherType, as a [`Value::Port`].
     EtherType,
-    /// Of ARP: the operation as a [`Value::Port`], and the address that it asks for. An earlier statement of the rule must match the
-    /// EtherType.
+    /// The ARP operation, as a [`Value::Port`]. For both ARP fields, an earlier statement of the rule must match the EtherType.
     ArpOperation,
+    /// The address that an ARP request asks for.
     ArpTarget,
-    /// Of ICMPv6 without extension headers: the type as a [`Value::Protocol`], and the address that a neighbour solicitation asks for.
+    /// The ICMPv6 type, as a [`Value::Protocol`]. Both ICMPv6 fields assume a packet without extension headers.
     Icmp6Type,
+    /// The address that a neighbour solicitation asks for.
     NdpTarget,
 }
 

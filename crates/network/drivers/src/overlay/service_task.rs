@@ -44,7 +44,7 @@ pub fn rows(endpoint: &Endpoint, ns: &Ns) -> Vec<Row> {
     rows
 }
 
-/// What the networks of a task share. They add rules of order 1 to `in`, and of order 3 to `out`.
+/// Rows that all networks of a task have in common. Each network adds rules of order 1 to `in`, and of order 3 to `out`.
 fn common_rows(table: &IpTable) -> Vec<Row> {
     let ns = &table.table.ns;
     let key = vec![table.address, Type::Protocol, Type::Port, Type::Port];

@@ -31,7 +31,7 @@ pub struct Site {
     pub lab: TestLab,
     /// With their present addresses.
     pub hosts: Vec<Host>,
-    /// What the probes call each host's container: its name, or with flannel its address.
+    /// The name of each host's container, or with flannel its address.
     targets: Vec<String>,
     /// Names of the containers that come and go, by host.
     pub guests: BTreeSet<(usize, String)>,
