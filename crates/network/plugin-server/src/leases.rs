@@ -282,7 +282,8 @@ impl Leases {
             address: format!("{address}/{}", pool.prefix_len()),
         };
         let address = match requested {
-            Some(address) if known.unconfirmed_addresses.remove(&address) => {
+            // An engine that has started repeats the pool first. Any other may activate the plugin, too.
+            Some(address) if !known.unconfirmed && known.unconfirmed_addresses.remove(&address) => {
                 return Ok(given(address));
             }
             Some(address) => known.addresses.claim(address).map(|()| address),

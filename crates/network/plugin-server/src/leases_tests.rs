@@ -94,6 +94,11 @@ async fn addresses_that_a_restarted_engine_does_not_request_again_are_released()
         }
     }
     leases.handle_activation().await;
+    let in_use = take(&leases, confirmed, "10.1.0.2").await;
+    assert!(
+        in_use.is_err(),
+        "another engine may have activated the plugin"
+    );
     // The engine repeats its requests for a pool, its gateway and one container.
     assert_eq!(pool(&leases, confirmed, "").await.unwrap(), confirmed);
     assert!(pool(&leases, confirmed, "").await.is_err(), "only once");
