@@ -71,13 +71,31 @@ impl Background {
 
 impl Drop for Background {
     fn drop(&mut self) {
+        // The number of a process that has ended may be another's by now.
+        if self.status().is_some() {
+            return;
+        }
         // `timeout` made itself the leader of a process group, which has everything that it started.
-        let group = format!("-{}", self.child.id());
-        let _ = Command::new("kill")
-            .args(["-KILL", "--", &group])
-            .stderr(Stdio::null())
-            .status();
+        let group = self.child.id().to_string();
+        let succeeds = |line: &[&str]| {
+            let output = Command::new(line[0]).args(&line[1..]).output();
+            output.is_ok_and(|output| output.status.success())
+        };
+        succeeds(&["kill", "-KILL", "--", &format!("-{group}")]);
         let _ = self.child.wait();
+        // Ports and files stay in use until the last thread has ended.
+        for _ in 0..200 {
+            if !succeeds(&[
+                "pgrep",
+                "--lightweight",
+                "--runstates=D,R,S",
+                "--pgroup",
+                &group,
+            ]) {
+                break;
+            }
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
     }
 }
 

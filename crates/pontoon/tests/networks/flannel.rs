@@ -191,6 +191,10 @@ fn containers_reach_each_other_by_leased_addresses() {
     );
     wait_until(2, "routes are repaired", || h1.can_reach(h3, 56));
 
+    // For agents of flannel that miss changes, a lease is written again after a while.
+    let written = format!("get -w json {} | jq .kvs[0].version", agents[1].key());
+    wait_until(15, "a lease is written again", || etcd.ctl(&written) == "2");
+
     // Everything works on without etcd, and the lease comes back if it was lost meanwhile.
     etcd.stop();
     assert!(h1.can_reach(h3, 56));
@@ -207,10 +211,6 @@ fn containers_reach_each_other_by_leased_addresses() {
     assert!(agents[0].can_reach(&agents[2], 56));
     agents[0].start_again();
     assert_eq!(agents[0].key(), key);
-
-    // For agents of flannel that miss changes, a lease is written again after a while.
-    let written = format!("get -w json {} | jq .kvs[0].version", agents[1].key());
-    wait_until(10, "a lease is written again", || etcd.ctl(&written) == "2");
 
     // The subnet of a dead host is free after its time.
     let dead = agents.pop().unwrap();

@@ -29,7 +29,14 @@ impl Store {
         let dir = self.host.dir().join(self.kind.scheme());
         let line = self.kind.command(&dir, (self.host.addr, 2379).into());
         self.server = Some(Background::start(&self.host, &line));
-        let connect = format!("bash -c 'exec 3<>/dev/tcp/{}/2379'", self.host.addr);
+        let address = self.host.addr;
+        let connect = match self.kind {
+            // It listens before it has stored its membership, and never recovers if it is killed then.
+            StoreServer::Etcd | StoreServer::EtcdV2 => {
+                format!("curl -sf http://{address}:2379/health")
+            }
+            _ => format!("bash -c 'exec 3<>/dev/tcp/{address}/2379'"),
+        };
         eventually_eq(20, 0, || self.host.sh(&connect).status);
     }
 
