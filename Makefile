@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo check test upgrade-test fixtures deb host-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test upgrade-test fixtures deb image kubernetes-test host-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -12,6 +12,8 @@ help:
 	@echo "make test      every lint and test, some in a virtual machine; writes nothing to the tree"
 	@echo "make fix       formats and applies what clippy can mend"
 	@echo "make deb       Debian packages in target/debian"
+	@echo "make image     the OCI image for Kubernetes, as target/image/pontoon.tar"
+	@echo "make kubernetes-test  real kubelets run that image; with FLANNELD=<program>, nodes move from flanneld and back"
 	@echo "make vm        all tests of what this kernel may lack, in a virtual machine that has it"
 	@echo "make host-test a server with systemd, AppArmor and ufw moves from Docker and back, in a virtual machine; both ways to install"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm mesh external_store flannel\"); SEED repeats them"
@@ -53,6 +55,15 @@ deb: build
 	cargo run --release -p pontoon --example manual target/manual
 	packaging/build target/release/pontoon target/manual target/debian
 
+image:
+	@scripts/setup image
+	cargo rustc --locked --release -p pontoon --bin pontoon -- -C target-feature=+crt-static
+	scripts/image target/release/pontoon target/image/pontoon.tar
+
+kubernetes-test: image
+	@scripts/setup test
+	cargo test --locked --workspace --test networks -- --ignored --nocapture --test-threads=1 kubernetes::kubelet kubernetes::mixed
+
 host-test: deb
 	@scripts/setup test
 	scripts/test-host target/debian
@@ -81,6 +92,7 @@ bench: build
 	cargo bench --quiet -p drivers --bench ingress
 	cargo test --quiet --release -p swarm --lib -- --ignored --nocapture reconciler::speed::
 	cargo test --quiet --release -p engine --test engine -- --ignored --nocapture speed::
+	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --quiet --workspace --test networks -- --ignored --nocapture kubernetes::speed
 	$(MAKE) scale
 
 NODES ?= 300

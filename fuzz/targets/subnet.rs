@@ -4,12 +4,17 @@ use flannel::fuzzing;
 use netstate::Row;
 
 /// The first line is the network configuration. Each other line is a lease: its name, a space, and its value.
+/// Or it is an event of a Kubernetes node.
 pub fn leases(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut lines = text.lines();
     let config = lines.next().unwrap_or_default();
-    let leases: Vec<_> = lines.filter_map(|line| line.split_once(' ')).collect();
-    let Some((own, rows)) = fuzzing::join(config, &leases) else {
+    let lines: Vec<&str> = lines.collect();
+    let leases: Vec<_> = lines
+        .iter()
+        .filter_map(|line| line.split_once(' '))
+        .collect();
+    let Some((own, rows)) = fuzzing::join(config, &leases, &lines) else {
         return;
     };
     for subnet in own {

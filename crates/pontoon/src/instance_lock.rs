@@ -35,6 +35,11 @@ impl InstanceLock {
         }
     }
 
+    /// For a program that shares its directory with others.
+    pub async fn of_namespace(mark: &str, dir: &Path) -> Result<Self> {
+        lock_namespace(mark, dir).await.map(|()| Self(Vec::new()))
+    }
+
     async fn try_acquire(mark: &str, data_root: &Path, exec_root: &Path) -> Result<Self> {
         let roots: BTreeSet<_> = [data_root.canonicalize()?, exec_root.canonicalize()?].into();
         let mut locked = Vec::new();

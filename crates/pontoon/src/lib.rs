@@ -19,7 +19,8 @@
 //!   pontoon --build-step=…    internal: buildah's OCI runtime, which confines the steps of a build    engine
 //! ```
 //!
-//! Called as `pontoond` or `dockerd`, it runs the daemon, and as `flanneld`, `pontoon subnet`. Start reading at `daemon`.
+//! Called as `pontoond` or `dockerd`, it runs the daemon; as `flanneld`, `pontoon subnet`; as `flannel`, the CNI plugin.
+//! Start reading at `daemon`.
 //!
 //! This crate only parses flags and files (`settings`) and puts the other crates together. It decides nothing about
 //! containers, networks or the swarm.
@@ -59,6 +60,7 @@ pub fn run() -> ExitCode {
     // Service files and test harnesses written for other programs call it by their names, without a subcommand.
     match program {
         "dockerd" | "pontoond" => args.insert(1, "daemon".into()),
+        "flannel" => return flannel::cni::run(),
         "flanneld" => args.insert(1, "subnet".into()),
         _ => {}
     }

@@ -55,9 +55,9 @@ pub fn start_process(matches: &ArgMatches) -> Result<()> {
     start(level, matches.get_flag("log-json")).map(drop)
 }
 
-/// From the libraries, only warnings and errors.
+/// From the libraries, only warnings and errors. Those of `kube` repeat ours at each attempt.
 fn filter(level: &str) -> Result<EnvFilter> {
     Ok(EnvFilter::try_new(format!(
-        "{level},h2=warn,hyper=warn,hyper_util=warn,openraft=warn,rustls=warn,tonic=warn,tower=warn"
+        "{level},h2=warn,hyper=warn,hyper_util=warn,kube_client=off,openraft=warn,rustls=warn,tonic=warn,tower=warn"
     ))?)
 }

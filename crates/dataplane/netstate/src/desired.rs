@@ -94,6 +94,8 @@ impl Desired {
                 }
                 let claims = self.claims_to_change(&mut undo, &key);
                 claims.retain(|claim| claim.owner != owner);
+                // Nearly all objects have one owner.
+                claims.reserve_exact(1);
                 claims.push(Claim {
                     owner: owner.clone(),
                     row,

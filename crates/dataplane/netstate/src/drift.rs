@@ -276,7 +276,7 @@ pub fn add_undeclared_routes(
     drifts: &mut Vec<Drift>,
 ) {
     for (key, found) in &observed.entries {
-        let Item::Route(dst, _) = &key.item else {
+        let (Item::Route(dst, _) | Item::Unreachable(dst)) = &key.item else {
             continue;
         };
         let ours = found.ours && networks.iter().any(|network| network.contains(dst));
@@ -335,6 +335,7 @@ fn link_row(ns: &Ns, seen: &ObservedLink) -> Row {
             vni: seen.vxlan.vni,
             port: seen.vxlan.port,
             local: seen.vxlan.local,
+            mode: seen.vxlan.mode(),
             socket_ns: Ns::Host,
         },
         _ => LinkKind::Veth {
@@ -489,6 +490,7 @@ mod tests {
                 port: 0,
                 local: None,
                 socket_ns: Ns::Host,
+                mode: crate::VxlanMode::Bridged,
             },
             mac: None,
             mtu: None,

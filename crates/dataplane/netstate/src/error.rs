@@ -108,6 +108,7 @@ mod tests {
                 port: 4789,
                 local: None,
                 socket_ns: Ns::Host,
+                mode: crate::VxlanMode::Bridged,
             },
             mac: None,
             mtu: Some(1450),

@@ -18,18 +18,30 @@ use crate::error::Error;
 use crate::host_firewall::HostFirewall;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
-use crate::report::{Comparison, FastPathUse, Stats, Traffic};
+use crate::report::{Comparison, FastPathUse, FoundLink, Stats, Traffic};
 use crate::row::{Ns, Route, Row};
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The directory for named namespaces: `Ns::Named("x")` is mounted on `netns_dir/x`. Nobody else may use it.
+    /// Empty if there are none; then `CAP_NET_ADMIN` is all that is needed.
     pub netns_dir: PathBuf,
     /// The alias of this daemon's links. The names of its nftables tables start with it.
     pub mark: String,
     /// A cgroup of version 2 that is a parent of all containers' cgroups. Load balancing in sockets applies to it.
     pub cgroup: Option<PathBuf>,
+}
+
+impl Config {
+    /// For a program that only works in the host's namespace.
+    pub fn host_only(mark: String) -> Self {
+        Self {
+            netns_dir: PathBuf::new(),
+            mark,
+            cgroup: None,
+        }
+    }
 }
 
 /// A handle to the thread that manages the kernel's network state.
@@ -143,10 +155,10 @@ impl NetState {
             .await?
     }
 
-    /// The MTU of a link in the host's namespace; `None` if there is no such link.
-    pub async fn mtu(&self, link: &str) -> Result<Option<u32>, Error> {
+    /// Describes a link in the host's namespace; `None` if there is no such link.
+    pub async fn link(&self, link: &str) -> Result<Option<FoundLink>, Error> {
         let link = link.to_owned();
-        self.call(move |reconciler| reconciler.mtu(&link)).await?
+        self.call(move |reconciler| reconciler.link(&link)).await?
     }
 
     /// Treats a link that another program left in the host's namespace as one of ours, so that its row can replace it.
@@ -157,7 +169,7 @@ impl NetState {
     }
 
     /// Treats routes to these networks as ours on every link, if they have our protocol number. Then [`Self::remove_leftovers`]
-    /// also finds those on links that are not ours.
+    /// also finds those on links that are not ours. A declared route into them replaces another program's.
     pub async fn own_routes_to(&self, networks: Vec<IpNet>) -> Result<(), Error> {
         self.call(move |reconciler| reconciler.own_routes_to(networks))
             .await

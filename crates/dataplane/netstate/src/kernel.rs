@@ -24,6 +24,8 @@ pub struct Kernel {
     pub lacks_link_filters: bool,
     /// Names of the links that were seen so far, by index. Notifications about entries only have the index.
     pub link_names: BTreeMap<Ns, BTreeMap<u32, String>>,
+    /// Routes into these networks are ours, whatever link they are on.
+    pub own_routes_to: Vec<ipnet::IpNet>,
 }
 
 impl Kernel {

@@ -97,10 +97,10 @@ pub use nftables::trace::Trace;
 pub use own_address::{ADDRESS_CHECK, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
-pub use report::{Comparison, Difference, FastPathUse, Stats, Traffic};
+pub use report::{Comparison, Difference, FastPathUse, FoundLink, Stats, Traffic};
 pub use row::{
     BalancePolicy, BridgePort, EspKey, EspPolicy, IpvlanFlag, IpvlanMode, Link, LinkKind, Mac,
-    MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Route, Row, SecretKey, VethPeer, WireGuard,
-    WireGuardPeer, nft,
+    MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Route, Row, SecretKey, VethPeer, VxlanMode,
+    WireGuard, WireGuardPeer, nft,
 };
 pub use xfrm::{EspCounters, esp_counters, has_esp};

@@ -32,7 +32,12 @@ pub fn within<T: Send>(ns: BorrowedFd<'_>, f: impl FnOnce() -> T + Send) -> io::
 )]
 fn join(ns: BorrowedFd<'_>) -> io::Result<()> {
     let kind = Some(LinkNameSpaceType::Network);
-    Ok(rustix::thread::move_into_link_name_space(ns, kind)?)
+    let inode = |fd: BorrowedFd<'_>| rustix::fs::fstat(fd).map(|stat| stat.st_ino);
+    match rustix::thread::move_into_link_name_space(ns, kind) {
+        // Without `CAP_SYS_ADMIN`, the kernel refuses even the namespace that the thread is in.
+        Err(Errno::PERM) if inode(ns)? == inode(current()?.as_fd())? => Ok(()),
+        joined => Ok(joined?),
+    }
 }
 
 fn on_thread<T: Send>(f: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
@@ -93,6 +98,9 @@ pub fn is_namespace(path: &Path) -> bool {
 ///
 /// Unmounting a namespace there then also unmounts it in every copy of the mount table, so that no copy keeps it alive.
 pub fn prepare_dir(dir: &Path) -> io::Result<()> {
+    if dir.as_os_str().is_empty() {
+        return Ok(());
+    }
     fs::create_dir_all(dir)?;
     let share = || {
         rustix::mount::mount_change(

@@ -1,8 +1,20 @@
 //! What this crate reports about its work and about the kernel.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::row::Row;
+use crate::row::{Mac, Row};
+
+/// A link that exists in the kernel.
+#[derive(Clone, Debug)]
+pub struct FoundLink {
+    /// The mark of the program that manages it, if that is one of ours.
+    pub alias: String,
+    pub mtu: u32,
+    pub mac: Option<Mac>,
+    /// The source address of a VXLAN device's packets.
+    pub local: Option<IpAddr>,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stats {

@@ -27,6 +27,7 @@ fn rows() -> Vec<Row> {
             port: 4789,
             local: None,
             socket_ns: Ns::Host,
+            mode: netstate::VxlanMode::Bridged,
         },
     )));
     rows.push(Row::Fdb {

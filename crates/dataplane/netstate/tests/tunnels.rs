@@ -66,6 +66,7 @@ fn vxlan(from: Station, to: Station) -> Vec<Row> {
         port: 8472,
         local: Some(from.underlay().into()),
         socket_ns: from.ns(),
+        mode: netstate::VxlanMode::Bridged,
     };
     let mut rows = from.tunnel(kind);
     if let Some(Row::Link(link)) = rows.first_mut() {
@@ -252,6 +253,7 @@ fn a_link_of_another_program_is_taken_over() {
             port: 8472,
             local: Some(ip("127.0.0.1")),
             socket_ns: Ns::Host,
+            mode: netstate::VxlanMode::Bridged,
         };
         let rows = || vec![Row::Link(link(Ns::Host, "tunnel", kind.clone()))];
         state.set("a", rows()).await.unwrap_err();

@@ -15,7 +15,11 @@ fn subnets() -> [IpNet; 2] {
 fn packets_are_refused_while_no_other_route_leads_there() {
     isolated(|| async {
         let state = start().await;
-        let rows = subnets().map(|dst| Row::Unreachable { ns: Ns::Host, dst });
+        let rows = subnets().map(|dst| Row::Unreachable {
+            ns: Ns::Host,
+            dst,
+            blackhole: false,
+        });
         state.set("endpoint/1", rows.into()).await.unwrap();
         run(
             "ip link add eth7 type veth peer name eth8 && ip link set eth8 up && ip link set eth7 up
@@ -39,7 +43,11 @@ fn packets_are_refused_while_no_other_route_leads_there() {
         // A new process knows the routes, and removes those that nobody wants.
         drop(state);
         let state = start().await;
-        let [first, _] = subnets().map(|dst| Row::Unreachable { ns: Ns::Host, dst });
+        let [first, _] = subnets().map(|dst| Row::Unreachable {
+            ns: Ns::Host,
+            dst,
+            blackhole: false,
+        });
         state.set("endpoint/1", vec![first]).await.unwrap();
         state.remove("endpoint/1").await.unwrap();
         assert!(!refused().contains("10.9.7.0/24"));

@@ -27,6 +27,7 @@ mod events;
 mod framing;
 mod hijack;
 mod metrics;
+pub mod metrics_page;
 mod middleware;
 mod params;
 mod reply;

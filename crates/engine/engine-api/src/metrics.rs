@@ -2,7 +2,6 @@
 //!
 //! Each request takes the numbers anew; nothing is kept for it. `docs/metrics.md` lists all names.
 
-use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,13 +11,14 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use engine::{Action, BUCKETS};
+use engine::Action;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 
 use crate::backend::Backend;
+use crate::metrics_page::{Kind, Page};
 
 const CONNECTIONS: Limit = Limit {
     name: "metrics",
@@ -32,8 +32,11 @@ const MAX_HEAD: usize = 16 << 10;
 /// Serves `/metrics` until the daemon ends. There is no authentication, as in Docker.
 pub async fn serve_metrics(listener: TcpListener, backend: Backend) {
     let page = async |State(backend): State<Backend>| {
-        let kind = "text/plain; version=0.0.4; charset=utf-8";
-        ([(header::CONTENT_TYPE, kind)], page(&backend).await).into_response()
+        (
+            [(header::CONTENT_TYPE, Page::CONTENT_TYPE)],
+            page(&backend).await,
+        )
+            .into_response()
     };
     let routes = Router::new().route("/metrics", get(page));
     let service = TowerToHyperService::new(routes.with_state::<()>(backend));
@@ -229,27 +232,7 @@ fn swarm(page: &mut Page, metrics: Option<swarm_node::Metrics>) {
 }
 
 fn networks(page: &mut Page, metrics: cnm::Metrics) {
-    let kernel = metrics.kernel;
-    page.gauge(
-        "pontoon_kernel_objects",
-        "Links, addresses, routes, rules … that should exist",
-        kernel.rows,
-    );
-    page.counter(
-        "pontoon_kernel_changes_total",
-        "Changes that the daemon made on request",
-        kernel.applied,
-    );
-    page.counter(
-        "pontoon_kernel_repairs_total",
-        "Changes of others that the daemon found and undid",
-        kernel.healed,
-    );
-    page.counter(
-        "pontoon_kernel_failures_total",
-        "Changes and repairs that failed",
-        kernel.failed,
-    );
+    page.kernel(&[(&[], metrics.kernel)]);
     page.counter(
         "pontoon_resolver_queries_total",
         "DNS queries that were answered",
@@ -300,70 +283,5 @@ fn networks(page: &mut Page, metrics: cnm::Metrics) {
         for (network, traffic) in &metrics.fast_paths {
             page.sample(&[("network", network)], count(traffic));
         }
-    }
-}
-
-enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
-}
-
-/// Prometheus' text format. A family's samples follow its header.
-#[derive(Default)]
-struct Page {
-    text: String,
-    family: String,
-}
-
-impl Page {
-    fn family(&mut self, name: &str, kind: Kind, help: &str) {
-        let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
-        };
-        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        self.family = name.to_owned();
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.family(name, Kind::Gauge, help);
-        self.sample(&[], value);
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        self.family(name, Kind::Counter, help);
-        self.sample(&[], value);
-    }
-
-    fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
-        self.line("", labels, value);
-    }
-
-    fn histogram(&mut self, action: &str, histogram: &engine::Histogram) {
-        let action = ("action", action);
-        for (count, bound) in histogram.buckets.iter().zip(BUCKETS) {
-            self.line("_bucket", &[action, ("le", &bound.to_string())], count);
-        }
-        self.line("_bucket", &[action, ("le", "+Inf")], histogram.count);
-        self.line("_sum", &[action], histogram.seconds);
-        self.line("_count", &[action], histogram.count);
-    }
-
-    fn line(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
-        let quoted = |(name, value): &(&str, &str)| {
-            let value = value
-                .replace('\\', "\\\\")
-                .replace('"', "\\\"")
-                .replace('\n', "\\n");
-            format!("{name}=\"{value}\"")
-        };
-        let labels: Vec<String> = labels.iter().map(quoted).collect();
-        let labels = match labels.is_empty() {
-            true => String::new(),
-            false => format!("{{{}}}", labels.join(",")),
-        };
-        let _ = writeln!(self.text, "{}{suffix}{labels} {value}", self.family);
     }
 }

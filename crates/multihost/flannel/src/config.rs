@@ -1,4 +1,4 @@
-//! The cluster's network configuration: the JSON value of `<prefix>/config`, which an administrator writes.
+//! The cluster's network configuration: the JSON value of `<prefix>/config` or of `net-conf.json`, which an administrator writes.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -51,8 +51,8 @@ pub struct Vxlan {
     /// Hosts on the same link get plain routes.
     #[serde(rename = "directrouting")]
     pub direct_routing: bool,
-    gbp: bool,
-    learning: bool,
+    pub gbp: bool,
+    pub learning: bool,
 }
 
 impl Default for Vxlan {
@@ -124,14 +124,20 @@ pub enum WireGuardMode {
 
 #[derive(Debug, Error)]
 pub enum ConfigError {
-    #[error("the network configuration is not valid JSON")]
-    Json(#[from] serde_json::Error),
+    #[error("the network configuration is not valid: {0}")]
+    Json(serde_json::Error),
     #[error("the network configuration has no {0}")]
     Missing(&'static str),
     #[error("invalid {0} in the network configuration: {1}")]
     Network(&'static str, String),
     #[error("backend {0} is not supported: {1}")]
     Backend(String, &'static str),
+}
+
+impl From<serde_json::Error> for ConfigError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Json(error)
+    }
 }
 
 #[derive(Deserialize)]
@@ -225,9 +231,6 @@ fn backend(options: Value) -> Result<Backend, ConfigError> {
         },
         "vxlan" => {
             let mut vxlan: Vxlan = serde_json::from_value(options)?;
-            if vxlan.gbp || vxlan.learning {
-                return unsupported("without the options GBP and Learning");
-            }
             if vxlan.vni >= 1 << 24 {
                 return unsupported("with a VNI above 16777215");
             }
@@ -318,7 +321,10 @@ mod tests {
                 r#"{"Network":"10.5.0.0/16","Backend":{"Type":"ipsec"}}"#,
                 "backend ipsec is not supported: use wireguard, which encrypts too",
             ),
-            ("[", "the network configuration is not valid JSON"),
+            (
+                "[",
+                "the network configuration is not valid: EOF while parsing a list at line 1 column 1",
+            ),
         ] {
             assert_eq!(
                 NetworkConfig::parse(text).unwrap_err().to_string(),

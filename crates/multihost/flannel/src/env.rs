@@ -68,14 +68,7 @@ impl EngineSettings {
     }
 
     pub fn subnets(&self) -> Subnets {
-        let mut subnets = Subnets { v4: None, v6: None };
-        for bridge in &self.bridge {
-            match bridge.trunc() {
-                IpNet::V4(v4) => subnets.v4 = Some(v4),
-                IpNet::V6(v6) => subnets.v6 = Some(v6),
-            }
-        }
-        subnets
+        self.bridge.iter().copied().collect()
     }
 
     /// The text of `subnet.env`.

@@ -32,6 +32,10 @@ pub enum Error {
         "subnet {0} belongs to another host now: start again to lease another one, then restart the container engine"
     )]
     Lost(Subnets),
+    #[error("{0}")]
+    Kubernetes(String),
+    #[error("another network of this host has the device {0}: give each its own VNI")]
+    DeviceInUse(String),
     #[error("cannot add this host's route to the cloud's network")]
     Cloud(#[from] CloudError),
     #[error(transparent)]

@@ -1,7 +1,9 @@
 //! Leases: a host's subnets and how the others reach them, as stored under `<prefix>/subnets`.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
@@ -41,9 +43,28 @@ impl Subnets {
         (is_usable && subnets.iter().next().is_some()).then_some(subnets)
     }
 
+    pub fn overlap(&self, other: &Self) -> bool {
+        self.iter()
+            .any(|a| other.iter().any(|b| a.contains(&b) || b.contains(&a)))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = IpNet> + use<> {
         let (v4, v6) = (self.v4.map(IpNet::from), self.v6.map(IpNet::from));
         v4.into_iter().chain(v6)
+    }
+}
+
+/// Takes the last subnet of each IP family.
+impl FromIterator<IpNet> for Subnets {
+    fn from_iter<I: IntoIterator<Item = IpNet>>(all: I) -> Self {
+        let mut subnets = Self { v4: None, v6: None };
+        for subnet in all {
+            match subnet.trunc() {
+                IpNet::V4(v4) => subnets.v4 = Some(v4),
+                IpNet::V6(v6) => subnets.v6 = Some(v6),
+            }
+        }
+        subnets
     }
 }
 
@@ -61,7 +82,7 @@ impl Display for Subnets {
 }
 
 /// The value of a lease: the host's public addresses, and what its backend needs.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
     #[serde(
         rename(serialize = "PublicIP", deserialize = "publicip"),
@@ -111,7 +132,7 @@ impl Attributes {
     }
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub subnets: Subnets,
     pub attributes: Attributes,
@@ -127,6 +148,12 @@ impl Lease {
     }
 }
 
+/// Another host's lease, or what is wrong with it.
+pub type Found = Result<Arc<Lease>, String>;
+
+/// The other hosts' leases, by their keys in etcd or the names of their nodes.
+pub type Leases = BTreeMap<Arc<str>, Found>;
+
 /// Why another host's lease cannot be used.
 #[derive(Debug, Error, PartialEq)]
 pub enum PeerError {
@@ -134,6 +161,8 @@ pub enum PeerError {
     Backend(String),
     #[error("it has no {0}")]
     Missing(&'static str),
+    #[error("its subnet overlaps this host's")]
+    Overlap,
 }
 
 #[cfg(test)]

@@ -2,15 +2,14 @@
 //! cluster with it.
 //!
 //! ```text
-//!   etcd  config ──────────► config ─► choice: which subnet ─► lease ─┐
-//!         subnets/<subnet> ◄─────────────────────────────────────────┘└─► env: options for the container engine
-//!         subnets/<others> ─► agent ─► peers ─► rows: routes, neighbours, tunnel device ─► netstate
+//!   etcd        ◄─► store (choice, own_lease) ─┐            ┌─► env: subnet.env ─► an engine, or cni
+//!                                              ├─► agent ───┼─► peers ─► rows: routes, neighbours, devices ─► netstate
+//!   Kubernetes  ◄─► kubernetes ────────────────┘            └─► paths: path MTUs and NIC offloads
 //! ```
 //!
-//! `agent`, `own_lease`, `peers` and `discovery` do the I/O; the other modules are functions of their
-//! arguments. A peer is another host. `discovery` tells an engine on this host which senders its
-//! firewall has to accept. The keys and values in etcd, the names of devices
-//! and the files are flannel's.
+//! A peer is another host. `state` is what these parts share, and what `pontoon doctor` and the metrics show. `discovery` tells
+//! an engine on this host which senders its firewall has to accept. The keys and values in etcd, the annotations of nodes, the
+//! names of devices and the files are flannel's.
 //!
 //! # What it does not do
 //!
@@ -22,6 +21,7 @@
 mod agent;
 mod choice;
 mod cloud;
+pub mod cni;
 mod config;
 mod discovery;
 mod env;
@@ -30,17 +30,23 @@ pub mod fuzzing;
 mod interfaces;
 mod json;
 mod key;
+mod kubernetes;
 mod lease;
 mod own_lease;
+mod paths;
 mod peers;
 mod pool;
 mod rows;
+mod state;
+mod store;
 mod underlay;
 
-pub use agent::{Agent, Settings};
+pub use agent::{Agent, Settings, Source};
 pub use config::NetworkConfig;
 pub use discovery::{Discovery, Senders};
 pub use env::EngineSettings;
 pub use error::Error;
 pub use interfaces::InterfaceRules;
-pub use rows::{Firewall, MARK, PublicAddresses};
+pub use kubernetes::KubernetesSettings;
+pub use rows::{Firewall, MARK, PublicAddresses, further_mark};
+pub use state::{AgentState, PeerStatus, Status};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv::{Entry, Expected, Store};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use crate::choice::{Choice, choose};
 use crate::error::Error;
@@ -169,18 +169,15 @@ impl OwnLease {
 
     /// Writes the lease once more, unchanged. flanneld 0.18 to 0.21.2 misses a lease that is written in the same moment as another
     /// one, and adds no route until it is written again.
-    pub async fn announce(&self) {
+    pub async fn announce(&self) -> kv::Result<()> {
         let key = self.key();
-        let written = match self.store.get(&key).await {
+        match self.store.get(&key).await {
             Ok(Some(entry)) if entry.value == self.value => {
                 let (expected, lease) = (Expected::Version(entry.version), self.lease.as_ref());
                 let put = self.store.put(&key, &self.value, expected, lease);
                 put.await.map(drop)
             }
             other => other.map(drop),
-        };
-        if let Err(error) = written {
-            debug!(%error, "cannot announce this host's lease again");
         }
     }
 }

@@ -8,7 +8,8 @@ use engine_types::Result;
 use netstate::ethtool::Offload;
 use netstate::{Mac, Ns};
 
-/// What the checks need to know of this host's networks, and what they report. Implemented by the network controller.
+/// What the checks need to know of this host's networks, and what they report. Implemented by the network controller and
+/// by flannel's agent.
 #[async_trait]
 pub trait Tunnels: Send + Sync {
     /// Nodes that this host's networks send to from the tunnel address `own`, and the longest packet that they want to send.
@@ -55,7 +56,7 @@ pub struct InnerPath {
 /// Address and MAC address of an endpoint.
 pub type Place = (IpAddr, Mac);
 
-/// The endpoints that the nodes themselves have on the ingress network.
+/// The endpoints that the nodes themselves have on the ingress network. With flannel, these are their VXLAN devices.
 #[derive(Clone, Debug)]
 pub struct Ingress {
     /// Namespace of this node's endpoint.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 use http_body_util::BodyExt as _;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST};
@@ -50,12 +51,24 @@ pub fn host(matches: &ArgMatches) -> String {
         })
 }
 
+/// The socket of `pontoon subnet`, if one runs here with its usual files and `--host` names no other.
+pub fn agent(matches: &ArgMatches) -> Option<String> {
+    let socket = super::subnet::default_socket();
+    let is_meant = matches.value_source("host") != Some(ValueSource::CommandLine);
+    let listens = || std::os::unix::net::UnixStream::connect(&socket).is_ok();
+    (is_meant && listens()).then(|| format!("unix://{}", socket.display()))
+}
+
 /// Returns the response body, or the daemon's own message as the error.
 pub fn request(matches: &ArgMatches, method: &str, path: &str) -> Result<Vec<u8>> {
+    request_to(&host(matches), method, path)
+}
+
+pub fn request_to(host: &str, method: &str, path: &str) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(ask(&host(matches), method, path, TIMEOUT))
+    runtime.block_on(ask(host, method, path, TIMEOUT))
 }
 
 pub async fn ask(host: &str, method: &str, path: &str, timeout: Duration) -> Result<Vec<u8>> {

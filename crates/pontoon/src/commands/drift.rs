@@ -4,7 +4,9 @@ use anyhow::Result;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use engine_types::pontoon::Drift;
 
-use super::client::{format_arg, host_arg, request, wants_json};
+use super::client::{self, format_arg, host_arg, request_to, wants_json};
+use crate::identity::KERNEL_MARK;
+use crate::instance_lock::is_daemon_running;
 
 pub fn command() -> Command {
     Command::new("drift")
@@ -14,6 +16,7 @@ pub fn command() -> Command {
              nothing.\n\n\
              The daemon repairs changes made by others within a second, so most differences only show in the HEALED count. To \
              try out a change by hand, stop the repairs for a while with --hold.\n\n\
+             Without a daemon on this host, it asks pontoon subnet. Otherwise name its socket with --host.\n\n\
              Exits with status 1 if there is a difference.",
         )
         .arg(host_arg())
@@ -29,14 +32,16 @@ pub fn command() -> Command {
 
 /// Returns whether there is no difference.
 pub fn run(matches: &ArgMatches) -> Result<bool> {
+    let agent = client::agent(matches).filter(|_| !is_daemon_running(KERNEL_MARK));
+    let host = agent.unwrap_or_else(|| client::host(matches));
     if let Some(seconds) = matches.get_one::<u64>("hold") {
-        request(
-            matches,
+        request_to(
+            &host,
             "POST",
             &format!("/pontoon/drift/hold?seconds={seconds}"),
         )?;
     }
-    let body = request(matches, "GET", "/pontoon/drift")?;
+    let body = request_to(&host, "GET", "/pontoon/drift")?;
     let drift: Drift = serde_json::from_slice(&body)?;
     match wants_json(matches) {
         true => println!("{}", serde_json::to_string(&drift)?),

@@ -5,13 +5,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use flannel::{Agent, EngineSettings, Firewall, InterfaceRules, MARK, PublicAddresses};
+use flannel::{
+    Agent, AgentState, EngineSettings, Firewall, InterfaceRules, MARK, PublicAddresses, Source,
+};
 use ipnet::IpNet;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
-use crate::instance_lock::lock_namespace;
+use crate::commands::subnet::server::serve_socket;
+use crate::instance_lock::{is_daemon_running, lock_namespace};
 use crate::logging;
 use crate::settings::Settings;
 
@@ -40,7 +43,12 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
     let exec_root = settings.exec_root.clone();
     let arguments = logging::process_arguments("tunnel", &settings.log_level, settings.log_json);
     let agent = move |previous| flannel::Settings {
-        stores: vec![(wanted.store.clone(), wanted.store_options.clone())],
+        source: Source::Etcd {
+            stores: vec![(wanted.store.clone(), wanted.store_options.clone())],
+            ttl: TTL,
+        },
+        mark: MARK.into(),
+        is_running: is_daemon_running,
         interface: InterfaceRules {
             names: wanted.interface.iter().cloned().collect(),
             ..InterfaceRules::default()
@@ -49,20 +57,20 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
         firewall: Firewall {
             masquerade: true,
             accept_mark: Some(accept_mark),
+            blackhole: false,
         },
         previous,
         wireguard_key: exec_root.join("wgkey"),
         tunnel: tunnel::supervise(exec_root.join("subnet-tunnel.sock"), arguments.clone()),
-        ttl: TTL,
     };
     let (sender, mut leased) = mpsc::channel(1);
     tokio::spawn({
         let previous = previous.clone();
-        let netns_dir = settings.exec_root.join("subnet-netns");
+        let socket = settings.exec_root.join("subnet.sock");
         async move {
             loop {
                 let settings = agent(previous.clone());
-                let Err(error) = follow(settings, netns_dir.clone(), &sender, &file).await;
+                let Err(error) = follow(settings, socket.clone(), &sender, &file).await;
                 error!(
                     error = format!("{error:#}"),
                     "no subnet from --subnet-lease"
@@ -121,20 +129,17 @@ impl Awaited {
 /// Runs the agent until it fails.
 async fn follow(
     settings: flannel::Settings,
-    netns_dir: PathBuf,
+    socket: PathBuf,
     leased: &mpsc::Sender<EngineSettings>,
     file: &Path,
 ) -> Result<Infallible> {
-    let kernel = netstate::NetState::start(netstate::Config {
-        netns_dir,
-        mark: MARK.into(),
-        cgroup: None,
-    });
+    let kernel = netstate::NetState::start(netstate::Config::host_only(MARK.into()));
     let kernel = kernel
         .await
         .context("cannot manage the kernel's network state")?;
     let previous = settings.previous.clone();
-    let mut agent = Agent::start(settings, kernel).await?;
+    let state = AgentState::new(kernel);
+    let agent = Agent::start(settings, state.clone()).await?;
     let engine = agent.engine_settings();
     if previous.is_some_and(|previous| previous != engine) {
         warn!(
@@ -144,5 +149,8 @@ async fn follow(
     let text = engine.subnet_env(agent.config());
     disk::replace_file(file, text.as_bytes(), 0o644, disk::Survives::PowerCut)?;
     let _ = leased.try_send(engine);
-    Ok(agent.run().await?)
+    tokio::select! {
+        failed = agent.run() => Ok(failed?),
+        never = serve_socket(socket, state) => Ok(never),
+    }
 }

@@ -105,7 +105,11 @@ pub struct PingMonitor(Background);
 impl PingMonitor {
     pub fn start(host: &Host, container: &str, address: &str) -> Self {
         let pid = crate::common::container::pid(host, container);
-        let line = format!("nsenter -t {pid} -n ping -D -O -i 0.1 -W 1 {address}");
+        Self::in_netns(host, &format!("/proc/{pid}/ns/net"), address)
+    }
+
+    pub fn in_netns(host: &Host, netns: &str, address: &str) -> Self {
+        let line = format!("nsenter --net={netns} ping -D -O -i 0.1 -W 1 {address}");
         Self(Background::start(host, &line))
     }
 

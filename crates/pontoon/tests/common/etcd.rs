@@ -8,13 +8,19 @@ use super::eventually_eq;
 
 pub struct Etcd {
     pub host: Host,
+    seconds: u32,
     server: Option<Background>,
 }
 
 impl Etcd {
     pub fn start(host: &Host) -> Self {
+        Self::start_for(300, host)
+    }
+
+    pub fn start_for(seconds: u32, host: &Host) -> Self {
         let mut etcd = Self {
             host: host.clone(),
+            seconds,
             server: None,
         };
         etcd.start_again();
@@ -31,7 +37,7 @@ impl Etcd {
         let (dir, url) = (self.host.dir().join("etcd"), self.url());
         let address = (self.host.addr, 2379).into();
         let line = StoreServer::Etcd.command(&dir, address);
-        self.server = Some(Background::start(&self.host, &line));
+        self.server = Some(Background::start_for(self.seconds, &self.host, &line));
         eventually_eq(10, 0, || {
             self.host.sh(&format!("curl -sf {url}/health")).status
         });

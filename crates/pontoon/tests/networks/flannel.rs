@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lab::Host;
 use serde_json::{Value, json};
 
-use crate::common::background::Background;
+use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{
     address, address_v6, can_ping, can_ping_v6, can_ping_with_size, pid, run, unclaimed_datagrams,
 };
@@ -73,6 +73,25 @@ impl Agent {
         let file = self.host.dir().join("flannel/subnet.env");
         self.host
             .ok(&format!(". {} && echo ${name}", file.display()))
+    }
+
+    /// Gives the host the first address of its subnet, as if a container had it.
+    fn take_address(&self) -> String {
+        let subnet = self.variable("FLANNEL_SUBNET");
+        let (address, _) = subnet.split_once('/').unwrap();
+        self.host
+            .ok(&format!("ip addr replace {address}/32 dev lo"));
+        address.into()
+    }
+
+    /// `pontoon drift` or `pontoon doctor`.
+    fn ask(&self, command: &str) -> lab::Output {
+        let socket = self.host.dir().join("flannel/subnet.sock");
+        self.host.sh(&format!(
+            "{} {command} -H unix://{}",
+            binary().display(),
+            socket.display()
+        ))
     }
 
     /// The key of the host's lease.
@@ -495,13 +514,7 @@ fn ipip_and_wireguard_where_the_kernel_has_them() {
             continue;
         }
         let agents = [&h1, &h2].map(|host| Agent::start(host, &etcd, ""));
-        let [from, to] = agents.each_ref().map(|agent| {
-            let address = agent.variable("FLANNEL_SUBNET").replace("/24", "");
-            agent
-                .host
-                .ok(&format!("ip addr replace {address}/32 dev lo"));
-            address
-        });
+        let [from, to] = agents.each_ref().map(Agent::take_address);
         wait_until(20, backend, || {
             h1.sh(&format!("ping -c1 -W1 -s1392 -I {from} {to}")).status == 0
         });
@@ -542,5 +555,202 @@ fn a_host_keeps_its_subnet_at_a_new_address() {
     });
     assert_eq!(leases(&etcd), agents.iter().map(Agent::key).collect());
     drop((agents, etcd));
+    lab.assert_clean();
+}
+
+/// `h1` has what flanneld leaves behind when it stops.
+#[test]
+fn the_device_and_routes_of_flanneld_are_taken_over_without_loss() {
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    configure(
+        &etcd,
+        &json!({"Network": "10.5.0.0/16", "SubnetMax": "10.5.2.0", "Backend": {"Type": "vxlan"}}),
+    );
+    let mac = "7e:75:3c:5a:50:dd";
+    let lease = json!({"PublicIP": h1.addr, "BackendType": "vxlan", "BackendData": {"VNI": 1, "VtepMAC": mac}});
+    etcd.ctl(&format!("put {LEASES}/10.5.1.0-24 '{lease}'"));
+    let other = Agent::start(&h2, &etcd, "");
+    let other_mac = h2.ok("ip -br link show flannel.1 | awk '{print $3}'");
+    h1.ok(&format!(
+        "set -e; ip link add flannel.1 address {mac} up type vxlan id 1 local {} dev eth0 dstport 8472 nolearning
+         ip addr add 10.5.1.0/32 dev flannel.1; ip neigh add 10.5.2.0 lladdr {other_mac} dev flannel.1
+         bridge fdb add {other_mac} dev flannel.1 dst {}; ip route add 10.5.2.0/24 via 10.5.2.0 dev flannel.1 onlink",
+        h1.addr, h2.addr
+    ));
+    wait_until(10, "the hosts reach each other", || {
+        h2.sh("ping -c1 -W1 10.5.1.0").status == 0
+    });
+    let device = || h1.ok("ip -o link show flannel.1 | cut -d' ' -f1; ip -br link show flannel.1");
+    let before = device();
+    let pings = PingMonitor::in_netns(&h2, "/proc/self/ns/net", "10.5.1.0");
+    let mut agent = Agent::start(&h1, &etcd, "");
+    wait_until(10, "the route is ours", || {
+        h1.ok("ip route").contains("flannel.1 proto 112")
+    });
+    assert_eq!(agent.ask("drift").status, 0);
+    agent.stop();
+    agent.start_again();
+    assert_eq!((device(), pings.lost()), (before, vec![]));
+    drop((agent, other));
+    lab.assert_clean();
+}
+
+#[test]
+fn a_host_joins_several_networks_with_options_of_their_own() {
+    let lab = TestLab::without_daemons(&[2]);
+    let hosts: [Host; 2] = lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    configure(
+        &etcd,
+        &json!({"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}),
+    );
+    for (name, network, backend) in [
+        (
+            "blue",
+            6,
+            json!({"Type": "vxlan", "VNI": 2, "Port": 8473, "GBP": true, "Learning": true}),
+        ),
+        ("red", 7, json!({"Type": "udp"})),
+        ("copy", 8, json!({"Type": "vxlan"})),
+    ] {
+        let config = json!({"Network": format!("10.{network}.0.0/16"), "Backend": backend});
+        etcd.ctl(&format!("put {PREFIX}/{name}/config '{config}'"));
+    }
+    let line = |host: &Host, flags: &str| {
+        format!(
+            "{} subnet --etcd-endpoints={} --subnet-dir={} {flags}",
+            binary().display(),
+            etcd.url(),
+            host.dir().display()
+        )
+    };
+    let mut first = hosts
+        .each_ref()
+        .map(|host| Agent::start(host, &etcd, "--ip-masq --ip-blackhole-route"));
+    let further = hosts.each_ref().map(|host| {
+        Background::start(
+            host,
+            &line(host, "--networks=blue,red --ip-masq --healthz-port=8081"),
+        )
+    });
+    let [h1, h2] = &hosts;
+    let mut targets = vec![first[1].take_address()];
+    for name in ["blue", "red"] {
+        let file = h2.dir().join(format!("{name}.env"));
+        wait_until(20, name, || file.exists());
+        targets.push(h2.ok(&format!(
+            ". {} && echo ${{FLANNEL_SUBNET%.*}}.0",
+            file.display()
+        )));
+    }
+    let reaches_all = || {
+        targets
+            .iter()
+            .all(|to| h1.sh(&format!("ping -c1 -W1 {to}")).status == 0)
+    };
+    wait_until(10, "each network works", reaches_all);
+    let device = h1.ok("ip -d link show flannel.2");
+    assert!(
+        device.contains(" gbp") && !device.contains("nolearning"),
+        "{device}"
+    );
+    let metrics = h1.ok("curl -s 127.0.0.1:8081/metrics");
+    assert!(
+        metrics.contains("pontoon_subnet_peers{network=\"red\"} 1"),
+        "{metrics}"
+    );
+    for name in metrics.lines().filter_map(|line| {
+        line.strip_prefix("# TYPE pontoon_subnet")?
+            .split(' ')
+            .next()
+    }) {
+        assert!(
+            include_str!("../../../../docs/flannel.md").contains(name),
+            "{name}"
+        );
+    }
+
+    let refused = h1.sh(&line(
+        h1,
+        &format!(
+            "--etcd-prefix={PREFIX}/copy --subnet-file={}/copy.env",
+            h1.dir().display()
+        ),
+    ));
+    assert!(
+        refused
+            .stderr
+            .contains("has the device flannel.1: give each its own VNI"),
+        "{}",
+        refused.stderr
+    );
+
+    // The first network removes only its own leftovers.
+    assert!(h1.ok("ip route").contains("blackhole 10.5."));
+    first[0].stop();
+    first[0].flags = first[0].flags.replace("--ip-masq --ip-blackhole-route", "");
+    first[0].start_again();
+    wait_until(10, "the blackhole and the table are gone", || {
+        !h1.ok("ip route").contains("blackhole")
+            && h1.ok("nft list tables").matches("subnet-").count() == 2
+    });
+    assert!(reaches_all());
+    drop((first, further));
+    lab.assert_clean();
+}
+
+/// Pings work in each of these faults, and little else does.
+#[test]
+fn broken_offloads_and_narrow_paths_are_mended_and_doctor_tells() {
+    let mut lab = TestLab::without_daemons(&[1, 1]);
+    let [h1, h2] = lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    configure(
+        &etcd,
+        &json!({"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}),
+    );
+    let agents = [&h1, &h2].map(|host| Agent::start(host, &etcd, ""));
+    let [from, to] = agents
+        .each_ref()
+        .map(|agent| agent.variable("FLANNEL_SUBNET").replace(".1/24", ".0"));
+    let tells = |text: &str| wait_until(60, text, || agents[0].ask("doctor").stdout.contains(text));
+    tells("all other hosts (1) have routes");
+
+    assert_eq!(agents[0].ask("drift --hold 60").status, 0);
+    h1.ok("ip route flush dev flannel.1");
+    assert!(agents[0].ask("drift").stdout.contains("was missing"));
+    agents[0].ask("drift --hold 0");
+
+    let card = |rule: &str| {
+        h1.ok(&format!(
+            "nft 'add table ip card; add chain ip card out {{ type filter hook output priority 0; }}; flush chain ip card out; \
+             add rule ip card out udp dport 8472 {rule} drop'"
+        ))
+    };
+    card("");
+    tells("answers pings, but not through the tunnel");
+
+    // The NIC loses datagrams whose checksum is left to it: that field still has the sum of the pseudo-header.
+    let halves = |ip: &String| {
+        let bits = ip.parse::<std::net::Ipv4Addr>().unwrap().to_bits();
+        (bits >> 16) + (bits & 0xffff)
+    };
+    let sum = halves(&from) + halves(&to) + 17 + 9;
+    card(&format!(
+        "@th,312,8 17 @th,448,16 {}",
+        (sum & 0xffff) + (sum >> 16)
+    ));
+    lab.network().swallow("h2", 1400).unwrap();
+    let long_ping = || h1.sh(&format!("ping -c1 -W1 -s1422 {to}")).status == 0;
+    tells("tx-checksumming is off");
+    assert!(
+        h1.ok("ethtool -k flannel.1")
+            .contains("tx-checksumming: off")
+    );
+    tells("is 1400, not 1500");
+    wait_until(40, "long packets arrive", long_ping);
+    drop(agents);
     lab.assert_clean();
 }

@@ -17,6 +17,7 @@ mod error_messages;
 mod firewall;
 mod flannel;
 mod floating_addresses;
+mod kubernetes;
 mod links;
 mod macvlan_ipvlan;
 mod mesh;

@@ -121,7 +121,10 @@ impl Batch<'_> {
         let mut requested = Vec::new();
         let mut messages = Vec::new();
         for (change, row, link) in entries {
-            let verb = if change.old.is_some() {
+            let mut networks = self.kernel.own_routes_to.iter();
+            let is_own =
+                matches!(row, Row::Route(route) if networks.any(|n| n.contains(&route.dst)));
+            let verb = if change.old.is_some() || is_own {
                 Verb::Replace
             } else {
                 Verb::Add

@@ -13,7 +13,7 @@ const LISTEN_ALL_NSID: libc::c_int = 8;
 /// Enough for the notifications of ten thousand rows applied at once. This is a limit; the kernel allocates as needed.
 const MONITOR_BUFFER: usize = 64 << 20;
 
-/// Receives notifications about this namespace and every other namespace that has an id here.
+/// Receives notifications about this namespace.
 pub struct Monitor {
     fd: OwnedFd,
     scratch: Vec<u8>,
@@ -29,12 +29,18 @@ impl Monitor {
     pub fn open(protocol: Protocol, groups: u32) -> Result<Self, Errno> {
         let (fd, _) = open_socket(protocol, groups)?;
         sockopt::set_socket_recv_buffer_size_force(&fd, MONITOR_BUFFER)?;
-        enable_option(&fd, LISTEN_ALL_NSID)?;
         Ok(Monitor {
             fd,
             scratch: vec![0; DATAGRAM],
             budget: 512,
         })
+    }
+
+    /// Also receives those about every other namespace that has an id here.
+    pub fn open_for_all(protocol: Protocol, groups: u32) -> Result<Self, Errno> {
+        let monitor = Self::open(protocol, groups)?;
+        enable_option(&monitor.fd, LISTEN_ALL_NSID)?;
+        Ok(monitor)
     }
 
     /// Passes received notifications to `each` without waiting for more. `Err(NOBUFS)` means that some were lost.

@@ -35,7 +35,7 @@ pub struct Trace {
 impl Trace {
     /// Traces the packets that meet any of these conditions, in the calling thread's network namespace.
     pub fn start(conditions: &[Vec<Statement>]) -> io::Result<Self> {
-        let monitor = Monitor::open(Protocol::Netfilter, GROUP)?;
+        let monitor = Monitor::open_for_all(Protocol::Netfilter, GROUP)?;
         let mut socket = Socket::open(Protocol::Netfilter)?;
         let table = Table {
             ns: Ns::Host,

@@ -230,7 +230,7 @@ impl Reconciler {
         let mark = &self.kernel.mark;
         let mut drifts = drift::diff(ns, &self.desired, &observed, mark, remove_undeclared);
         if remove_undeclared && *ns == Ns::Host {
-            let networks = &self.own_routes_to;
+            let networks = &self.kernel.own_routes_to;
             drift::add_undeclared_routes(&self.desired, &observed, networks, &mut drifts);
         }
         Ok(drifts)

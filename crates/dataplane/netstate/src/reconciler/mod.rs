@@ -33,7 +33,7 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
-use crate::report::{FastPathUse, Stats, Traffic};
+use crate::report::{FastPathUse, FoundLink, Stats, Traffic};
 use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
 
@@ -116,8 +116,6 @@ pub struct Reconciler {
     /// Whether to remove objects that are ours but that nobody has declared. False after a start, until all owners have
     /// declared their rows again.
     remove_undeclared: bool,
-    /// Undeclared routes to these networks are leftovers, whatever link they are on.
-    own_routes_to: Vec<IpNet>,
     /// For IPv4 and IPv6: rows that wait until we enable the host's forwarding.
     forwarding_guards: [Vec<Row>; 2],
     host_firewall: Option<Keeper>,
@@ -150,8 +148,12 @@ impl Reconciler {
         cgroup: Option<&Path>,
         counters: Arc<Counters>,
     ) -> Result<Self, Error> {
+        let open = match netns_dir.as_os_str().is_empty() {
+            true => Monitor::open,
+            false => Monitor::open_for_all,
+        };
         let listen = |protocol, groups| {
-            Monitor::open(protocol, groups).map_err(|e| {
+            open(protocol, groups).map_err(|e| {
                 Error::new("cannot listen for changes of the kernel's network state", e)
             })
         };
@@ -164,11 +166,11 @@ impl Reconciler {
                 fast_path: None,
                 lacks_link_filters: false,
                 link_names: BTreeMap::new(),
+                own_routes_to: Vec::new(),
             },
             desired: Desired::default(),
             counters,
             remove_undeclared: false,
-            own_routes_to: Vec::new(),
             forwarding_guards: Default::default(),
             host_firewall: None,
             host_routes_changed: watch::Sender::new(()),
@@ -304,9 +306,14 @@ impl Reconciler {
         Ok(found.map(|link| link.kind))
     }
 
-    pub fn mtu(&mut self, link: &str) -> Result<Option<u32>, Error> {
+    pub fn link(&mut self, link: &str) -> Result<Option<FoundLink>, Error> {
         let found = self.kernel.link(&Ns::Host, link)?;
-        Ok(found.map(|link| link.mtu))
+        Ok(found.map(|link| FoundLink {
+            alias: link.alias,
+            mtu: link.mtu,
+            mac: link.mac,
+            local: link.vxlan.local,
+        }))
     }
 
     pub fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
@@ -329,7 +336,7 @@ impl Reconciler {
     }
 
     pub fn own_routes_to(&mut self, networks: Vec<IpNet>) {
-        self.own_routes_to = networks;
+        self.kernel.own_routes_to = networks;
     }
 
     pub fn delete_conntrack(

@@ -109,7 +109,7 @@ impl Row {
             Row::Nexthop(n) => (&n.ns, Item::Nexthop(n.id)),
             Row::NexthopGroup(n) => (&n.ns, Item::NexthopGroup(n.id)),
             Row::MultipathRoute { ns, dst, .. } => (ns, Item::Route(dst.trunc(), MAIN_TABLE)),
-            Row::Unreachable { ns, dst } => (ns, Item::Unreachable(dst.trunc())),
+            Row::Unreachable { ns, dst, .. } => (ns, Item::Unreachable(dst.trunc())),
             Row::RouteLocalnet { ns, link } => (ns, Item::RouteLocalnet(link.clone())),
             Row::FwmarkRule {
                 ns,

@@ -28,13 +28,13 @@ pub enum LinkKind {
     Veth { peer: VethPeer },
     /// A VXLAN device in the link's namespace, with its UDP socket in `socket_ns`.
     ///
-    /// It neither learns addresses nor floods. It answers ARP requests and neighbour solicitations from the `Neighbour`
-    /// rows. An IPv6 underlay needs `local`.
+    /// An IPv6 underlay needs `local`.
     Vxlan {
         vni: u32,
         port: u16,
         local: Option<IpAddr>,
         socket_ns: Ns,
+        mode: VxlanMode,
     },
     /// An IPIP tunnel without a fixed far end: the gateway of a route is the host that packets are sent to.
     Ipip { local: Ipv4Addr },
@@ -68,6 +68,15 @@ pub enum LinkKind {
         mode: IpvlanMode,
         flag: IpvlanFlag,
     },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum VxlanMode {
+    /// For a port of a bridge. It learns no addresses, and answers ARP requests and neighbour solicitations from the
+    /// `Neighbour` rows.
+    Bridged,
+    /// For the link of routes. `gbp` carries packets' marks to the other host (Group Based Policy).
+    Routed { learning: bool, gbp: bool },
 }
 
 impl LinkKind {

@@ -21,7 +21,7 @@ use ipnet::IpNet;
 
 pub use esp::{EspKey, EspPolicy};
 pub use identifiers::{Mac, Ns};
-pub use link::{BridgePort, Link, LinkKind, VethPeer};
+pub use link::{BridgePort, Link, LinkKind, VethPeer, VxlanMode};
 pub use macvlan_ipvlan::{IpvlanFlag, IpvlanMode, MacvlanMode, Parent};
 pub use route::{Nexthop, NexthopGroup, Route};
 pub use wireguard::{SecretKey, WireGuard, WireGuardPeer};
@@ -68,6 +68,8 @@ pub enum Row {
     Unreachable {
         ns: Ns,
         dst: IpNet,
+        /// Drops them without telling the sender.
+        blackhole: bool,
     },
     /// Accepts packets to 127.0.0.0/8 on this link if their destination was translated to it: the
     /// sysctl `route_localnet`, with a filter that drops packets which arrive with a loopback

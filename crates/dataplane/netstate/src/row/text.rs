@@ -72,7 +72,14 @@ impl Display for Row {
             Row::MultipathRoute { ns, dst, group, .. } => {
                 write!(f, "route {dst} nhid {group}{}", In(ns))
             }
-            Row::Unreachable { ns, dst } => write!(f, "route unreachable {dst}{}", In(ns)),
+            Row::Unreachable { ns, dst, blackhole } => {
+                let kind = if *blackhole {
+                    "blackhole"
+                } else {
+                    "unreachable"
+                };
+                write!(f, "route {kind} {dst}{}", In(ns))
+            }
             Row::RouteLocalnet { ns, link } => {
                 write!(f, "route_localnet with filter dev {link}{}", In(ns))
             }
@@ -188,10 +195,15 @@ impl Display for Link {
                 port,
                 local,
                 socket_ns,
+                mode,
             } => {
                 write!(f, " type vxlan id {vni} dstport {port}")?;
                 if let Some(local) = local {
                     write!(f, " local {local}")?;
+                }
+                if let super::VxlanMode::Routed { learning, gbp } = *mode {
+                    f.write_str(if learning { " learning" } else { "" })?;
+                    f.write_str(if gbp { " gbp" } else { "" })?;
                 }
                 if *socket_ns != self.ns {
                     write!(f, " socket netns {socket_ns}")?;

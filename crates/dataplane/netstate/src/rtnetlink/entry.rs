@@ -49,7 +49,9 @@ pub fn message(row: &Row, index: u32, verb: Verb) -> Option<Msg> {
             address::message(*address, index, kind(address::RTM_NEWADDR), flags)
         }
         Row::Route(r) => route::via_link(r, index, kind(route::RTM_NEWROUTE), flags),
-        Row::Unreachable { dst, .. } => route::unreachable(*dst, kind(route::RTM_NEWROUTE), flags),
+        Row::Unreachable { dst, blackhole, .. } => {
+            route::unreachable(*dst, *blackhole, kind(route::RTM_NEWROUTE), flags)
+        }
         Row::MultipathRoute { dst, group, .. } => {
             route::via_group(*dst, *group, kind(route::RTM_NEWROUTE), flags)
         }

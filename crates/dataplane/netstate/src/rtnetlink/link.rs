@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::os::fd::RawFd;
 
 use crate::netlink::wire::{self, Msg, attr, attrs, ip_bytes};
-use crate::row::{BridgePort, Link, LinkKind, Mac};
+use crate::row::{BridgePort, Link, LinkKind, Mac, VxlanMode};
 
 pub const RTM_NEWLINK: u16 = 16;
 pub const RTM_DELLINK: u16 = 17;
@@ -50,6 +50,7 @@ const VXLAN_L2MISS: u16 = 13;
 const VXLAN_L3MISS: u16 = 14;
 const VXLAN_PORT: u16 = 15;
 const VXLAN_LOCAL6: u16 = 17;
+const VXLAN_GBP: u16 = 23;
 
 const IPTUN_LOCAL: u16 = 2;
 
@@ -195,13 +196,24 @@ pub fn create(link: &Link, refs: Refs, mark: &str) -> Msg {
         // Created by another program, or not by netlink (`tun.rs`).
         LinkKind::MovedFromHost { .. } | LinkKind::Tun => {}
         LinkKind::Vxlan {
-            vni, port, local, ..
+            vni,
+            port,
+            local,
+            mode,
+            ..
         } => {
+            let (proxy, learning, gbp) = match *mode {
+                VxlanMode::Bridged => (true, false, false),
+                VxlanMode::Routed { learning, gbp } => (false, learning, gbp),
+            };
             info.str(INFO_KIND, name).nest(INFO_DATA, |data| {
                 data.u32(VXLAN_ID, *vni)
                     .put(VXLAN_PORT, &port.to_be_bytes())
-                    .u8(VXLAN_LEARNING, 0)
-                    .u8(VXLAN_PROXY, 1);
+                    .u8(VXLAN_LEARNING, learning.into())
+                    .u8(VXLAN_PROXY, proxy.into());
+                if gbp {
+                    data.put(VXLAN_GBP, &[]);
+                }
                 if let Some(local) = local {
                     let kind = if local.is_ipv4() {
                         VXLAN_LOCAL
@@ -337,8 +349,27 @@ pub struct ObservedVxlan {
     pub vni: u32,
     pub port: u16,
     pub local: Option<IpAddr>,
-    /// Options differ from those that we set: learning, l2miss or l3miss is on, or proxy is off.
-    pub other_options: bool,
+    pub learning: bool,
+    pub gbp: bool,
+    pub proxy: bool,
+    /// `l2miss` or `l3miss` is on.
+    pub reports_misses: bool,
+}
+
+impl ObservedVxlan {
+    pub fn mode(&self) -> VxlanMode {
+        let Self { learning, gbp, .. } = *self;
+        match self.proxy && !learning && !gbp {
+            true => VxlanMode::Bridged,
+            false => VxlanMode::Routed { learning, gbp },
+        }
+    }
+
+    /// `proxy` makes no difference to routes, whose gateways have permanent neighbour entries.
+    pub fn works_as(&self, mode: VxlanMode) -> bool {
+        let Self { learning, gbp, .. } = *self;
+        !self.reports_misses && [self.mode(), VxlanMode::Routed { learning, gbp }].contains(&mode)
+    }
 }
 
 /// Parses the body of `RTM_NEWLINK` or `RTM_DELLINK`. Returns `None` for the partial notifications of bridges.
@@ -409,10 +440,10 @@ fn parse_info(value: &[u8], seen: &mut ObservedLink) {
                 .or_else(|| attr(data, VXLAN_LOCAL6))
                 .and_then(wire::ip)
                 .filter(|ip| !ip.is_unspecified()),
-            other_options: on(VXLAN_LEARNING)
-                || on(VXLAN_L2MISS)
-                || on(VXLAN_L3MISS)
-                || !on(VXLAN_PROXY),
+            learning: on(VXLAN_LEARNING),
+            gbp: attr(data, VXLAN_GBP).is_some(),
+            proxy: on(VXLAN_PROXY),
+            reports_misses: on(VXLAN_L2MISS) || on(VXLAN_L3MISS),
         };
     }
 }

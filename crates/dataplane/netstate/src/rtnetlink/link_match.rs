@@ -41,10 +41,14 @@ pub fn compare(
         | LinkKind::VethUnmanagedPeer { .. } => true,
         LinkKind::MovedFromHost { .. } => seen.alias == mark,
         LinkKind::Vxlan {
-            vni, port, local, ..
+            vni,
+            port,
+            local,
+            mode,
+            ..
         } => {
             let v = &seen.vxlan;
-            (v.vni, v.port, v.local, v.other_options) == (*vni, *port, *local, false)
+            (v.vni, v.port, v.local) == (*vni, *port, *local) && v.works_as(*mode)
         }
         LinkKind::Ipip { local } => seen.local == Some((*local).into()),
         LinkKind::WireGuard => true,

@@ -22,6 +22,7 @@ const RTA_TABLE: u16 = 15;
 const RTA_NH_ID: u16 = 30;
 
 const RTN_UNICAST: u8 = 1;
+const RTN_BLACKHOLE: u8 = 6;
 const RTN_UNREACHABLE: u8 = 7;
 
 /// The protocols of the kernel's routes, of those that were added without one, and of ours.
@@ -57,8 +58,13 @@ pub fn via_group(dst: IpNet, group: u32, kind: u16, flags: u16) -> Msg {
 }
 
 /// A route that refuses packets. Its metric is the highest, so any other route for the destination comes first.
-pub fn unreachable(dst: IpNet, kind: u16, flags: u16) -> Msg {
-    let fixed = header(RTN_UNREACHABLE, dst, None, kind);
+pub fn unreachable(dst: IpNet, blackhole: bool, kind: u16, flags: u16) -> Msg {
+    let r#type = if blackhole {
+        RTN_BLACKHOLE
+    } else {
+        RTN_UNREACHABLE
+    };
+    let fixed = header(r#type, dst, None, kind);
     let mut msg = message(fixed, dst, MAIN_TABLE, None, kind, flags);
     msg.u32(RTA_PRIORITY, u32::MAX);
     msg
@@ -173,7 +179,11 @@ pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<Obse
     };
     let (ns, dst) = (ns.clone(), IpNet::new(dst.unwrap_or(default), prefix).ok()?);
     let row = match group {
-        _ if kind == RTN_UNREACHABLE => Row::Unreachable { ns, dst },
+        _ if matches!(kind, RTN_UNREACHABLE | RTN_BLACKHOLE) => Row::Unreachable {
+            ns,
+            dst,
+            blackhole: kind == RTN_BLACKHOLE,
+        },
         Some(group) if kind == RTN_UNICAST && table == MAIN_TABLE => Row::MultipathRoute {
             ns,
             dst,

@@ -77,6 +77,7 @@ fn network_rows(local: Option<&str>) -> Vec<Row> {
                     port: 4789,
                     local: local.map(ip),
                     socket_ns: Ns::Host,
+                    mode: netstate::VxlanMode::Bridged,
                 },
             )
         }),

@@ -7,15 +7,14 @@ use netstate::{Ns, Row};
 use crate::config::NetworkConfig;
 use crate::lease::Subnets;
 
-/// Marks this agent's links and nftables tables in the kernel. Other daemons on the same host have marks of their own.
-pub const MARK: &str = "subnet-lease";
-
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Firewall {
     /// Translate packets between the cluster's network and others, so that answers come back through this host.
     pub masquerade: bool,
     /// Mark packets from other hosts' containers. Container engines accept packets with the mark that they are told.
     pub accept_mark: Option<u32>,
+    /// Drop packets to this host's subnets that have no other route.
+    pub blackhole: bool,
 }
 
 /// The same priorities as iptables.
@@ -23,13 +22,18 @@ const MANGLE: i32 = -150;
 const SRCNAT: i32 = 100;
 
 impl Firewall {
-    pub(super) fn rows(self, config: &NetworkConfig, own: Subnets) -> Vec<Row> {
-        let mut rows = Vec::new();
+    pub(super) fn rows(self, config: &NetworkConfig, own: Subnets, name: &str) -> Vec<Row> {
+        let blackhole = |dst| Row::Unreachable {
+            ns: Ns::Host,
+            dst,
+            blackhole: true,
+        };
+        let mut rows = Vec::from_iter(own.iter().filter(|_| self.blackhole).map(blackhole));
         if !self.masquerade && self.accept_mark.is_none() {
             return rows;
         }
         for (pool, own) in config.pools().zip(own.iter()) {
-            let table = table(own);
+            let table = table(own, name);
             rows.push(Row::NftTable(table.clone()));
             if let Some(mark) = self.accept_mark {
                 let hook = (BaseKind::Filter, Hook::Prerouting, MANGLE);
@@ -114,7 +118,7 @@ fn not(statement: Statement) -> Statement {
     }
 }
 
-fn table(subnet: IpNet) -> Table {
+fn table(subnet: IpNet, name: &str) -> Table {
     let family = if subnet.addr().is_ipv6() {
         Family::Ip6
     } else {
@@ -123,7 +127,7 @@ fn table(subnet: IpNet) -> Table {
     Table {
         ns: Ns::Host,
         family,
-        name: MARK.into(),
+        name: name.into(),
     }
 }
 

@@ -7,38 +7,71 @@ mod routes;
 #[cfg(test)]
 mod tests;
 mod udp;
-mod vxlan;
+pub mod vxlan;
 mod wireguard;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use netstate::Row;
+use netstate::{Mac, Row};
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
-pub use self::firewall::{Firewall, MARK};
+pub use self::firewall::Firewall;
 use crate::config::{Backend, NetworkConfig, Vxlan};
 use crate::key::{self, KeyPair};
 use crate::lease::{Attributes, Lease, PeerError, Subnets};
 use crate::underlay::Underlay;
 
+/// Marks the links and nftables tables of a host's first network in the kernel. Other networks and daemons have marks of their own.
+pub const MARK: &str = "subnet-lease";
+
+/// The mark of another network of the host, which has this prefix for its keys or annotations.
+pub fn further_mark(prefix: &str) -> String {
+    format!("subnet-{}", hex::encode(&Sha256::digest(prefix)[..4]))
+}
+
+/// What this host's part of the network is made from, beside the network configuration.
+#[derive(Clone, Debug)]
+pub struct Local {
+    pub mark: String,
+    pub underlay: Underlay,
+    pub public: PublicAddresses,
+    pub firewall: Firewall,
+    /// For backend `wireguard`.
+    pub key: Option<KeyPair>,
+    /// Those of the VXLAN devices for IPv4 and IPv6, if they exist already.
+    pub macs: [Option<Mac>; 2],
+}
+
 /// This host in the cluster.
 #[derive(Clone, Debug)]
 pub struct Site {
     pub config: NetworkConfig,
-    pub underlay: Underlay,
-    pub firewall: Firewall,
+    pub local: Local,
     /// The value of this host's lease.
     pub attributes: Attributes,
-    /// For backend `wireguard`.
-    key: Option<KeyPair>,
 }
 
 /// The addresses by which other hosts reach this one, where they are not those of the interface.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct PublicAddresses {
+    /// These also choose the interface, if one has them.
     pub v4: Option<Ipv4Addr>,
     pub v6: Option<Ipv6Addr>,
+    /// These are announced instead, without any check.
+    pub overwrite_v4: Option<Ipv4Addr>,
+    pub overwrite_v6: Option<Ipv6Addr>,
+}
+
+impl PublicAddresses {
+    /// The address and its replacement.
+    fn of(&self, v6: bool) -> [Option<IpAddr>; 2] {
+        match v6 {
+            false => [self.v4, self.overwrite_v4].map(|ip| ip.map(IpAddr::from)),
+            true => [self.v6, self.overwrite_v6].map(|ip| ip.map(IpAddr::from)),
+        }
+    }
 }
 
 #[derive(Debug, Error)]
@@ -57,13 +90,7 @@ pub enum SiteError {
 
 impl Site {
     /// Fails if the backend cannot work on this interface.
-    pub fn new(
-        config: NetworkConfig,
-        underlay: Underlay,
-        public: PublicAddresses,
-        firewall: Firewall,
-        key: Option<KeyPair>,
-    ) -> Result<Self, SiteError> {
+    pub fn new(config: NetworkConfig, local: Local) -> Result<Self, SiteError> {
         let attributes = Attributes {
             public_ip: Ipv4Addr::UNSPECIFIED,
             public_ipv6: None,
@@ -73,10 +100,8 @@ impl Site {
         };
         let mut site = Self {
             config,
-            underlay,
-            firewall,
+            local,
             attributes,
-            key,
         };
         let families: Vec<bool> = site
             .config
@@ -84,44 +109,37 @@ impl Site {
             .map(|pool| pool.network.addr().is_ipv6())
             .collect();
         for v6 in families {
-            site.announce(v6, public)?;
+            site.announce(v6)?;
         }
         Ok(site)
     }
 
-    /// The same host on another underlay.
-    pub fn at(&self, underlay: Underlay, public: PublicAddresses) -> Result<Self, SiteError> {
-        Self::new(
-            self.config.clone(),
-            underlay,
-            public,
-            self.firewall,
-            self.key.clone(),
-        )
-    }
-
     /// Adds what other hosts need to know to reach this one by IPv4 or IPv6.
-    fn announce(&mut self, v6: bool, public: PublicAddresses) -> Result<(), SiteError> {
+    fn announce(&mut self, v6: bool) -> Result<(), SiteError> {
         let name = backend_name(&self.config.backend);
-        let missing =
-            || SiteError::NoAddress(self.underlay.link.clone(), if v6 { "IPv6" } else { "IPv4" });
-        let local = self.underlay.address(v6).ok_or_else(missing)?;
-        let public = match v6 {
-            false => public.v4.map(IpAddr::from),
-            true => public.v6.map(IpAddr::from),
+        let missing = || {
+            SiteError::NoAddress(
+                self.local.underlay.link.clone(),
+                if v6 { "IPv6" } else { "IPv4" },
+            )
         };
-        let public = public.unwrap_or(local);
+        let local = self.local.underlay.address(v6).ok_or_else(missing)?;
+        let [chosen, overwrite] = self.local.public.of(v6);
+        let public = overwrite.or(chosen).unwrap_or(local);
         let data = match &self.config.backend {
-            Backend::Vxlan(options) => vxlan::data(options, public),
+            Backend::Vxlan(options) => vxlan::data(options, self.mac(public)),
             Backend::WireGuard(options) => {
                 if !options.psk.is_empty() && key::parse(&options.psk).is_none() {
                     return Err(SiteError::SharedKey);
                 }
-                let key = self.key.as_ref().ok_or(SiteError::NoKey)?;
+                let key = self.local.key.as_ref().ok_or(SiteError::NoKey)?;
                 wireguard::data(options, key, v6)
             }
-            Backend::HostGw if public != local => {
-                return Err(SiteError::Translated(public, self.underlay.link.clone()));
+            Backend::HostGw if public != local && overwrite.is_none() => {
+                return Err(SiteError::Translated(
+                    public,
+                    self.local.underlay.link.clone(),
+                ));
             }
             Backend::Udp { .. } | Backend::Ipip { .. } | Backend::AwsVpc { .. } | Backend::Gce
                 if v6 =>
@@ -139,9 +157,28 @@ impl Site {
         Ok(())
     }
 
+    /// That of the VXLAN device whose packets come from this address.
+    pub fn mac(&self, public: IpAddr) -> Mac {
+        vxlan::mac(public, self.local.macs[usize::from(public.is_ipv6())])
+    }
+
+    fn udp_device(&self, port: u16) -> String {
+        format!("flannel{}", if self.local.mark == MARK { 0 } else { port })
+    }
+
+    /// The longest packet that tunnels send.
+    pub fn outer_mtu(&self) -> u32 {
+        let configured = match &self.config.backend {
+            Backend::Vxlan(options) => options.mtu,
+            Backend::WireGuard(options) => options.mtu,
+            _ => None,
+        };
+        configured.unwrap_or(self.local.underlay.mtu)
+    }
+
     /// MTU of the containers.
     pub fn mtu(&self) -> u32 {
-        let underlay = self.underlay.mtu;
+        let underlay = self.local.underlay.mtu;
         match &self.config.backend {
             Backend::Vxlan(options) => vxlan::mtu(options, underlay, self.config.v6.is_some()),
             // The headers of IPv4 and UDP.
@@ -154,8 +191,11 @@ impl Site {
 
     /// Rows for this host's own subnets.
     pub fn own_rows(&self, own: Subnets) -> Vec<Row> {
-        let mut rows = self.firewall.rows(&self.config, own);
-        if let (Backend::WireGuard(options), Some(key)) = (&self.config.backend, &self.key) {
+        let mut rows = self
+            .local
+            .firewall
+            .rows(&self.config, own, &self.local.mark);
+        if let (Backend::WireGuard(options), Some(key)) = (&self.config.backend, &self.local.key) {
             rows.extend(wireguard::own_rows(
                 options,
                 key,
@@ -172,17 +212,21 @@ impl Site {
                 Backend::Vxlan(options) => {
                     rows.extend(vxlan::own_rows(
                         options,
-                        &self.underlay,
-                        public,
+                        &self.local.underlay,
+                        self.mac(public),
+                        subnet,
+                    ));
+                }
+                Backend::Udp { port } => {
+                    rows.extend(udp::own_rows(
+                        &self.udp_device(*port),
+                        pool.network,
                         subnet,
                         self.mtu(),
                     ));
                 }
-                Backend::Udp { .. } => {
-                    rows.extend(udp::own_rows(pool.network, subnet, self.mtu()));
-                }
                 Backend::Ipip { .. } => {
-                    rows.extend(ipip::own_rows(&self.underlay, subnet, self.mtu()))
+                    rows.extend(ipip::own_rows(&self.local.underlay, subnet, self.mtu()))
                 }
                 _ => {}
             }
@@ -193,9 +237,25 @@ impl Site {
     /// The tunnel that a process has to carry, with backend `udp`.
     pub fn tunnel<'a>(&self, peers: impl Iterator<Item = &'a Lease>) -> Option<tunnel::Config> {
         match self.config.backend {
-            Backend::Udp { port } => udp::tunnel(port, &self.underlay, peers),
+            Backend::Udp { port } => {
+                udp::tunnel(self.udp_device(port), port, &self.local.underlay, peers)
+            }
             _ => None,
         }
+    }
+
+    /// The addresses to which tunnels send packets because of a lease and its rows.
+    pub fn tunnel_ends(&self, lease: &Lease, rows: &[Row]) -> Vec<IpAddr> {
+        if matches!(self.config.backend, Backend::Udp { .. }) {
+            return Vec::from_iter(lease.attributes.public(false));
+        }
+        let end = |row: &Row| match row {
+            Row::Fdb { dst, .. } => Some(*dst),
+            Row::WireGuardPeer(peer) => Some(peer.endpoint.ip()),
+            Row::Route(route) if route.link == ipip::DEVICE => route.via,
+            _ => None,
+        };
+        rows.iter().filter_map(end).collect()
     }
 
     /// Rows that lead to the subnets of another host.
@@ -216,15 +276,15 @@ impl Site {
                 .public(v6)
                 .ok_or(PeerError::Missing("public address"))?;
             match &self.config.backend {
-                Backend::HostGw => rows.push(routes::through(&self.underlay, subnet, public)),
+                Backend::HostGw => rows.push(routes::through(&self.local.underlay, subnet, public)),
                 Backend::Vxlan(Vxlan {
                     direct_routing: true,
                     ..
                 })
                 | Backend::Ipip {
                     direct_routing: true,
-                } if self.underlay.is_on_link(public) => {
-                    rows.push(routes::through(&self.underlay, subnet, public));
+                } if self.local.underlay.is_on_link(public) => {
+                    rows.push(routes::through(&self.local.underlay, subnet, public));
                 }
                 Backend::Ipip { .. } => {
                     rows.push(routes::through_tunnel(ipip::DEVICE, subnet, public))
@@ -245,7 +305,7 @@ impl Site {
 }
 
 /// The backend's name in the network configuration.
-fn backend_name(backend: &Backend) -> &'static str {
+pub fn backend_name(backend: &Backend) -> &'static str {
     match backend {
         Backend::Udp { .. } => "udp",
         Backend::Vxlan(_) => "vxlan",

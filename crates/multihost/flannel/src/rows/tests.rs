@@ -17,13 +17,15 @@ fn site(config: &str, firewall: Firewall) -> Result<Site, SiteError> {
     let key = KeyPair::load(&dir).unwrap();
     let _ = std::fs::remove_file(dir);
     let config = NetworkConfig::parse(config).unwrap();
-    Site::new(
-        config,
+    let local = Local {
+        mark: MARK.into(),
         underlay,
-        PublicAddresses::default(),
+        public: PublicAddresses::default(),
         firewall,
-        Some(key),
-    )
+        key: Some(key),
+        macs: [None; 2],
+    };
+    Site::new(config, local)
 }
 
 fn texts(rows: &[Row]) -> Vec<String> {
@@ -153,6 +155,7 @@ fn firewall_translates_what_leaves_the_network() {
     let firewall = Firewall {
         masquerade: true,
         accept_mark: Some(7),
+        blackhole: false,
     };
     let site = site(
         r#"{"Network":"10.5.0.0/16","Backend":{"Type":"host-gw"}}"#,

@@ -10,26 +10,25 @@ use super::device::{device_address, link};
 use crate::lease::Lease;
 use crate::underlay::Underlay;
 
-const DEVICE: &str = "flannel0";
-
-pub(super) fn own_rows(network: IpNet, subnet: IpNet, mtu: u32) -> Vec<Row> {
+pub(super) fn own_rows(device: &str, network: IpNet, subnet: IpNet, mtu: u32) -> Vec<Row> {
     let route = Route {
         ns: Ns::Host,
         dst: network,
         via: None,
-        link: DEVICE.into(),
+        link: device.into(),
         table: None,
         onlink: false,
     };
     vec![
-        Row::Link(link(DEVICE, LinkKind::Tun, mtu)),
-        device_address(DEVICE, subnet),
+        Row::Link(link(device, LinkKind::Tun, mtu)),
+        device_address(device, subnet),
         Row::Route(route),
     ]
 }
 
 /// What the process needs to know.
 pub(super) fn tunnel<'a>(
+    device: String,
     port: u16,
     underlay: &Underlay,
     peers: impl Iterator<Item = &'a Lease>,
@@ -40,7 +39,7 @@ pub(super) fn tunnel<'a>(
     });
     let local: IpAddr = underlay.address(false)?;
     Some(Config {
-        device: DEVICE.into(),
+        device,
         netns: None,
         listen: SocketAddr::new(local, port),
         vxlan_port: None,

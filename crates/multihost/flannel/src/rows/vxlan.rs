@@ -9,7 +9,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netstate::{Link, LinkKind, Mac, Ns, Row};
+use netstate::{Link, LinkKind, Mac, Ns, Row, VxlanMode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ use crate::underlay::Underlay;
 /// Headers of Ethernet, VXLAN, UDP and IPv4. With IPv6, 20 more.
 const OVERHEAD: u32 = 50;
 
-fn device(options: &Vxlan, v6: bool) -> String {
+pub fn device(options: &Vxlan, v6: bool) -> String {
     let family = if v6 { "-v6" } else { "" };
     format!("flannel{family}.{}", options.vni)
 }
@@ -32,12 +32,18 @@ pub(super) fn mtu(options: &Vxlan, underlay: u32, v6: bool) -> u32 {
     options.mtu.unwrap_or(underlay).saturating_sub(headers)
 }
 
-/// The device's MAC follows from the host's public address, so it stays the same whatever the host has lost.
-fn mac(public: IpAddr) -> Mac {
+const OWN_MACS: [u8; 2] = [0x02, 0x66];
+
+/// The MAC of a device that was `found` stays, since the other hosts know it. Ours follow from the host's public address, so they
+/// stay the same whatever the host has lost.
+pub(super) fn mac(public: IpAddr, found: Option<Mac>) -> Mac {
+    if let Some(mac) = found.filter(|mac| !mac.0.starts_with(&OWN_MACS)) {
+        return mac;
+    }
     match public {
         IpAddr::V4(ip) => {
             let [a, b, c, d] = ip.octets();
-            Mac([0x02, 0x66, a, b, c, d])
+            Mac([OWN_MACS[0], OWN_MACS[1], a, b, c, d])
         }
         IpAddr::V6(ip) => {
             // FNV-1a. The lowest two bits of the first byte mark a unicast address that no manufacturer gave out.
@@ -54,17 +60,11 @@ fn mac(public: IpAddr) -> Mac {
 }
 
 /// What other hosts have to know.
-pub(super) fn data(options: &Vxlan, public: IpAddr) -> Value {
-    json!({"VNI": options.vni, "VtepMAC": mac(public).to_string()})
+pub(super) fn data(options: &Vxlan, mac: Mac) -> Value {
+    json!({"VNI": options.vni, "VtepMAC": mac.to_string()})
 }
 
-pub(super) fn own_rows(
-    options: &Vxlan,
-    underlay: &Underlay,
-    public: IpAddr,
-    subnet: IpNet,
-    mtu: u32,
-) -> Vec<Row> {
+pub(super) fn own_rows(options: &Vxlan, underlay: &Underlay, mac: Mac, subnet: IpNet) -> Vec<Row> {
     let v6 = subnet.addr().is_ipv6();
     let name = device(options, v6);
     let kind = LinkKind::Vxlan {
@@ -72,10 +72,14 @@ pub(super) fn own_rows(
         port: options.port,
         local: underlay.address(v6),
         socket_ns: Ns::Host,
+        mode: VxlanMode::Routed {
+            learning: options.learning,
+            gbp: options.gbp,
+        },
     };
     let link = Link {
-        mac: Some(mac(public)),
-        ..link(&name, kind, mtu)
+        mac: Some(mac),
+        ..link(&name, kind, mtu(options, underlay.mtu, v6))
     };
     vec![Row::Link(link), device_address(&name, subnet)]
 }
@@ -92,7 +96,9 @@ pub(super) fn peer_rows(
     }
     let data = Data::deserialize(data)
         .map_err(|_| PeerError::Missing("MAC address of its VXLAN device"))?;
-    let mac: Mac = Mac::parse(&data.vtepmac).ok_or(PeerError::Missing("valid MAC address"))?;
+    // With any other than a unicast address, the host would get frames that are not for it.
+    let mac = Mac::parse(&data.vtepmac).filter(|mac| *mac != Mac::ANY && mac.0[0] & 1 == 0);
+    let mac = mac.ok_or(PeerError::Missing("valid MAC address"))?;
     let device = device(options, subnet.addr().is_ipv6());
     Ok(vec![
         Row::Neighbour {

@@ -37,6 +37,7 @@ pub fn namespace() -> Ns {
 pub fn endpoint_rows(network: &Network, sandbox: &Ns) -> impl Iterator<Item = Row> {
     let subnets = network.pools.iter().map(|pool| pool.subnet);
     subnets.map(|dst| Row::Unreachable {
+        blackhole: false,
         ns: sandbox.clone(),
         dst,
     })

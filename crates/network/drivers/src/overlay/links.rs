@@ -55,6 +55,7 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
             port: vxlan_port,
             local,
             socket_ns,
+            mode: netstate::VxlanMode::Bridged,
         };
         rows.push(Row::Link(Link {
             mtu,

@@ -1,5 +1,6 @@
 //! `pontoon doctor`: checks the host, and the paths to the other nodes.
 
+mod flannel;
 mod host;
 mod nodes;
 mod report;
@@ -21,6 +22,8 @@ pub fn command() -> Command {
              Checks the kernel, programs, cgroups, other engines and their leftovers, the firewall, the settings, the \
              clock and disk space. If the daemon runs in a swarm or mesh, also checks the ports and the path MTU to each \
              other node. Says what to do about each finding, and changes nothing.\n\n\
+             If pontoon subnet runs, checks its network too. On a host without Pontoon's daemon, or if --host names the agent's \
+             socket, checks only that.\n\n\
              Exits with status 1 if there is a problem.",
         )
         .arg(host_arg())
@@ -40,9 +43,21 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
     // A request would make systemd start a daemon that is stopped.
     let is_running = is_daemon_running(KERNEL_MARK);
     let mut report = Report::default();
-    host::check(&mut report, &settings, is_running);
-    if is_running {
-        nodes::check(&mut report, &client::host(matches)).await;
+    let host = client::host(matches);
+    let is_named = flannel::is_socket_of_agent(&host);
+    let agent = if is_named {
+        Some(host.clone())
+    } else {
+        client::agent(matches)
+    };
+    if agent.is_none() || (is_running && !is_named) {
+        host::check(&mut report, &settings, is_running);
+        if is_running {
+            nodes::check(&mut report, &host).await;
+        }
+    }
+    if let Some(agent) = agent {
+        flannel::check(&mut report, &agent).await;
     }
     if wants_json(matches) {
         println!("{}", serde_json::to_string(&report)?);

@@ -24,7 +24,7 @@ const GOSSIP: u16 = 7946;
 /// The path MTU that overlay networks assume, unless they have an MTU of their own.
 const USUAL_MTU: usize = 1500;
 
-async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
+pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
     Ok(serde_json::from_slice(
         &ask(host, "GET", path, Duration::from_secs(2)).await?,
     )?)
@@ -156,7 +156,7 @@ pub async fn check(report: &mut Report, host: &str) {
 }
 
 /// Sends pings of many sizes that must not be fragmented. Returns the largest that each address answers.
-fn path_mtus(addresses: &[IpAddr]) -> Vec<(IpAddr, Option<usize>)> {
+pub fn path_mtus(addresses: &[IpAddr]) -> Vec<(IpAddr, Option<usize>)> {
     let id = std::process::id() as u16;
     let send = |to: &IpAddr| {
         let (v6, to) = (to.is_ipv6(), SocketAddr::new(*to, 0));

@@ -1,13 +1,15 @@
 //! The command line of flanneld: each flag is one row of [`FLAGS`] and can also be set as `FLANNELD_…` in the environment.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::builder::BoolishValueParser;
-use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use flannel::{KubernetesSettings, Source};
 use kv::{Identity, Kind, Location, Login, Options, Tls};
 use regex::Regex;
 
@@ -32,9 +34,10 @@ enum Support {
 use Support::{Full, Ignored, Refused};
 use Type::{Bool, List, Value};
 
-const NO_KUBERNETES: Support = Refused("leases are kept in etcd only");
+pub const DEFAULT_FILE: &str = "/run/flannel/subnet.env";
+
 const STDERR: Support = Ignored("the log always goes to standard error");
-const NO_SERVER: Support = Refused("every host needs access to etcd");
+const NO_SERVER: Support = Refused("every host needs access to etcd or Kubernetes");
 
 /// Name, type, default, support and help.
 #[rustfmt::skip]
@@ -46,17 +49,26 @@ const FLAGS: &[(&str, Type, &str, Support, &str)] = &[
     ("etcd-keyfile", Value, "", Full, "Private key of --etcd-certfile"),
     ("etcd-username", Value, "", Full, "User name for etcd"),
     ("etcd-password", Value, "", Full, "Password for etcd; better set FLANNELD_ETCD_PASSWORD, which other users cannot see"),
+    ("kube-subnet-mgr", Bool, "false", Full, "Take the subnets from Kubernetes' nodes, instead of leasing them in etcd; NODE_NAME, or POD_NAME and POD_NAMESPACE, name this host's"),
+    ("kubeconfig-file", Value, "", Full, "Credentials for Kubernetes [default: those of the pod's service account]"),
+    ("kube-api-url", Value, "", Full, "URL of Kubernetes' API server [default: that of the credentials]"),
+    ("kube-annotation-prefix", Value, "flannel.alpha.coreos.com", Full, "Prefix of the nodes' annotations"),
+    ("net-config-path", Value, "/etc/kube-flannel/net-conf.json", Full, "File with the network configuration, for Kubernetes"),
+    ("set-node-network-unavailable", Bool, "true", Full, "Set the node's condition NetworkUnavailable to false"),
+    ("networks", Value, "", Full, "Comma-separated names of several networks to join, each below --etcd-prefix"),
+    ("subnet-dir", Value, "/run/flannel/networks", Full, "Directory for their files, NAME.env"),
     ("iface", List, "", Full, "Interface to the other hosts: a name or an address [default: that of the default route]"),
     ("iface-regex", List, "", Full, "Pattern for the address or name of that interface"),
     ("iface-can-reach", Value, "", Full, "Use the interface that leads to this address"),
     ("public-ip", Value, "", Full, "Address by which other hosts reach this one"),
     ("public-ipv6", Value, "", Full, "IPv6 address by which other hosts reach this one"),
-    ("subnet-file", Value, "/run/flannel/subnet.env", Full, "File to write the subnet and MTU to"),
+    ("subnet-file", Value, DEFAULT_FILE, Full, "File to write the subnet and MTU to"),
     ("ip-masq", Bool, "false", Full, "Masquerade packets that leave the cluster's network"),
+    ("ip-blackhole-route", Bool, "false", Full, "Drop packets to this host's subnet that have no other route"),
     ("iptables-forward-rules", Bool, "true", Full, "Accept the cluster's packets in the FORWARD chain of iptables"),
     ("iptables-resync", Value, "5", Full, "Seconds between checks of these rules"),
-    ("healthz-ip", Value, "0.0.0.0", Full, "Address for health checks"),
-    ("healthz-port", Value, "0", Full, "Port for health checks: /healthz and /readyz; 0 for none"),
+    ("healthz-ip", Value, "0.0.0.0", Full, "Address for health checks and metrics"),
+    ("healthz-port", Value, "0", Full, "Port for /healthz, /readyz and /metrics; 0 for none"),
     ("version", Bool, "false", Full, "Print the version and exit"),
     ("v", Value, "0", Full, "Verbosity of the log: 2 or more for debugging"),
 
@@ -73,16 +85,8 @@ const FLAGS: &[(&str, Type, &str, Support, &str)] = &[
     ("alsologtostderr", Bool, "", STDERR, ""),
     ("stderrthreshold", Value, "", STDERR, ""),
     ("log_dir", Value, "", STDERR, ""),
-    ("net-config-path", Value, "", Ignored("the network configuration is read from etcd"), ""),
-    ("set-node-network-unavailable", Bool, "", Ignored("it is about Kubernetes"), ""),
-    ("ip-blackhole-route", Bool, "", Refused("packets to unused addresses of the own subnet end at the engine's bridge"), ""),
-    ("kube-subnet-mgr", Bool, "", NO_KUBERNETES, ""),
-    ("kube-api-url", Value, "", NO_KUBERNETES, ""),
-    ("kube-annotation-prefix", Value, "", NO_KUBERNETES, ""),
-    ("kubeconfig-file", Value, "", NO_KUBERNETES, ""),
     ("listen", Value, "", NO_SERVER, ""),
     ("remote", Value, "", NO_SERVER, ""),
-    ("networks", Value, "", Refused("a host can be in one network"), ""),
 ];
 
 pub fn command() -> Command {
@@ -149,11 +153,7 @@ impl Flags<'_> {
     pub fn check_support(&self) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         for (name, r#type, _, support, _) in FLAGS {
-            let is_given = !matches!(
-                self.0.value_source(name),
-                None | Some(ValueSource::DefaultValue)
-            );
-            if !is_given || (*r#type == Bool && !self.bool(name)) {
+            if self.is_default(name) || (*r#type == Bool && !self.bool(name)) {
                 continue;
             }
             match support {
@@ -162,7 +162,31 @@ impl Flags<'_> {
                 Refused(why) => bail!("--{name} is not supported: {why}"),
             }
         }
+        let (unused, why): (&[&str], _) = match self.bool("kube-subnet-mgr") {
+            true => (
+                &["etcd-endpoints", "etcd-prefix", "subnet-lease-ttl"],
+                "with",
+            ),
+            false => (
+                &[
+                    "kubeconfig-file",
+                    "kube-api-url",
+                    "kube-annotation-prefix",
+                    "net-config-path",
+                ],
+                "without",
+            ),
+        };
+        let unused = unused.iter().filter(|name| !self.is_default(name));
+        warnings
+            .extend(unused.map(|name| format!("--{name} has no effect {why} --kube-subnet-mgr")));
         Ok(warnings)
+    }
+
+    pub fn is_default(&self, name: &str) -> bool {
+        let default = FLAGS.iter().find(|flag| flag.0 == name).map(|flag| flag.2);
+        let mut values = self.0.get_raw(name).into_iter().flatten();
+        values.all(|value| value.to_str() == default)
     }
 
     pub fn bool(&self, name: &str) -> bool {
@@ -236,8 +260,51 @@ impl Flags<'_> {
         Ok(ip.filter(|_| port > 0).map(|ip| SocketAddr::new(ip, port)))
     }
 
+    /// `network` is a name from `--networks`, or empty.
+    pub fn source(&self, network: &str) -> Result<Source> {
+        if !self.bool("kube-subnet-mgr") {
+            let ttl = Duration::from_secs(self.number("subnet-lease-ttl")?.unwrap_or(86400));
+            return Ok(Source::Etcd {
+                stores: self.stores(network)?,
+                ttl,
+            });
+        }
+        Ok(Source::Kubernetes(KubernetesSettings {
+            kubeconfig: self.optional("kubeconfig-file").map(PathBuf::from),
+            url: self.optional("kube-api-url"),
+            annotation_prefix: self.text("kube-annotation-prefix"),
+            net_conf: self.text("net-config-path").into(),
+            set_condition: self.bool("set-node-network-unavailable"),
+        }))
+    }
+
+    /// The names in `--networks`, or one empty name.
+    pub fn networks(&self) -> Result<BTreeSet<String>> {
+        let Some(list) = self.optional("networks") else {
+            return Ok([String::new()].into());
+        };
+        if self.bool("kube-subnet-mgr") || !self.is_default("docker-opts") {
+            bail!(
+                "--networks cannot be used with --kube-subnet-mgr or --docker-opts: run one agent for each network"
+            );
+        }
+        let is_name = |name: &str| {
+            !name.is_empty()
+                && name
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+        };
+        let names = list.split(',').map(str::trim);
+        if !names.clone().all(is_name) {
+            bail!(
+                "invalid --networks \"{list}\": want names of letters, digits, - and _, separated by commas"
+            );
+        }
+        Ok(names.map(str::to_owned).collect())
+    }
+
     /// etcd with its current API, and with that of version 2, which flannel used until 0.17.
-    pub fn stores(&self) -> Result<Vec<(Location, Options)>> {
+    fn stores(&self, network: &str) -> Result<Vec<(Location, Options)>> {
         let (mut servers, mut has_tls) = (Vec::new(), false);
         let endpoints = self.text("etcd-endpoints");
         let endpoints = endpoints.split(',').map(str::trim);
@@ -265,7 +332,9 @@ impl Flags<'_> {
                 password: self.text("etcd-password"),
             }),
         };
-        let prefix = self.text("etcd-prefix").trim_matches('/').to_owned();
+        let prefix = self.text("etcd-prefix");
+        let prefix = format!("{}/{network}", prefix.trim_matches('/'));
+        let prefix = prefix.trim_matches('/').to_owned();
         let at = |kind| {
             let location = Location {
                 kind,
@@ -310,12 +379,19 @@ mod tests {
                 "--subnet-lease-renew-margin has no effect: a lease is renewed whenever a third of its time is over"
             ]
         );
-        let refused = check(&["--kube-subnet-mgr"]).unwrap_err().to_string();
+        let refused = check(&["--remote=h:8080"]).unwrap_err().to_string();
         assert_eq!(
             refused,
-            "--kube-subnet-mgr is not supported: leases are kept in etcd only"
+            "--remote is not supported: every host needs access to etcd or Kubernetes"
         );
-        assert_eq!(check(&["--kube-subnet-mgr=false"]).unwrap(), [""; 0]);
+        assert_eq!(
+            check(&["--kubeconfig-file=x"]).unwrap(),
+            ["--kubeconfig-file has no effect without --kube-subnet-mgr"]
+        );
+        assert_eq!(
+            check(&["--kubeconfig-file=x", "-kube-subnet-mgr"]).unwrap(),
+            [""; 0]
+        );
         check(&["--unknown"]).unwrap_err();
     }
 }

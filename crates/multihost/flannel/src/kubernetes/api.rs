@@ -1,0 +1,186 @@
+//! The requests to the API server. `kube` does TLS and logins; only the few fields that are needed are decoded.
+
+use std::path::Path;
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures_util::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
+use hyper::Request;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::core::params::{GetParams, ListParams, Patch, PatchParams, WatchParams};
+use kube::{Client, Config};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::node::Node;
+
+/// Nodes in one page of a list. A node with its images takes some 20 kB.
+const PAGE: u32 = 250;
+/// The most bytes of one answer or event.
+const MAX_ANSWER: u64 = 64 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The server sends a bookmark each minute. A watch that is silent for longer has lost its connection.
+const SILENCE: Duration = Duration::from_secs(75);
+
+/// Errors are only shown.
+pub type Result<T> = std::result::Result<T, String>;
+
+pub struct Api(Client);
+
+#[derive(Deserialize)]
+pub struct Page {
+    pub metadata: PageMetadata,
+    pub items: Vec<Node>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PageMetadata {
+    pub resource_version: String,
+    /// Asks for the next page; empty on the last.
+    pub r#continue: String,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "type", content = "object", rename_all = "UPPERCASE")]
+pub enum Event {
+    Added(Node),
+    Modified(Node),
+    Deleted(Node),
+    Bookmark(Node),
+    Error { code: u16, message: String },
+}
+
+pub struct Watch(Pin<Box<dyn AsyncBufRead + Send>>);
+
+impl Api {
+    /// Reads the credentials, by flanneld's rules: without a file or a URL, they are those of the pod's service account.
+    pub async fn new(file: Option<&Path>, url: Option<&str>) -> Result<Self> {
+        let parse = |url: &str| {
+            url.parse()
+                .map_err(|error| format!("invalid --kube-api-url \"{url}\": {error}"))
+        };
+        let url: Option<hyper::Uri> = url.map(parse).transpose()?;
+        let mut config = match (file, url.clone()) {
+            (Some(file), _) => {
+                let read = async {
+                    Config::from_custom_kubeconfig(Kubeconfig::read_from(file)?, &KubeConfigOptions::default()).await
+                };
+                read.await.map_err(|error| format!("cannot use {}: {}", file.display(), without_excerpt(&error)))?
+            }
+            (None, Some(url)) => Config::incluster()
+                .ok()
+                .filter(|_| url.scheme_str() == Some("https"))
+                .unwrap_or_else(|| Config::new(url)),
+            (None, None) => Config::incluster().map_err(|error| {
+                format!("cannot use the pod's service account ({error}): outside a pod, give --kubeconfig-file")
+            })?,
+        };
+        config.cluster_url = url.unwrap_or(config.cluster_url);
+        config.connect_timeout = Some(CONNECT_TIMEOUT);
+        config.default_retry = false;
+        let client = Client::try_from(config);
+        client.map(Self).map_err(|error| {
+            format!(
+                "cannot use the credentials for the API server: {}",
+                cause(&error)
+            )
+        })
+    }
+
+    pub async fn node_of_pod(&self, namespace: &str, name: &str) -> Result<String> {
+        let pods = kube::core::Request::new(format!("/api/v1/namespaces/{namespace}/pods"));
+        let pod: Value = self.call(pods.get(name, &GetParams::default())).await?;
+        let node = pod["spec"]["nodeName"].as_str().map(str::to_owned);
+        node.ok_or_else(|| format!("pod {namespace}/{name} has no node"))
+    }
+
+    pub async fn node(&self, name: &str) -> Result<Node> {
+        self.call(nodes().get(name, &GetParams::default())).await
+    }
+
+    pub async fn page(&self, next: &str) -> Result<Page> {
+        let params = ListParams {
+            limit: Some(PAGE),
+            continue_token: (!next.is_empty()).then(|| next.into()),
+            ..ListParams::default()
+        };
+        self.call(nodes().list(&params)).await
+    }
+
+    pub async fn watch(&self, version: &str) -> Result<Watch> {
+        self.open(nodes().watch(&WatchParams::default(), version))
+            .await
+            .map(Watch)
+    }
+
+    /// flannel's role may only patch the status, but that takes annotations, too.
+    pub async fn patch(&self, name: &str, patch: Value) -> Result<Node> {
+        let (params, patch) = (PatchParams::default(), Patch::Strategic(patch));
+        self.call(nodes().patch_subresource("status", name, &params, &patch))
+            .await
+    }
+
+    async fn call<T: DeserializeOwned>(&self, request: Built) -> Result<T> {
+        let (mut answer, mut body) = (self.open(request).await?.take(MAX_ANSWER), Vec::new());
+        let read = timeout(TIMEOUT, answer.read_to_end(&mut body)).await;
+        read.map_err(unreachable)?.map_err(unreachable)?;
+        decode(&body)
+    }
+
+    async fn open(&self, request: Built) -> Result<Pin<Box<dyn AsyncBufRead + Send>>> {
+        let request = request.map_err(|error| error.to_string())?;
+        match timeout(TIMEOUT, self.0.request_stream(request))
+            .await
+            .map_err(unreachable)?
+        {
+            Ok(body) => Ok(Box::pin(body)),
+            Err(kube::Error::Api(status)) => Err(refusal(status.code, &status.message)),
+            Err(error) => Err(unreachable(error)),
+        }
+    }
+}
+
+impl Watch {
+    /// Returns `None` when the server has ended the watch, as it does every few minutes.
+    pub async fn next(&mut self) -> Result<Option<Event>> {
+        let (mut rest, mut line) = ((&mut self.0).take(MAX_ANSWER), Vec::new());
+        match timeout(SILENCE, rest.read_until(b'\n', &mut line)).await {
+            Ok(Ok(0)) | Err(_) => Ok(None),
+            Ok(Ok(_)) => decode(&line).map(Some),
+            Ok(Err(error)) => Err(unreachable(error)),
+        }
+    }
+}
+
+type Built = std::result::Result<Request<Vec<u8>>, kube::core::request::Error>;
+
+fn nodes() -> kube::core::Request {
+    kube::core::Request::new("/api/v1/nodes")
+}
+
+pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    serde_json::from_slice(body)
+        .map_err(|error| format!("cannot read the API server's answer: {error}"))
+}
+
+pub fn refusal(code: u16, message: &str) -> String {
+    format!("the API server answers {code}: {message}")
+}
+
+fn unreachable(error: impl std::error::Error) -> String {
+    format!("no answer from the API server: {}", cause(&error))
+}
+
+/// The outer errors only name layers of the client.
+fn cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), cause)
+}
+
+/// The lines after the first quote the file, which has secrets.
+fn without_excerpt(error: &dyn std::error::Error) -> String {
+    error.to_string().lines().next().unwrap_or_default().into()
+}
