@@ -51,6 +51,7 @@ pub const PORTS: &[[&str; 4]] = &[
     ["[flannel](flannel.md)", "51820/udp, for IPv6 51821/udp", "backend `wireguard`", "`ListenPort`, `ListenPortV6` of the backend"],
     ["[flannel](flannel.md)", "IP protocol 4", "backend `ipip`", ""],
     ["[flannel](flannel.md)", "etcd's", "leases", "`--subnet-lease`, `--etcd-endpoints`"],
+    ["[flannel](flannel.md)", "8081/tcp on Kubernetes", "health checks and metrics", "`--healthz-port`"],
     ["any, from clients", "2375/tcp, with TLS 2376/tcp", "Engine API; off by default", "`--host tcp://…`"],
     ["any, from Prometheus", "of your choice", "[metrics](metrics.md); off by default", "`--metrics-addr`"],
 ];

@@ -1,8 +1,10 @@
 //! Real kubelets with containerd run the image, by the steps of `docs/flannel.md`.
 
+use std::time::{Duration, Instant};
+
 use super::cluster::{Cluster, programs, repository};
 use crate::common::background::Background;
-use crate::common::{Shell as _, TestLab, wait_until};
+use crate::common::{Shell as _, TestLab};
 
 #[test]
 #[ignore = "make kubernetes-test"]
@@ -29,13 +31,23 @@ fn the_manifest_runs() {
         );
         (Background::start_for(900, &host, &line), host)
     });
-    let administrator = |line: &str| {
-        let mut last = None;
-        let line = format!("{} cd {} && {line}", cluster.environment(), repository(""));
-        wait_until(180, &line, || {
-            last.insert(cluster.host.sh(&line)).status == 0
-        });
-        last.unwrap().stdout
+    let administrator = |step: &str| {
+        let line = format!("{} cd {} && {step}", cluster.environment(), repository(""));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let output = cluster.host.sh(&line);
+            if output.status == 0 {
+                return output.stdout;
+            }
+            assert!(
+                Instant::now() < deadline,
+                "{step}\n{}{}{}",
+                output.stdout,
+                output.stderr,
+                cluster.kubectl("describe pods -A")
+            );
+            std::thread::sleep(Duration::from_secs(1));
+        }
     };
     administrator("kubectl get node h1 h2");
 
