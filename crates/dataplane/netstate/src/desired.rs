@@ -52,7 +52,7 @@ impl Change {
 
 #[derive(Debug, Default)]
 pub struct Desired {
-    owners: BTreeMap<Arc<str>, BTreeSet<Key>>,
+    owners: BTreeMap<Arc<str>, Box<[Key]>>,
     /// All claims on an object, oldest first. The newest one decides.
     claims: BTreeMap<Key, Vec<Claim>>,
     /// Finds a veth link by the namespace and name of its peer.
@@ -64,7 +64,7 @@ pub struct Desired {
 /// The entries that [`Desired::set`] overwrote.
 #[derive(Debug, Default)]
 pub struct Undo {
-    owners: BTreeMap<Arc<str>, BTreeSet<Key>>,
+    owners: BTreeMap<Arc<str>, Box<[Key]>>,
     claims: BTreeMap<Key, Vec<Claim>>,
 }
 

@@ -20,7 +20,8 @@ pub struct EngineSettings {
 /// Returns the value of a variable in a `subnet.env`.
 pub(crate) fn variable<'a>(subnet_env: &'a str, key: &str) -> Option<&'a str> {
     let mut lines = subnet_env.lines();
-    lines.find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='))
+    let value = lines.find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='))?;
+    Some(value.trim_matches(['"', '\'']))
 }
 
 impl EngineSettings {
@@ -59,7 +60,11 @@ impl EngineSettings {
             .filter_map(|subnet| subnet.trim().parse().ok())
             .collect();
         let mtu = value("FLANNEL_MTU")?.trim().parse().ok()?;
-        let masquerade = value("FLANNEL_IPMASQ")?.trim() == "true";
+        let masquerade = value("FLANNEL_IPMASQ")?
+            .trim()
+            .to_lowercase()
+            .parse()
+            .ok()?;
         (!bridge.is_empty()).then_some(Self {
             bridge,
             mtu,
@@ -129,6 +134,11 @@ mod tests {
         );
         assert_eq!(EngineSettings::parse(&text), Some(settings.clone()));
         assert_eq!(settings.subnets(), subnets);
+        let with_flag = |flag| EngineSettings::parse(&text.replace("true", flag));
+        assert_eq!(
+            [with_flag("\"True\""), with_flag("")],
+            [Some(settings.clone()), None]
+        );
         assert_eq!(
             EngineSettings::parse("FLANNEL_SUBNET=\nFLANNEL_MTU=1450\nFLANNEL_IPMASQ=true\n"),
             None

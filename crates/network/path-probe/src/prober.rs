@@ -5,7 +5,7 @@
 //! it may just not answer pings: its last known path MTU stays.
 
 use std::collections::hash_map::DefaultHasher;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -38,6 +38,8 @@ pub(crate) struct Prober {
     /// Spreads the measurements of different hosts over time.
     seed: u64,
     paths: BTreeMap<IpAddr, Path>,
+    /// The paths in the order of their deadlines.
+    deadlines: Deadlines,
     last_sequence: u16,
     requests: VecDeque<EchoRequest>,
     results: VecDeque<PathChange>,
@@ -52,6 +54,16 @@ struct Path {
     /// When the next measurement starts or, during one, when to stop waiting for a reply.
     deadline: Instant,
     search: Option<Search>,
+}
+
+type Deadlines = BTreeSet<(Instant, IpAddr)>;
+
+impl Path {
+    fn set_deadline(&mut self, all: &mut Deadlines, node: IpAddr, at: Instant) {
+        all.remove(&(self.deadline, node));
+        all.insert((at, node));
+        self.deadline = at;
+    }
 }
 
 /// A measurement: the path MTU is at least `passed` and less than `failed`.
@@ -73,6 +85,7 @@ impl Prober {
         Self {
             seed,
             paths: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
             last_sequence: 0,
             requests: VecDeque::new(),
             results: VecDeque::new(),
@@ -81,9 +94,17 @@ impl Prober {
 
     /// Sets the nodes to measure, and the longest packet that this host's networks want to send to each.
     pub fn set_nodes(&mut self, now: Instant, nodes: &BTreeMap<IpAddr, u32>) {
-        self.paths.retain(|node, _| nodes.contains_key(node));
+        for (node, path) in self
+            .paths
+            .extract_if(.., |node, _| !nodes.contains_key(node))
+        {
+            self.deadlines.remove(&(path.deadline, node));
+        }
         let period = FIRST_PERIOD.max(time_for(nodes.len(), FIRST_MEASUREMENTS_PER_SECOND));
         for (node, full) in nodes {
+            if self.paths.get(node).is_some_and(|path| path.full == *full) {
+                continue;
+            }
             let start = now + self.random_part(period, node);
             let path = self.paths.entry(*node).or_insert(Path {
                 full: *full,
@@ -91,11 +112,8 @@ impl Prober {
                 deadline: start,
                 search: None,
             });
-            if path.full != *full {
-                path.full = *full;
-                path.search = None;
-                path.deadline = start;
-            }
+            (path.full, path.search) = (*full, None);
+            path.set_deadline(&mut self.deadlines, *node, start);
         }
     }
 
@@ -118,12 +136,12 @@ impl Prober {
     }
 
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.paths.values().map(|path| path.deadline).min()
+        self.deadlines.first().map(|(at, _)| *at)
     }
 
     pub fn handle_timeout(&mut self, now: Instant) {
-        let due = |(node, path): (&IpAddr, &Path)| (path.deadline <= now).then_some(*node);
-        let due: Vec<IpAddr> = self.paths.iter().filter_map(due).collect();
+        let due = self.deadlines.iter().take_while(|(at, _)| *at <= now);
+        let due: Vec<IpAddr> = due.map(|(_, node)| *node).collect();
         for node in due {
             let Some(path) = self.paths.get_mut(&node) else {
                 continue;
@@ -144,8 +162,8 @@ impl Prober {
                 }
                 Some(search) if search.tries < TRIES => {
                     search.tries += 1;
-                    path.deadline = now + REPLY_TIMEOUT;
                     let (sequence, size) = (search.sequence, search.size);
+                    path.set_deadline(&mut self.deadlines, node, now + REPLY_TIMEOUT);
                     self.requests.push_back(EchoRequest {
                         node,
                         sequence,
@@ -247,7 +265,7 @@ impl Prober {
             && let Some(search) = &mut path.search
         {
             (search.sequence, search.size, search.tries) = (sequence, size, 1);
-            path.deadline = now + REPLY_TIMEOUT;
+            path.set_deadline(&mut self.deadlines, node, now + REPLY_TIMEOUT);
             self.requests.push_back(EchoRequest {
                 node,
                 sequence,
@@ -262,7 +280,11 @@ impl Prober {
         let jitter = self.random_part(period.mul_f64(0.2), &(node, self.last_sequence));
         if let Some(path) = self.paths.get_mut(&node) {
             path.search = None;
-            path.deadline = now + period.mul_f64(0.9) + jitter;
+            path.set_deadline(
+                &mut self.deadlines,
+                node,
+                now + period.mul_f64(0.9) + jitter,
+            );
         }
     }
 

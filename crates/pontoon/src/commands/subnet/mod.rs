@@ -48,7 +48,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     serve(&flags)
 }
 
-#[tokio::main(worker_threads = 2)]
+#[tokio::main(flavor = "current_thread")]
 async fn serve(flags: &flags::Flags<'_>) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
