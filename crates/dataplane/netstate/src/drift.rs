@@ -367,6 +367,7 @@ mod tests {
     use super::*;
     use crate::row::{BridgePort, Mac, Route};
     use crate::rtnetlink::ObservedEntry;
+    use crate::rtnetlink::link::ObservedVxlan;
 
     const MARK: &str = "pontoon";
 
@@ -428,6 +429,10 @@ mod tests {
             kind: "vxlan".into(),
             alias: MARK.into(),
             up: true,
+            vxlan: ObservedVxlan {
+                proxy: true,
+                ..ObservedVxlan::default()
+            },
             ..ObservedLink::default()
         };
         Observed {
