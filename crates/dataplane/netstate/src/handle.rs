@@ -94,7 +94,7 @@ impl NetState {
             counters,
             has_socket_balancing,
             has_egress_chains,
-            has_fast_path: FastPath::is_supported(),
+            has_fast_path: !netns_dir.as_os_str().is_empty() && FastPath::is_supported(),
             host: netns::current().map_err(failed)?,
             netns_dir,
         })))
