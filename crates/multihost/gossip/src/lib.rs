@@ -30,3 +30,4 @@ pub mod wire;
 
 pub use handle::Gossip;
 pub use model::{Config, Confirmations, Error, Event, Peer, Stats};
+pub use networkdb::{Entries, Entry, Outbox, Share, entry_id};

@@ -109,7 +109,7 @@ impl Summary {
                 ));
                 wrap(MessageType::NetworkEvent, event.encode_to_vec())
             }
-            Envelope::Confirmation(_) => panic!("Docker confirms nothing"),
+
             Envelope::PushPull(state) => {
                 for entry in &state.networks {
                     let leaving = if entry.leaving { ", leaving" } else { "" };
@@ -124,6 +124,7 @@ impl Summary {
                 self.add(format!("{carrier} {}", table(&event)));
                 wrap(MessageType::TableEvent, event.encode_to_vec())
             }
+            other => panic!("Docker does not send {other:?}"),
         };
         assert_eq!(hex::encode(again), hex::encode(bytes));
     }

@@ -221,6 +221,7 @@ fn agent(now: Instant, node_name: &str, last_octet: u8) -> Agent {
     Agent::new(
         now,
         Config {
+            classic: false,
             node_name: node_name.into(),
             advertise: SocketAddr::from(([10, 0, 0, last_octet], 7946)),
             keys: vec![vec![1; 16]],
@@ -332,6 +333,11 @@ fn events(datagram: &[u8]) -> Vec<networkdb::TableEvent> {
     fn of(payload: &[u8]) -> Vec<networkdb::TableEvent> {
         match networkdb::open(payload) {
             Ok(networkdb::Envelope::Table(event)) => vec![event],
+            Ok(networkdb::Envelope::Push(push)) => push
+                .events
+                .iter()
+                .map(|event| prost::Message::decode(&event[..]).unwrap())
+                .collect(),
             Ok(networkdb::Envelope::Compound(data)) => {
                 networkdb::parts(&data).flat_map(of).collect()
             }
@@ -360,6 +366,8 @@ fn updates_in_the_peer_table_are_accepted_but_not_sent() {
     for agent in [&mut a, &mut b] {
         agent.join_network(now, "net");
     }
+    run_agents(&mut a, &mut b, now, Duration::from_secs(3));
+    let now = now + Duration::from_secs(3);
     let set = |b: &mut Agent, a: &mut Agent, now, value: &'static [u8]| {
         b.set_entry(
             now,

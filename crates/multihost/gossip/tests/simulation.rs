@@ -30,8 +30,21 @@ fn networks_of(host: usize) -> &'static [&'static str] {
     }
 }
 
+/// Which hosts speak only Docker's protocol: none, some or all.
+const MIXES: [fn(usize) -> bool; 3] = [|_| false, |host| host % 3 == 1, |_| true];
+
 fn cluster(seed: u64, hosts: usize, keys: Vec<Vec<u8>>) -> Simulation {
+    mixed_cluster(seed, hosts, keys, MIXES[0])
+}
+
+fn mixed_cluster(
+    seed: u64,
+    hosts: usize,
+    keys: Vec<Vec<u8>>,
+    classic: fn(usize) -> bool,
+) -> Simulation {
     let mut sim = Simulation::new(seed, hosts, keys);
+    sim.classic = classic;
     sim.loss = 0.02;
     for host in 0..hosts {
         sim.start_agent(host, networks_of(host));
@@ -140,10 +153,11 @@ fn assert_members(sim: &Simulation, when: &str) {
 /// Lets the queues drain, then checks that no user gets any more events, although gossip is repeated, synced and reaped.
 fn assert_stable(sim: &mut Simulation) {
     sim.run(secs(4));
-    let events_reported = sim.events_reported;
+    sim.reported = Some(Vec::new());
     sim.run(secs(34));
     assert_eq!(
-        sim.events_reported, events_reported,
+        sim.reported.take(),
+        Some(Vec::new()),
         "events were reported although nothing changed"
     );
     assert_eq!(find_difference(sim), None);
@@ -160,8 +174,17 @@ fn partition(sim: &mut Simulation, time: Duration, side: impl Fn(usize) -> u8, w
 
 #[test]
 fn a_hundred_hosts_converge() {
+    hundred_hosts(MIXES[0]);
+}
+
+#[test]
+fn a_hundred_hosts_converge_with_some_that_speak_dockers_protocol() {
+    hundred_hosts(MIXES[1]);
+}
+
+fn hundred_hosts(classic: fn(usize) -> bool) {
     let started = Instant::now();
-    let mut sim = cluster(seed(1), 100, Vec::new());
+    let mut sim = mixed_cluster(seed(1), 100, Vec::new(), classic);
     assert_members(&sim, "after the start");
     churn(&mut sim, secs(4));
     converge_within(&mut sim, CONVERGENCE, "after churn");
@@ -203,9 +226,9 @@ fn a_hundred_hosts_converge() {
 }
 
 /// Runs an encrypted cluster of three to six hosts through every kind of fault. Returns a hash of everything that happened.
-fn small_cluster(seed: u64) -> u64 {
+fn small_cluster(seed: u64, classic: fn(usize) -> bool) -> u64 {
     let hosts = 3 + (seed % 4) as usize;
-    let mut sim = cluster(seed, hosts, vec![b"0123456789abcdef".to_vec()]);
+    let mut sim = mixed_cluster(seed, hosts, vec![b"0123456789abcdef".to_vec()], classic);
     assert_members(&sim, "after the start");
     churn(&mut sim, secs(5));
     converge_within(&mut sim, CONVERGENCE, "after churn");
@@ -316,14 +339,17 @@ fn seeds() -> u64 {
 #[test]
 fn small_clusters_converge_for_many_seeds() {
     for seed in seed(0)..seed(0) + seeds() {
-        small_cluster(seed);
+        for (mix, classic) in MIXES.into_iter().enumerate() {
+            println!("mix {mix}");
+            small_cluster(seed, classic);
+        }
     }
 }
 
 #[test]
 fn the_simulation_is_deterministic() {
     let seed = seed(7);
-    assert_eq!(small_cluster(seed), small_cluster(seed));
+    assert_eq!(small_cluster(seed, MIXES[1]), small_cluster(seed, MIXES[1]));
 }
 
 /// moby#53141: after a node failed, its network membership was forgotten, and what it wrote afterwards was refused for
@@ -367,4 +393,71 @@ fn an_entry_that_outlived_its_tombstone_is_revoked() {
     sim.heal();
     converge_within(&mut sim, CONVERGENCE, "after half an hour");
     assert_stable(&mut sim);
+}
+
+/// A cluster in which each host has this many entries, after everything has arrived.
+fn filled(hosts: usize, entries: usize, value: &str) -> Simulation {
+    let mut sim = cluster(seed(1), hosts, Vec::new());
+    for (host, entry) in (0..hosts).flat_map(|host| (0..entries).map(move |entry| (host, entry))) {
+        sim.set(host, NETWORKS[0], &format!("{host}-{entry}"), value);
+    }
+    sim.run(secs(10));
+    assert_eq!(find_difference(&sim), None);
+    sim
+}
+
+#[test]
+fn idle_hosts_send_no_more_with_more_entries() {
+    let [few, many] = [1, 500].map(|entries| {
+        let mut sim = filled(8, entries, "10.0.0.1");
+        sim.loss = 0.0;
+        sim.run(secs(10));
+        let before = sim.sent;
+        sim.run(secs(120));
+        (sim.sent - before) / 8 / 120
+    });
+    assert!(
+        few < 200 && many < 200,
+        "{few} and {many} bytes each second"
+    );
+}
+
+#[test]
+fn a_host_that_was_cut_off_gets_only_what_it_has_missed() {
+    let mut sim = filled(8, 500, "10.0.0.1");
+    let filling = sim.sent;
+    sim.oracle.stale_allowed_until = Some(sim.now + secs(40));
+    sim.partition(|host| u8::from(host == 7));
+    for host in 0..8 {
+        sim.delete(host, NETWORKS[0], &format!("{host}-0"));
+        sim.set(host, NETWORKS[0], &format!("{host}-new"), "10.0.0.2");
+    }
+    sim.run(secs(30));
+    let before = sim.sent;
+    sim.heal();
+    converge_within(&mut sim, CONVERGENCE, "after 30 s");
+    sim.run(secs(2));
+    assert!(
+        sim.sent - before < filling / 10,
+        "{} of {filling} bytes",
+        sim.sent - before
+    );
+}
+
+/// A bulk sync has at most 20 MiB, and these values do not fit into datagrams either.
+#[test]
+fn a_host_joins_a_network_that_is_larger_than_a_frame() {
+    let mut sim = filled(3, 80, &"x".repeat(100_000));
+    sim.hosts.push(None);
+    sim.side.push(0);
+    sim.start_agent(3, &NETWORKS[..1]);
+    converge_within(&mut sim, secs(5), "24 MB");
+}
+
+#[test]
+fn entries_arrive_by_streams_where_all_datagrams_are_lost() {
+    let mut sim = cluster(seed(1), 3, Vec::new());
+    sim.loss = 1.0;
+    sim.set(0, NETWORKS[0], "key", "10.0.0.1");
+    converge_within(&mut sim, secs(70), "without UDP");
 }

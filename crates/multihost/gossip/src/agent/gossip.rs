@@ -64,7 +64,7 @@ impl Agent {
             .take(round, compound::PART_HEADER, &mut limit, nodes);
         for message in self
             .db
-            .cluster_gossip(round, compound::PART_HEADER + 1, &mut limit)
+            .cluster_gossip(round, compound::PART_HEADER + 1, &mut limit, nodes)
         {
             let mut user = BytesMut::with_capacity(message.len() + 1);
             user.put_u8(kind::USER);
@@ -74,11 +74,22 @@ impl Agent {
         out
     }
 
-    /// Sends a NetworkDB message in a datagram of its own.
-    pub(super) fn send_user(&mut self, to: SocketAddr, payload: &[u8]) {
+    /// Sends a NetworkDB message in a datagram of its own, which is encoded once for all receivers.
+    pub(super) fn send_user(&mut self, to: &[SocketAddr], payload: &[u8]) {
         let message = [&[kind::USER], payload].concat();
-        let crc = self.swim.checks_crc(to);
-        self.send(to, &[message], crc);
+        let crc = to.iter().all(|to| self.swim.checks_crc(*to));
+        let Some((first, others)) = to.split_first() else {
+            return;
+        };
+        self.send(*first, &[message], crc);
+        if let Some(Transmit::Datagram { bytes, .. }) = self.transmits.back() {
+            let bytes = bytes.clone();
+            self.transmits
+                .extend(others.iter().map(|to| Transmit::Datagram {
+                    to: *to,
+                    bytes: bytes.clone(),
+                }));
+        }
     }
 
     pub(super) fn send<T: AsRef<[u8]>>(&mut self, to: SocketAddr, messages: &[T], crc: bool) {

@@ -22,7 +22,14 @@ use crate::{
     model::{Confirmations, Event, Peer, Stats},
     networkdb::{NetworkDb, StreamRequest},
     swim::{Action, Swim},
-    wire::{self, compound, crypto::Keyring, message::Message, networkdb::Presence, packet},
+    wire::{
+        self, compound,
+        crypto::Keyring,
+        message::{DIGESTS, Message, VERSIONS},
+        networkdb::Presence,
+        packet,
+        sync::Digest,
+    },
 };
 use transmit::Exchange;
 pub use transmit::{Outgoing, StreamId, Transmit};
@@ -41,6 +48,8 @@ pub struct Config {
     pub node_name: String,
     pub advertise: SocketAddr,
     pub keys: Vec<Vec<u8>>,
+    /// Speak only Docker's protocol, as releases up to 16a60e5 do: for simulations of mixed clusters.
+    pub classic: bool,
     /// The only source of randomness, also for encryption nonces: seed it from the operating system in production.
     pub rng: StdRng,
 }
@@ -68,11 +77,13 @@ impl Agent {
             node_name,
             advertise,
             keys,
+            classic,
             mut rng,
         } = config;
+        let versions = if classic { VERSIONS } else { DIGESTS };
         Ok(Self {
             keys: Keyring::new(&keys)?,
-            swim: Swim::new(now, &mut rng, node_name.clone(), advertise),
+            swim: Swim::new(now, &mut rng, node_name.clone(), advertise, versions),
             db: NetworkDb::new(now, node_name, advertise),
             bootstrap: Vec::new(),
             streams: BTreeMap::new(),
@@ -106,21 +117,17 @@ impl Agent {
     }
     pub fn leave_network(&mut self, now: Instant, network: &str) {
         self.db.leave_network(now, network);
-        self.process_actions(now);
     }
     pub fn set_entry(&mut self, now: Instant, network: &str, table: &str, key: &str, value: Bytes) {
         self.db.set_entry(now, network, table, key, value);
-        self.process_actions(now);
     }
     pub fn delete_entry(&mut self, now: Instant, network: &str, table: &str, key: &str) {
         self.db.delete_entry(now, network, table, key);
-        self.process_actions(now);
     }
     pub fn confirm(&mut self, network: &str, table: &str, key: &str, value: &Bytes) {
-        if let Some((to, payload)) = self.db.confirmation(network, table, key, value) {
-            self.send_user(to, &payload);
-        }
+        self.db.confirm(network, table, key, value);
     }
+
     pub fn confirmations(&self, network: &str, table: &str, key: &str) -> Option<Confirmations> {
         self.db.confirmations(network, table, key)
     }
@@ -129,7 +136,7 @@ impl Agent {
     }
     /// Whether a node that is alive or suspect has this address.
     pub fn has_member_at(&self, address: std::net::IpAddr) -> bool {
-        self.swim.up().any(|(_, addr)| addr.ip() == address)
+        self.swim.is_up_on(address)
     }
     pub fn network_peers(&self, network: &str) -> Vec<Peer> {
         self.db.network_peers(network)
@@ -188,15 +195,19 @@ impl Agent {
         if self.gossip_at().is_some_and(|at| at <= now) {
             self.gossip(now);
         }
-        for gossip in self.db.gossip(now, &mut self.rng) {
-            for to in gossip.to {
-                self.send_user(to, &gossip.payload);
-            }
-        }
         if self.next_push_pull <= now {
             self.next_push_pull = now + push_pull_interval(self.swim.cluster_size());
-            if let Some(to) = self.swim.random_alive(&mut self.rng) {
-                self.connect(to, Exchange::PushPull { join: false });
+            match self.swim.random_alive(&mut self.rng) {
+                Some((to, true)) => {
+                    let digest = Digest {
+                        node_name: self.swim.name().to_owned(),
+                        digest: self.members_digest(),
+                        ..Digest::default()
+                    };
+                    self.send_user(&[to], &digest.to_gossip_message());
+                }
+                Some((to, false)) => self.connect(to, Exchange::PushPull { join: false }),
+                None => {}
             }
         }
         if self.next_reconnect <= now {
@@ -218,23 +229,30 @@ impl Agent {
     }
 
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        if self.transmits.is_empty() {
+            if let Some(datagram) = self.db.poll_datagram() {
+                self.send_user(&datagram.to, &datagram.payload);
+            }
+            while let Some(request) = self.db.poll_stream_request() {
+                self.open_requested_stream(request);
+            }
+        }
         self.transmits.pop_front()
+    }
+
+    /// The digest of what a push/pull would carry.
+    fn members_digest(&self) -> u64 {
+        self.swim.digest() ^ self.db.attachments_digest()
     }
 
     pub fn poll_event(&mut self) -> Option<Event> {
         self.db.poll_event()
     }
 
-    /// Carries out the actions that SWIM and NetworkDB have queued, and those that follow from them.
+    /// Carries out the actions that SWIM has queued.
     fn process_actions(&mut self, now: Instant) {
-        loop {
-            if let Some(action) = self.swim.poll_action() {
-                self.handle_swim_action(now, action);
-            } else if let Some(request) = self.db.poll_stream_request() {
-                self.open_requested_stream(request);
-            } else {
-                return;
-            }
+        while let Some(action) = self.swim.poll_action() {
+            self.handle_swim_action(now, action);
         }
     }
 
@@ -267,14 +285,16 @@ impl Agent {
                 name,
                 addr,
                 is_pontoon,
+                digests,
             } => {
-                self.db.peer_up(now, &mut self.rng, &name, addr, is_pontoon);
+                self.db
+                    .peer_up(now, &mut self.rng, &name, addr, is_pontoon, digests);
             }
             Action::Recovered {
                 name,
                 missed_our_probe,
             } => {
-                self.db.handle_return(&mut self.rng, &name);
+                self.db.handle_return(now, &mut self.rng, &name);
                 if missed_our_probe {
                     self.db.sync_all_networks(now);
                 }
@@ -287,6 +307,16 @@ impl Agent {
     fn open_requested_stream(&mut self, request: StreamRequest) {
         match request {
             StreamRequest::Rejoin { to } => self.connect(to, Exchange::PushPull { join: true }),
+            StreamRequest::PushPullUnless { to, digest } => {
+                if self.push_pulls_in_progress(to, false) == 0 && digest != self.members_digest() {
+                    self.connect(to, Exchange::PushPull { join: false });
+                }
+            }
+            StreamRequest::Pull { peer, network } => {
+                if let Some(to) = self.db.addr_of(&peer) {
+                    self.connect(to, Exchange::Pull { peer, network });
+                }
+            }
             StreamRequest::BulkSync { peer } => {
                 let networks = self.db.common_networks(&peer);
                 self.bulk_sync(peer, networks, true);
@@ -326,7 +356,7 @@ impl Agent {
         let mut targets: BTreeSet<SocketAddr> = missing.collect();
         targets.extend(pick(&mut self.rng, self.db.failed_peers().collect(), 1));
         for to in targets {
-            if self.joins_in_progress(to) < MAX_JOINS {
+            if self.push_pulls_in_progress(to, true) < MAX_JOINS {
                 self.connect(to, Exchange::PushPull { join: true });
             }
         }

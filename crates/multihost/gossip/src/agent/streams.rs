@@ -16,7 +16,7 @@ use crate::wire::{
     self,
     message::encode_ack,
     networkdb::{Envelope, Presence, open},
-    stream::{self, Frame, PushPull, encode_user},
+    stream::{self, Frame, PushPull, encode_err, encode_user},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,12 +44,13 @@ impl Agent {
         });
     }
 
-    /// Counts the joins to an address that are in progress.
-    pub(super) fn joins_in_progress(&self, to: SocketAddr) -> usize {
-        let is_join = |exchange: &Exchange| matches!(exchange, Exchange::PushPull { join: true });
+    /// Counts the joins, or the other push/pulls, to an address that are in progress.
+    pub(super) fn push_pulls_in_progress(&self, to: SocketAddr, joins: bool) -> usize {
+        let counts =
+            |exchange: &Exchange| matches!(exchange, Exchange::PushPull { join } if *join == joins);
         self.streams
             .values()
-            .filter(|(at, exchange)| *at == to && is_join(exchange))
+            .filter(|(at, exchange)| *at == to && counts(exchange))
             .count()
     }
 
@@ -78,6 +79,13 @@ impl Agent {
                     .bulk_sync_message(now, &peer, networks, *unsolicited);
                 (encode_user(&sync), false)
             }
+            Exchange::Pull { peer, network } => match self.db.pull_message(peer, network) {
+                Some(request) => (encode_user(&request), true),
+                None => {
+                    self.streams.remove(&id);
+                    return None;
+                }
+            },
             Exchange::User { payload } => (encode_user(payload), false),
         };
         match self.seal(&message) {
@@ -104,13 +112,14 @@ impl Agent {
             return;
         };
         tracing::debug!(%to, ?id, "gossip stream failed");
-        if let Exchange::BulkSync {
-            peer,
-            unsolicited: true,
-            ..
-        } = exchange
-        {
-            self.db.handle_sync_failed(now, &peer);
+        match exchange {
+            Exchange::BulkSync {
+                peer,
+                unsolicited: true,
+                ..
+            } => self.db.handle_sync_failed(now, &peer),
+            Exchange::Pull { peer, network } => self.db.handle_pull_failed(now, &peer, &network),
+            _ => {}
         }
     }
 
@@ -124,8 +133,19 @@ impl Agent {
                 let peer = self.merge(now, state);
                 if join && let Some(peer) = peer {
                     self.db.announce(Presence::Join);
-                    let networks = self.db.common_networks(&peer);
-                    self.bulk_sync(peer, networks, true);
+                    self.db.sync_with(peer);
+                }
+            }
+            (Exchange::Pull { peer, network }, reply) => {
+                let reply = match reply {
+                    Ok(Frame::User(payload)) => open(&payload).ok(),
+                    _ => None,
+                };
+                match reply {
+                    Some(Envelope::Piece(piece)) => {
+                        self.db.handle_piece(now, &peer, &network, piece)
+                    }
+                    _ => self.db.handle_pull_failed(now, &peer, &network),
                 }
             }
             (Exchange::Ping { seq, .. }, Ok(Frame::Ack { seq: acked })) if seq == acked => {
@@ -160,10 +180,16 @@ impl Agent {
                 self.merge(now, state);
                 Some(self.local_state(now, join))
             }
-            Ok(Frame::User(payload)) => {
-                self.db.handle(now, &payload);
-                None
-            }
+            Ok(Frame::User(payload)) => match open(&payload) {
+                Ok(Envelope::Pull(request)) => Some(match self.db.answer_pull(now, &request) {
+                    Some(piece) => encode_user(&piece.to_gossip_message()),
+                    None => encode_err("not in that network"),
+                }),
+                _ => {
+                    self.db.handle(now, &payload);
+                    None
+                }
+            },
             Ok(Frame::Ping(_)) => None,
             Ok(Frame::Ack { .. } | Frame::Err(_)) => {
                 self.rejected_streams += 1;

@@ -45,6 +45,10 @@ pub(super) enum Exchange {
         networks: Vec<String>,
         unsolicited: bool,
     },
+    Pull {
+        peer: String,
+        network: String,
+    },
     User {
         payload: Vec<u8>,
     },

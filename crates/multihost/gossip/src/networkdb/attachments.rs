@@ -9,6 +9,8 @@ use crate::wire::networkdb::{
     MessageType, NetworkEntry, NetworkEvent, NetworkPushPull, NodeEvent, Presence, wrap,
 };
 
+use crate::wire::sync::hash;
+
 impl NetworkDb {
     /// Applies a network event of another node. Returns whether it was new.
     pub(super) fn handle_network_event(&mut self, now: Instant, event: &NetworkEvent) -> bool {
@@ -26,6 +28,7 @@ impl NetworkDb {
             return false;
         };
         let network = &event.network_id;
+        let was_attached = peer.is_attached(network);
         match peer.attachments.get_mut(network) {
             Some(known) if known.l_time >= event.l_time => return false,
             Some(known) => {
@@ -43,8 +46,44 @@ impl NetworkDb {
         }
         if !joins {
             self.forget_entries_of(&event.node_name, Some(network));
+        } else if !was_attached {
+            self.check_peer(now, &event.node_name, Some(network));
         }
         true
+    }
+
+    /// Notes that a node has joined a network, unless it is known to be there. Returns the event if it was new.
+    pub(super) fn attach(
+        &mut self,
+        now: Instant,
+        node: &str,
+        id: &str,
+        l_time: u64,
+    ) -> Option<NetworkEvent> {
+        self.peers.get(node).filter(|peer| !peer.is_attached(id))?;
+        let event = NetworkEvent {
+            r#type: Presence::Join.into(),
+            l_time,
+            node_name: node.to_owned(),
+            network_id: id.to_owned(),
+        };
+        self.handle_network_event(now, &event).then_some(event)
+    }
+
+    /// The digest of which active node is in which network.
+    pub fn attachments_digest(&self) -> u64 {
+        let own = self
+            .networks
+            .iter()
+            .filter(|(_, network)| network.is_joined());
+        let own = own.map(|(id, _)| (&self.name, id));
+        let active = self.peers.iter().filter(|(_, peer)| peer.is_active());
+        let others = active.flat_map(|(name, peer)| {
+            let live = peer.attachments.iter().filter(|(_, a)| a.is_live());
+            live.map(move |(id, _)| (name, id))
+        });
+        own.chain(others)
+            .fold(0, |all, (name, id)| all ^ hash(name, hash(id, 0)))
     }
 
     /// Returns the event that says that this node joined or left a network.

@@ -1,5 +1,7 @@
 //! Bulk sync: one node sends everything it knows about some networks to another, which answers in kind.
 //!
+//! This module also decides when to sync, and with whom. With a peer that knows digests, that is a pull (`pull.rs`).
+//!
 //! Docker syncs when it joins a network (with all peers, one after the other), every 30 seconds, and with a failed node that
 //! it has reached again. We do it as follows:
 //!
@@ -26,7 +28,7 @@ use crate::{
 /// Docker's interval.
 const PERIOD: Duration = Duration::from_secs(30);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_secs(1);
+pub const RETRY: Duration = Duration::from_secs(1);
 /// Peers that a node syncs with at once after joining a network. Later one at a time is enough.
 const INITIAL_SYNC_PEERS: usize = 3;
 /// If no peer has answered this long after a join, start to relay events anyway.
@@ -38,7 +40,8 @@ const SYNC_DELAY: Duration = Duration::from_millis(100);
 impl NetworkDb {
     /// A node returned from failure, or answers again after a missed probe. A few of its peers ask it for what they missed
     /// and pass that on. If all of them asked, a node in a large cluster would be overrun.
-    pub fn handle_return(&mut self, rng: &mut StdRng, name: &str) {
+    pub fn handle_return(&mut self, now: Instant, rng: &mut StdRng, name: &str) {
+        self.check_peer(now, name, None);
         let common = self.common_networks(name);
         let peers = common
             .iter()
@@ -62,6 +65,12 @@ impl NetworkDb {
         for id in ids {
             self.schedule_sync(now, &id);
         }
+        for network in self.networks.values_mut() {
+            let waiting: Vec<_> = network.outbox.waiting().cloned().collect();
+            waiting
+                .iter()
+                .for_each(|peer| network.outbox.hurry(now, peer));
+        }
     }
 
     /// Schedules a bulk sync of a network unless one is due within a second.
@@ -82,6 +91,7 @@ impl NetworkDb {
                 self.stream_requests.push_back(StreamRequest::Rejoin { to });
             }
         }
+        self.digest_timeout(now);
         let overdue = self.pending_syncs.extract_if(.., |_, at| *at <= now);
         let overdue: Vec<String> = overdue.map(|(name, _)| name).collect();
         for name in overdue {
@@ -101,9 +111,14 @@ impl NetworkDb {
     fn sync_network(&mut self, now: Instant, rng: &mut StdRng, id: &str) {
         let peers: Vec<String> = self.attached(id).map(|(name, _)| name.to_owned()).collect();
         let alone = peers.is_empty();
+        let is_pulled = |name: &String| {
+            self.networks
+                .get(id)
+                .is_some_and(|n| n.pulls.contains_key(name))
+        };
         let available: Vec<String> = peers
             .into_iter()
-            .filter(|name| !self.pending_syncs.contains_key(name))
+            .filter(|name| !self.pending_syncs.contains_key(name) && !is_pulled(name))
             .collect();
         let Some(network) = self.networks.get_mut(id) else {
             return;
@@ -119,15 +134,34 @@ impl NetworkDb {
                 .scheduled_syncs
                 .insert(now + PERIOD.mul_f64(rng.random_range(0.9..1.1)));
         }
-        network.in_sync |= alone || now >= network.joined_at + RELAY_WITHOUT_SYNC_AFTER;
-        let count = if network.in_sync {
-            1
-        } else {
-            INITIAL_SYNC_PEERS
-        };
-        for peer in pick(rng, available, count) {
-            self.stream_requests
+        let is_overdue =
+            now >= network.joined_at + RELAY_WITHOUT_SYNC_AFTER && network.pulls.is_empty();
+        network.in_sync |= alone || is_overdue;
+        let in_sync = network.in_sync;
+        for peer in pick(rng, available, if in_sync { 1 } else { INITIAL_SYNC_PEERS }) {
+            if !self.knows_digests(&peer) {
+                self.stream_requests
+                    .push_back(StreamRequest::BulkSync { peer });
+                continue;
+            }
+            self.send_digest(&peer, id, false);
+            match self.networks.get_mut(id) {
+                Some(network) if in_sync => network.unanswered_digest = Some((now + RETRY, peer)),
+                _ => self.start_pull(&peer, id),
+            }
+        }
+    }
+
+    /// Syncs all common networks with a peer that this node has just joined the cluster through, or has reached again.
+    pub fn sync_with(&mut self, peer: String) {
+        if !self.knows_digests(&peer) {
+            return self
+                .stream_requests
                 .push_back(StreamRequest::BulkSync { peer });
+        }
+        for id in self.common_networks(&peer) {
+            self.send_digest(&peer, &id, false);
+            self.start_pull(&peer, &id);
         }
     }
 
@@ -150,13 +184,11 @@ impl NetworkDb {
             let Some(network) = self.networks.get(id) else {
                 continue;
             };
-            for ((table, key), entry) in &network.entries {
-                let change = if entry.deleted() {
-                    Change::Delete
-                } else {
-                    Change::Create
-                };
-                let event = entry.event(now, id, table, key, change);
+            for entry in network.entries.shares().flat_map(|(_, share)| share.iter()) {
+                let mut event = entry.event(now, id);
+                if !entry.deleted() {
+                    event.set_type(Change::Create);
+                }
                 messages.push(event.to_gossip_message());
             }
         }
@@ -193,7 +225,7 @@ impl NetworkDb {
         own.into_iter().chain(others).collect()
     }
 
-    /// Handles a peer's answer to a bulk sync that this node started.
+    /// A bulk sync or pull that this node started has ended.
     pub(super) fn handle_sync_reply(&mut self, peer: &str, networks: &[String]) {
         self.pending_syncs.remove(peer);
         for id in networks {

@@ -2,117 +2,99 @@
 
 use std::time::Instant;
 
-use super::state::{Entry, NetworkDb, REAP_ENTRY};
+use bytes::Bytes;
+
+use super::{
+    state::{NetworkDb, Peer, REAP_ENTRY},
+    table::Entry,
+};
 use crate::model::Event;
 
 impl NetworkDb {
     /// Whether the user sees this entry: it is not deleted, and its owner is another node whose entries are visible.
-    pub(super) fn is_visible(&self, entry: &Entry) -> bool {
-        let owner = self.peers.get(&entry.owner);
-        !entry.deleted() && owner.is_some_and(|peer| peer.entries_visible())
+    fn is_visible(&self, entry: &Entry) -> bool {
+        !entry.deleted() && self.shows_entries_of(&entry.owner)
     }
 
-    /// Replaces the entry under a key, or removes it if `new` is `None`, and reports the change to the user.
-    pub(super) fn replace_entry(
-        &mut self,
-        network: &str,
-        table: &str,
-        key: &str,
-        new: Option<Entry>,
-    ) {
-        let visible = |entry: &Option<Entry>| entry.as_ref().is_some_and(|e| self.is_visible(e));
-        let new_visible = visible(&new);
-        let id = (table.to_owned(), key.to_owned());
-        let Some(entries) = self.networks.get(network).map(|n| &n.entries) else {
+    pub(super) fn shows_entries_of(&self, owner: &str) -> bool {
+        self.peers.get(owner).is_some_and(Peer::is_active) && !self.hidden.contains_key(owner)
+    }
+
+    /// Replaces the entry under a key, and reports the change to the user.
+    pub(super) fn replace_entry(&mut self, network: &str, new: Entry) {
+        let Some(joined) = self.networks.get_mut(network) else {
             return;
         };
-        let old = entries.get(&id).cloned();
-        let old_visible = visible(&old);
-        if new_visible {
-            let same = |old: &Entry, new: &Entry| old.owner == new.owner && old.value == new.value;
-            if let Some(new) = &new
-                && !(old_visible && old.as_ref().is_some_and(|old| same(old, new)))
-            {
-                self.events.push_back(set_event(network, &id, new));
-            }
-        } else if let Some(old) = old.filter(|_| old_visible) {
-            self.events.push_back(delete_event(network, &id, &old));
-        }
-        if let Some(network) = self.networks.get_mut(network) {
-            match new {
-                Some(new) => network.entries.insert(id, new),
-                None => network.entries.remove(&id),
-            };
+        let (new, old) = joined.entries.insert(new);
+        let old = old.filter(|old| self.is_visible(old));
+        if !self.is_visible(&new) {
+            self.events
+                .extend(old.map(|old| event(network, &old, false)));
+        } else if old.is_none_or(|old| old.owner != new.owner || old.value != new.value) {
+            self.events.push_back(event(network, &new, true));
         }
     }
 
     /// Reports all entries of an owner as set or deleted, after their visibility has changed.
     pub(super) fn report_entries_of(&mut self, owner: &str, visible: bool) {
-        for (name, network) in self.networks.iter().filter(|(_, n)| n.is_joined()) {
-            for (id, entry) in network
-                .entries
-                .iter()
-                .filter(|(_, e)| e.owner == owner && !e.deleted())
-            {
-                self.events.push_back(if visible {
-                    set_event(name, id, entry)
-                } else {
-                    delete_event(name, id, entry)
-                });
-            }
+        for (id, network) in self.networks.iter().filter(|(_, n)| n.is_joined()) {
+            let live = network.entries.of(owner).iter().filter(|e| !e.deleted());
+            self.events
+                .extend(live.map(|entry| event(id, entry, visible)));
         }
     }
 
     /// Removes all entries of an owner, in one network or in all.
     pub(super) fn forget_entries_of(&mut self, owner: &str, only: Option<&str>) {
-        let mut gone = Vec::new();
-        for (name, network) in &self.networks {
-            if only.is_none_or(|only| only == name) {
-                let owned = network.entries.iter().filter(|(_, e)| e.owner == owner);
-                gone.extend(
-                    owned.map(|((table, key), _)| (name.clone(), table.clone(), key.clone())),
-                );
+        let visible = self.shows_entries_of(owner);
+        for (id, network) in &mut self.networks {
+            if only.is_none_or(|only| only == id) {
+                network.outbox.remove(owner);
+                let share = network.entries.remove_share(owner);
+                let live = share.iter().filter(|entry| visible && !entry.deleted());
+                self.events
+                    .extend(live.map(|entry| event(id, entry, false)));
             }
-        }
-        for (network, table, key) in gone {
-            self.replace_entry(&network, &table, &key, None);
         }
     }
 
     /// Removes expired tombstones, networks and peers, and the entries of nodes that failed long ago.
     pub(super) fn reap(&mut self, now: Instant) {
-        let owner_expired = |owner: &String| {
-            let failed = self.peers.get(owner).and_then(|peer| peer.failed_since());
-            failed.is_some_and(|since| since + REAP_ENTRY <= now)
+        let is_expired = |name: &&String| {
+            let peer = self.peers.get(*name);
+            peer.is_some_and(|peer| peer.since + REAP_ENTRY <= now)
         };
-        for network in self.networks.values_mut() {
-            network.entries.retain(|_, entry| {
-                entry.reap_at.is_none_or(|at| at > now) && !owner_expired(&entry.owner)
-            });
+        let expired: Vec<String> = self.failed.iter().filter(is_expired).cloned().collect();
+        for owner in expired {
+            self.forget_entries_of(&owner, None);
         }
-        self.networks
-            .retain(|_, network| network.reap_at.is_none_or(|at| at > now));
+        self.networks.retain(|_, network| {
+            network.entries.reap(now);
+            network.reap_at.is_none_or(|at| at > now)
+        });
         self.reap_peers(now);
     }
 }
 
-fn set_event(network: &str, (table, key): &(String, String), entry: &Entry) -> Event {
-    Event::EntrySet {
-        network: network.to_owned(),
-        table: table.clone(),
-        key: key.clone(),
-        owner: entry.owner.clone(),
-        value: entry.value.clone(),
-        time: entry.l_time,
-    }
-}
-
-fn delete_event(network: &str, (table, key): &(String, String), entry: &Entry) -> Event {
-    Event::EntryDelete {
-        network: network.to_owned(),
-        table: table.clone(),
-        key: key.clone(),
-        owner: entry.owner.clone(),
-        value: entry.value.clone(),
+fn event(network: &str, entry: &Entry, is_set: bool) -> Event {
+    let (table, key) = entry.table_and_key();
+    let (network, owner) = (network.to_owned(), entry.owner.to_string());
+    let value = Bytes::copy_from_slice(&entry.value);
+    match is_set {
+        true => Event::EntrySet {
+            network,
+            table,
+            key,
+            owner,
+            value,
+            time: entry.l_time,
+        },
+        false => Event::EntryDelete {
+            network,
+            table,
+            key,
+            owner,
+            value,
+        },
     }
 }

@@ -1,4 +1,5 @@
-//! Gossip of table events to the nodes of their network, and of node and network events to the whole cluster.
+//! Gossip of node and network events to the whole cluster, and of table events to the nodes of their network. The latter only
+//! happens while one of them knows no pushes.
 
 use std::{
     net::SocketAddr,
@@ -8,9 +9,9 @@ use std::{
 use bytes::Bytes;
 use rand::rngs::StdRng;
 
-use super::state::{Network, NetworkDb, StreamRequest};
+use super::state::{Datagram, Network, NetworkDb, StreamRequest};
 use crate::{
-    broadcast::{Round, pick},
+    broadcast::{Queue, Round, pick},
     wire::{
         networkdb::{Presence, TableEvent, compound},
         packet::UDP_BUFFER_SIZE,
@@ -29,19 +30,18 @@ const MAX_EVENT: usize =
 /// they do not know to be in the network.
 const RECENT_JOIN: Duration = Duration::from_secs(5);
 
-/// One round of gossip in one network.
-#[derive(Debug)]
-pub struct NetworkGossip {
-    pub to: Vec<SocketAddr>,
-    pub payload: Vec<u8>,
-}
+/// The longest message that fits into a datagram.
+pub const MAX_PAYLOAD: usize = UDP_BUFFER_SIZE;
 
 impl NetworkDb {
     /// Queues a table event of this node. An event too long for a datagram is sent to every peer over a stream instead.
     pub(super) fn broadcast(&mut self, event: &TableEvent) {
         let message = Bytes::from(event.to_gossip_message());
         if message.len() > MAX_EVENT {
-            let peers = self.attached(&event.network_id).map(|(_, peer)| peer.addr);
+            let peers = self
+                .attached(&event.network_id)
+                .filter(|(_, peer)| !peer.digests);
+            let peers = peers.map(|(_, peer)| peer.addr);
             let requests: Vec<StreamRequest> = peers
                 .map(|to| StreamRequest::UserMessage {
                     to,
@@ -55,28 +55,40 @@ impl NetworkDb {
     }
 
     /// Runs the gossip rounds that are due.
-    pub fn gossip(&mut self, now: Instant, rng: &mut StdRng) -> Vec<NetworkGossip> {
+    pub(super) fn gossip(&mut self, now: Instant, rng: &mut StdRng) {
         let due: Vec<String> = self
             .networks
             .iter()
             .filter(|(_, network)| network.gossip_at().is_some_and(|at| at <= now))
             .map(|(id, _)| id.clone())
             .collect();
-        due.iter()
-            .filter_map(|id| self.gossip_in(now, rng, id))
-            .collect()
+        for id in due {
+            let round = self.gossip_in(now, rng, &id);
+            self.datagrams.extend(round);
+        }
     }
 
-    fn gossip_in(&mut self, now: Instant, rng: &mut StdRng, id: &str) -> Option<NetworkGossip> {
+    /// Whether a node of the network depends on gossip for table events.
+    pub(super) fn needs_gossip(&self, id: &str) -> bool {
+        let mut peers = self.classic.iter().filter_map(|name| self.peers.get(name));
+        peers.any(|peer| peer.is_attached(id))
+    }
+
+    fn gossip_in(&mut self, now: Instant, rng: &mut StdRng, id: &str) -> Option<Datagram> {
         let peers: Vec<SocketAddr> = self.attached(id).map(|(_, peer)| peer.addr).collect();
         let nodes = peers.len() + 1;
         let join = Bytes::from(
             self.own_network_event(id, Presence::Join)
                 .to_gossip_message(),
         );
+        let needs_gossip = self.needs_gossip(id);
         let network = self.networks.get_mut(id)?;
         if peers.is_empty() {
             network.schedule.postpone(now);
+            return None;
+        }
+        if !needs_gossip {
+            (network.broadcasts, network.rebroadcasts) = (Queue::default(), Queue::default());
             return None;
         }
         let round = network.schedule.start_round(now);
@@ -90,7 +102,7 @@ impl NetworkDb {
             messages.extend(queue.take(round, COMPOUND_OVERHEAD, &mut limit, nodes));
         }
         let to = pick(rng, peers, GOSSIP_NODES);
-        Some(NetworkGossip {
+        Some(Datagram {
             to,
             payload: compound(&messages),
         })
@@ -102,8 +114,8 @@ impl NetworkDb {
         round: Round,
         overhead: usize,
         limit: &mut usize,
+        nodes: usize,
     ) -> Vec<Bytes> {
-        let nodes = 1 + self.peers.values().filter(|peer| peer.is_active()).count();
         let mut out = self.network_broadcasts.take(round, overhead, limit, nodes);
         out.extend(self.node_broadcasts.take(round, overhead, limit, nodes));
         out

@@ -7,7 +7,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::state::{Entry, Network, NetworkDb, REAP_ENTRY, REAP_NETWORK};
+use super::{
+    outbox::Outbox,
+    state::{Network, NetworkDb, REAP_ENTRY, REAP_NETWORK},
+    table::{Entry, entry_id},
+};
 use crate::{
     broadcast::Queue,
     records::OVERLAY_PEER_TABLE,
@@ -27,22 +31,25 @@ impl NetworkDb {
         network.joined_at = now;
         network.reap_at = None;
         network.in_sync = false;
+        network.outbox = Outbox::new(now);
         // Sync at once, again when events that were on their way have arrived, and once more in case a sync was lost.
         network.scheduled_syncs =
             BTreeSet::from([0, 1000, 3000].map(|ms| now + Duration::from_millis(ms)));
         let event = self.own_network_event(id, Presence::Join);
         self.broadcast_network_event(&event);
         // Repeat the deletes of the last time that this node left the network: others may have missed them.
-        let entries = self
+        for entry in self.own_entries(id) {
+            self.broadcast(&entry.event(now, id));
+        }
+    }
+
+    fn own_entries(&self, id: &str) -> Vec<Entry> {
+        let own = self
             .networks
             .get(id)
-            .map(|n| n.entries.clone())
-            .unwrap_or_default();
-        for ((table, key), entry) in entries {
-            if entry.owner == self.name {
-                self.broadcast(&entry.event(now, id, &table, &key, Change::Delete));
-            }
-        }
+            .into_iter()
+            .flat_map(|n| n.entries.of(&self.name).iter());
+        own.map(|entry| Entry::clone(entry)).collect()
     }
 
     pub fn leave_network(&mut self, now: Instant, id: &str) {
@@ -50,20 +57,26 @@ impl NetworkDb {
             return;
         };
         network.l_time = self.network_clock.tick();
-        let entries = network.entries.clone();
-        for ((table, key), mut entry) in entries {
-            if entry.owner != self.name {
-                self.replace_entry(id, &table, &key, None);
-            } else if !entry.deleted() {
-                entry.l_time = self.table_clock.tick();
-                entry.reap_at = Some(now + REAP_ENTRY);
-                self.replace_entry(id, &table, &key, Some(entry));
-            }
+        let owners = network.entries.shares().map(|(owner, _)| owner.clone());
+        let others: Vec<_> = owners.filter(|owner| **owner != self.name).collect();
+        for owner in others {
+            self.forget_entries_of(&owner, Some(id));
+        }
+        for mut entry in self
+            .own_entries(id)
+            .into_iter()
+            .filter(|entry| !entry.deleted())
+        {
+            entry.l_time = self.table_clock.tick();
+            entry.reap_at = Some(now + REAP_ENTRY);
+            self.replace_entry(id, entry);
         }
         if let Some(network) = self.networks.get_mut(id) {
             network.reap_at = Some(now + REAP_NETWORK);
             network.confirmed_by.clear();
             network.scheduled_syncs.clear();
+            network.pulls.clear();
+            network.unanswered_digest = None;
             network.broadcasts = Queue::default();
             network.rebroadcasts = Queue::default();
         }
@@ -77,7 +90,7 @@ impl NetworkDb {
             return;
         }
         let current = self.own_entry(id, table, key);
-        if current.is_some_and(|entry| entry.value == value) {
+        if current.is_some_and(|entry| *entry.value == *value) {
             return;
         }
         // Docker 28 treats an update in this table as a delete.
@@ -85,7 +98,7 @@ impl NetworkDb {
             Some(_) if table != OVERLAY_PEER_TABLE => Change::Update,
             _ => Change::Create,
         };
-        self.write_entry(now, id, table, key, value, change);
+        self.write_entry(now, id, table, key, (*value).into(), change);
     }
 
     /// Deletes an entry of this node. Entries of other nodes are theirs to delete.
@@ -115,8 +128,8 @@ impl NetworkDb {
     /// Finds an entry that this node owns and has not deleted.
     pub(super) fn own_entry(&self, id: &str, table: &str, key: &str) -> Option<&Entry> {
         let entries = &self.networks.get(id)?.entries;
-        let entry = entries.get(&(table.to_owned(), key.to_owned()))?;
-        (entry.owner == self.name && !entry.deleted()).then_some(entry)
+        let entry = entries.get(&entry_id(table, key))?;
+        (*entry.owner == self.name && !entry.deleted()).then_some(entry)
     }
 
     fn write_entry(
@@ -125,22 +138,22 @@ impl NetworkDb {
         id: &str,
         table: &str,
         key: &str,
-        value: Bytes,
+        value: Box<[u8]>,
         change: Change,
     ) {
         let entry = Entry {
             l_time: self.table_clock.tick(),
-            owner: self.name.clone(),
+            id: entry_id(table, key),
+            owner: self.name.as_str().into(),
             value,
+            updated: change == Change::Update,
             reap_at: (change == Change::Delete).then(|| now + REAP_ENTRY),
         };
-        let event = entry.event(now, id, table, key, change);
-        self.replace_entry(id, table, key, Some(entry));
+        let event = entry.event(now, id);
         if let Some(network) = self.networks.get_mut(id) {
-            network
-                .confirmed_by
-                .remove(&(table.to_owned(), key.to_owned()));
+            network.confirmed_by.remove(&entry.id);
         }
+        self.replace_entry(id, entry);
         self.broadcast(&event);
     }
 }

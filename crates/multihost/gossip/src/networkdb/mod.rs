@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  NodeEvent, NetworkEvent ──► every node of the cluster, piggybacked on SWIM's gossip
-//!  TableEvent              ──► the nodes of the event's network: gossip (UDP) and bulk sync (TCP)
+//!  TableEvent              ──► the nodes of the event's network: gossip (UDP) and bulk sync (TCP), as in Docker;
+//!                              between Pontoon's nodes, pushes (UDP) and pulls (TCP)
 //!  NetworkPushPull         ──► inside SWIM's push/pull
 //! ```
 //!
@@ -25,30 +26,46 @@ mod confirmations;
 mod entries;
 mod gossip;
 mod local;
+mod outbox;
 mod peers;
+mod pull;
+mod push;
 mod receive;
 mod returned_nodes;
 mod state;
+mod table;
 
 use std::time::Instant;
 
 use rand::rngs::StdRng;
 
 use crate::model::Peer as PublicPeer;
+pub use outbox::Outbox;
 use state::{Network, Peer, REAP_PERIOD};
 pub use state::{NetworkDb, StreamRequest};
+pub use table::{Entries, Entry, Share, entry_id};
 
 impl NetworkDb {
     /// Returns the number of joined networks, of visible entries in them (including this node's own), and of messages that
     /// wait to be gossiped.
     pub fn counts(&self) -> (usize, usize, usize) {
         let joined = || self.networks.values().filter(|n| n.is_joined());
-        let entries = joined().flat_map(|n| n.entries.values());
-        let live = entries.filter(|e| self.is_visible(e) || (e.owner == self.name && !e.deleted()));
+        let shares = joined().flat_map(|n| n.entries.shares());
+        let shown =
+            shares.filter(|(owner, _)| ***owner == self.name || self.shows_entries_of(owner));
+        let live = shown
+            .flat_map(|(_, share)| share.iter())
+            .filter(|entry| !entry.deleted());
+        let is_active =
+            |name: &&std::sync::Arc<str>| self.peers.get(&***name).is_some_and(Peer::is_active);
         let queued: usize = self
             .networks
             .values()
-            .map(|n| n.broadcasts.len() + n.rebroadcasts.len())
+            .map(|n| {
+                n.broadcasts.len()
+                    + n.rebroadcasts.len()
+                    + n.outbox.waiting().filter(is_active).count()
+            })
             .sum();
         (
             joined().count(),
@@ -88,20 +105,26 @@ impl NetworkDb {
             .values()
             .filter_map(|n| n.scheduled_syncs.first());
         let gossip = self.networks.values().filter_map(Network::gossip_at);
-        let hidden = self.peers.values().filter_map(|peer| peer.hidden_until);
+        let joined = || self.networks.values().filter(|n| n.is_joined());
+        let pushes = joined().filter_map(|n| n.outbox.poll_timeout(n.entries.of(&self.name)));
+        let digests = joined().filter_map(|n| Some(n.unanswered_digest.as_ref()?.0));
         syncs
             .copied()
             .chain(gossip)
-            .chain(hidden)
+            .chain(pushes)
+            .chain(digests)
+            .chain(self.hidden.values().copied())
             .chain(self.pending_syncs.values().copied())
             .chain(self.returned_nodes.poll_timeout())
             .fold(self.next_reap, Instant::min)
     }
 
-    /// Runs everything that is due, except for gossip: see [`NetworkDb::gossip`].
+    /// Runs everything that is due.
     pub fn handle_timeout(&mut self, now: Instant, rng: &mut StdRng) {
         self.reveal_overdue(now);
         self.sync_timeout(now, rng);
+        self.push(now);
+        self.gossip(now, rng);
         if self.next_reap <= now {
             self.next_reap = now + REAP_PERIOD;
             self.reap(now);

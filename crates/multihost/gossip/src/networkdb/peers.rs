@@ -32,10 +32,27 @@ impl NetworkDb {
     }
 
     pub fn failed_peers(&self) -> impl Iterator<Item = SocketAddr> {
-        self.peers
-            .values()
-            .filter(|peer| peer.is_failed())
-            .map(|peer| peer.addr)
+        self.failed.iter().filter_map(|name| self.addr_of(name))
+    }
+
+    pub(super) fn knows_digests(&self, name: &str) -> bool {
+        self.peers.get(name).is_some_and(|peer| peer.digests)
+    }
+
+    /// Brings the indexes up to date after a peer has changed.
+    fn index(&mut self, name: &str) {
+        let peer = self.peers.get(name);
+        let is_failed = peer.is_some_and(Peer::is_failed);
+        let is_classic = peer.is_some_and(|peer| peer.is_active() && !peer.digests);
+        for (index, belongs) in [
+            (&mut self.failed, is_failed),
+            (&mut self.classic, is_classic),
+        ] {
+            match belongs {
+                true => index.insert(name.to_owned()),
+                false => index.remove(name),
+            };
+        }
     }
 
     /// SWIM found the node alive, for the first time or again.
@@ -46,14 +63,12 @@ impl NetworkDb {
         name: &str,
         addr: SocketAddr,
         confirms: bool,
+        digests: bool,
     ) {
         tracing::info!(node = name, %addr, "node joined the gossip cluster");
         // SWIM reports a node that is replaced at its address, but forgets failed ones much sooner than we do.
-        let replaced = self
-            .peers
-            .iter()
-            .filter(|(old, peer)| *old != name && peer.addr == addr && peer.is_failed());
-        let replaced: Vec<String> = replaced.map(|(old, _)| old.clone()).collect();
+        let is_replaced = |old: &&String| *old != name && self.addr_of(old) == Some(addr);
+        let replaced: Vec<String> = self.failed.iter().filter(is_replaced).cloned().collect();
         for old in replaced {
             self.peer_left(now, &old);
         }
@@ -65,25 +80,27 @@ impl NetworkDb {
             let peer = Peer {
                 addr,
                 confirms,
+                digests,
                 l_time: 0,
                 up: true,
                 left: false,
                 since: now,
                 attachments: BTreeMap::new(),
-                hidden_until: None,
             };
             self.peers.insert(name.to_owned(), peer);
-            return;
+            return self.index(name);
         };
         let had_failed = peer.is_failed();
         peer.addr = addr;
         peer.confirms = confirms;
+        peer.digests = digests;
         peer.up = true;
         peer.left = false;
         peer.since = now;
+        self.index(name);
         if had_failed {
-            peer.hidden_until = Some(now + RETURN_GRACE);
-            self.handle_return(rng, name);
+            self.hidden.insert(name.to_owned(), now + RETURN_GRACE);
+            self.handle_return(now, rng, name);
         }
     }
 
@@ -97,10 +114,11 @@ impl NetworkDb {
     }
 
     fn peer_down(&mut self, now: Instant, name: &str, left: bool) {
+        let was_visible = self.shows_entries_of(name);
         let Some(peer) = self.peers.get_mut(name) else {
             return;
         };
-        let (was_up, was_visible) = (peer.up, peer.entries_visible());
+        let was_up = peer.up;
         peer.up = false;
         peer.left |= left;
         if was_up {
@@ -120,35 +138,28 @@ impl NetworkDb {
             self.report_entries_of(name, false);
         }
         self.pending_syncs.remove(name);
+        self.index(name);
     }
 
     /// Removes the networks and entries of a node that left. Their deletion was reported when they became invisible.
     fn forget_left(&mut self, name: &str) {
         if let Some(peer) = self.peers.get_mut(name) {
             peer.attachments.clear();
-            peer.hidden_until = None;
         }
+        self.hidden.remove(name);
         self.forget_entries_of(name, None);
     }
 
     /// Shows the entries of a node that returned, after it has sent a bulk sync or had the time to.
     pub(super) fn reveal_entries_of(&mut self, name: &str) {
-        let Some(peer) = self.peers.get_mut(name) else {
-            return;
-        };
-        if peer.hidden_until.take().is_some() && peer.is_active() {
+        if self.hidden.remove(name).is_some() && self.shows_entries_of(name) {
             self.report_entries_of(name, true);
         }
     }
 
     pub(super) fn reveal_overdue(&mut self, now: Instant) {
-        let overdue = |peer: &Peer| peer.hidden_until.is_some_and(|at| at <= now);
-        let names: Vec<String> = self
-            .peers
-            .iter()
-            .filter(|(_, peer)| overdue(peer))
-            .map(|(name, _)| name.clone())
-            .collect();
+        let overdue = self.hidden.iter().filter(|(_, at)| **at <= now);
+        let names: Vec<String> = overdue.map(|(name, _)| name.clone()).collect();
         for name in names {
             self.reveal_entries_of(&name);
         }
@@ -174,6 +185,7 @@ impl NetworkDb {
             self.rejected += 1;
             return;
         }
+        let was_visible = self.shows_entries_of(&event.node_name);
         let Some(peer) = self.peers.get_mut(&event.node_name) else {
             return;
         };
@@ -181,7 +193,7 @@ impl NetworkDb {
             return;
         }
         peer.l_time = event.l_time;
-        let was_visible = peer.entries_visible();
+
         let changed = match Presence::try_from(event.r#type) {
             Ok(Presence::Join) if peer.up && peer.left => {
                 peer.left = false;
@@ -198,6 +210,7 @@ impl NetworkDb {
             }
             _ => false,
         };
+        self.index(&event.node_name);
         if changed && relay {
             self.broadcast_node_event(&event);
         }
@@ -210,5 +223,6 @@ impl NetworkDb {
         }
         self.peers
             .retain(|_, peer| peer.up || peer.since + REAP_NODE > now);
+        self.failed.retain(|name| self.peers.contains_key(name));
     }
 }

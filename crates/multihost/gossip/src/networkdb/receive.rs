@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::state::{Entry, NetworkDb, REAP_ENTRY, StreamRequest};
+use super::{
+    state::{NetworkDb, REAP_ENTRY, StreamRequest},
+    table::{Entry, entry_id},
+};
 use crate::wire::networkdb::{BulkSyncMessage, Change, Envelope, TableEvent, open, parts};
 
 /// Docker's `maxQueueLenBroadcastOnSync`: events from a bulk sync are not relayed if the queue is longer.
@@ -14,6 +17,11 @@ impl NetworkDb {
     /// Handles one gossip message from a datagram, a stream or a push/pull.
     pub fn handle(&mut self, now: Instant, bytes: &[u8]) {
         self.handle_nested(now, bytes, false, 0);
+    }
+
+    /// Handles the table events of a pull.
+    pub(super) fn handle_synced(&mut self, now: Instant, bytes: &[u8]) {
+        self.handle_nested(now, bytes, true, 1);
     }
 
     fn handle_nested(&mut self, now: Instant, bytes: &[u8], bulk: bool, depth: u8) {
@@ -38,8 +46,21 @@ impl NetworkDb {
             Ok(Envelope::Table(event)) => self.handle_table_event(now, event, bulk),
             Ok(Envelope::PushPull(state)) => self.merge(now, state),
             Ok(Envelope::Confirmation(event)) => self.handle_confirmation(event),
+            Ok(Envelope::Push(push)) => self.handle_push(now, push),
+            Ok(Envelope::Receipt(receipt)) => {
+                if let Some(network) = self.networks.get_mut(&receipt.network_id) {
+                    network.outbox.handle_receipt(now, &receipt);
+                }
+            }
+            Ok(Envelope::Digest(digest)) => self.handle_digest(&digest),
             Ok(Envelope::Node(_) | Envelope::Network(_)) => {}
-            Ok(Envelope::Compound(_) | Envelope::BulkSync(_)) | Err(_) => self.rejected += 1,
+            Ok(
+                Envelope::Compound(_)
+                | Envelope::BulkSync(_)
+                | Envelope::Pull(_)
+                | Envelope::Piece(_),
+            )
+            | Err(_) => self.rejected += 1,
         }
     }
 
@@ -59,8 +80,8 @@ impl NetworkDb {
         }
     }
 
-    fn handle_table_event(&mut self, now: Instant, event: TableEvent, bulk: bool) {
-        if !self.table_clock.witness(event.l_time) {
+    pub(super) fn handle_table_event(&mut self, now: Instant, event: TableEvent, bulk: bool) {
+        if event.table_name.contains('/') || !self.table_clock.witness(event.l_time) {
             self.rejected += 1;
             return;
         }
@@ -93,21 +114,22 @@ impl NetworkDb {
         };
         let new = Entry {
             l_time: event.l_time,
-            owner: event.node_name.clone(),
-            value: event.value.clone(),
+            id: entry_id(&event.table_name, &event.key),
+            owner: event.node_name.as_str().into(),
+            value: (*event.value).into(),
+            updated: event.r#type() == Change::Update,
             reap_at: deletes.then(|| now + residual),
         };
-        let id = (event.table_name.clone(), event.key.clone());
-        let old = network.entries.get(&id);
+        let old = network.entries.get(&new.id);
         if old.is_some_and(|old| !new.is_newer_than(old)) {
             return;
         }
-        if deletes && let Some(own) = old.filter(|old| old.owner == self.name && !old.deleted()) {
+        if deletes && let Some(own) = old.filter(|old| *old.owner == self.name && !old.deleted()) {
             // The key moved from that node to this one, and the old owner's delete arrives late: give our entry a newer
             // time.
             let own = Entry {
                 l_time: self.table_clock.tick(),
-                ..own.clone()
+                ..Entry::clone(own)
             };
             self.correct_entry(now, &event, own);
             return;
@@ -118,9 +140,10 @@ impl NetworkDb {
             None if deletes => bulk && residual > REAP_ENTRY / 6,
             _ => true,
         };
-        self.replace_entry(&event.network_id, &event.table_name, &event.key, Some(new));
+        self.replace_entry(&event.network_id, new);
         if relay
             && in_sync
+            && self.needs_gossip(&event.network_id)
             && let Some(network) = self.networks.get_mut(&event.network_id)
             && !(bulk && network.rebroadcasts.len() > MAX_QUEUE_ON_SYNC)
         {
@@ -140,18 +163,20 @@ impl NetworkDb {
             return;
         };
         let (table, key) = (&event.table_name, &event.key);
-        let current = match network.entries.get(&(table.clone(), key.clone())) {
+        let current = match network.entries.get(&entry_id(table, key)) {
             Some(held) if held.l_time >= event.l_time => return,
-            Some(held) if held.owner != self.name => return,
+            Some(held) if *held.owner != self.name => return,
             Some(held) => Entry {
                 l_time: self.table_clock.tick(),
-                ..held.clone()
+                ..Entry::clone(held)
             },
             None if event.r#type == i32::from(Change::Delete) => return,
             None => Entry {
                 l_time: self.table_clock.tick(),
-                owner: self.name.clone(),
-                value: event.value.clone(),
+                id: entry_id(table, key),
+                owner: self.name.as_str().into(),
+                value: (*event.value).into(),
+                updated: false,
                 reap_at: Some(now + REAP_ENTRY),
             },
         };
@@ -166,14 +191,12 @@ impl NetworkDb {
 
     /// Stores and broadcasts this node's entry in answer to an event that contradicts it.
     fn correct_entry(&mut self, now: Instant, event: &TableEvent, entry: Entry) {
-        let (network, table, key) = (&event.network_id, &event.table_name, &event.key);
-        let change = if entry.deleted() {
-            Change::Delete
-        } else {
-            Change::Create
+        let entry = Entry {
+            updated: false,
+            ..entry
         };
-        let correction = entry.event(now, network, table, key, change);
-        self.replace_entry(network, table, key, Some(entry));
+        let correction = entry.event(now, &event.network_id);
+        self.replace_entry(&event.network_id, entry);
         self.broadcast(&correction);
     }
 }

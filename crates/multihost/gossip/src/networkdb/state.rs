@@ -6,13 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-
-use super::{clock::Clock, returned_nodes::ReturnedNodes};
+use super::{
+    clock::Clock, outbox::Outbox, pull::Pull, returned_nodes::ReturnedNodes, table::Entries,
+};
 use crate::{
     broadcast::{GossipSchedule, Queue},
     model::Event,
-    wire::networkdb::{Change, TableEvent},
 };
 
 /// How long tombstones and the entries of failed nodes are kept.
@@ -25,6 +24,9 @@ pub const REAP_PERIOD: Duration = Duration::from_secs(5);
 /// How long the entries of a node that returned from failure stay hidden if it sends no bulk sync.
 pub const RETURN_GRACE: Duration = Duration::from_millis(500);
 
+/// Pulls wait while the user has more events than this to take.
+const MAX_EVENTS: usize = 2048;
+
 #[derive(Debug)]
 pub struct NetworkDb {
     /// This node.
@@ -34,6 +36,11 @@ pub struct NetworkDb {
     pub(super) table_clock: Clock,
     /// All other nodes that SWIM reported, by name.
     pub(super) peers: BTreeMap<String, Peer>,
+    /// Indexes of `peers`: those that have failed, and the active ones that know only Docker's protocol.
+    pub(super) failed: BTreeSet<String>,
+    pub(super) classic: BTreeSet<String>,
+    /// Peers that have returned from failure. Their entries stay hidden until they have synced, or until this time.
+    pub(super) hidden: BTreeMap<String, Instant>,
     /// Networks that this node has joined or recently left, by id.
     pub(super) networks: BTreeMap<String, Network>,
     pub(super) node_broadcasts: Queue,
@@ -45,6 +52,16 @@ pub struct NetworkDb {
     pub(super) rejected: u64,
     pub(super) events: VecDeque<Event>,
     pub(super) stream_requests: VecDeque<StreamRequest>,
+    /// Peer and network of the pulls whose next request can be sent.
+    pub(super) waiting_pulls: VecDeque<(String, String)>,
+    pub(super) datagrams: VecDeque<Datagram>,
+}
+
+/// A message for some nodes, in a datagram of its own.
+#[derive(Debug)]
+pub struct Datagram {
+    pub to: Vec<SocketAddr>,
+    pub payload: Vec<u8>,
 }
 
 /// A stream that NetworkDB wants opened.
@@ -52,6 +69,10 @@ pub struct NetworkDb {
 pub enum StreamRequest {
     /// A join push/pull with a node that returned, followed by a bulk sync.
     Rejoin { to: SocketAddr },
+    /// A push/pull, unless the cluster's members have this digest here, too.
+    PushPullUnless { to: SocketAddr, digest: u64 },
+    /// The next request of a pull.
+    Pull { peer: String, network: String },
     /// A bulk sync of all networks that this node shares with the peer.
     BulkSync { peer: String },
     /// The answer to a peer's bulk sync.
@@ -68,6 +89,9 @@ impl NetworkDb {
             network_clock: Clock::default(),
             table_clock: Clock::default(),
             peers: BTreeMap::new(),
+            failed: BTreeSet::new(),
+            classic: BTreeSet::new(),
+            hidden: BTreeMap::new(),
             networks: BTreeMap::new(),
             node_broadcasts: Queue::default(),
             network_broadcasts: Queue::default(),
@@ -77,6 +101,8 @@ impl NetworkDb {
             rejected: 0,
             events: VecDeque::new(),
             stream_requests: VecDeque::new(),
+            waiting_pulls: VecDeque::new(),
+            datagrams: VecDeque::new(),
         }
     }
 
@@ -84,8 +110,25 @@ impl NetworkDb {
         self.events.pop_front()
     }
     pub fn poll_stream_request(&mut self) -> Option<StreamRequest> {
-        self.stream_requests.pop_front()
+        self.stream_requests.pop_front().or_else(|| {
+            let (peer, network) = self
+                .waiting_pulls
+                .pop_front_if(|_| self.events.len() < MAX_EVENTS)?;
+            Some(StreamRequest::Pull { peer, network })
+        })
     }
+
+    pub fn poll_datagram(&mut self) -> Option<Datagram> {
+        self.datagrams.pop_front()
+    }
+
+    pub(super) fn send(&mut self, to: SocketAddr, payload: Vec<u8>) {
+        self.datagrams.push_back(Datagram {
+            to: vec![to],
+            payload,
+        });
+    }
+
     /// Returns how many messages were malformed or had an impossible Lamport time.
     pub fn rejected(&self) -> u64 {
         self.rejected
@@ -101,6 +144,8 @@ pub struct Peer {
     pub addr: SocketAddr,
     /// Whether it runs Pontoon and so confirms entries.
     pub confirms: bool,
+    /// Whether it takes pushes and pulls, and so needs neither table gossip nor bulk syncs.
+    pub digests: bool,
     /// Lamport time of its last node event.
     pub l_time: u64,
     /// Whether SWIM considers it alive or suspect.
@@ -111,8 +156,6 @@ pub struct Peer {
     pub since: Instant,
     /// By network id.
     pub attachments: BTreeMap<String, Attachment>,
-    /// Set after a return from failure: entries stay hidden until the peer sends a bulk sync, or until this time.
-    pub hidden_until: Option<Instant>,
 }
 
 impl Peer {
@@ -121,13 +164,6 @@ impl Peer {
     }
     pub fn is_failed(&self) -> bool {
         !self.up && !self.left
-    }
-    pub fn failed_since(&self) -> Option<Instant> {
-        self.is_failed().then_some(self.since)
-    }
-    /// Whether its entries are reported to the user.
-    pub fn entries_visible(&self) -> bool {
-        self.is_active() && self.hidden_until.is_none()
     }
     pub fn is_attached(&self, network: &str) -> bool {
         self.attachments
@@ -158,12 +194,16 @@ pub struct Network {
     pub joined_at: Instant,
     /// Set when this node left the network: when to forget it.
     pub reap_at: Option<Instant>,
-    /// Whether a peer has answered a bulk sync. Until then, events of other nodes are not relayed.
+    /// Whether a bulk sync or pull has ended. Until then, events of other nodes are not relayed.
     pub in_sync: bool,
-    /// By table and key.
-    pub entries: BTreeMap<(String, String), Entry>,
-    /// Peers that confirmed the current value of an entry of this node, by table and key.
-    pub confirmed_by: BTreeMap<(String, String), BTreeSet<String>>,
+    pub entries: Entries,
+    pub outbox: Outbox,
+    /// By peer.
+    pub pulls: BTreeMap<String, Pull>,
+    /// When to give up on the answer to a digest, and from whom.
+    pub unanswered_digest: Option<(Instant, String)>,
+    /// Peers that confirmed the current value of an entry of this node, by its id.
+    pub confirmed_by: BTreeMap<Box<str>, BTreeSet<String>>,
     /// Events of this node.
     pub broadcasts: Queue,
     /// Events of other nodes, sent in the room that is left.
@@ -179,7 +219,10 @@ impl Network {
             joined_at: now,
             reap_at: None,
             in_sync: false,
-            entries: BTreeMap::new(),
+            entries: Entries::default(),
+            outbox: Outbox::new(now),
+            pulls: BTreeMap::new(),
+            unanswered_digest: None,
             confirmed_by: BTreeMap::new(),
             broadcasts: Queue::default(),
             rebroadcasts: Queue::default(),
@@ -197,49 +240,5 @@ impl Network {
         let idle = self.broadcasts.is_empty() && self.rebroadcasts.is_empty();
         let unsent = self.broadcasts.has_unsent() || self.rebroadcasts.has_unsent();
         (!idle && self.is_joined()).then(|| self.schedule.due(unsent))
-    }
-}
-
-/// One row of a table, or the tombstone of a deleted one.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
-    pub l_time: u64,
-    pub owner: String,
-    pub value: Bytes,
-    /// Set for a tombstone: when to forget it.
-    pub reap_at: Option<Instant>,
-}
-
-impl Entry {
-    pub fn deleted(&self) -> bool {
-        self.reap_at.is_some()
-    }
-
-    /// Compares Lamport times, and owner names if the times are equal.
-    pub fn is_newer_than(&self, other: &Entry) -> bool {
-        (self.l_time, &self.owner) > (other.l_time, &other.owner)
-    }
-
-    pub fn event(
-        &self,
-        now: Instant,
-        network: &str,
-        table: &str,
-        key: &str,
-        change: Change,
-    ) -> TableEvent {
-        let residual = self
-            .reap_at
-            .map_or(0, |at| at.saturating_duration_since(now).as_secs().max(1));
-        TableEvent {
-            r#type: change.into(),
-            l_time: self.l_time,
-            node_name: self.owner.clone(),
-            network_id: network.to_owned(),
-            table_name: table.to_owned(),
-            key: key.to_owned(),
-            value: self.value.clone(),
-            residual_reap_time: residual as i32,
-        }
     }
 }

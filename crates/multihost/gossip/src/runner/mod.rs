@@ -7,7 +7,6 @@ mod shared;
 mod streams;
 
 use std::{
-    collections::VecDeque,
     io,
     net::{SocketAddr, TcpListener as StdTcpListener, UdpSocket as StdUdpSocket},
     sync::Arc,
@@ -18,7 +17,10 @@ use rand::{SeedableRng, rngs::StdRng};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
     net::{TcpListener, UdpSocket},
-    sync::{mpsc, watch},
+    sync::{
+        mpsc::{self, error::TrySendError},
+        watch,
+    },
     time::{Instant as TokioInstant, sleep_until, timeout},
 };
 
@@ -79,6 +81,7 @@ pub async fn start(config: Config) -> Result<(Handle, mpsc::Receiver<Event>), Er
             node_name: config.node_name,
             advertise: config.advertise,
             keys: config.keys,
+            classic: false,
             rng: StdRng::try_from_rng(&mut rand::rngs::SysRng)
                 .map_err(|error| Error(format!("cannot get random numbers for gossip: {error}")))?,
         },
@@ -90,7 +93,7 @@ pub async fn start(config: Config) -> Result<(Handle, mpsc::Receiver<Event>), Er
     let runner = Runner {
         shared: shared.clone(),
         events,
-        pending_events: VecDeque::new(),
+
         stopped,
     };
     // Built here rather than on the thread, so that the caller gets the error.
@@ -123,8 +126,10 @@ struct Sockets {
 impl Sockets {
     fn bind(addr: SocketAddr) -> io::Result<Self> {
         let udp = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
-        // The system may allow less. A larger buffer loses fewer datagrams in a burst.
-        let _ = udp.set_recv_buffer_size(RECEIVE_BUFFER);
+        // All peers confirm a push at once. Without privileges the system may allow less.
+        if rustix::net::sockopt::set_socket_recv_buffer_size_force(&udp, RECEIVE_BUFFER).is_err() {
+            let _ = udp.set_recv_buffer_size(RECEIVE_BUFFER);
+        }
         udp.set_nonblocking(true)?;
         udp.bind(&addr.into())?;
         let tcp = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
@@ -143,8 +148,6 @@ impl Sockets {
 struct Runner {
     shared: Arc<Shared>,
     events: mpsc::Sender<Event>,
-    /// Events that do not fit into the channel yet.
-    pending_events: VecDeque<Event>,
     stopped: watch::Receiver<bool>,
 }
 
@@ -157,6 +160,7 @@ impl Runner {
         let mut buffer = vec![0; MAX_DATAGRAM];
         loop {
             let deadline = self.flush(&udp, &streams).await;
+            let has_events = self.pass_events();
             tokio::select! {
                 received = udp.recv_from(&mut buffer) => match received {
                     Ok((len, from)) => self.shared.lock().handle_datagram(Instant::now(), from, &buffer[..len]),
@@ -168,30 +172,40 @@ impl Runner {
                     self.shared.lock().handle_timeout(Instant::now());
                 }
                 () = self.shared.wake.notified() => {}
-                room = self.events.reserve(), if !self.pending_events.is_empty() => match room {
-                    Ok(permit) => {
-                        if let Some(event) = self.pending_events.pop_front() {
-                            permit.send(event);
-                        }
-                    }
-                    // The user has dropped the channel.
-                    Err(_) => self.pending_events.clear(),
-                },
+                _ = self.events.reserve_many(EVENT_CHANNEL / 4), if has_events => {}
                 _ = stopped.wait_for(|stop| *stop) => return Ok(()),
             }
         }
     }
 
+    /// Passes events to the user. Returns whether the channel is full: the others stay with the agent, which then pulls no more.
+    fn pass_events(&self) -> bool {
+        let mut agent = self.shared.lock();
+        let mut passed = false;
+        let is_full = loop {
+            let room = self.events.try_reserve();
+            if matches!(room, Err(TrySendError::Full(()))) {
+                break true;
+            }
+            let Some(event) = agent.poll_event() else {
+                break false;
+            };
+            // Without room, the user has dropped the channel.
+            room.into_iter()
+                .zip([event])
+                .for_each(|(room, event)| room.send(event));
+            passed = true;
+        };
+        if passed {
+            self.shared.wake.notify_one();
+        }
+        is_full
+    }
+
     /// Sends what the agent has queued, and returns when to call it next.
     async fn flush(&mut self, udp: &UdpSocket, streams: &Streams) -> Instant {
         loop {
-            let (transmit, deadline) = {
-                let mut agent = self.shared.lock();
-                while let Some(event) = agent.poll_event() {
-                    self.pending_events.push_back(event);
-                }
-                (agent.poll_transmit(), agent.poll_timeout())
-            };
+            let transmit = self.shared.lock().poll_transmit();
             match transmit {
                 Some(Transmit::Datagram { to, bytes }) => {
                     if let Err(error) = udp.send_to(&bytes, to).await {
@@ -203,7 +217,7 @@ impl Runner {
                     to,
                     timeout,
                 }) => streams.open(stream, to, timeout),
-                None => break deadline,
+                None => break self.shared.lock().poll_timeout(),
             }
         }
     }

@@ -5,7 +5,8 @@ use std::{net::SocketAddr, time::Instant};
 use rand::rngs::StdRng;
 
 use super::{
-    state::{Action, DEAD_RETENTION, LEFT_RETENTION, Member, PONTOON_META, Swim},
+    members::{DEAD_RETENTION, Member},
+    state::{Action, PONTOON_META, Swim},
     suspicion::Suspicion,
 };
 use crate::{
@@ -77,6 +78,7 @@ impl Swim {
         };
         self.queue.push(Some(alive.node.clone()), alive.encode());
         let (name, addr, is_pontoon) = (alive.node.clone(), alive.addr, alive.meta == PONTOON_META);
+        let digests = self.shares_digests(&alive);
         let member = Member {
             alive,
             state: State::Alive,
@@ -85,13 +87,14 @@ impl Swim {
             recheck_at: None,
             replaced: false,
         };
-        self.members.insert(name.clone(), member);
+        self.members.insert(member);
         if !was_up {
             self.replace_previous_node(now, &name, addr);
             self.actions.push_back(Action::Up {
                 name,
                 addr,
                 is_pontoon,
+                digests,
             });
         } else if was_suspect {
             self.actions.push_back(Action::Recovered {
@@ -104,8 +107,10 @@ impl Swim {
     /// Another node believes that a node with another name has this node's address. Records that one as left, so that
     /// push/pulls correct the mistake.
     fn remember_replaced_node(&mut self, now: Instant, alive: Alive) {
-        let known = self.members.entry(alive.node.clone());
-        known.or_insert(Member {
+        if self.members.get(&alive.node).is_some() {
+            return;
+        }
+        self.members.insert(Member {
             alive,
             state: State::Left,
             since: now,
@@ -118,18 +123,19 @@ impl Swim {
     /// A node has a new name after every start, so a node that had the same address before is gone. If both names were
     /// learned at the same instant, it is unknown which one is older, and the failure detector decides.
     fn replace_previous_node(&mut self, now: Instant, name: &str, addr: SocketAddr) {
-        for (old, member) in &mut self.members {
-            if member.alive.addr == addr
-                && member.state != State::Left
-                && member.since != now
-                && old != name
-            {
+        let at = self
+            .members
+            .at(addr)
+            .filter(|m| m.state != State::Left && m.since != now);
+        let previous: Vec<String> = at.map(|m| m.alive.node.clone()).collect();
+        for old in previous.into_iter().filter(|old| old != name) {
+            if let Some(member) = self.members.get_mut(&old) {
                 member.replaced = true;
                 member.state = State::Left;
                 member.since = now;
                 member.suspicion = None;
                 member.recheck_at = None;
-                self.actions.push_back(Action::Left { name: old.clone() });
+                self.actions.push_back(Action::Left { name: old });
             }
         }
     }
@@ -330,27 +336,28 @@ impl Swim {
 
     /// Declares suspects dead whose time is up, and forgets nodes that have been dead or gone for long.
     pub(super) fn expire_members(&mut self, now: Instant) {
-        let due = |m: &&Member| m.suspicion.as_ref().is_some_and(|s| s.deadline() <= now);
+        let due = |m: &&Member| m.suspicion.as_ref().is_some_and(|s| s.next_step() <= now);
         let overdue: Vec<Accusation> = self
             .members
-            .values()
+            .unsettled()
             .filter(due)
             .map(|m| self.accuse(m))
             .collect();
         for accusation in overdue {
+            let suspicion = self
+                .members
+                .get_mut(&accusation.node)
+                .and_then(|m| m.suspicion.as_mut());
+            if suspicion.is_some_and(Suspicion::make_last_call) {
+                self.challenge(&accusation.node);
+                continue;
+            }
             tracing::debug!(
                 node = accusation.node,
                 "node is dead: it did not refute the suspicion"
             );
             self.handle_dead(now, accusation, None);
         }
-        self.members.retain(|_, member| {
-            let age = now.saturating_duration_since(member.since);
-            match member.state {
-                State::Alive | State::Suspect => true,
-                State::Dead => age <= DEAD_RETENTION,
-                State::Left => age <= LEFT_RETENTION,
-            }
-        });
+        self.members.settle(now);
     }
 }

@@ -20,21 +20,28 @@
 //! * If a push/pull says that a dead member is alive, the member is pinged at once ([`Swim::merge`]).
 //! * A new name at a member's address replaces that member here too, not only in NetworkDB.
 
+mod members;
 mod membership;
 mod probe;
 mod prober;
 mod state;
 mod suspicion;
 
-use std::{net::SocketAddr, time::Instant};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Instant,
+};
 
 use rand::rngs::StdRng;
 
 use crate::{
     broadcast::pick,
-    wire::message::{Message, NodeState, State},
+    wire::{
+        message::{Message, NodeState, State},
+        sync::hash,
+    },
 };
-use state::DEAD_RETENTION;
+use members::{DEAD_RETENTION, Member};
 pub use state::{Action, Swim};
 use suspicion::Suspicion;
 
@@ -42,21 +49,33 @@ const GOSSIP_NODES: usize = 3;
 impl Swim {
     /// Returns the number of nodes that have not left, including this one: the basis for timeouts and transmit limits.
     pub fn cluster_size(&self) -> usize {
-        1 + self
-            .members
-            .values()
-            .filter(|m| m.state != State::Left)
-            .count()
+        1 + self.members.present()
     }
 
     /// Iterates over the other nodes that are alive or suspect.
     pub fn up(&self) -> impl Iterator<Item = (&str, SocketAddr)> {
-        let up = self.members.iter().filter(|(_, m)| m.is_up());
-        up.map(|(name, m)| (name.as_str(), m.alive.addr))
+        let up = self.members.values().filter(|m| m.is_up());
+        up.map(|m| (m.alive.node.as_str(), m.alive.addr))
     }
 
     pub fn is_up_at(&self, addr: SocketAddr) -> bool {
-        self.up().any(|(_, at)| at == addr)
+        self.members.at(addr).any(Member::is_up)
+    }
+
+    pub fn is_up_on(&self, host: IpAddr) -> bool {
+        self.members.on_host(host).any(Member::is_up)
+    }
+
+    /// The digest of the nodes that are alive or suspect, including this one.
+    pub fn digest(&self) -> u64 {
+        let up = self
+            .members
+            .values()
+            .filter(|m| m.is_up())
+            .map(|m| &m.alive);
+        up.chain([&self.local]).fold(0, |all, node| {
+            all ^ hash(&node.node, node.incarnation.into())
+        })
     }
 
     pub fn handle(&mut self, now: Instant, rng: &mut StdRng, from: SocketAddr, message: Message) {
@@ -79,9 +98,12 @@ impl Swim {
     }
 
     pub fn poll_timeout(&self) -> Instant {
-        let suspicions = self.members.values().filter_map(|m| m.suspicion.as_ref());
-        let suspicions = suspicions.map(Suspicion::deadline);
-        let rechecks = self.members.values().filter_map(|m| m.recheck_at);
+        let suspicions = self
+            .members
+            .unsettled()
+            .filter_map(|m| m.suspicion.as_ref());
+        let suspicions = suspicions.map(Suspicion::next_step);
+        let rechecks = self.members.unsettled().filter_map(|m| m.recheck_at);
         suspicions
             .chain(rechecks)
             .fold(self.probe_deadline(), Instant::min)
@@ -94,10 +116,11 @@ impl Swim {
         pick(rng, others.map(|m| m.alive.addr).collect(), GOSSIP_NODES)
     }
 
-    /// Chooses a node for a push/pull.
-    pub fn random_alive(&self, rng: &mut StdRng) -> Option<SocketAddr> {
+    /// Chooses a node for a push/pull, and tells whether a digest will do.
+    pub fn random_alive(&self, rng: &mut StdRng) -> Option<(SocketAddr, bool)> {
         let alive = self.members.values().filter(|m| m.state == State::Alive);
-        pick(rng, alive.map(|m| m.alive.addr).collect(), 1).pop()
+        let alive = &pick(rng, alive.collect(), 1).pop()?.alive;
+        Some((alive.addr, self.shares_digests(alive)))
     }
 
     /// Lists the state of all nodes, this one first, for a push/pull.

@@ -8,8 +8,9 @@ use std::{
 use rand::{rngs::StdRng, seq::SliceRandom};
 
 use super::{
+    members::Member,
     prober::{ForwardedPing, PROBE_INTERVAL, Probe},
-    state::{Action, Member, Swim},
+    state::{Action, Swim},
 };
 use crate::{
     broadcast::pick,
@@ -38,7 +39,7 @@ impl Swim {
         }
     }
 
-    /// Pings a dead member and tells it what we believe. If it is alive, it refutes that to us directly.
+    /// Pings a suspect or dead member and tells it what we believe. If it is alive, it refutes that to us directly.
     pub(super) fn challenge(&mut self, name: &str) {
         let seq = self.next_seq();
         let Some(member) = self.members.get(name) else {
@@ -183,14 +184,13 @@ impl Swim {
             .recheck_pings
             .retain(|_, (_, until)| *until > now);
         let due = |member: &Member| member.recheck_at.is_some_and(|at| at <= now);
-        let due = self.members.iter_mut().filter(|(_, member)| due(member));
-        let due: Vec<(String, SocketAddr)> = due
-            .map(|(name, member)| {
-                member.recheck_at = Some(now + RECHECK_INTERVAL);
-                (name.clone(), member.alive.addr)
-            })
-            .collect();
+        let due = self.members.unsettled().filter(|member| due(member));
+        let due: Vec<(String, SocketAddr)> =
+            due.map(|m| (m.alive.node.clone(), m.alive.addr)).collect();
         for (name, to) in due {
+            if let Some(member) = self.members.get_mut(&name) {
+                member.recheck_at = Some(now + RECHECK_INTERVAL);
+            }
             let seq = self.next_seq();
             let ping = self.ping(seq, &name).encode();
             self.prober
@@ -265,10 +265,10 @@ impl Swim {
         let (addr, versions) = (target.alive.addr, target.alive.versions);
         let helpers = self
             .members
-            .iter()
-            .filter(|(name, member)| member.state == State::Alive && **name != probe.target);
+            .values()
+            .filter(|m| m.state == State::Alive && m.alive.node != probe.target);
         let helpers = helpers
-            .map(|(_, m)| (m.alive.addr, m.alive.versions[1] >= 4))
+            .map(|m| (m.alive.addr, m.alive.versions[1] >= 4))
             .collect();
         for (helper, nack) in pick(rng, helpers, INDIRECT_CHECKS) {
             probe.expected_nacks += u32::from(nack);

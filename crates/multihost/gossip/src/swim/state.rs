@@ -1,24 +1,22 @@
 //! The data of SWIM: this node, the other members, and the actions that wait to be carried out.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
 use rand::rngs::StdRng;
 
-use super::{prober::Prober, suspicion::Suspicion};
+use super::{
+    members::{Member, Members},
+    prober::Prober,
+};
 use crate::{
     broadcast::Queue,
-    wire::message::{Accusation, Alive, State, VERSIONS},
+    wire::message::{Accusation, Alive, Versions, knows_digests},
 };
 
-/// How long a dead node still gets gossip and is mentioned in push/pulls, before it is forgotten.
-pub const DEAD_RETENTION: Duration = Duration::from_secs(30);
-/// How long the name of a node that left is kept. Meanwhile a late "alive" about it cannot replace the node that now has its
-/// address.
-pub const LEFT_RETENTION: Duration = Duration::from_secs(24 * 3600);
 const MAX_HEALTH: u32 = 7;
 /// The metadata in which a node says that it runs Pontoon. Docker's nodes send none.
 pub const PONTOON_META: &[u8] = b"pontoon";
@@ -46,6 +44,8 @@ pub enum Action {
         name: String,
         addr: SocketAddr,
         is_pontoon: bool,
+        /// It and this node both know digests.
+        digests: bool,
     },
     /// A node answers again before it was declared dead. Messages sent in between, in either direction, may be lost.
     Recovered {
@@ -61,38 +61,12 @@ pub enum Action {
     },
 }
 
-/// Another node.
-#[derive(Debug)]
-pub struct Member {
-    /// The node's last `alive` message.
-    pub alive: Alive,
-    pub state: State,
-    /// When `state` last changed.
-    pub since: Instant,
-    /// Set while `state` is suspect.
-    pub suspicion: Option<Suspicion>,
-    /// Set after a missed probe: when to ping the node again.
-    pub recheck_at: Option<Instant>,
-    /// Considered left because a node with another name appeared at its address.
-    pub replaced: bool,
-}
-
-impl Member {
-    pub fn is_up(&self) -> bool {
-        matches!(self.state, State::Alive | State::Suspect)
-    }
-    pub fn checks_crc(&self) -> bool {
-        self.alive.versions[1] >= 5
-    }
-}
-
 #[derive(Debug)]
 pub struct Swim {
     /// This node's own `alive` message.
     pub(super) local: Alive,
     pub(super) has_left: bool,
-    /// The other nodes, by name.
-    pub(super) members: BTreeMap<String, Member>,
+    pub(super) members: Members,
     /// Lifeguard's health score (memberlist's `awareness`). 0 is healthy; a higher score makes this node wait longer before
     /// it suspects others.
     health: u32,
@@ -103,17 +77,23 @@ pub struct Swim {
 }
 
 impl Swim {
-    pub fn new(now: Instant, rng: &mut StdRng, name: String, addr: SocketAddr) -> Self {
+    pub fn new(
+        now: Instant,
+        rng: &mut StdRng,
+        name: String,
+        addr: SocketAddr,
+        versions: Versions,
+    ) -> Self {
         Self {
             local: Alive {
                 incarnation: 1,
                 node: name,
                 addr,
                 meta: PONTOON_META.to_vec(),
-                versions: VERSIONS,
+                versions,
             },
             has_left: false,
-            members: BTreeMap::new(),
+            members: Members::default(),
             health: 0,
             last_seq: 0,
             prober: Prober::new(now, rng),
@@ -161,9 +141,12 @@ impl Swim {
 
     /// Whether the node at `addr` checks CRCs.
     pub fn checks_crc(&self, addr: SocketAddr) -> bool {
-        self.members
-            .values()
-            .any(|m| m.alive.addr == addr && m.checks_crc())
+        self.members.at(addr).any(Member::checks_crc)
+    }
+
+    /// Whether this node and the other both know digests.
+    pub(super) fn shares_digests(&self, other: &Alive) -> bool {
+        knows_digests(&self.local.versions) && knows_digests(&other.versions)
     }
 
     /// Sends messages in a datagram of their own.

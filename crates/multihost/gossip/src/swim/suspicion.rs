@@ -11,6 +11,8 @@ use super::prober::PROBE_INTERVAL;
 const SUSPICION_MULT: u32 = 4;
 /// memberlist's `SuspicionMaxTimeoutMult`.
 const MAX_TIMEOUT_MULT: u32 = 6;
+/// Gossip may miss a node, and with it a refutation. So the suspect is asked directly this long before the deadline.
+const LAST_CALL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct Suspicion {
@@ -20,6 +22,7 @@ pub struct Suspicion {
     needed: usize,
     /// Names of the nodes that suspect the member, including the first one.
     accusers: BTreeSet<String>,
+    has_had_last_call: bool,
 }
 
 impl Suspicion {
@@ -33,6 +36,7 @@ impl Suspicion {
             // A small cluster cannot provide the confirmations: use the short timeout from the start.
             needed: if nodes < needed + 2 { 0 } else { needed },
             accusers: BTreeSet::from([accuser]),
+            has_had_last_call: false,
         }
     }
 
@@ -41,7 +45,20 @@ impl Suspicion {
         self.accusers.len() - 1 < self.needed && self.accusers.insert(accuser.to_owned())
     }
 
-    pub fn deadline(&self) -> Instant {
+    /// When the last call is due, and after it the verdict.
+    pub fn next_step(&self) -> Instant {
+        match self.has_had_last_call {
+            true => self.deadline(),
+            false => self.deadline() - LAST_CALL,
+        }
+    }
+
+    /// Returns whether the last call had not been made yet.
+    pub fn make_last_call(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_had_last_call, true)
+    }
+
+    fn deadline(&self) -> Instant {
         if self.needed == 0 {
             return self.start + self.min;
         }

@@ -10,8 +10,17 @@ use super::{
 /// Protocol versions of a node: minimum, maximum and current, first memberlist's, then the delegate's.
 pub type Versions = [u8; 6];
 
-/// The versions that Pontoon announces. Docker's are the same.
+/// The versions that Docker announces, as Pontoon's releases up to 16a60e5 do.
 pub const VERSIONS: Versions = [1, 5, 2, 0, 0, 0];
+
+/// The versions of a node that also knows the messages of [`sync`](super::sync). It raises only the highest version of the
+/// delegate's protocol, which memberlist passes on and accepts.
+pub const DIGESTS: Versions = [1, 5, 2, 0, 1, 0];
+
+/// Whether a node with these versions knows the messages of [`sync`](super::sync).
+pub fn knows_digests(versions: &Versions) -> bool {
+    versions[4] >= DIGESTS[4]
+}
 
 /// `node` names the intended receiver, so that a restarted agent with a new name does not answer for the old one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

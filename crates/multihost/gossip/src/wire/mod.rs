@@ -18,6 +18,7 @@ pub mod msgpack;
 pub mod networkdb;
 pub mod packet;
 pub mod stream;
+pub mod sync;
 
 /// Why a message was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

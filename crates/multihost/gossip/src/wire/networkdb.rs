@@ -5,7 +5,10 @@ use prost::{
     encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
 };
 
-use super::Error;
+use super::{
+    Error,
+    sync::{Digest, Piece, Pull, Push, Receipt},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
@@ -19,6 +22,12 @@ pub enum MessageType {
     NodeEvent = 6,
     /// Pontoon's extension, sent only to nodes that run Pontoon: see [`Envelope::Confirmation`].
     Confirmation = 1000,
+    /// The rest are sent only between nodes that announce [`DIGESTS`](super::message::DIGESTS).
+    Push = 1001,
+    Receipt = 1002,
+    Digest = 1003,
+    Pull = 1004,
+    Piece = 1005,
 }
 
 /// `NodeEvent.Type` and `NetworkEvent.Type` in NetworkDB.
@@ -190,6 +199,11 @@ pub enum Envelope {
     PushPull(NetworkPushPull),
     /// Tells the owner of an entry that the sender has applied it with this value.
     Confirmation(TableEvent),
+    Push(Push),
+    Receipt(Receipt),
+    Digest(Digest),
+    Pull(Pull),
+    Piece(Piece),
     /// An encoded [`CompoundMessage`]: see [`parts`].
     Compound(Vec<u8>),
 }
@@ -204,6 +218,11 @@ pub fn open(bytes: &[u8]) -> Result<Envelope, Error> {
         Ok(MessageType::BulkSync) => BulkSyncMessage::decode(data).map(Envelope::BulkSync),
         Ok(MessageType::PushPull) => NetworkPushPull::decode(data).map(Envelope::PushPull),
         Ok(MessageType::Confirmation) => TableEvent::decode(data).map(Envelope::Confirmation),
+        Ok(MessageType::Push) => Push::decode(data).map(Envelope::Push),
+        Ok(MessageType::Receipt) => Receipt::decode(data).map(Envelope::Receipt),
+        Ok(MessageType::Digest) => Digest::decode(data).map(Envelope::Digest),
+        Ok(MessageType::Pull) => Pull::decode(data).map(Envelope::Pull),
+        Ok(MessageType::Piece) => Piece::decode(data).map(Envelope::Piece),
         Ok(MessageType::Compound) => return Ok(Envelope::Compound(envelope.data)),
         Ok(MessageType::Invalid) | Err(_) => return Err(Error::Malformed("gossip message type")),
     };

@@ -9,6 +9,8 @@ pub const UDP_BUFFER_SIZE: usize = 1400;
 /// The most bytes that one datagram may decompress to, including nested compression.
 pub const MAX_INFLATED: usize = 256 * 1024;
 
+/// Shorter messages, such as pings and receipts, hardly shrink, and the encoder takes longer to set up than they take to send.
+const MIN_COMPRESSED: usize = 128;
 /// Compound and compressed messages may contain each other. Real nodes never nest more than two layers.
 const MAX_LAYERS: u8 = 4;
 
@@ -24,7 +26,8 @@ pub fn encode<T: AsRef<[u8]>>(
         [only] => only.as_ref().to_vec(),
         many => compound::encode(many),
     };
-    if let Some(packed) = compress::encode(&body)
+    if body.len() >= MIN_COMPRESSED
+        && let Some(packed) = compress::encode(&body)
         && packed.len() < body.len()
     {
         body = packed;

@@ -94,13 +94,17 @@ pub struct Simulation {
     /// The side of the partition on which each host is. Hosts on different sides cannot reach each other.
     pub side: Vec<u8>,
     pub loss: f64,
+    /// Which hosts speak only Docker's protocol.
+    pub classic: fn(usize) -> bool,
+    /// Bytes that all agents have sent.
+    pub sent: usize,
     keys: Vec<Vec<u8>>,
     queue: BinaryHeap<Reverse<Scheduled>>,
     order: u64,
     processes: u64,
     trace: DefaultHasher,
-    /// Number of events that all agents have reported to their users, except `Synced`.
-    pub events_reported: u64,
+    /// If set: the events that agents report to their users, except `Synced`, with their hosts.
+    pub reported: Option<Vec<(usize, Event)>>,
 }
 
 pub fn addr(host: usize) -> SocketAddr {
@@ -134,12 +138,14 @@ impl Simulation {
             oracle: Oracle::default(),
             side: vec![0; hosts],
             loss: 0.0,
+            classic: |_| false,
+            sent: 0,
             keys,
             queue: BinaryHeap::new(),
             order: 0,
             processes: 0,
             trace: DefaultHasher::new(),
-            events_reported: 0,
+            reported: None,
         }
     }
 
@@ -152,6 +158,7 @@ impl Simulation {
             node_name: name.clone(),
             advertise: addr(host),
             keys: self.keys.clone(),
+            classic: (self.classic)(host),
             rng: StdRng::seed_from_u64(self.rng.random()),
         };
         let mut agent = Agent::new(self.now, config).expect("keys");
@@ -279,6 +286,9 @@ impl Simulation {
 
     fn handle(&mut self, scheduled: Scheduled) {
         let (index, now) = (scheduled.host, self.now);
+        if let SimEvent::Frame { bytes, .. } | SimEvent::Reply { bytes, .. } = &scheduled.event {
+            self.sent += bytes.len();
+        }
         let reachable = |from: usize| self.side[from] == self.side[index];
         let Some(host) = self.hosts[index]
             .as_mut()
@@ -371,7 +381,11 @@ impl Simulation {
             return;
         };
         while let Some(event) = host.agent.poll_event() {
-            self.events_reported += u64::from(!matches!(event, Event::Synced { .. }));
+            if let Some(reported) = &mut self.reported
+                && !matches!(event, Event::Synced { .. })
+            {
+                reported.push((index, event.clone()));
+            }
             format!("{event:?}").hash(&mut self.trace);
             self.oracle.check(now, &host.name, &event);
             match event {
@@ -391,6 +405,11 @@ impl Simulation {
                 Event::NodeJoin { .. } | Event::NodeLeave { .. } | Event::Synced { .. } => {}
             }
         }
+        // A pull may have waited for the user.
+        if let Some(transmit) = host.agent.poll_transmit() {
+            self.transmit(index, transmit);
+            return self.process_output(index);
+        }
         let timer = host.agent.poll_timeout().max(now);
         if host.timer.is_none_or(|set| timer < set) {
             host.timer = Some(timer);
@@ -409,6 +428,7 @@ impl Simulation {
                     bytes.len()
                 );
                 let to = host_of(to);
+                self.sent += bytes.len();
                 let lost = self.rng.random_bool(self.loss);
                 if !lost && self.side[from] == self.side[to] {
                     let at = self.now + self.delay();
