@@ -12,6 +12,12 @@ pub(crate) fn register(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register(fd) }?)
 }
 
+/// Registers a descriptor that somebody else keeps open.
+pub(crate) fn register_borrowed(fd: BorrowedFd<'_>) -> io::Result<AsyncFd<BorrowedFd<'_>>> {
+    // SAFETY: a `BorrowedFd` stays the same open descriptor for its lifetime, which the `AsyncFd` cannot outlive.
+    Ok(unsafe { AsyncFd::register(fd) }?)
+}
+
 /// Resolves when the peer of a Unix socket has closed it. A peer that only shut down its sending side is still there.
 pub fn hung_up(socket: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + Send + use<>> {
     let own = socket.try_clone_to_owned()?;

@@ -45,7 +45,8 @@ impl Engine {
                 // The next daemon takes over.
                 () = engine.inner.closed() => return,
             }
-            engine.handle_exit(&container).await;
+            // Boxed, or each running container would hold its 13 KiB.
+            Box::pin(engine.handle_exit(&container)).await;
         });
     }
 

@@ -28,13 +28,9 @@ pub(crate) fn has_ended(pidfd: impl AsFd) -> bool {
     poll(&mut ready, Some(&Timespec::default())).is_ok_and(|ended| ended > 0)
 }
 
-/// Waits until a process has ended.
-pub(crate) async fn ended(pidfd: impl AsFd) -> Result<()> {
-    let own = pidfd
-        .as_fd()
-        .try_clone_to_owned()
-        .doing("wait for a process")?;
-    let handle = sockets::register(own).doing("wait for a process")?;
+/// Waits until a process has ended. Only one caller at a time may wait with the same descriptor.
+pub(crate) async fn ended(pidfd: &OwnedFd) -> Result<()> {
+    let handle = sockets::register_borrowed(pidfd.as_fd()).doing("wait for a process")?;
     handle
         .readable()
         .await

@@ -30,6 +30,8 @@ struct Grant {
     attachment: Result<Attachment>,
     /// Whether a container on this node uses the attachment or is about to.
     claimed: bool,
+    /// Closes with the grant, so that each change does not wake the tasks of all others.
+    alive: watch::Sender<()>,
 }
 
 impl Default for Attachments {
@@ -43,6 +45,7 @@ impl Attachments {
         let grant = Grant {
             attachment,
             claimed,
+            alive: watch::Sender::new(()),
         };
         self.0.send_modify(|grants| {
             grants.insert(task.to_owned(), grant);
@@ -60,9 +63,12 @@ impl Attachments {
     pub async fn released(&self, task: &str) {
         let mut grants = self.0.subscribe();
         let decided = grants.wait_for(|grants| grants.get(task).is_none_or(|grant| grant.claimed));
-        if tokio::time::timeout(ATTACH_TIMEOUT, decided).await.is_ok() {
-            // An error means that the node is leaving the swarm.
-            let _ = grants.wait_for(|grants| !grants.contains_key(task)).await;
+        let alive = match tokio::time::timeout(ATTACH_TIMEOUT, decided).await {
+            Ok(Ok(grants)) => grants.get(task).map(|grant| grant.alive.subscribe()),
+            _ => None,
+        };
+        if let Some(mut alive) = alive {
+            let _ = alive.changed().await;
         }
     }
 

@@ -67,11 +67,12 @@ impl Runner {
 
     /// Returns when the task is removed. Dropping the future leaves the container running.
     pub async fn run(mut self) {
-        self.adopt().await;
+        // Rare steps are boxed, so that a task at rest does not hold their memory.
+        Box::pin(self.adopt()).await;
         loop {
             let desired = *self.desired.borrow_and_update();
             if desired.remove {
-                return self.remove().await;
+                return Box::pin(self.remove()).await;
             }
             let ended = match next_step(self.status.state(), desired.state) {
                 Step::Rest => {
@@ -196,7 +197,7 @@ impl Runner {
         }
         self.reporter.set(&self.task.id, self.status.clone());
         let write = Write::State(self.task.id.clone(), self.status.clone());
-        self.database.write(write).await;
+        Box::pin(self.database.write(write)).await;
     }
 
     async fn remove(mut self) {

@@ -290,13 +290,7 @@ async fn measure(nodes: usize, tasks: usize, networks: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: make scale"]
-async fn thousand_nodes() {
+async fn placing_thirty_tasks_on_each_node() {
     let nodes = std::env::var("NODES").map_or(1_000, |nodes| nodes.parse().unwrap());
     measure(nodes, 30 * nodes, 10).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a benchmark: make scale"]
-async fn ten_thousand_nodes() {
-    measure(10_000, 300_000, 10).await;
 }

@@ -14,6 +14,7 @@ use crate::ext::TaskExt;
 pub struct Load {
     /// Number of tasks by service.
     tasks: BTreeMap<String, u64>,
+    pub all_tasks: u64,
     pub nano_cpus: i64,
     pub memory: i64,
     /// Number of tasks by protocol and host port.
@@ -24,10 +25,6 @@ pub struct Load {
 static IDLE: LazyLock<Load> = LazyLock::new(Load::default);
 
 impl Load {
-    pub fn all_tasks(&self) -> u64 {
-        self.tasks.values().sum()
-    }
-
     pub fn service_tasks(&self, service: &str) -> u64 {
         self.tasks.get(service).copied().unwrap_or_default()
     }
@@ -62,6 +59,7 @@ impl Loads {
         }
         if task.should_run() {
             *load.tasks.entry(task.service_id.clone()).or_default() += 1;
+            load.all_tasks += 1;
         }
         load.generic
             .extend_from_slice(&task.assigned_generic_resources);
@@ -83,6 +81,7 @@ impl Loads {
             decrease(&mut load.ports, &port);
         }
         if task.should_run() {
+            load.all_tasks -= u64::from(load.tasks.contains_key(&task.service_id));
             decrease(&mut load.tasks, &task.service_id);
         }
         for resource in &task.assigned_generic_resources {

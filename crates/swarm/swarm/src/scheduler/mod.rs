@@ -158,7 +158,7 @@ impl Scheduler {
             filters.refusal(node, load).is_none().then(|| Rank {
                 failures: failures.weight(first, &node.id, now),
                 service_tasks: load.service_tasks(&first.service_id),
-                all_tasks: load.all_tasks(),
+                all_tasks: load.all_tasks,
             })
         };
         let mut spread = Spread::new(first);
