@@ -1,43 +1,26 @@
 //! Fuzz targets for the `dns` crate. No input may cause a panic, and hickory must be able to decode every response.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::IpAddr};
 
-use arc_swap::ArcSwap;
-use dns::{NetworkView, Outcome, Transport, View, Zone, answer, fuzzing};
+use dns::{Listing, NetworkView, Outcome, Transport, View, Zone, answer, fuzzing};
 use hickory_proto::op::{Message, MessageType};
 use rand::{SeedableRng, rngs::StdRng};
 
-/// Returns a view with names that have IPv4 and IPv6 addresses, no address, more addresses than fit into a datagram, and a
-/// name too long to be encoded.
+/// Returns a view with names that have IPv4 and IPv6 addresses, more addresses than fit into a datagram, and a name too long
+/// to be encoded.
 fn view(ndots_set: bool) -> View {
-    let ips = |text: &str| -> BTreeSet<IpAddr> {
-        text.split_whitespace()
-            .map(|ip| ip.parse().expect("an address"))
-            .collect()
+    let web = ["10.1.0.2", "fd00::2"].map(|ip| ("web".to_owned(), ip.parse().expect("an address")));
+    let many = (1..=200).map(|n| ("many".to_owned(), IpAddr::from([10, 3, 0, n])));
+    let listing = Listing {
+        names: web.into_iter().chain(many).collect(),
+        pointers: vec![
+            (IpAddr::from([10, 1, 0, 2]), "web".to_owned()),
+            (IpAddr::from([10, 1, 0, 3]), "x".repeat(64)),
+        ],
     };
-    let many = (1..=200)
-        .map(|n| IpAddr::from([10, 3, 0, n]))
-        .collect::<BTreeSet<_>>();
-    let names = BTreeMap::from([
-        ("web".to_owned(), ips("10.1.0.2 fd00::2")),
-        ("gone".to_owned(), ips("")),
-        ("many".to_owned(), many),
-    ]);
-    let reverse = BTreeMap::from([
-        (IpAddr::from([10, 1, 0, 2]), "web".to_owned()),
-        (IpAddr::from([10, 1, 0, 3]), "x".repeat(64)),
-    ]);
     View {
         networks: vec![NetworkView {
-            zone: Arc::new(ArcSwap::from_pointee(Zone {
-                network: "net".to_owned(),
-                names,
-                reverse,
-            })),
+            zone: Zone::new("net", [listing]).into(),
             links: BTreeMap::from([("db".to_owned(), "web".to_owned())]),
         }],
         ndots_set,

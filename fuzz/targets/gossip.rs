@@ -83,6 +83,7 @@ pub fn agent(mut data: &[u8]) {
         node_name: "aabbccddeeff".into(),
         advertise: SocketAddr::from(([10, 0, 0, 1], 7946)),
         keys: Vec::new(),
+        classic: false,
         rng: StdRng::seed_from_u64(1),
     };
     let mut agent = Agent::new(now, config).expect("no keys");

@@ -69,8 +69,14 @@ pub fn diff(
     remove_undeclared: bool,
 ) -> Vec<Drift> {
     let mut drifts = Vec::new();
-    let mut wanted = BTreeSet::new();
-    for (key, row) in desired.in_ns(ns) {
+    let entries = desired.peer_entries_in(ns).map(|row| (row.key(), row));
+    let entries: Vec<_> = entries
+        .filter(|(key, _)| !observed.is_as_desired(key))
+        .collect();
+    for (key, row) in desired
+        .in_ns(ns)
+        .chain(entries.iter().map(|(key, row)| (key, row)))
+    {
         let old = match &key.item {
             Item::Netns
             | Item::Nft(..)
@@ -102,14 +108,12 @@ pub fn diff(
                     None => None,
                 }
             }
-            _ => {
-                wanted.insert(key);
-                match observed.entries.get(key) {
-                    Some(found) if found.permanent && entry::matches(row, &found.row) => continue,
-                    Some(found) => Some(found.row.clone()),
-                    None => None,
-                }
-            }
+            _ if observed.is_as_desired(key) => continue,
+            _ => match observed.entries.get(key) {
+                Some(found) if found.permanent && entry::matches(row, &found.row) => continue,
+                Some(found) => Some(found.row.clone()),
+                None => None,
+            },
         };
         let is_down = |name: &String| observed.links.get(name).is_some_and(|link| !link.up);
         let text = match (&old, &key.item) {
@@ -126,7 +130,7 @@ pub fn diff(
     }
     add_peer_drifts(ns, desired, observed, &mut drifts);
     if remove_undeclared {
-        add_undeclared(ns, desired, observed, &wanted, mark, &mut drifts);
+        add_undeclared(ns, desired, observed, mark, &mut drifts);
     }
     drifts
 }
@@ -214,12 +218,12 @@ fn awaits_keys(ns: &Ns, desired: &Desired) -> bool {
             .any(|(_, row)| needs_keys(row))
 }
 
-/// Adds objects that are ours but that nobody has declared. `wanted` are the keys of the declared entries.
+/// Adds objects that are ours but that nobody has declared.
 fn add_undeclared(
     ns: &Ns,
     desired: &Desired,
     observed: &Observed,
-    wanted: &BTreeSet<&Key>,
+
     mark: &str,
     drifts: &mut Vec<Drift>,
 ) {
@@ -231,7 +235,7 @@ fn add_undeclared(
     let keeps_keys = LazyCell::new(|| awaits_keys(ns, desired));
     for (key, found) in &observed.entries {
         if matches!(key.item, Item::EspKey(..) | Item::EspPolicy(..)) {
-            if !wanted.contains(key) && !*keeps_keys {
+            if desired.row(key).is_none() && !*keeps_keys {
                 add(found.row.clone());
             }
             continue;
@@ -252,7 +256,7 @@ fn add_undeclared(
         let ours = link.is_some_and(|link| owns_entries_of(ns, link, mark))
             || (own_netns && (without_link || matches!(key.item, Item::Route(..))));
         let permanent = found.permanent || !matches!(key.item, Item::Neighbour(..) | Item::Fdb(..));
-        if ours && found.ours && permanent && !wanted.contains(key) {
+        if ours && found.ours && permanent && desired.row(key).is_none() {
             add(found.row.clone());
         }
     }
@@ -436,6 +440,7 @@ mod tests {
             ..ObservedLink::default()
         };
         Observed {
+            as_desired: Default::default(),
             links: [(link.name.clone(), link)].into(),
             entries: entries.into_iter().map(|e| (e.row.key(), e)).collect(),
             sysctls: BTreeMap::new(),
@@ -475,8 +480,11 @@ mod tests {
             let drifts = diff(&ns(), &desired, &seen, MARK, remove_undeclared);
             apply(&mut seen, &drifts);
             prop_assert_eq!(diff(&ns(), &desired, &seen, MARK, remove_undeclared), vec![]);
-            for (key, row) in desired.in_ns(&ns()).filter(|(_, row)| entry::link_of(row).is_some()) {
-                prop_assert!(entry::matches(row, &seen.entries[key].row));
+            let ns = ns();
+            let rows = desired.in_ns(&ns).map(|(_, row)| row.clone());
+            for row in rows.chain(desired.peer_entries_in(&ns)) {
+                let is_entry = entry::link_of(&row).is_some();
+                prop_assert!(!is_entry || entry::matches(&row, &seen.entries[&row.key()].row));
             }
             for (key, entry) in &before.entries {
                 let kept = seen.entries.contains_key(key);

@@ -65,6 +65,9 @@ fn hint(row: &Row, errno: Errno) -> Option<String> {
             ),
             _ => "a link with that name already exists: remove it or choose another name".into(),
         },
+        (Row::Link(_), Errno::XFULL) => {
+            "the network is full on this host, as a Linux bridge has only 1,023 ports: use another host or network".into()
+        }
         (Row::Route(_), Errno::NETUNREACH) => {
             "the gateway is not in a subnet of that link".into()
         }

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::host_firewall::HostFirewall;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
-use crate::report::{Comparison, FastPathUse, FoundLink, Stats, Traffic};
+use crate::report::{Comparison, FastPathUse, FoundLink, RecentTraffic, Stats, Traffic};
 use crate::row::{Ns, Route, Row};
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
@@ -255,6 +255,12 @@ impl NetState {
     /// Returns what the fast path has carried to and from other hosts, by the network's namespace. VXLAN devices do not count that.
     pub async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {
         self.call(|reconciler| reconciler.fast_path_traffic())
+            .await?
+    }
+
+    /// Tells where tunnels have sent packets: by host for networks with a fast path, and in all for these devices.
+    pub async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error> {
+        self.call(move |reconciler| reconciler.recent_traffic(&devices))
             .await?
     }
 

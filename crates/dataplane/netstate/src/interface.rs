@@ -13,7 +13,7 @@ use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::handle::NetState;
-use crate::report::{Comparison, FastPathUse, Stats, Traffic};
+use crate::report::{Comparison, FastPathUse, RecentTraffic, Stats, Traffic};
 use crate::row::Ns;
 
 /// The methods of [`NetState`] that the network controller uses; see there for what they do.
@@ -30,6 +30,8 @@ pub trait KernelNetwork: Send + Sync + 'static {
     fn has_fast_path(&self) -> bool;
     async fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error>;
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error>;
+    /// See [`NetState::recent_traffic`].
+    async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error>;
     fn stats(&self) -> Stats;
     async fn compare(&self) -> Result<Comparison, Error>;
     async fn pause_healing(&self, time: Duration) -> Result<(), Error>;
@@ -75,6 +77,9 @@ impl KernelNetwork for NetState {
     }
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {
         Self::fast_path_traffic(self).await
+    }
+    async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error> {
+        Self::recent_traffic(self, devices).await
     }
     fn stats(&self) -> Stats {
         Self::stats(self)

@@ -4,7 +4,7 @@
 //!  owner ── set(rows) ──► Desired ── changes ──► apply ──► rtnetlink, nftables, sysctls, eBPF maps
 //!                            ▲                                │
 //!                            │ compare and repair:            ▼
-//!                            │ every 30 s, and after ◄──── kernel
+//!                            │ on a timer, and after ◄──── kernel
 //!                            │ a notification
 //! ```
 //!
@@ -97,7 +97,7 @@ pub use nftables::trace::Trace;
 pub use own_address::{ADDRESS_CHECK, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
-pub use report::{Comparison, Difference, FastPathUse, FoundLink, Stats, Traffic};
+pub use report::{Comparison, Difference, FastPathUse, FoundLink, RecentTraffic, Stats, Traffic};
 pub use row::{
     BalancePolicy, BridgePort, EspKey, EspPolicy, IpvlanFlag, IpvlanMode, Link, LinkKind, Mac,
     MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Route, Row, SecretKey, VethPeer, VxlanMode,

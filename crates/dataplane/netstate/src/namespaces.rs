@@ -18,6 +18,9 @@ const RTM_GETNSID: u16 = 90;
 const NETNSA_NSID: u16 = 1;
 const NETNSA_FD: u16 = 3;
 
+/// The number of named namespaces whose sockets stay open.
+const MAX_OPEN: usize = 16;
+
 /// An open namespace and our sockets in it.
 pub struct Namespace {
     fd: OwnedFd,
@@ -25,6 +28,8 @@ pub struct Namespace {
     netfilter: Option<Socket>,
     /// Its id as seen from the host's namespace. Notifications carry this id.
     id: Option<i32>,
+    /// When it was used last, by the count of all uses.
+    used: u64,
 }
 
 impl Namespace {
@@ -34,6 +39,7 @@ impl Namespace {
             rtnetlink,
             netfilter: None,
             id: None,
+            used: 0,
         }
     }
 
@@ -73,6 +79,10 @@ pub struct Namespaces {
     dir: PathBuf,
     host: Namespace,
     named: BTreeMap<String, Namespace>,
+    /// Those without sockets, with their ids. They stay open, so that a name can be restored that somebody has removed.
+    resting: BTreeMap<String, (OwnedFd, Option<i32>)>,
+    names_by_id: BTreeMap<i32, String>,
+    uses: u64,
 }
 
 impl Namespaces {
@@ -91,6 +101,9 @@ impl Namespaces {
             dir,
             host,
             named: BTreeMap::new(),
+            resting: BTreeMap::new(),
+            names_by_id: BTreeMap::new(),
+            uses: 0,
         })
     }
 
@@ -101,14 +114,44 @@ impl Namespaces {
         };
         if !self.named.contains_key(name) {
             let path = netns::file_of(&self.dir, name)?;
-            let namespace = netns::open(&path)
+            let resting = self.resting.get(name);
+            let fd = resting.map_or_else(|| netns::open(&path), |(fd, _)| fd.try_clone());
+            let namespace = fd
                 .and_then(Namespace::open)
                 .map_err(|e| Error::new(format!("cannot enter network namespace {name}"), e))?;
-            self.add(name, namespace);
+            match self.resting.remove(name) {
+                Some((_, id)) => drop(
+                    self.named
+                        .insert(name.clone(), Namespace { id, ..namespace }),
+                ),
+                None => self.add(name, namespace),
+            }
         }
-        self.named
+        let namespace = self
+            .named
             .get_mut(name)
-            .ok_or_else(|| Error::new(format!("network namespace {name}"), "is gone"))
+            .ok_or_else(|| Error::new(format!("network namespace {name}"), "is gone"))?;
+        self.uses += 1;
+        namespace.used = self.uses;
+        Ok(namespace)
+    }
+
+    /// Closes the sockets in all namespaces but those that were used last.
+    pub fn close_unused_sockets(&mut self) {
+        let mut uses: Vec<u64> = self
+            .named
+            .values()
+            .map(|namespace| namespace.used)
+            .collect();
+        uses.sort_unstable();
+        let Some(oldest_kept) = uses.len().checked_sub(MAX_OPEN).map(|at| uses[at]) else {
+            return;
+        };
+        let unused = self
+            .named
+            .extract_if(.., |_, namespace| namespace.used < oldest_kept);
+        self.resting
+            .extend(unused.map(|(name, namespace)| (name, (namespace.fd, namespace.id))));
     }
 
     fn add(&mut self, name: &str, mut namespace: Namespace) {
@@ -119,6 +162,8 @@ impl Namespaces {
                 "cannot get an id for the network namespace: changes by others are only noticed by the periodic check"
             );
         }
+        self.names_by_id
+            .extend(namespace.id.map(|id| (id, name.to_owned())));
         self.named.insert(name.to_owned(), namespace);
     }
 
@@ -126,18 +171,16 @@ impl Namespaces {
     pub fn by_id(&self, id: Option<i32>) -> Option<Ns> {
         match id {
             None => Some(Ns::Host),
-            Some(_) => self
-                .named
-                .iter()
-                .find(|(_, namespace)| namespace.id == id)
-                .map(|(name, _)| Ns::Named(name.clone())),
+            Some(id) => self.names_by_id.get(&id).cloned().map(Ns::Named),
         }
     }
 
     /// Closes our file descriptors in a namespace, which otherwise keep it alive.
     pub fn close(&mut self, ns: &Ns) {
-        if let Ns::Named(name) = ns {
-            self.named.remove(name);
+        let Ns::Named(name) = ns else { return };
+        let open = self.named.remove(name).and_then(|namespace| namespace.id);
+        if let Some(id) = open.or_else(|| self.resting.remove(name)?.1) {
+            self.names_by_id.remove(&id);
         }
     }
 
@@ -161,9 +204,10 @@ impl Namespaces {
                 .append(true)
                 .open(&path)
                 .map_err(failed)?;
-            let created = match self.named.get(name) {
+            let resting = self.resting.get(name).map(|(fd, _)| fd.as_fd());
+            let created = match self.named.get(name).map(Namespace::fd).or(resting) {
                 // Somebody unmounted it, but we still have it open and it is in use.
-                Some(namespace) => netns::mount(namespace.fd(), &path),
+                Some(fd) => netns::mount(fd, &path),
                 None => netns::create(&path, || Ok(Socket::open(Protocol::Route)?))
                     .map(|(fd, socket)| self.add(name, Namespace::new(fd, socket))),
             };
@@ -182,7 +226,7 @@ impl Namespaces {
     /// Removes the name of a namespace. The kernel destroys the namespace when nobody uses it any more.
     pub fn remove(&mut self, name: &str) -> Result<(), Error> {
         let path = netns::file_of(&self.dir, name)?;
-        self.named.remove(name);
+        self.close(&Ns::Named(name.to_owned()));
         netns::unmount(&path)
             .map_err(|e| Error::new(format!("cannot unmount network namespace {name}"), e))?;
         match fs::remove_file(&path) {

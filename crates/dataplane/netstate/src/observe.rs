@@ -1,6 +1,7 @@
 //! Reads what a network namespace contains: links, entries and sysctls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
 
 use crate::desired::Desired;
 use crate::error::Error;
@@ -16,8 +17,30 @@ use crate::{sysctl, wireguard, xfrm};
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     pub links: BTreeMap<String, ObservedLink>,
+    /// Without those that are [`Self::is_as_desired`].
     pub entries: BTreeMap<Key, ObservedEntry>,
+    /// Hashes of their keys, because there may be hundreds of thousands.
+    pub as_desired: HashSet<u64, RandomState>,
     pub sysctls: BTreeMap<Key, Option<String>>,
+}
+
+impl Observed {
+    /// Whether the entry was found as it is declared.
+    pub fn is_as_desired(&self, key: &Key) -> bool {
+        self.as_desired
+            .contains(&self.as_desired.hasher().hash_one(key))
+    }
+
+    fn add(&mut self, entry: ObservedEntry, desired: &Desired) {
+        let key = entry.row.key();
+        match desired.row(&key) {
+            Some(row) if entry.permanent && entry::matches(&row, &entry.row) => {
+                self.as_desired
+                    .insert(self.as_desired.hasher().hash_one(key));
+            }
+            _ => drop(self.entries.insert(key, entry)),
+        }
+    }
 }
 
 impl Kernel {
@@ -39,14 +62,17 @@ impl Kernel {
                 Row::Route(_) | Row::MultipathRoute { .. } | Row::Unreachable { .. } => {
                     routes = true
                 }
-                Row::Nexthop(_) | Row::NexthopGroup(_) => nexthops = true,
-                Row::Neighbour { .. } => neighbours = true,
+                Row::NexthopGroup(_) => nexthops = true,
                 Row::FwmarkRule { .. } => rules = true,
                 Row::EspKey(_) | Row::EspPolicy(_) => has_esp = true,
                 Row::RouteLocalnet { link, .. } => localnets.push((row, link)),
                 Row::Sysctl { key: name, .. } => sysctls.push((key.clone(), name.as_str())),
                 _ => {}
             }
+        }
+        for row in desired.peer_entries_in(ns) {
+            neighbours |= matches!(row, Row::Neighbour { .. });
+            nexthops |= matches!(row, Row::Nexthop(_));
         }
         let mut observed = Observed::default();
         let namespace = self.namespaces.get(ns)?;
@@ -74,7 +100,7 @@ impl Kernel {
         for dump in dumps {
             for (kind, body) in namespace.rtnetlink.dump(dump).map_err(failed)? {
                 if let Some(entry) = entry::parse(kind, &body, ns, &names) {
-                    observed.entries.insert(entry.row.key(), entry);
+                    observed.add(entry, desired);
                 }
             }
         }

@@ -66,3 +66,12 @@ pub enum FastPathUse {
     /// All packets between hosts go through the kernel, for this reason.
     Suspended(String),
 }
+
+/// See [`NetState::recent_traffic`](crate::NetState::recent_traffic).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecentTraffic {
+    /// The hosts to which networks with a fast path have sent packets since the last call.
+    pub hosts: Vec<std::net::IpAddr>,
+    /// How many packets each of the devices has sent in all; 0 if it is missing.
+    pub sent_packets: Vec<u64>,
+}

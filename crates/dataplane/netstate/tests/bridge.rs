@@ -58,6 +58,30 @@ fn kernel() -> String {
 }
 
 #[test]
+fn a_full_bridge_says_so() {
+    isolated(|| async {
+        let state = start().await;
+        state
+            .set("network/a", network("10.9.0.1/24"))
+            .await
+            .unwrap();
+        run(
+            "for n in $(seq 511); do echo link add a$n master br0 type veth peer name b$n; echo link set b$n master br0; done | ip -batch -",
+        );
+        state
+            .set("endpoint/1", endpoint("c1", "10.9.0.2/24"))
+            .await
+            .unwrap();
+        let error = state
+            .set("endpoint/2", endpoint("c2", "10.9.0.3/24"))
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("only 1,023 ports"), "{error}");
+        assert_eq!(run(&format!("ls {DIR}")).trim(), "c1");
+    });
+}
+
+#[test]
 fn a_failure_leaves_nothing_and_names_the_row() {
     isolated(|| async {
         let state = start().await;

@@ -32,14 +32,17 @@ pub enum Change {
 
 #[derive(Default)]
 pub struct Learned {
-    /// Entries that this node's networks have been told of.
+    /// Entries that this node's networks have been told of, until their network is `synced`.
     entries: BTreeSet<EntryId>,
+    synced: BTreeSet<String>,
     /// Addresses of nodes by name.
     nodes: BTreeMap<String, IpAddr>,
     /// Nodes that have left recently.
     left: BTreeMap<String, Instant>,
     /// Deleted entries of such nodes, and when they are deleted here.
     kept: BTreeMap<EntryId, Instant>,
+    /// No entry of `kept` is due before this time.
+    due: Option<Instant>,
     changes: VecDeque<Change>,
 }
 
@@ -71,7 +74,9 @@ impl Learned {
             } => {
                 let id = (network, key, table);
                 self.kept.remove(&id);
-                self.entries.insert(id.clone());
+                if !self.synced.contains(&id.0) {
+                    self.entries.insert(id.clone());
+                }
                 self.changes.push_back(Change::Set(id, value, time));
             }
             Event::EntryDelete {
@@ -85,14 +90,18 @@ impl Learned {
                 match self.left.get(&owner) {
                     Some(since) if *since + GRACE > now => {
                         self.kept.insert(id, now + GRACE);
+                        self.due.get_or_insert(now + GRACE);
                     }
                     _ => self.delete(id),
                 }
             }
             // After a restart, this node remembers endpoints that nobody will delete any more.
             Event::Synced { network } => {
-                let of_network = self.entries.iter().filter(|(n, ..)| *n == network);
-                let endpoints = of_network.map(|(_, endpoint, _)| endpoint.clone());
+                if !self.synced.insert(network.clone()) {
+                    return;
+                }
+                let of_network = self.entries.extract_if(.., |(n, ..)| *n == network);
+                let endpoints = of_network.map(|(_, endpoint, _)| endpoint);
                 let endpoints = endpoints.collect();
                 self.changes.push_back(Change::Retain(network, endpoints));
             }
@@ -109,16 +118,18 @@ impl Learned {
     }
 
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.kept.values().min().copied()
+        self.due
     }
 
     pub fn handle_timeout(&mut self, now: Instant) {
-        let due = self.kept.iter().filter(|(_, at)| **at <= now);
-        let due: Vec<EntryId> = due.map(|(id, _)| id.clone()).collect();
-        for id in due {
-            self.kept.remove(&id);
-            self.delete(id);
-        }
+        let due: Vec<_> = self.kept.extract_if(.., |_, at| *at <= now).collect();
+        due.into_iter().for_each(|(id, _)| self.delete(id));
+        // Entries that are kept one after the other are deleted in a few batches.
+        self.due = self
+            .kept
+            .values()
+            .min()
+            .map(|at| (*at).max(now + GRACE / 20));
     }
 }
 
@@ -215,8 +226,8 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_known_until_its_last_entry_is_deleted() {
-        let (mut learned, now) = (Learned::default(), Instant::now());
-        let mut known = |events: Vec<Event>| {
+        let known = |events: Vec<Event>| {
+            let (mut learned, now) = (Learned::default(), Instant::now());
             for event in events {
                 learned.handle_event(now, event);
             }
@@ -235,6 +246,6 @@ mod tests {
             known(vec![set("a", PEERS), set("a", NAMES), delete("a", NAMES)]),
             1
         );
-        assert_eq!(known(vec![delete("a", PEERS)]), 0);
+        assert_eq!(known(vec![set("a", PEERS), delete("a", PEERS)]), 0);
     }
 }

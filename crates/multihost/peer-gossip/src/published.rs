@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use peers::LocalEndpoints;
+use peers::{LocalEndpoint, LocalEndpoints};
 
 use crate::records::{NAMES, PEERS, disabled, is_disabled, name_record, peer_record};
 
-/// Values of this node's entries, by network, then by table and key.
-pub type Published = BTreeMap<String, BTreeMap<(&'static str, String), Bytes>>;
+/// This node's endpoints by network and id, with the values of their entries by table.
+pub type Published = BTreeMap<String, BTreeMap<String, (LocalEndpoint, Values)>>;
+type Values = BTreeMap<&'static str, Bytes>;
 
 #[derive(Debug, PartialEq)]
 pub enum Step {
@@ -36,44 +37,54 @@ pub fn steps(published: &mut Published, local: &LocalEndpoints, vtep: IpAddr) ->
             steps.push(Step::Join(network.clone()));
             BTreeMap::new()
         });
-        let mut want = BTreeMap::new();
+        for (id, (_, values)) in have.extract_if(.., |id, _| !endpoints.contains_key(id)) {
+            steps.extend(changes(network, &id, &values, &Values::new()));
+        }
         for (id, endpoint) in endpoints {
-            if endpoint.tunnelled {
-                want.insert((PEERS, id.clone()), peer_record(endpoint, vtep));
+            if have.get(id).is_some_and(|(known, _)| known == endpoint) {
+                continue;
             }
-            let key = (NAMES, id.clone());
-            match &endpoint.record {
-                Some(record) => {
-                    want.insert(key, name_record(record, false));
-                }
+            let (_, old) = have.remove(id).unzip();
+            let old = old.unwrap_or_default();
+            let peer = endpoint
+                .tunnelled
+                .then(|| (PEERS, peer_record(endpoint, vtep)));
+            let name = match &endpoint.record {
+                Some(record) => Some(name_record(record, false)),
                 // The task drains. Docker's nodes keep its connections and open no new ones.
-                None => {
-                    if let Some(last) = have.get(&key) {
-                        want.insert(key, disabled(last));
-                    }
-                }
-            }
+                None => old.get(NAMES).map(disabled),
+            };
+            let new: Values = peer
+                .into_iter()
+                .chain(name.map(|name| (NAMES, name)))
+                .collect();
+            steps.extend(changes(network, id, &old, &new));
+            have.insert(id.clone(), (endpoint.clone(), new));
         }
-        for (table, key) in have.keys().filter(|k| !want.contains_key(*k)) {
-            steps.push(Step::Delete(network.clone(), table, key.clone()));
+    }
+    steps
+}
+
+fn changes(network: &str, id: &str, old: &Values, new: &Values) -> Vec<Step> {
+    let delete = |table: &&'static str| Step::Delete(network.to_owned(), table, id.to_owned());
+    let mut steps: Vec<Step> = old
+        .keys()
+        .filter(|table| !new.contains_key(*table))
+        .map(delete)
+        .collect();
+    for (table, value) in new {
+        match old.get(table) {
+            Some(old) if old == value => continue,
+            // Docker ignores updates of a name record, except one that disables it. Others have to delete it first.
+            Some(_) if *table != NAMES || !is_disabled(value) => steps.push(delete(table)),
+            _ => {}
         }
-        for ((table, key), value) in &want {
-            match have.get(&(*table, key.clone())) {
-                Some(old) if old == value => continue,
-                // Docker ignores updates of a name record, except one that disables it. Others have to delete it first.
-                Some(_) if *table != NAMES || !is_disabled(value) => {
-                    steps.push(Step::Delete(network.clone(), table, key.clone()))
-                }
-                _ => {}
-            }
-            steps.push(Step::Set(
-                network.clone(),
-                table,
-                key.clone(),
-                value.clone(),
-            ));
-        }
-        *have = want;
+        steps.push(Step::Set(
+            network.to_owned(),
+            table,
+            id.to_owned(),
+            value.clone(),
+        ));
     }
     steps
 }

@@ -1,6 +1,7 @@
 //! Encodes and decodes the records of Docker's two tables of endpoints.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip::records::{EndpointRecord, PeerRecord, PortConfig};
@@ -145,12 +146,12 @@ pub fn read_name(value: &Bytes) -> Option<Option<NameRecord>> {
     };
     Some(Some(NameRecord {
         name: record.name,
-        task_aliases: record.task_aliases,
+        task_aliases: Box::<[_]>::from(record.task_aliases).into(),
         address: Some(address),
         address_v6: record.endpoint_ipv6.parse().ok().filter(IpAddr::is_ipv6),
         direct: record.direct,
         zone: record.zone,
-        service: ServiceBinding {
+        service: Arc::new(ServiceBinding {
             id: record.service_id,
             name: record.service_name,
             virtual_ip: own_address(&record.virtual_ip, IpAddr::is_ipv4),
@@ -166,7 +167,7 @@ pub fn read_name(value: &Bytes) -> Option<Option<NameRecord>> {
                     _ => Prefer::Any,
                 },
             },
-        },
+        }),
     }))
 }
 
@@ -233,7 +234,7 @@ pub(super) mod tests {
         );
         let mut name = both.record.unwrap();
         name.address_v6 = "fd61::5".parse().ok();
-        name.service.virtual_ip_v6 = "fd61::2".into();
+        Arc::make_mut(&mut name.service).virtual_ip_v6 = "fd61::2".into();
         let read = read_name(&name_record(&name, false)).unwrap().unwrap();
         assert_eq!(read, name);
         // The second address has to be an IPv6 address.
@@ -245,7 +246,7 @@ pub(super) mod tests {
     #[test]
     fn the_proxy_header_round_trips_in_the_ports_name() {
         let mut name = endpoint(Some("web")).record.unwrap();
-        name.service.ingress_ports = vec![ServicePort {
+        Arc::make_mut(&mut name.service).ingress_ports = vec![ServicePort {
             name: "http".into(),
             protocol: "tcp".into(),
             target: 80,
@@ -271,7 +272,7 @@ pub(super) mod tests {
         assert_eq!(peer.destinations, ["fd61::5/128".parse().unwrap()]);
         let mut name = six.record.unwrap();
         name.address = "fd61::5".parse().ok();
-        name.service.virtual_ip_v6 = "fd61::2".into();
+        Arc::make_mut(&mut name.service).virtual_ip_v6 = "fd61::2".into();
         let read = read_name(&name_record(&name, false)).unwrap().unwrap();
         assert_eq!(read, name);
     }

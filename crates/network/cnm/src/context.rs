@@ -49,19 +49,21 @@ pub(crate) struct Context {
     /// Networks for which the kernel has refused rows, with the destinations of refused peers.
     pub refused: Mutex<BTreeMap<String, BTreeSet<IpNet>>>,
     pub rows_refused: Arc<Notify>,
-    /// Networks whose names have changed. Their zones are rebuilt together.
+    /// Networks whose names have changed. Their services and zones are updated together.
     pub changed_names: Mutex<BTreeSet<String>>,
     pub names_changed: Arc<Notify>,
     /// The swarm's nodes, or plugins that have to know them, have changed.
     pub nodes_changed: Arc<Notify>,
     /// The rows of legacy links that the kernel has. Locked while they change.
     pub link_rows: tokio::sync::Mutex<Vec<Row>>,
-    /// The ports that the port relay serves. `None` until it has been told. Locked while they change.
-    pub relayed_ports: tokio::sync::Mutex<Option<BTreeSet<RelayedPort>>>,
+    /// The ports that the port relay serves, by container. `None` until it has been told. Locked while they change.
+    pub relayed_ports: tokio::sync::Mutex<Option<BTreeMap<String, BTreeSet<RelayedPort>>>>,
     /// Reasons why `--cluster-store` or `--subnet-lease` does not work yet, by flag.
     pub waiting: Mutex<BTreeMap<&'static str, String>>,
     /// Held while the resolvers get their names, so that older ones never follow newer ones.
     pub telling_resolvers: tokio::sync::Mutex<()>,
+    /// How many packets the tunnel devices without a fast path had sent when they were last looked at.
+    pub sent_packets: Mutex<BTreeMap<(Ns, String), u64>>,
     state: Arc<Mutex<State>>,
 }
 
@@ -107,6 +109,7 @@ impl Context {
             relayed_ports: tokio::sync::Mutex::default(),
             waiting: Mutex::default(),
             telling_resolvers: tokio::sync::Mutex::default(),
+            sent_packets: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
         }
     }

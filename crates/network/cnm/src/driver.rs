@@ -259,7 +259,7 @@ pub struct Host {
 
 impl Host {
     /// Whether encrypted packets to and from a peer's host have Docker's format. Both hosts come to the same answer.
-    pub fn uses_docker_esp(&self, peer: &RemoteEndpoint) -> bool {
+    pub fn uses_docker_esp(&self, peer: &peers::RemoteHost) -> bool {
         self.docker_esp || peer.docker_esp || peer.runs_docker
     }
 

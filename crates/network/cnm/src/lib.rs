@@ -67,6 +67,7 @@ mod service;
 mod state;
 mod store;
 mod userland_proxy;
+mod zone;
 
 pub use config::{Config, DefaultBridge};
 pub use control_plane::{ControlPlane, SharedNetwork, Subnet};

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dns::{Stats, Upstream, Zone};
+use dns::{Stats, Upstream};
 use serde::{Deserialize, Serialize};
 
 pub use crate::resolv_conf::RESOLVER;
+pub use crate::zone::Zone;
 
 #[async_trait]
 pub trait Resolvers: std::fmt::Debug + Send + Sync + 'static {
@@ -16,11 +17,11 @@ pub trait Resolvers: std::fmt::Debug + Send + Sync + 'static {
     async fn serve(&self, names: Names) -> engine_types::Result<Served>;
 }
 
-/// The zones and settings of all resolvers on this host. Unchanged parts keep their `Arc`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// The zones and settings of all resolvers on this host. Unchanged resolvers keep their `Arc`.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Names {
     /// By network id.
-    pub zones: BTreeMap<String, Arc<Zone>>,
+    pub zones: BTreeMap<String, Zone>,
     /// By container.
     pub resolvers: BTreeMap<String, Arc<Resolver>>,
 }

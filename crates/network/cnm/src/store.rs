@@ -103,20 +103,51 @@ impl Records {
         key: &str,
         value: Option<&T>,
     ) -> Result<()> {
-        let json = value.map(serde_json::to_vec).transpose();
-        let json = json.map_err(|e| Error::system(format!("encode the record {key}: {e}")))?;
+        self.set_many(table, [(key.to_owned(), value)])
+    }
+
+    /// [`Self::set`] for several entries, in one transaction.
+    pub fn set_many<'a, T: Serialize + DeserializeOwned + 'a>(
+        &self,
+        table: Table,
+        entries: impl IntoIterator<Item = (String, Option<&'a T>)>,
+    ) -> Result<()> {
+        let encode =
+            |(key, value): (String, Option<&T>)| match value.map(serde_json::to_vec).transpose() {
+                Ok(json) => Ok((key, json)),
+                Err(e) => Err(Error::system(format!("encode the record {key}: {e}"))),
+            };
+        let entries: Vec<_> = entries.into_iter().map(encode).collect::<Result<_>>()?;
+        if entries.is_empty() {
+            return Ok(());
+        }
         let written = self.database(table).write(|transaction| {
             let mut rows = transaction.open_table(table.definition())?;
-            let former = rows.remove(key)?.map(|former| former.value().to_vec());
-            let json = match (json, former) {
-                (Some(json), Some(former)) => disk::json::keep_unknown::<T>(json, &former),
-                (Some(json), None) => json,
-                (None, _) => return Ok(()),
-            };
-            rows.insert(key, json.as_slice())?;
+            for (key, json) in entries {
+                let Some(json) = json else {
+                    rows.remove(key.as_str())?;
+                    continue;
+                };
+                let former = rows
+                    .insert(key.as_str(), json.as_slice())?
+                    .map(|former| former.value().to_vec());
+                if let Some(former) = former {
+                    rows.insert(
+                        key.as_str(),
+                        disk::json::keep_unknown::<T>(json, &former).as_slice(),
+                    )?;
+                }
+            }
             Ok(())
         });
         written.map_err(Error::system)
+    }
+
+    /// Deletes the peers and names with these keys.
+    pub fn forget_remote(&self, keys: Vec<String>) -> Result<()> {
+        let deletions = || keys.iter().map(|key| (key.clone(), None::<&Value>));
+        self.set_many(PEERS, deletions())?;
+        self.set_many(NAMES, deletions())
     }
 
     /// Writes or deletes a network, and waits for the disk.

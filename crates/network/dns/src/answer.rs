@@ -119,15 +119,15 @@ fn own_records(query: &Query<'_>, view: &View) -> Option<Records> {
         return view.reverse(&address).map(Records::Pointer);
     }
     // A known name without a record of the wanted type gets an empty answer: it is not forwarded.
-    let wanted = |address: &&IpAddr| match query.qtype {
+    let wanted = |address: &IpAddr| match query.qtype {
         qtype::A => address.is_ipv4(),
         qtype::AAAA => address.is_ipv6(),
         other => other == qtype::ANY,
     };
     let known = |name: &str| {
-        view.lookup(name, |addresses| {
-            Records::Addresses(addresses.iter().filter(wanted).copied().collect())
-        })
+        let mut addresses = view.lookup(name)?;
+        addresses.retain(wanted);
+        Some(Records::Addresses(addresses))
     };
     known(name)
         .or_else(|| known(service_owner(name)?).map(|_| Records::Addresses(Vec::new())))

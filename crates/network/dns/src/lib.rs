@@ -43,10 +43,12 @@ mod upstream;
 mod upstream_socket;
 mod view;
 mod wire;
+mod zone;
 
 pub use answer::{Outcome, TTL, Transport, answer};
 pub use cache::{Cache, Caches};
 pub use resolver::Resolver;
 pub use stats::{Stats, stats};
 pub use upstream::{Dial, Upstream, open_tcp, open_udp};
-pub use view::{NetworkView, View, Zone};
+pub use view::{NetworkView, View};
+pub use zone::{Listing, SharedZone, Zone};

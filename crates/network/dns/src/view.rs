@@ -1,24 +1,12 @@
 //! The data from which one sandbox's queries are answered: names in its networks, its own links, and its upstreams.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use crate::cache::Cache;
 use crate::upstream::Upstream;
-
-/// The names in one network. Always replaced as a whole, so that readers need no lock.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Zone {
-    /// The network's name. `name.network` resolves, too, and names in PTR records end with it.
-    pub network: String,
-    /// Addresses by lower-case name: containers, aliases, services and `tasks.<service>`.
-    pub names: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// Primary name by address.
-    pub reverse: BTreeMap<IpAddr, String>,
-}
+use crate::zone::{SharedZone, Zone};
 
 /// Everything that one sandbox can resolve.
 #[derive(Clone, Debug, Default)]
@@ -35,18 +23,18 @@ pub struct View {
 /// One network of a sandbox.
 #[derive(Clone, Debug, Default)]
 pub struct NetworkView {
-    pub zone: Arc<arc_swap::ArcSwap<Zone>>,
+    pub zone: SharedZone,
     /// The sandbox's links (`--link`): lower-case name by lower-case alias.
     pub links: BTreeMap<String, String>,
 }
 
 impl View {
-    /// Calls `f` with the addresses of `name`, which is in lower case and without a dot at the end. Returns `None` if the
+    /// Returns the addresses of `name`, which is in lower case and without a dot at the end. Returns `None` if the
     /// name is unknown.
     ///
     /// `a.b.c` is looked up as a name, then as `a.b` in network `c`, then as `a` in network `b.c`, each time first among the
     /// links. The first match counts, even if it has no address of the wanted family.
-    pub fn lookup<R>(&self, name: &str, f: impl FnOnce(&BTreeSet<IpAddr>) -> R) -> Option<R> {
+    pub fn lookup(&self, name: &str) -> Option<Vec<IpAddr>> {
         let dots = name.rmatch_indices('.');
         let qualified = dots.map(|(dot, _)| (&name[..dot], Some(&name[dot + 1..])));
         for (host, network) in std::iter::once((name, None)).chain(qualified) {
@@ -58,11 +46,11 @@ impl View {
                         None if !links => host,
                         _ => continue,
                     };
-                    let zone = network_view.zone.load();
+                    let zone = network_view.zone.read();
                     if is_in(&zone)
-                        && let Some(addresses) = zone.names.get(name)
+                        && let Some(addresses) = zone.addresses(name)
                     {
-                        return Some(f(addresses));
+                        return Some(addresses);
                     }
                 }
             }
@@ -73,8 +61,8 @@ impl View {
     /// Returns `<primary name>.<network>` for an address.
     pub(crate) fn reverse(&self, address: &IpAddr) -> Option<String> {
         self.networks.iter().find_map(|network_view| {
-            let zone = network_view.zone.load();
-            let name = zone.reverse.get(address)?;
+            let zone = network_view.zone.read();
+            let name = zone.pointer(address)?;
             Some(format!("{name}.{}", zone.network))
         })
     }

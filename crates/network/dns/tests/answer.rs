@@ -4,10 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use arc_swap::ArcSwap;
-use dns::{NetworkView, Outcome, TTL, Transport, View, Zone, answer};
+use dns::{Listing, NetworkView, Outcome, TTL, Transport, View, Zone, answer};
 use hickory_proto::op::{Edns, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RData, RecordType};
 use proptest::prelude::*;
@@ -21,18 +19,15 @@ fn ips(text: &str) -> BTreeSet<IpAddr> {
 }
 
 fn zone(network: &str, names: &[(&str, &str)]) -> NetworkView {
-    let names: BTreeMap<_, _> = names.iter().map(|(n, a)| (n.to_string(), ips(a))).collect();
-    let reverse = names
+    let names = names
         .iter()
-        .flat_map(|(name, ips)| ips.iter().map(move |ip| (*ip, name.clone())))
-        .collect();
-    let zone = Zone {
-        network: network.into(),
-        names,
-        reverse,
-    };
+        .flat_map(|(name, all)| ips(all).into_iter().map(|ip| (name.to_string(), ip)));
+    let listings = names.map(|(name, ip)| Listing {
+        names: vec![(name.clone(), ip)],
+        pointers: vec![(ip, name)],
+    });
     NetworkView {
-        zone: Arc::new(ArcSwap::from_pointee(zone)),
+        zone: Zone::new(network, listings).into(),
         links: BTreeMap::new(),
     }
 }
@@ -46,7 +41,6 @@ fn view() -> View {
                 ("c1", "10.1.0.2"),
                 ("shared", "10.1.0.9"),
                 ("six", "fd00::6"),
-                ("gone", ""),
             ],
         ),
         zone(
@@ -170,7 +164,6 @@ fn a_known_name_without_the_record_type_gets_an_empty_answer() {
     for (name, kind) in [
         ("c1.", AAAA),
         ("six.", A),
-        ("gone.", A),
         ("c1.", MX),
         ("c1.front.", MX),
         ("c1.", SRV),

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use dns::{Dial, NetworkView, Resolver, Upstream, View, Zone};
+use dns::{Dial, Listing, NetworkView, Resolver, SharedZone, Upstream, View, Zone};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Runs the test's body in a child process with a new network namespace and a loopback device. The namespace is deleted with
@@ -132,17 +132,18 @@ fn unresponsive(_: &[u8], _: bool) -> Option<Vec<u8>> {
 
 struct Sandbox {
     view: Arc<ArcSwap<View>>,
-    zone: Arc<ArcSwap<Zone>>,
+    zone: SharedZone,
     addr: SocketAddr,
     resolver: Resolver,
 }
 
 fn sandbox(upstreams: Vec<Upstream>) -> Sandbox {
-    let zone = Arc::new(ArcSwap::from_pointee(Zone {
-        network: "net".into(),
-        names: BTreeMap::from([("c1".into(), ["10.1.0.2".parse().unwrap()].into())]),
-        reverse: BTreeMap::from([("10.1.0.2".parse().unwrap(), "c1".into())]),
-    }));
+    let address = "10.1.0.2".parse().unwrap();
+    let c1 = Listing {
+        names: vec![("c1".into(), address)],
+        pointers: vec![(address, "c1".into())],
+    };
+    let zone = SharedZone::from(Zone::new("net", [c1]));
     let view = Arc::new(ArcSwap::from_pointee(View {
         networks: vec![NetworkView {
             zone: zone.clone(),
@@ -194,10 +195,7 @@ fn dig_resolves_local_and_forwarded_names() {
         assert_eq!(sandbox.dig("+short +tcp example.org").await, "192.0.2.1\n");
         // dig gets a truncated answer and asks again over TCP.
         assert_eq!(sandbox.dig("+short big.example").await, "192.0.2.1\n");
-        sandbox.zone.rcu(|zone| Zone {
-            names: BTreeMap::new(),
-            ..Zone::clone(zone)
-        });
+        *sandbox.zone.write() = Zone::new("net", []);
         assert_eq!(sandbox.dig("+short c1").await, "192.0.2.1\n");
     });
 }

@@ -227,7 +227,8 @@ fn record(service: u16, task: u8) -> NameRecord {
             name: format!("web{service}"),
             ingress_ports: vec![published(port(service))],
             ..ServiceBinding::default()
-        },
+        }
+        .into(),
         ..NameRecord::default()
     }
 }

@@ -16,6 +16,13 @@ struct FakeKernel(Comparison);
 
 #[async_trait]
 impl KernelNetwork for FakeKernel {
+    async fn recent_traffic(
+        &self,
+        _: Vec<(Ns, String)>,
+    ) -> Result<netstate::RecentTraffic, netstate::Error> {
+        Ok(Default::default())
+    }
+
     async fn compare(&self) -> Result<Comparison, Error> {
         Ok(self.0.clone())
     }

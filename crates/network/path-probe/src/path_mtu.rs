@@ -89,7 +89,11 @@ pub async fn follow_path_mtus(
             }
         };
         tokio::select! {
-            _ = tick.tick() => prober.set_nodes(Instant::now(), &tunnels.nodes(own)),
+            _ = tick.tick() => {
+                prober.set_nodes(Instant::now(), &tunnels.nodes(own));
+                let busy = tunnels.busy_nodes().await;
+                prober.set_busy(Instant::now(), |node| busy.as_ref().is_none_or(|busy| busy.contains(node)));
+            }
             received = socket.icmp.recv_from(&mut buffer) => {
                 let (length, from) = match received {
                     Ok(received) => received,

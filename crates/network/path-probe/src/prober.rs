@@ -1,8 +1,8 @@
 //! Measures the path MTU to each node with echo requests that must not be fragmented. Has no I/O and no clock of its own.
 //!
-//! Each node gets one request of full size per period. If there is no reply, the prober searches for the longest size that
-//! gets one: it tries the MTU that a router reports or, if none does, halves the interval. If a node answers no size at all,
-//! it may just not answer pings: its last known path MTU stays.
+//! A measurement begins with a request of full size: often for paths that carry traffic, rarely for the others. If there is no
+//! reply, the prober searches for the longest size that gets one: it tries the MTU that a router reports or, if none does, halves
+//! the interval. If a node answers no size at all, it may just not answer pings: its last known path MTU stays.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,12 +18,14 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Sizes that every path is assumed to carry.
 const MIN_MTU: u32 = 576;
 const MIN_MTU_V6: u32 = 1280;
-/// Time between two measurements of a path. It grows with the number of nodes, to stay below this rate.
+/// Time between two measurements of a path that carries traffic or is limited, and between those of any two such paths.
 const PERIOD: Duration = Duration::from_secs(15);
-const MEASUREMENTS_PER_SECOND: u32 = 20;
-/// A new node is measured within this time, which grows in the same way.
+const BUSY_GAP: Duration = Duration::from_millis(50);
+/// Time between the measurements of two other paths, on average.
+const QUIET_GAP: Duration = Duration::from_secs(5);
+/// With up to `FEW_PATHS`, a new node is measured within this time.
 const FIRST_PERIOD: Duration = Duration::from_secs(1);
-const FIRST_MEASUREMENTS_PER_SECOND: u32 = 100;
+const FEW_PATHS: usize = 8;
 
 /// An echo request to send. `size` includes the IP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub(crate) struct Prober {
     paths: BTreeMap<IpAddr, Path>,
     /// The paths in the order of their deadlines.
     deadlines: Deadlines,
+    /// When the last measurement starts that was brought forward.
+    last_busy: Option<Instant>,
     last_sequence: u16,
     requests: VecDeque<EchoRequest>,
     results: VecDeque<PathChange>,
@@ -51,6 +55,8 @@ struct Path {
     full: u32,
     /// The result of the last measurement.
     mtu: Option<u32>,
+    /// When the last one ended, with or without a result.
+    measured: Option<Instant>,
     /// When the next measurement starts or, during one, when to stop waiting for a reply.
     deadline: Instant,
     search: Option<Search>,
@@ -86,6 +92,7 @@ impl Prober {
             seed,
             paths: BTreeMap::new(),
             deadlines: BTreeSet::new(),
+            last_busy: None,
             last_sequence: 0,
             requests: VecDeque::new(),
             results: VecDeque::new(),
@@ -100,7 +107,11 @@ impl Prober {
         {
             self.deadlines.remove(&(path.deadline, node));
         }
-        let period = FIRST_PERIOD.max(time_for(nodes.len(), FIRST_MEASUREMENTS_PER_SECOND));
+        let period = if nodes.len() <= FEW_PATHS {
+            FIRST_PERIOD
+        } else {
+            quiet_period(nodes.len())
+        };
         for (node, full) in nodes {
             if self.paths.get(node).is_some_and(|path| path.full == *full) {
                 continue;
@@ -109,11 +120,25 @@ impl Prober {
             let path = self.paths.entry(*node).or_insert(Path {
                 full: *full,
                 mtu: None,
+                measured: None,
                 deadline: start,
                 search: None,
             });
-            (path.full, path.search) = (*full, None);
+            (path.full, path.search, path.measured) = (*full, None, None);
             path.set_deadline(&mut self.deadlines, *node, start);
+        }
+    }
+
+    /// Brings the measurements of paths forward that carry traffic. So it does for limited ones: the kernel forgets their MTU.
+    pub fn set_busy(&mut self, now: Instant, is_busy: impl Fn(&IpAddr) -> bool) {
+        for (node, path) in &mut self.paths {
+            let is_limited = path.mtu.is_some_and(|mtu| mtu < path.full);
+            let is_due = path.search.is_none() && path.measured.is_none_or(|at| at + PERIOD <= now);
+            let start = self.last_busy.map_or(now, |last| now.max(last + BUSY_GAP));
+            if is_due && start < path.deadline && (is_limited || is_busy(node)) {
+                path.set_deadline(&mut self.deadlines, *node, start);
+                self.last_busy = Some(start);
+            }
         }
     }
 
@@ -276,10 +301,10 @@ impl Prober {
 
     /// Ends a measurement and schedules the next one, after 90 to 110 % of the period.
     fn schedule_next(&mut self, now: Instant, node: IpAddr) {
-        let period = PERIOD.max(time_for(self.paths.len(), MEASUREMENTS_PER_SECOND));
+        let period = quiet_period(self.paths.len());
         let jitter = self.random_part(period.mul_f64(0.2), &(node, self.last_sequence));
         if let Some(path) = self.paths.get_mut(&node) {
-            path.search = None;
+            (path.search, path.measured) = (None, Some(now));
             path.set_deadline(
                 &mut self.deadlines,
                 node,
@@ -296,8 +321,8 @@ impl Prober {
     }
 }
 
-fn time_for(measurements: usize, per_second: u32) -> Duration {
-    Duration::from_secs(measurements as u64) / per_second
+fn quiet_period(paths: usize) -> Duration {
+    PERIOD.max(QUIET_GAP * paths as u32)
 }
 
 fn min_mtu(node: IpAddr) -> u32 {
@@ -438,21 +463,37 @@ mod tests {
     }
 
     #[test]
-    fn measurements_of_a_thousand_nodes_are_spread_over_time() {
-        let (mut prober, start) = (Prober::new(7), Instant::now());
+    fn paths_are_measured_at_a_bounded_rate_and_quiet_ones_rarely() {
         let address = |n: u32| IpAddr::from(std::net::Ipv4Addr::from(0x0a00_0000 + n));
-        prober.set_nodes(start, &(0..1000).map(|n| (address(n), 1500)).collect());
-        let mut per_second = vec![0; 200];
-        while let Some(at) = prober.poll_timeout().filter(|at| *at - start < 3 * MINUTE) {
-            prober.handle_timeout(at);
-            while let Some(request) = prober.poll_transmit() {
-                per_second[(at - start).as_secs() as usize] += 1;
-                prober.handle_reply(at, request.node, request.sequence);
+        // The measurements in each second of ten minutes, if so many of a thousand paths carry traffic.
+        let run = |busy: u32| {
+            let (mut prober, start) = (Prober::new(7), Instant::now());
+            prober.set_nodes(start, &(0..1000).map(|n| (address(n), 1500)).collect());
+            let mut per_second = vec![0; 600];
+            for (second, count) in (0..).zip(&mut per_second) {
+                let now = start + Duration::from_secs(second);
+                prober.set_busy(now, |node| *node < address(busy));
+                while let Some(at) = prober
+                    .poll_timeout()
+                    .filter(|at| *at < now + Duration::from_secs(1))
+                {
+                    prober.handle_timeout(at);
+                    while let Some(request) = prober.poll_transmit() {
+                        *count += 1;
+                        prober.handle_reply(at, request.node, request.sequence);
+                    }
+                }
             }
-        }
-        let most = per_second.iter().skip(60).max().copied();
-        assert!(most.is_some_and(|most| most <= 250), "{most:?}");
-        let all: usize = per_second.iter().sum();
-        assert!(all <= 1000 + 1000 * 4, "{all}");
+            per_second
+        };
+        let total = |busy| run(busy).iter().sum::<u32>();
+        assert!((90..150).contains(&total(0)), "{}", total(0));
+        assert!(
+            (350..=400).contains(&(total(10) - total(0))),
+            "{}",
+            total(10)
+        );
+        let all = run(1000);
+        assert!(all.iter().all(|count| (15..25).contains(count)), "{all:?}");
     }
 }

@@ -14,6 +14,11 @@ use netstate::{Mac, Ns};
 pub trait Tunnels: Send + Sync {
     /// Nodes that this host's networks send to from the tunnel address `own`, and the longest packet that they want to send.
     fn nodes(&self, own: IpAddr) -> BTreeMap<IpAddr, u32>;
+    /// The nodes that packets were sent to since the last call; `None` if that is unknown.
+    async fn busy_nodes(&self) -> Option<BTreeSet<IpAddr>> {
+        None
+    }
+
     /// Namespaces other than the host's that may remember the MTU of the path to a node.
     fn namespaces_to(&self, node: IpAddr) -> BTreeSet<Ns>;
     /// The way of encrypted networks to a node with this path MTU; `None` if it shares none with this host.

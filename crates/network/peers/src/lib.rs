@@ -25,6 +25,6 @@ mod table;
 pub use exchange::{News, PeerExchange};
 pub use local::{LocalEndpoint, LocalEndpoints};
 pub use name::NameRecord;
-pub use remote_endpoint::{RemoteEndpoint, mac_text};
+pub use remote_endpoint::{RemoteEndpoint, RemoteHost, mac_text};
 pub use service::{Balance, Prefer, ProxyHeader, ServiceBinding, ServicePort};
 pub use table::PeerTable;

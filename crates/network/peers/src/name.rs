@@ -1,6 +1,7 @@
 //! The names of an endpoint.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,7 @@ pub struct NameRecord {
     /// Engine label `zone` of its node; empty for none.
     pub zone: String,
     /// Empty (default) for a standalone container.
-    pub service: ServiceBinding,
+    pub service: Arc<ServiceBinding>,
 }
 
 impl NameRecord {

@@ -26,12 +26,29 @@ pub struct RemoteEndpoint {
     pub docker_esp: bool,
 }
 
+/// What a [`RemoteEndpoint`] says of its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RemoteHost {
+    pub vtep: IpAddr,
+    pub runs_docker: bool,
+    pub docker_esp: bool,
+}
+
 impl RemoteEndpoint {
+    pub fn host(&self) -> RemoteHost {
+        RemoteHost {
+            vtep: self.vtep,
+            runs_docker: self.runs_docker,
+            docker_esp: self.docker_esp,
+        }
+    }
+
     /// A container at these addresses; prefix lengths that come with them are the subnet's and do not count.
     pub fn container(addresses: impl IntoIterator<Item = IpNet>, mac: Mac, vtep: IpAddr) -> Self {
-        let addresses = addresses.into_iter();
+        let mut destinations: Vec<IpNet> = addresses.into_iter().map(|a| a.addr().into()).collect();
+        destinations.shrink_to_fit();
         Self {
-            destinations: addresses.map(|a| a.addr().into()).collect(),
+            destinations,
             mac,
             vtep,
             announced: 0,

@@ -2,18 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use crate::RemoteEndpoint;
+use crate::{RemoteEndpoint, RemoteHost};
 
 /// The peers of one network. Two may claim the same destination for a moment, when an address moves between hosts: the one
 /// that was announced last wins, and of two with the same logical time the one that came last.
 #[derive(Debug, Default)]
 pub struct PeerTable {
-    by_endpoint: BTreeMap<String, RemoteEndpoint>,
+    by_endpoint: BTreeMap<Arc<str>, RemoteEndpoint>,
     /// Endpoints that claim a destination, in the order of their announcements.
-    claims: BTreeMap<IpNet, Vec<String>>,
+    claims: BTreeMap<IpNet, Vec<Arc<str>>>,
+    /// The number of endpoints of each host.
+    hosts: BTreeMap<RemoteHost, usize>,
 }
 
 impl PeerTable {
@@ -21,9 +24,14 @@ impl PeerTable {
     pub fn set(&mut self, endpoint: &str, peer: Option<RemoteEndpoint>) -> BTreeSet<IpNet> {
         let mut changed = BTreeSet::new();
         let former = self.by_endpoint.remove(endpoint);
+        if let Some(host) = former.as_ref().map(RemoteEndpoint::host)
+            && let Some(count) = self.hosts.remove(&host).filter(|count| *count > 1)
+        {
+            self.hosts.insert(host, count - 1);
+        }
         for destination in former.into_iter().flat_map(|p| p.destinations) {
             if let Some(claims) = self.claims.get_mut(&destination) {
-                claims.retain(|claim| claim != endpoint);
+                claims.retain(|claim| **claim != *endpoint);
                 if claims.is_empty() {
                     self.claims.remove(&destination);
                 }
@@ -31,9 +39,14 @@ impl PeerTable {
             changed.insert(destination);
         }
         if let Some(peer) = peer {
+            let endpoint: Arc<str> = endpoint.into();
+            *self.hosts.entry(peer.host()).or_default() += 1;
             for destination in &peer.destinations {
-                let claims = self.claims.entry(*destination).or_default();
-                let is_earlier = |other: &String| {
+                let claims = self
+                    .claims
+                    .entry(*destination)
+                    .or_insert_with(|| Vec::with_capacity(1));
+                let is_earlier = |other: &Arc<str>| {
                     let other = self.by_endpoint.get(other);
                     other.is_some_and(|other| other.announced <= peer.announced)
                 };
@@ -41,10 +54,10 @@ impl PeerTable {
                     .iter()
                     .rposition(is_earlier)
                     .map_or(0, |last| last + 1);
-                claims.insert(place, endpoint.into());
+                claims.insert(place, endpoint.clone());
                 changed.insert(*destination);
             }
-            self.by_endpoint.insert(endpoint.into(), peer);
+            self.by_endpoint.insert(endpoint, peer);
         }
         changed
     }
@@ -53,8 +66,12 @@ impl PeerTable {
         self.by_endpoint.get(endpoint)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&String, &RemoteEndpoint)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &RemoteEndpoint)> {
         self.by_endpoint.iter()
+    }
+
+    pub fn hosts(&self) -> impl Iterator<Item = &RemoteHost> {
+        self.hosts.keys()
     }
 
     /// All destinations that somebody claims.
@@ -132,5 +149,6 @@ mod tests {
         table.set("a", peer(&["10.0.0.4/32"], 1));
         assert_eq!(vteps(&table, "10.0.0.3"), []);
         assert_eq!(table.destinations().count(), 1);
+        assert_eq!(table.hosts().count(), 1);
     }
 }

@@ -19,3 +19,4 @@ mod update;
 pub use process::serve;
 pub use running::Running;
 pub use supervisor::Supervisor;
+pub use update::Parts;

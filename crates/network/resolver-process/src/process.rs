@@ -6,7 +6,7 @@ use anyhow::Result;
 use sidecar::Control;
 
 use crate::running::Running;
-use crate::update::Update;
+use crate::update::Parts;
 
 /// How long the process waits for another resolver when it has none. Longer than they take to finish.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -16,12 +16,13 @@ pub fn serve() -> Result<()> {
     rustix::thread::set_name(c"pontoon-dns")?;
     sidecar::runtime()?.block_on(async {
         let mut control = Control::from_stdin()?;
+        sidecar::return_free_memory();
         let mut running = Running::succeeding(sidecar::predecessor());
         loop {
             tokio::select! {
-                update = control.next::<Update>() => {
-                    let served = match update?.0 {
-                        Some(parts) => running.set(parts.names, parts.removed),
+                update = control.next::<Option<Parts>>() => {
+                    let served = match update? {
+                        Some(parts) => running.set(parts),
                         None => running.finish(),
                     };
                     control.answer(Ok(served)).await;

@@ -5,16 +5,17 @@ use std::io;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use cnm::resolvers::{Names, Ports, Resolver as Settings, Served};
-use dns::{Caches, NetworkView, Resolver, View, Zone};
+use cnm::resolvers::{Ports, Resolver as Settings, Served};
+use dns::{Caches, NetworkView, Resolver, SharedZone, View, Zone};
 use rustix::process::Pid;
 
 use crate::sockets::{Dialer, Inherited};
+use crate::update::Parts;
 
 #[derive(Default)]
 pub struct Running {
     /// By network.
-    zones: BTreeMap<String, Arc<ArcSwap<Zone>>>,
+    zones: BTreeMap<String, SharedZone>,
     /// By container.
     sandboxes: BTreeMap<String, Sandbox>,
     caches: Caches,
@@ -43,9 +44,10 @@ impl Running {
         self.sandboxes.is_empty()
     }
 
-    /// Adds or replaces zones and resolvers. Removes those with the ids in `removed`; without it, all others.
-    pub fn set(&mut self, names: Names, removed: Option<Vec<String>>) -> Served {
-        match removed {
+    /// Adds, changes and removes zones and resolvers.
+    pub fn set(&mut self, names: Parts) -> Served {
+        let is_complete = names.removed.is_none();
+        match names.removed {
             Some(ids) => ids.iter().for_each(|id| {
                 self.zones.remove(id);
                 self.sandboxes.remove(id);
@@ -56,8 +58,24 @@ impl Running {
                     .retain(|id, _| names.resolvers.contains_key(id));
             }
         }
-        for (id, zone) in names.zones {
-            self.zones.entry(id).or_default().store(zone);
+        for (id, change) in names.zones {
+            let zone = self.zones.entry(id).or_default();
+            if is_complete {
+                // Queries are answered from the former names until all new ones are there.
+                let new = Zone::new(&change.network, change.added);
+                let _former = std::mem::replace(&mut *zone.write(), new);
+                continue;
+            }
+            let mut zone = zone.write();
+            zone.network = change.network;
+            change
+                .removed
+                .iter()
+                .for_each(|listing| zone.remove(listing));
+            change
+                .added
+                .into_iter()
+                .for_each(|listing| zone.add(listing));
         }
         let mut started = BTreeMap::new();
         for (container, settings) in names.resolvers {
@@ -82,7 +100,7 @@ impl Running {
         for sandbox in std::mem::take(self).sandboxes.into_values() {
             tokio::spawn(sandbox.resolver.finish());
         }
-        self.set(Names::default(), None)
+        self.set(Parts::default())
     }
 
     fn set_sandbox(&mut self, container: &str, settings: Arc<Settings>) -> io::Result<Ports> {

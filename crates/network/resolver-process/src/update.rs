@@ -3,53 +3,85 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cnm::resolvers::Names;
-use serde::{Deserialize, Serialize};
+use cnm::resolvers::{Names, Resolver, Zone};
+use dns::Listing;
+use serde::{Deserialize, Serialize, Serializer};
 
-/// The default, `null`, stops the processes of all releases.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Update(pub Option<Parts>);
+/// What the process has to serve. The default, `null`, stops the processes of all releases.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Update(Option<(Names, Option<Names>)>);
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// An [`Update`] as the process reads it.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Parts {
-    pub names: Names,
-    /// Ids of networks and containers. If given, `names` has only what has changed, and the rest stays.
-    pub removed: Option<Vec<String>>,
+    pub(crate) zones: BTreeMap<String, ZoneChange>,
+    pub(crate) resolvers: BTreeMap<String, Arc<Resolver>>,
+    /// Ids of networks and containers. If given, the other fields have only what has changed, and the rest stays.
+    pub(crate) removed: Option<Vec<String>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ZoneChange {
+    pub network: String,
+    pub removed: Vec<Listing>,
+    pub added: Vec<Listing>,
 }
 
 impl Update {
     pub fn all(names: Names) -> Self {
-        let removed = None;
-        Self((!names.resolvers.is_empty()).then_some(Parts { names, removed }))
+        Self((!names.resolvers.is_empty()).then_some((names, None)))
     }
 
     /// Both are [complete](Self::all).
     pub fn since(&self, former: &Self) -> Self {
-        let (Some(Parts { names: new, .. }), Some(Parts { names: old, .. })) = (&self.0, &former.0)
-        else {
-            return self.clone();
-        };
-        let mut removed = Vec::new();
-        let mut names = Names {
-            zones: changes(&new.zones, &old.zones, &mut removed),
-            resolvers: changes(&new.resolvers, &old.resolvers, &mut removed),
-        };
-        let waiting = new.resolvers.iter().filter(|(_, r)| r.ports.is_none());
-        names
-            .resolvers
-            .extend(waiting.map(|(id, r)| (id.clone(), r.clone())));
-        let removed = Some(removed);
-        Self(Some(Parts { names, removed }))
+        let former = former.0.as_ref().map(|(names, _)| names.clone());
+        Self(self.0.as_ref().map(|(names, _)| (names.clone(), former)))
     }
 }
 
-type ById<T> = BTreeMap<String, Arc<T>>;
+impl Serialize for Update {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let parts = self
+            .0
+            .as_ref()
+            .map(|(new, old)| Parts::new(new, old.as_ref()));
+        parts.serialize(serializer)
+    }
+}
 
-fn changes<T>(new: &ById<T>, old: &ById<T>, removed: &mut Vec<String>) -> ById<T> {
-    removed.extend(old.keys().filter(|id| !new.contains_key(*id)).cloned());
-    let is_same = |id, part| old.get(id).is_some_and(|old| Arc::ptr_eq(old, part));
-    let changed = new.iter().filter(|(id, part)| !is_same(*id, part));
-    changed
-        .map(|(id, part)| (id.clone(), part.clone()))
-        .collect()
+impl Parts {
+    /// Lists what has changed since `former`; without it, everything.
+    pub fn new(new: &Names, former: Option<&Names>) -> Self {
+        let nothing = Names::default();
+        let old = former.unwrap_or(&nothing);
+        let zones = new.zones.iter().filter_map(|(id, zone)| {
+            let old = old.zones.get(id);
+            let (removed, added) = zone.changes_since(old.unwrap_or(&Zone::default()));
+            let is_same = old.is_some_and(|old| old.network == zone.network);
+            let change = ZoneChange {
+                network: zone.network.clone(),
+                removed,
+                added,
+            };
+            (!is_same || !change.removed.is_empty() || !change.added.is_empty())
+                .then(|| (id.clone(), change))
+        });
+        // One without ports waits for them.
+        let resolvers = new.resolvers.iter().filter(|(id, resolver)| {
+            let old = old.resolvers.get(*id);
+            resolver.ports.is_none() || old.is_none_or(|old| !Arc::ptr_eq(old, resolver))
+        });
+        let networks = old.zones.keys().filter(|id| !new.zones.contains_key(*id));
+        let containers = old
+            .resolvers
+            .keys()
+            .filter(|id| !new.resolvers.contains_key(*id));
+        Self {
+            zones: zones.collect(),
+            resolvers: resolvers
+                .map(|(id, resolver)| (id.clone(), resolver.clone()))
+                .collect(),
+            removed: former.map(|_| networks.chain(containers).cloned().collect()),
+        }
+    }
 }

@@ -153,6 +153,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         tokio::spawn(engine_api::serve_metrics(listener, backend.clone()));
     }
     let mut api = ApiServers::start(listeners, settings.tls.as_ref(), &backend);
+    sidecar::return_free_memory();
     systemd::start_watchdog();
     systemd::notify(NotifyState::Ready);
     info!(version = ENGINE_VERSION, hosts = ?settings.hosts, "daemon is ready");

@@ -13,9 +13,11 @@
 //! This crate does not know what the processes do.
 
 mod control;
+mod memory;
 mod process;
 mod supervisor;
 
 pub use control::Control;
+pub use memory::return_free_memory;
 pub use process::{FileId, block_hangup, command, file_id, predecessor, program, runtime};
 pub use supervisor::Supervisor;

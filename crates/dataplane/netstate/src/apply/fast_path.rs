@@ -11,7 +11,7 @@ use crate::desired::{Change, Desired};
 use crate::error::Error;
 use crate::kernel::Kernel;
 use crate::netns::within;
-use crate::report::{FastPathUse, Traffic};
+use crate::report::{FastPathUse, RecentTraffic, Traffic};
 use crate::row::key::{Item, Key};
 use crate::row::{Link, LinkKind, Mac, Ns, Row};
 use crate::rtnetlink::{address, link};
@@ -122,10 +122,12 @@ impl<'a> Path<'a> {
 
     /// The containers on other hosts.
     fn peers(&self, desired: &'a Desired) -> Vec<Mac> {
-        let rows = desired.in_ns(self.ns).filter_map(|(_, row)| match row {
-            Row::Fdb { link, mac, .. } if link == self.vxlan && *mac != Mac::ANY => Some(*mac),
-            _ => None,
-        });
+        let rows = desired
+            .peer_entries_in(self.ns)
+            .filter_map(|row| match row {
+                Row::Fdb { link, mac, .. } if link == self.vxlan && mac != Mac::ANY => Some(mac),
+                _ => None,
+            });
         rows.collect()
     }
 
@@ -135,7 +137,7 @@ impl<'a> Path<'a> {
             ns: self.ns.clone(),
             item: Item::Fdb(self.vxlan.to_owned(), mac, None),
         };
-        match desired.get(&key)? {
+        match &*desired.row(&key)? {
             Row::Fdb {
                 dst: IpAddr::V4(host),
                 ..
@@ -157,7 +159,13 @@ impl Batch<'_> {
     pub(super) fn change_fast_paths(&mut self, changes: &[Change]) {
         let desired = self.desired;
         let mut started = BTreeSet::new();
-        for change in changes {
+        let is_about_paths = |change: &&Change| {
+            matches!(
+                change.key.item,
+                Item::FastPath(_) | Item::Link(_) | Item::Fdb(..)
+            )
+        };
+        for change in changes.iter().filter(is_about_paths) {
             let row = change.new.as_ref().or(change.old.as_ref());
             let (affected, result) = match row {
                 Some(Row::FastPath { vni, .. }) if change.new.is_none() => {
@@ -389,6 +397,24 @@ impl Kernel {
         used.map_err(|e| Error::new("cannot read eBPF maps", e))
     }
 
+    /// See [`NetState::recent_traffic`](crate::NetState::recent_traffic).
+    pub fn recent_traffic(&mut self, devices: &[(Ns, String)]) -> Result<RecentTraffic, Error> {
+        let hosts = self
+            .fast_path
+            .as_ref()
+            .map(FastPath::take_destinations)
+            .transpose();
+        let hosts = hosts.map_err(|e| Error::new("cannot read eBPF maps", e))?;
+        let mut sent = |(ns, name): &(Ns, String)| Some(self.link(ns, name).ok()??.sent_packets);
+        Ok(RecentTraffic {
+            hosts: hosts.unwrap_or_default(),
+            sent_packets: devices
+                .iter()
+                .map(|device| sent(device).unwrap_or_default())
+                .collect(),
+        })
+    }
+
     /// See [`NetState::fast_path_traffic`](crate::NetState::fast_path_traffic).
     pub fn fast_path_traffic(&self, desired: &Desired) -> Result<BTreeMap<Ns, Traffic>, Error> {
         let mut traffic = BTreeMap::new();
@@ -439,7 +465,8 @@ impl Kernel {
             expected.push((container.mac, Some(place)));
         }
         let on_others = path.peers(desired).into_iter();
-        let on_others = on_others.filter(|mac| !containers.iter().any(|own| own.mac == *mac));
+        let own: BTreeSet<Mac> = containers.iter().map(|own| own.mac).collect();
+        let on_others = on_others.filter(|mac| !own.contains(mac));
         expected.extend(on_others.map(|mac| (mac, path.peer(desired, mac))));
 
         let has_program =

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use super::link::{Direction, LinkProgram};
@@ -77,6 +77,7 @@ pub struct FastPath {
     pub send: BTreeMap<u32, LinkProgram>,
     places: Map,
     networks: Map,
+    routes: Map,
     flows: Map,
     traffic: Map,
     suspended: Map,
@@ -122,6 +123,7 @@ impl FastPath {
             send: BTreeMap::new(),
             places: map("places")?,
             networks: map("networks")?,
+            routes: map("routes")?,
             flows: map("flows")?,
             traffic: map("traffic")?,
             suspended: map("suspended")?,
@@ -204,6 +206,16 @@ impl FastPath {
             (false, _) => FastPathUse::NotSending,
             (_, false) => FastPathUse::NotReceiving,
         })
+    }
+
+    /// Returns the hosts that packets were sent to since the last call. The next packet to each notes its route again.
+    pub fn take_destinations(&self) -> io::Result<Vec<IpAddr>> {
+        let mut hosts = Vec::new();
+        for key in self.routes.keys()? {
+            self.routes.remove(&key)?;
+            hosts.extend(key.first_chunk::<4>().map(|host| IpAddr::from(*host)));
+        }
+        Ok(hosts)
     }
 
     pub fn suspension(&self) -> Option<&str> {

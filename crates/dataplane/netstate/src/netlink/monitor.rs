@@ -17,8 +17,6 @@ const MONITOR_BUFFER: usize = 64 << 20;
 pub struct Monitor {
     fd: OwnedFd,
     scratch: Vec<u8>,
-    /// The most datagrams that one `drain` reads, so that a flood of them cannot block the caller.
-    budget: usize,
 }
 
 /// The id of a namespace (`None` for our own) and a datagram with notifications about it.
@@ -32,7 +30,6 @@ impl Monitor {
         Ok(Monitor {
             fd,
             scratch: vec![0; DATAGRAM],
-            budget: 512,
         })
     }
 
@@ -43,9 +40,13 @@ impl Monitor {
         Ok(monitor)
     }
 
-    /// Passes received notifications to `each` without waiting for more. `Err(NOBUFS)` means that some were lost.
-    pub fn drain(&mut self, mut each: impl FnMut(Notifications<'_>)) -> Result<(), Errno> {
-        for _ in 0..self.budget {
+    /// Passes at `most` that many datagrams of notifications to `each` without waiting for more. `Err(NOBUFS)` means that some were lost.
+    pub fn drain(
+        &mut self,
+        most: usize,
+        mut each: impl FnMut(Notifications<'_>),
+    ) -> Result<(), Errno> {
+        for _ in 0..most {
             match receive_with_nsid(self.fd.as_fd(), &mut self.scratch) {
                 Ok((len, nsid)) => each((nsid, &self.scratch[..len])),
                 Err(Errno::AGAIN) => return Ok(()),

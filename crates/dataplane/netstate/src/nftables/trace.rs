@@ -81,7 +81,7 @@ impl Trace {
     pub fn first_drop(&mut self) -> Option<(String, Option<u64>)> {
         let mut found = None;
         // After an overflow, what has arrived is still true.
-        let _ = self.monitor.drain(|(other_namespace, datagram)| {
+        let _ = self.monitor.drain(512, |(other_namespace, datagram)| {
             if found.is_none() && other_namespace.is_none() {
                 found = wire::messages(datagram).find_map(|raw| parse_drop(raw.body));
             }

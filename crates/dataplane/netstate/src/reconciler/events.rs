@@ -22,7 +22,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_millis(200);
 impl Reconciler {
     /// Reads all notifications and marks namespaces as dirty. A notification is only a hint: the state is read again before
     /// anything is repaired.
-    pub(super) fn read_notifications(&mut self) {
+    pub(super) fn read_notifications(&mut self, most: usize) {
         let Reconciler {
             kernel,
             desired,
@@ -33,7 +33,7 @@ impl Reconciler {
             ..
         } = self;
         let mut routes_changed = false;
-        let rtnetlink = rtnetlink_monitor.drain(|(id, datagram)| {
+        let rtnetlink = rtnetlink_monitor.drain(most, |(id, datagram)| {
             let Some(ns) = kernel.namespaces.by_id(id) else {
                 return;
             };
@@ -43,7 +43,7 @@ impl Reconciler {
             }
         });
         let mut firewall_changed = false;
-        let nftables = nftables_monitor.drain(|(id, datagram)| {
+        let nftables = nftables_monitor.drain(most, |(id, datagram)| {
             let Some(ns) = kernel.namespaces.by_id(id) else {
                 return;
             };
@@ -174,8 +174,8 @@ fn mark_dirty(
         return;
     };
     let deleted = entry::is_deletion(raw.kind);
-    let wanted = desired.get(&seen.row.key());
-    if wanted.is_some_and(|row| deleted || !seen.permanent || !entry::matches(row, &seen.row)) {
+    let wanted = desired.row(&seen.row.key());
+    if wanted.is_some_and(|row| deleted || !seen.permanent || !entry::matches(&row, &seen.row)) {
         dirty.entry(ns.clone()).or_default().rtnetlink = true;
     }
 }

@@ -55,20 +55,35 @@ impl Reconciler {
 
     /// Compares everything now and repairs it. Returns descriptions of the differences.
     pub fn audit(&mut self) -> Vec<String> {
-        let missing = self.missing_namespaces();
-        let mut texts = self.repair(missing, BTreeMap::new(), Vec::new());
-        texts.extend(self.reattach_programs());
-        for ns in self.desired.namespaces() {
-            texts.extend(self.heal(&ns, Dirty::all_declared()));
-            let repaired = self.kernel.repair_fast_paths(&ns, &self.desired);
-            count(&self.counters.healed, repaired.len());
-            texts.extend(repaired);
+        let mut texts = Vec::from_iter(self.reattach_programs());
+        let namespaces = self.desired.namespaces();
+        let missing = namespaces
+            .iter()
+            .filter_map(|ns| self.missing_namespace(ns))
+            .collect();
+        texts.extend(self.repair(missing, BTreeMap::new(), Vec::new()));
+        for ns in namespaces {
+            texts.extend(self.audit_namespace(&ns));
         }
         texts
     }
 
+    pub(super) fn audit_namespace(&mut self, ns: &Ns) -> Vec<String> {
+        // It may have been removed with its container since the round began.
+        if !self.desired.has_rows_in(ns) {
+            return Vec::new();
+        }
+        let missing = Vec::from_iter(self.missing_namespace(ns));
+        let mut texts = self.repair(missing, BTreeMap::new(), Vec::new());
+        texts.extend(self.heal(ns, Dirty::all_declared()));
+        let repaired = self.kernel.repair_fast_paths(ns, &self.desired);
+        count(&self.counters.healed, repaired.len());
+        texts.extend(repaired);
+        texts
+    }
+
     /// Attaches our BPF programs to the containers' cgroup again if somebody removed them.
-    fn reattach_programs(&mut self) -> Option<String> {
+    pub(super) fn reattach_programs(&mut self) -> Option<String> {
         let result = self.detached_balancer()?.reattach();
         match result {
             Ok(()) => {
@@ -90,13 +105,16 @@ impl Reconciler {
     /// Compares everything now and repairs nothing.
     pub fn compare(&mut self) -> Comparison {
         let mut differences: Vec<Difference> = Vec::new();
-        let drifts = self.missing_namespaces();
-        differences.extend(drifts.into_iter().filter_map(difference));
+        let namespaces = self.desired.namespaces();
+        let drifts = namespaces
+            .iter()
+            .filter_map(|ns| self.missing_namespace(ns));
+        differences.extend(drifts.filter_map(difference));
         differences.extend(self.detached_balancer().map(|_| Difference {
             row: Row::Netns(Ns::Host),
             text: PROGRAMS_MISSING.into(),
         }));
-        for ns in self.desired.namespaces() {
+        for ns in namespaces {
             let found = self.differences(&ns, &Dirty::all_declared());
             differences.extend(found.drifts.into_iter().filter_map(difference));
             let tables = found.nftables.into_iter();
@@ -125,20 +143,13 @@ impl Reconciler {
         }
     }
 
-    /// Finds declared namespaces whose name somebody removed.
-    fn missing_namespaces(&mut self) -> Vec<Drift> {
-        let mut drifts = Vec::new();
-        for ns in self.desired.namespaces() {
-            if let Ns::Named(name) = &ns
-                && self.desired.has_netns(&ns)
-                && !self.kernel.namespaces.exists(name)
-            {
-                let row = Row::Netns(ns);
-                let text = format!("{row} was missing");
-                drifts.push((text, Change::update(None, row)));
-            }
-        }
-        drifts
+    /// Finds out whether somebody has removed the name of a declared namespace.
+    fn missing_namespace(&self, ns: &Ns) -> Option<Drift> {
+        let Ns::Named(name) = ns else { return None };
+        (self.desired.has_netns(ns) && !self.kernel.namespaces.exists(name)).then(|| {
+            let row = Row::Netns(ns.clone());
+            (format!("{row} was missing"), Change::update(None, row))
+        })
     }
 
     /// Removes objects that are ours but that nobody has declared, now and from now on. Returns how many there were, plus the

@@ -33,13 +33,19 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
-use crate::report::{FastPathUse, FoundLink, Stats, Traffic};
+use crate::report::{FastPathUse, FoundLink, RecentTraffic, Stats, Traffic};
 use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
 
 /// The most jobs to run before looking at notifications.
 const JOBS_AT_ONCE: usize = 64;
+/// The most datagrams of notifications to read before looking at jobs, so that a flood of them blocks nobody.
+const NOTIFICATIONS_AT_ONCE: usize = 512;
+/// How often the host's firewall and the BPF programs of the cgroup are checked, and at most how often all rows are.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two comparisons of all rows grows by this much, so that they take less than 1 % of a core.
+const AUDIT_FOR_NAMESPACE: Duration = Duration::from_millis(300);
+const AUDIT_FOR_ROW: Duration = Duration::from_millis(4);
 
 /// Multicast groups for links, neighbours, IPv4 addresses, routes and rules, IPv6 addresses and routes, and nexthops.
 const ROUTE_GROUPS: u32 =
@@ -126,6 +132,9 @@ pub struct Reconciler {
     /// When the first namespace in `dirty` was added.
     dirty_since: Option<Instant>,
     healed_at: BTreeMap<Ns, Instant>,
+    /// Namespaces that have yet to be compared in this round, one between two batches of jobs.
+    unaudited: BTreeSet<Ns>,
+    last_audit: Instant,
     /// Differences are not repaired before this time.
     paused_until: Instant,
 }
@@ -179,6 +188,8 @@ impl Reconciler {
             dirty: BTreeMap::new(),
             dirty_since: None,
             healed_at: BTreeMap::new(),
+            unaudited: BTreeSet::new(),
+            last_audit: Instant::now(),
             paused_until: Instant::now(),
         })
     }
@@ -205,7 +216,15 @@ impl Reconciler {
             let due = [self.heal_due(), self.host_firewall_due()];
             let due = due.into_iter().flatten().fold(audit, Instant::min);
             let idle = due.saturating_duration_since(now);
-            self.wait(wake, if more { Duration::ZERO } else { idle });
+            let is_auditing = !self.unaudited.is_empty() && now >= self.paused_until;
+            self.wait(
+                wake,
+                if more || is_auditing {
+                    Duration::ZERO
+                } else {
+                    idle
+                },
+            );
             more = true;
             let mut sets = Vec::new();
             for _ in 0..JOBS_AT_ONCE {
@@ -225,7 +244,8 @@ impl Reconciler {
                 }
             }
             self.set_all(sets);
-            self.read_notifications();
+            self.read_notifications(NOTIFICATIONS_AT_ONCE);
+            self.kernel.namespaces.close_unused_sockets();
             let now = Instant::now();
             if self.heal_due().is_some_and(|due| due <= now) {
                 self.heal_dirty(now);
@@ -235,11 +255,26 @@ impl Reconciler {
             }
             if now >= next_audit.max(self.paused_until) {
                 self.host_firewall.iter_mut().for_each(Keeper::audit);
-                self.audit();
+                self.reattach_programs();
                 // Elements of sets may have changed.
                 self.kernel.follow_firewall(&self.desired);
+                self.start_audit_if_due(now);
                 next_audit = Instant::now() + AUDIT_INTERVAL;
             }
+            if now >= self.paused_until
+                && let Some(ns) = self.unaudited.pop_first()
+            {
+                self.audit_namespace(&ns);
+            }
+        }
+    }
+
+    fn start_audit_if_due(&mut self, now: Instant) {
+        let namespaces = self.desired.namespaces();
+        let interval = AUDIT_FOR_NAMESPACE * namespaces.len() as u32
+            + AUDIT_FOR_ROW * self.desired.len() as u32;
+        if now >= self.last_audit + interval {
+            (self.unaudited, self.last_audit) = (namespaces, now);
         }
     }
 
@@ -324,6 +359,10 @@ impl Reconciler {
         self.kernel.fast_path_traffic(&self.desired)
     }
 
+    pub fn recent_traffic(&mut self, devices: &[(Ns, String)]) -> Result<RecentTraffic, Error> {
+        self.kernel.recent_traffic(devices)
+    }
+
     pub fn take_over_link(&mut self, name: &str) -> Result<(), Error> {
         let Some(found) = self.kernel.link(&Ns::Host, name)? else {
             return Ok(());
@@ -371,6 +410,8 @@ impl Reconciler {
             if bridges_changed {
                 self.sync_host_firewall();
             }
+            // After the next batch, the notifications about this one would look like somebody else's changes.
+            self.read_notifications(NOTIFICATIONS_AT_ONCE + 4 * total);
             return Ok(());
         };
         self.desired.undo(undo);

@@ -12,13 +12,13 @@ use super::{Mac, Ns, Row};
 pub const MAIN_TABLE: u32 = 254;
 
 /// Identifies a kernel object. Keys sort by namespace first, so that the objects of a namespace form a range.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     pub ns: Ns,
     pub item: Item,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Item {
     Netns,
     Link(String),
@@ -51,7 +51,7 @@ pub enum Item {
 }
 
 /// An object of an nftables table. The variants are in the order in which objects must be created.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NftItem {
     Table,
     Chain(String),

@@ -22,6 +22,7 @@ const IFLA_LINK: u16 = 5;
 const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_IFALIAS: u16 = 20;
+const IFLA_STATS64: u16 = 23;
 const IFLA_GROUP: u16 = 27;
 const IFLA_NET_NS_FD: u16 = 28;
 
@@ -335,6 +336,7 @@ pub struct ObservedLink {
     pub mode: u32,
     /// Flags of an ipvlan link.
     pub flags: u16,
+    pub sent_packets: u64,
 }
 
 impl ObservedLink {
@@ -391,6 +393,8 @@ pub fn parse(body: &[u8]) -> Option<ObservedLink> {
             IFLA_MASTER => seen.master = wire::u32_at(value, 0)?,
             IFLA_GROUP => seen.group = wire::u32_at(value, 0)?,
             IFLA_IFALIAS => seen.alias = wire::text(value),
+            // The second counter of `struct rtnl_link_stats64`.
+            IFLA_STATS64 => seen.sent_packets = u64::from_ne_bytes(*value.get(8..)?.first_chunk()?),
             IFLA_LINKINFO => parse_info(value, &mut seen),
             _ => {}
         }

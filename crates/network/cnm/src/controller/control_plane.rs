@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
-use peers::{NameRecord, RemoteEndpoint};
 
 use super::Controller;
 use super::create_network::create_local;
@@ -18,7 +17,6 @@ use crate::network::settings::add_defaults;
 use crate::network::shared::{managed_network, per_node_options};
 use crate::plugin;
 use crate::state::State;
-use crate::store::{NAMES, PEERS};
 
 impl Controller {
     /// Sets the control plane for networks of this scope; `None` removes it.
@@ -79,12 +77,11 @@ impl Controller {
         };
         let mut state = context.state();
         let remote = state.remote.remove(id).unwrap_or_default();
-        for endpoint in remote.ids() {
-            let key = format!("{id}/{endpoint}");
-            context.store.set::<RemoteEndpoint>(PEERS, &key, None)?;
-            context.store.set::<NameRecord>(NAMES, &key, None)?;
-        }
-        Ok(())
+        let keys = remote
+            .ids()
+            .into_iter()
+            .map(|endpoint| format!("{id}/{endpoint}"));
+        context.store.forget_remote(keys.collect())
     }
 
     /// Forgets all networks that a control plane manages in this scope, except these and those that this host uses.

@@ -59,7 +59,7 @@ fn encrypted_tunnel(context: &Context) -> Option<EncryptedTunnel> {
             docker_daemons: BTreeSet::new(),
             kernel_esp: state.host.kernel_esp,
         });
-        for peer in state.peers_on(&network.id) {
+        for peer in state.hosts_on(&network.id) {
             let device = match state.host.uses_docker_esp(peer) {
                 false => &mut tunnel.to_pontoon,
                 true => &mut tunnel.to_docker,

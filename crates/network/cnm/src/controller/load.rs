@@ -78,8 +78,8 @@ pub(super) fn load_state(
         state.sandboxes.insert(container, sandbox);
     }
     load_remote(&mut state, store)?;
-    for network in state.networks.keys() {
-        state.refresh_zone(network);
+    for network in Vec::from_iter(state.networks.keys().cloned()) {
+        state.refresh_zone(&network);
     }
     Ok(state)
 }
@@ -87,29 +87,33 @@ pub(super) fn load_state(
 /// Reads endpoints on other hosts, so that running containers can reach them before those hosts announce them again. Deletes
 /// those on networks that no container of this host uses.
 fn load_remote(state: &mut State, store: &Records) -> Result<()> {
-    let in_use = |state: &State, key: &str| {
+    let networks = state.networks.keys().filter(|id| state.is_in_use(id));
+    let in_use: BTreeSet<String> = networks.cloned().collect();
+    let in_use = |key: &str| {
         let (network, endpoint) = key.split_once('/')?;
-        let in_use = state.is_in_use(network);
-        in_use.then(|| (network.to_owned(), endpoint.to_owned()))
+        Some((in_use.get(network)?, endpoint.to_owned()))
     };
+    let mut unused = BTreeSet::new();
     for (key, peer) in store.all::<RemoteEndpoint>(PEERS)? {
-        match in_use(state, &key) {
+        match in_use(&key) {
             Some((network, endpoint)) => {
-                let remote = state.remote.entry(network).or_default();
-                remote.peers.set(&endpoint, Some(peer));
+                state
+                    .remote
+                    .entry(network.clone())
+                    .or_default()
+                    .peers
+                    .set(&endpoint, Some(peer));
             }
-            None => store.set::<RemoteEndpoint>(PEERS, &key, None)?,
+            None => drop(unused.insert(key)),
         }
     }
     for (key, record) in store.all::<NameRecord>(NAMES)? {
-        match in_use(state, &key) {
-            Some((network, endpoint)) => {
-                state.set_names(&network, &endpoint, Some(record));
-            }
-            None => store.set::<NameRecord>(NAMES, &key, None)?,
+        match in_use(&key) {
+            Some((network, endpoint)) => drop(state.set_names(network, &endpoint, Some(record))),
+            None => drop(unused.insert(key)),
         }
     }
-    Ok(())
+    store.forget_remote(Vec::from_iter(unused))
 }
 
 /// Whether the host has been rebooted since the sandbox was created, so that nothing of it is left in the kernel. If a plugin

@@ -12,6 +12,7 @@ use path_probe::{Ingress, InnerPath, PathChange, Tunnels};
 use super::Controller;
 use super::tunnels::change_tunnels;
 use crate::driver::EncryptingDevices;
+use crate::locks::lock;
 use crate::model::Network;
 use crate::state::State;
 
@@ -48,6 +49,42 @@ impl Tunnels for Controller {
         // A node that comes back is measured again.
         state.path_mtus.retain(|node, _| nodes.contains_key(node));
         nodes
+    }
+
+    async fn busy_nodes(&self) -> Option<BTreeSet<IpAddr>> {
+        // The fast path tells where packets went. Other networks only count them.
+        let (networks, devices): (Vec<String>, Vec<_>) = {
+            let state = self.0.state();
+            let is_slow = |n: &&Network| {
+                state
+                    .tunnel_driver(n)
+                    .is_some_and(|driver| driver.fast_path(n, &state.host).is_err())
+            };
+            let networks = state
+                .all_networks()
+                .filter(is_slow)
+                .filter(|n| state.is_in_use(&n.id));
+            let devices = networks.flat_map(|n| {
+                tunnel_devices(&state, n)
+                    .into_iter()
+                    .map(|device| (n.id.clone(), device))
+            });
+            devices.unzip()
+        };
+        let traffic = self.0.kernel.recent_traffic(devices.clone()).await.ok()?;
+        let mut busy = BTreeSet::from_iter(traffic.hosts);
+        let counted = devices
+            .iter()
+            .cloned()
+            .zip(traffic.sent_packets.iter().copied());
+        let former = std::mem::replace(&mut *lock(&self.0.sent_packets), counted.collect());
+        let state = self.0.state();
+        for ((network, device), sent) in networks.iter().zip(&devices).zip(traffic.sent_packets) {
+            if sent != former.get(device).copied().unwrap_or_default() {
+                busy.extend(state.nodes_on(network));
+            }
+        }
+        Some(busy)
     }
 
     fn namespaces_to(&self, node: IpAddr) -> BTreeSet<Ns> {
@@ -97,7 +134,7 @@ impl Tunnels for Controller {
         let network = state.network(&inside.network).ok()?;
         let remote = state.remote.get(&network.id).into_iter();
         let endpoints = remote.flat_map(|remote| {
-            let is_task = |id: &String| {
+            let is_task = |id: &str| {
                 let record = remote.names().get(id);
                 record.is_some_and(|record| !record.service.ingress_ports.is_empty())
             };

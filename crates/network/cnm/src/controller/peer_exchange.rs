@@ -1,27 +1,81 @@
 //! Tells other hosts of this host's endpoints, and learns of theirs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use peers::{LocalEndpoints, News, PeerExchange};
+use peers::{LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
 use tokio::sync::{mpsc, watch};
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
+use super::names::update_names_soon;
+use super::peers::Changes;
 use crate::context::Context;
+use crate::model::Sandbox;
 
 /// Network and id of an endpoint.
 type EndpointId = (String, String);
 
-/// Announces this host's endpoints to other hosts. Call it after a change of a sandbox.
-pub(super) fn announce_endpoints(context: &Context) {
+/// The most news that are applied together.
+const NEWS_AT_ONCE: usize = 1024;
+/// While more news wait, services and names follow only this often. In a node that joins, each service would change once for
+/// each of its tasks.
+const NAMES_IN_A_FLOOD: Duration = Duration::from_secs(5);
+
+/// Announces the endpoints of a container to other hosts, after its sandbox has changed from `before`.
+pub(super) fn announce_endpoints(context: &Context, container: &str, before: Option<&Sandbox>) {
     update_encrypted_tunnel(context);
-    let now = Arc::new(context.state().local_endpoints());
-    context.local_endpoints.send_if_modified(|former| {
-        let changed = *former != now;
-        *former = now;
+    let state = context.state();
+    let mut own = LocalEndpoints::default();
+    let sandbox = state.sandboxes.get(container);
+    sandbox.inspect(|sandbox| state.add_local_endpoints(sandbox, &mut own));
+    drop(state);
+    context.local_endpoints.send_if_modified(|all| {
+        let mut changed = false;
+        for endpoint in before.into_iter().flat_map(|sandbox| &sandbox.endpoints) {
+            let has = |some: &LocalEndpoints| {
+                some.networks
+                    .get(&endpoint.network)
+                    .is_some_and(|on| on.contains_key(&endpoint.id))
+            };
+            if has(all) && !has(&own) {
+                let networks = &mut Arc::make_mut(all).networks;
+                networks
+                    .get_mut(&endpoint.network)
+                    .map(|on| on.remove(&endpoint.id));
+                changed = true;
+            }
+        }
+        for (network, endpoints) in own.networks {
+            for (id, endpoint) in endpoints {
+                if all.networks.get(&network).and_then(|on| on.get(&id)) != Some(&endpoint) {
+                    Arc::make_mut(all)
+                        .networks
+                        .entry(network.clone())
+                        .or_default()
+                        .insert(id, endpoint);
+                    changed = true;
+                }
+            }
+        }
+        if changed {
+            Arc::make_mut(all)
+                .networks
+                .retain(|_, endpoints| !endpoints.is_empty());
+        }
         changed
     });
+}
+
+/// News of endpoints that have yet to be applied, by network.
+#[derive(Default)]
+struct Batch {
+    peers: BTreeMap<String, Changes<RemoteEndpoint>>,
+    names: BTreeMap<String, Changes<NameRecord>>,
+    withdrawn: Vec<EndpointId>,
+    /// Networks whose services and resolvers have yet to follow.
+    renamed: BTreeSet<String>,
 }
 
 impl Controller {
@@ -33,9 +87,16 @@ impl Controller {
     /// Exchanges peers and names with other hosts until the exchange ends or this is dropped.
     pub async fn exchange_peers(&self, exchange: &dyn PeerExchange) {
         let (withdrawn, to_confirm) = mpsc::unbounded_channel();
+        let (received, news) = mpsc::channel(NEWS_AT_ONCE);
+        // Ends by closing the channel, so that the last news are applied.
+        let receive = async move {
+            while let Some(news) = exchange.next().await
+                && received.send(news).await.is_ok()
+            {}
+        };
         tokio::select! {
             () = self.announce(exchange) => {}
-            () = self.learn(exchange, withdrawn) => {}
+            _ = async { tokio::join!(receive, self.learn(news, withdrawn)) } => {}
             () = self.confirm(exchange, to_confirm) => {}
         }
     }
@@ -45,6 +106,8 @@ impl Controller {
         loop {
             let now = local.borrow_and_update().clone();
             exchange.announce(&now).await;
+            // Otherwise the next change would have to copy all endpoints.
+            drop(now);
             if local.changed().await.is_err() {
                 return;
             }
@@ -53,34 +116,69 @@ impl Controller {
 
     async fn learn(
         &self,
-        exchange: &dyn PeerExchange,
+        mut news: mpsc::Receiver<News>,
         withdrawn: mpsc::UnboundedSender<EndpointId>,
     ) {
-        while let Some(news) = exchange.next().await {
-            match news {
-                News::RemoteEndpoint {
-                    network,
-                    endpoint,
-                    peer,
-                } => self.set_peer(&network, &endpoint, peer).await,
-                News::Names {
-                    network,
-                    endpoint,
-                    record,
-                } => {
-                    let record = record.map(|record| *record);
-                    self.set_names(&network, &endpoint, record).await;
+        let (mut batch, mut some) = (Batch::default(), Vec::new());
+        let mut followed = Instant::now();
+        while news.recv_many(&mut some, NEWS_AT_ONCE).await > 0 {
+            for one in some.drain(..) {
+                match one {
+                    News::RemoteEndpoint {
+                        network,
+                        endpoint,
+                        peer,
+                    } => batch
+                        .peers
+                        .entry(network)
+                        .or_default()
+                        .push((endpoint, peer)),
+                    News::Names {
+                        network,
+                        endpoint,
+                        record,
+                    } => batch
+                        .names
+                        .entry(network)
+                        .or_default()
+                        .push((endpoint, record.map(|record| *record))),
+                    News::Withdrawn { network, endpoint } => {
+                        batch.withdrawn.push((network.clone(), endpoint.clone()));
+                        batch
+                            .names
+                            .entry(network)
+                            .or_default()
+                            .push((endpoint, None));
+                    }
+                    News::Complete { network, endpoints } => {
+                        self.apply_news(&mut batch).await;
+                        self.retain_remote(&network, &endpoints).await;
+                    }
+                    News::Node { address, present } => self.set_node(address, present),
                 }
-                News::Withdrawn { network, endpoint } => {
-                    self.set_names(&network, &endpoint, None).await;
-                    // It can only fail when the exchange ends.
-                    let _ = withdrawn.send((network, endpoint));
-                }
-                News::Complete { network, endpoints } => {
-                    self.retain_remote(&network, &endpoints).await;
-                }
-                News::Node { address, present } => self.set_node(address, present),
             }
+            self.apply_news(&mut batch).await;
+            for endpoint in batch.withdrawn.drain(..) {
+                // It can only fail when the exchange ends.
+                let _ = withdrawn.send(endpoint);
+            }
+            if news.len() < NEWS_AT_ONCE / 2 || followed.elapsed() > NAMES_IN_A_FLOOD {
+                followed = Instant::now();
+                for network in std::mem::take(&mut batch.renamed) {
+                    update_names_soon(&self.0, &network);
+                }
+            }
+        }
+    }
+
+    async fn apply_news(&self, batch: &mut Batch) {
+        for (network, names) in std::mem::take(&mut batch.names) {
+            if self.note_names(&network, names) {
+                batch.renamed.insert(network);
+            }
+        }
+        for (network, peers) in std::mem::take(&mut batch.peers) {
+            self.set_peers(&network, peers).await;
         }
     }
 

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use disk::Table;
 use ipnet::IpNet;
 use peers::{NameRecord, RemoteEndpoint};
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
@@ -14,32 +16,49 @@ use crate::desired::peer_rows;
 use crate::service::ingress::end_connections_to;
 use crate::store::{NAMES, PEERS};
 
+/// The most peers whose rows go to the kernel at once. Other changes wait no longer than for these, and they take little memory.
+const PEERS_AT_ONCE: usize = 512;
+
+/// Changes of a network's endpoints on other hosts, by id and in their order; `None` removes.
+pub(super) type Changes<T> = Vec<(String, Option<T>)>;
+
 impl Controller {
     /// Sets the peer through which an endpoint on another host is reached; `None` if the endpoint is gone.
     pub async fn set_peer(&self, network: &str, endpoint: &str, peer: Option<RemoteEndpoint>) {
+        self.set_peers(network, vec![(endpoint.to_owned(), peer)])
+            .await;
+    }
+
+    pub(super) async fn set_peers(&self, network: &str, mut peers: Changes<RemoteEndpoint>) {
         let context = &self.0;
         let _locks = context.lock_network_rows(&[network.to_owned()]).await;
-        let key = format!("{network}/{endpoint}");
         let (changed, gone) = {
             let mut state = context.state();
-            let remote = state.remote.entry(network.to_owned()).or_default();
-            if remote.peers.get(endpoint) == peer.as_ref() {
-                return;
-            }
-            let changed = remote.peers.set(endpoint, peer.clone());
-            let changed: Vec<IpNet> = changed.into_iter().collect();
-            let is_gone = |to: &&IpNet| remote.peers.claims(**to).next().is_none();
-            let gone = changed.iter().filter(is_gone);
-            let gone: Vec<IpAddr> = gone.map(IpNet::addr).collect();
-            if let Err(error) = context.store.set(PEERS, &key, peer.as_ref()) {
-                tracing::warn!(network, endpoint, %error, "cannot store a peer: after a restart of the daemon it is unknown until its host announces it again");
-            }
+            let table = &mut state.remote.entry(network.to_owned()).or_default().peers;
+            let (mut changed, mut gone) = (BTreeSet::new(), Vec::new());
+            peers.retain(|(endpoint, peer)| {
+                let is_new = table.get(endpoint) != peer.as_ref();
+                for to in if is_new {
+                    table.set(endpoint, peer.clone())
+                } else {
+                    BTreeSet::new()
+                } {
+                    // Also if a later change gives the address to another endpoint.
+                    gone.extend(table.claims(to).next().is_none().then_some(to.addr()));
+                    changed.insert(to);
+                }
+                is_new
+            });
             (state.is_in_use(network).then_some(changed), gone)
         };
+        if peers.is_empty() {
+            return;
+        }
         update_encrypted_tunnel(context);
         if let Some(changed) = changed {
-            apply_peers(context, network, &changed).await;
+            apply_peers(context, network, &Vec::from_iter(changed)).await;
         }
+        store(context, PEERS, network, &peers);
         if !gone.is_empty() {
             end_connections_to(context, network, &gone).await;
         }
@@ -47,17 +66,18 @@ impl Controller {
 
     /// Sets the names of an endpoint on another host; `None` if it has none. Resolvers and services follow in a moment.
     pub async fn set_names(&self, network: &str, endpoint: &str, record: Option<NameRecord>) {
-        let context = &self.0;
-        let mut state = context.state();
-        if !state.set_names(network, endpoint, record.clone()) {
-            return;
+        if self.note_names(network, vec![(endpoint.to_owned(), record)]) {
+            update_names_soon(&self.0, network);
         }
-        let key = format!("{network}/{endpoint}");
-        if let Err(error) = context.store.set(NAMES, &key, record.as_ref()) {
-            tracing::warn!(network, endpoint, %error, "cannot store a name: after a restart of the daemon it is unknown until its host announces it again");
-        }
+    }
+
+    /// Returns whether any has changed. The caller has resolvers and services updated.
+    pub(super) fn note_names(&self, network: &str, mut names: Changes<NameRecord>) -> bool {
+        let mut state = self.0.state();
+        names.retain(|(endpoint, record)| state.set_names(network, endpoint, record.clone()));
         drop(state);
-        update_names_soon(context, network);
+        store(&self.0, NAMES, network, &names);
+        !names.is_empty()
     }
 
     /// Removes all endpoints of a network on other hosts that are not among these. After a restart, the store still has those
@@ -67,12 +87,13 @@ impl Controller {
             let state = self.0.state();
             let known = state.remote.get(network).map(|remote| remote.ids());
             let known = known.into_iter().flatten();
-            let stale = known.filter(|id| !endpoints.contains(*id));
-            stale.cloned().collect()
+            let stale = known.filter(|id| !endpoints.contains(&***id));
+            stale.map(ToString::to_string).collect()
         };
-        for endpoint in stale {
-            self.set_peer(network, &endpoint, None).await;
-            self.set_names(network, &endpoint, None).await;
+        self.set_peers(network, stale.iter().map(|id| (id.clone(), None)).collect())
+            .await;
+        if self.note_names(network, stale.into_iter().map(|id| (id, None)).collect()) {
+            update_names_soon(&self.0, network);
         }
     }
 
@@ -87,13 +108,34 @@ impl Controller {
     }
 }
 
+fn store<T: Serialize + DeserializeOwned>(
+    context: &Context,
+    table: Table,
+    network: &str,
+    changes: &Changes<T>,
+) {
+    let entries = changes
+        .iter()
+        .map(|(endpoint, value)| (format!("{network}/{endpoint}"), value.as_ref()));
+    if let Err(error) = context.store.set_many(table, entries) {
+        tracing::warn!(network, %error, "cannot store endpoints of other hosts: after a restart of the daemon they are unknown until their hosts announce them again");
+    }
+}
+
 /// Applies the rows of the peers with these destinations. Those that the kernel refuses do not hold
 /// up the others, and are tried again later. The caller holds the lock of the network's rows.
 pub(super) async fn apply_peers(context: &Context, network: &str, destinations: &[IpNet]) {
+    for some in destinations.chunks(PEERS_AT_ONCE) {
+        apply_some_peers(context, network, some).await;
+    }
+}
+
+async fn apply_some_peers(context: &Context, network: &str, destinations: &[IpNet]) {
     let rows = peer_rows(&context.state(), network, destinations);
-    if rows.len() > 1 && context.set_rows(rows.clone()).await.is_ok() {
+    if rows.len() > 1 && context.set_rows(rows).await.is_ok() {
         return;
     }
+    let rows = peer_rows(&context.state(), network, destinations);
     let (mut refused, mut last_error) = (Vec::new(), None);
     for (destination, rows) in destinations.iter().zip(rows) {
         if let Err(error) = context.set_rows(vec![rows]).await {

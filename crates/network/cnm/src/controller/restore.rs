@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use engine_types::{Error, Result};
 
 use super::Controller;
-use super::peer_exchange::announce_endpoints;
+use super::encryption::update_encrypted_tunnel;
 use super::peers::apply_peers;
 use crate::context::Context;
 use crate::desired::{peer_rows, sandbox_rows};
@@ -13,6 +13,8 @@ use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::ports::{reserve_again, update_port_relay};
 use crate::sandbox::resolver::{start_resolver, tell_resolvers};
 use crate::service::update::update_services;
+
+const SANDBOXES_AT_ONCE: usize = 32;
 
 impl Controller {
     /// After a restart of the daemon: restores the sandboxes of the containers in `alive` and removes all others.
@@ -27,11 +29,15 @@ impl Controller {
         let is_alive = |s: &Sandbox| s.is_ingress() || alive.contains(s.spec.container_id.as_str());
         let (living, dead): (Vec<_>, Vec<_>) = sandboxes.into_iter().partition(is_alive);
         let mut restored = BTreeSet::new();
-        for sandbox in &living {
-            let networks = sandbox.endpoints.iter().map(|e| e.network.as_str());
+        for some in living.chunks(SANDBOXES_AT_ONCE) {
+            let networks = some
+                .iter()
+                .flat_map(|s| &s.endpoints)
+                .map(|e| e.network.as_str());
             let first_on: Vec<_> = networks.filter(|id| restored.insert(*id)).collect();
-            restore_sandbox(context, sandbox, &first_on).await;
+            restore_sandboxes(context, some, &first_on).await;
         }
+        update_encrypted_tunnel(context);
         update_links(context, "").await;
         let networks: Vec<String> = context.state().networks.keys().cloned().collect();
         // The first sandbox on a network may have failed, or come without the peers.
@@ -51,7 +57,7 @@ impl Controller {
         }
         // Also ends a process whose containers have all ended.
         tell_resolvers(context).await;
-        if let Err(error) = update_port_relay(context).await {
+        if let Err(error) = update_port_relay(context, "").await {
             tracing::error!(%error, "published ports that the kernel does not translate are unavailable");
         }
         let removed = context.kernel.remove_leftovers().await;
@@ -61,33 +67,48 @@ impl Controller {
     }
 }
 
-/// On errors the sandbox stays as it is in the kernel: its packets are still forwarded.
+/// On errors a sandbox stays as it is in the kernel: its packets are still forwarded.
 ///
-/// The first sandbox on a network brings its peers along: without them, the network's firewall rules would drop their packets.
-async fn restore_sandbox(context: &Context, sandbox: &Sandbox, first_on: &[&str]) {
-    let container = &sandbox.spec.container_id;
-    let needs_resolver = context.state().needs_resolver(sandbox);
-    reserve_again(context, sandbox).await;
-    if needs_resolver && let Err(error) = start_resolver(context, container).await {
-        tracing::error!(container, %error, "names cannot be resolved in a container");
+/// The first sandboxes on a network bring a peer of each host along: without it, the network's firewall rules would drop that
+/// host's packets.
+async fn restore_sandboxes(context: &Context, sandboxes: &[Sandbox], first_on: &[&str]) {
+    for sandbox in sandboxes {
+        let container = &sandbox.spec.container_id;
+        let needs_resolver = context.state().needs_resolver(sandbox);
+        reserve_again(context, sandbox).await;
+        if needs_resolver && let Err(error) = start_resolver(context, container).await {
+            tracing::error!(container, %error, "names cannot be resolved in a container");
+        }
     }
-    let (own, peers) = {
+    let rows = |sandboxes: &[Sandbox], networks: &[&str]| {
         let state = context.state();
-        let peers = first_on
+        let peers = networks
             .iter()
-            .flat_map(|n| peer_rows(&state, n, &state.destinations(n)));
-        (
-            Vec::from_iter(sandbox_rows(&state, sandbox)),
-            Vec::from_iter(peers),
+            .flat_map(|n| peer_rows(&state, n, &state.one_destination_per_host(n)));
+        Vec::from_iter(
+            sandboxes
+                .iter()
+                .flat_map(|s| sandbox_rows(&state, s))
+                .chain(peers),
         )
     };
-    let mut restored = context.set_rows([&own[..], &peers].concat()).await;
-    if restored.is_err() && !peers.is_empty() {
-        // The kernel may have refused only a peer.
-        restored = context.set_rows(own).await;
+    if context.set_rows(rows(sandboxes, first_on)).await.is_ok() {
+        return;
     }
-    if let Err(error) = restored {
-        tracing::error!(container, %error, "cannot restore a sandbox in the kernel");
+    for sandbox in sandboxes {
+        let one = std::slice::from_ref(sandbox);
+        let on: Vec<&str> = first_on
+            .iter()
+            .copied()
+            .filter(|n| sandbox.endpoint_on(n).is_some())
+            .collect();
+        let mut restored = context.set_rows(rows(one, &on)).await;
+        if restored.is_err() && !on.is_empty() {
+            // The kernel may have refused only a peer.
+            restored = context.set_rows(rows(one, &[])).await;
+        }
+        if let Err(error) = restored {
+            tracing::error!(container = sandbox.spec.container_id, %error, "cannot restore a sandbox in the kernel");
+        }
     }
-    announce_endpoints(context);
 }

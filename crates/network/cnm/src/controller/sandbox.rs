@@ -181,6 +181,6 @@ async fn amend(
     }
     update_resolver(context, container);
     tell_resolvers(context).await;
-    announce_endpoints(context);
+    announce_endpoints(context, container, None);
     Ok(())
 }

@@ -108,7 +108,7 @@ async fn apply(
     let new_ports = services.commit(&mut context.state());
     update_ingress(context, &scope.networks, new_ports).await;
     applied = applied.and(plugin::change_gateway(context, container, before).await);
-    applied.and(update_port_relay(context).await)
+    applied.and(update_port_relay(context, container).await)
 }
 
 /// Lets plugins create and join their new endpoints. After their answers, the sandbox may need
@@ -200,7 +200,7 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
     }
     update_resolver(context, container);
     tell_resolvers(context).await;
-    announce_endpoints(context);
+    announce_endpoints(context, container, before);
     plugin::release_difference(context, before, after).await;
     update_links(context, container).await;
 }
@@ -224,6 +224,10 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
         changes.extend(services.take_rows());
         (failed, changes, services)
     };
+    scope
+        .networks
+        .iter()
+        .for_each(|network| context.state().refresh_zone(network));
     update_resolver(context, container);
     tell_resolvers(context).await;
     // The failed sandbox is in the store if a plugin was asked.
@@ -244,7 +248,7 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
         services.commit(&mut state)
     };
     update_ingress(context, &scope.networks, new_ports).await;
-    if let Err(error) = update_port_relay(context).await {
+    if let Err(error) = update_port_relay(context, container).await {
         tracing::warn!(container, %error, "the port relay still serves ports of a failed change");
     }
     if let Some(sandbox) = &before

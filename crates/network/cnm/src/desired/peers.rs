@@ -9,6 +9,9 @@ use crate::state::State;
 /// Rows that lead to destinations behind peers. They are empty while this host has no endpoint on the network, and for
 /// destinations that are on this host.
 pub(crate) fn peer_rows(state: &State, network: &str, destinations: &[IpNet]) -> Vec<OwnerRows> {
+    if destinations.is_empty() {
+        return Vec::new();
+    }
     let local = state.endpoints_on(network).flat_map(|(_, e)| e.ips());
     let local: BTreeSet<IpNet> = local.map(IpNet::from).collect();
     let rows = |to: &IpNet| match local.is_empty() || local.contains(to) {
@@ -48,10 +51,13 @@ pub(crate) fn changed_peer_rows(
             continue;
         }
         let endpoints = old.into_iter().chain(new);
-        let moved: BTreeSet<IpNet> = endpoints.flat_map(|e| e.ips()).map(IpNet::from).collect();
-        let all = state.endpoints_on(network).take(2).count() < 2;
-        let mut destinations = state.destinations(network);
-        destinations.retain(|to| all || moved.contains(to));
+        let moved = endpoints.flat_map(|e| e.ips()).map(IpNet::from);
+        let destinations = match state.endpoints_on(network).nth(1) {
+            None => state.destinations(network),
+            Some(_) => moved
+                .filter(|to| state.peer_for(network, *to).is_some())
+                .collect(),
+        };
         changes.extend(peer_rows(state, network, &destinations));
     }
     changes

@@ -1,19 +1,21 @@
 use std::collections::BTreeSet;
 
-use crate::model::Mapping;
+use crate::model::{Mapping, Sandbox};
 use crate::ports::{PublishPath, PublishPaths};
 use crate::state::State;
 use crate::userland_proxy::RelayedPort;
 
 /// Published ports that the kernel does not translate, so that a process has to forward their connections.
-pub(crate) fn relayed_ports(state: &State) -> BTreeSet<RelayedPort> {
-    let publishing = state.sandboxes.values().filter(|s| !s.mappings.is_empty());
-    let relayed = publishing.flat_map(|sandbox| {
-        let paths = state.publish_paths(sandbox);
-        let mappings = sandbox.mappings.iter();
-        mappings.flat_map(move |mapping| relayed(mapping, &paths))
-    });
-    relayed.collect()
+pub(crate) fn relayed_ports(state: &State, sandbox: &Sandbox) -> BTreeSet<RelayedPort> {
+    if sandbox.mappings.is_empty() {
+        return BTreeSet::new();
+    }
+    let paths = state.publish_paths(sandbox);
+    sandbox
+        .mappings
+        .iter()
+        .flat_map(|mapping| relayed(mapping, &paths))
+        .collect()
 }
 
 fn relayed(mapping: &Mapping, paths: &PublishPaths) -> Vec<RelayedPort> {

@@ -54,6 +54,9 @@ fn service_rows(
     network: &Network,
     out_of_date: &OutOfDate,
 ) -> BTreeMap<String, DesiredRows> {
+    if *out_of_date == OutOfDate::default() {
+        return BTreeMap::new();
+    }
     let local = state.local_tasks(&network.id);
     let keys = match out_of_date.all {
         true => state.service_keys(&network.id, &local),

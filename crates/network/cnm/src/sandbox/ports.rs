@@ -42,16 +42,37 @@ pub(crate) async fn reserve_again(context: &Context, sandbox: &Sandbox) {
     }
 }
 
-/// Tells the port relay which ports to serve, if they have changed.
-pub(crate) async fn update_port_relay(context: &Context) -> Result<()> {
+/// Tells the port relay which ports to serve, if they have changed with the sandbox of this container.
+pub(crate) async fn update_port_relay(context: &Context, container: &str) -> Result<()> {
     let Some(relay) = &context.config.port_relay else {
         return Ok(());
     };
     let mut served = context.relayed_ports.lock().await;
-    let ports = relayed_ports(&context.state());
-    if served.as_ref() != Some(&ports) {
-        relay.serve(ports.clone()).await?;
-        *served = Some(ports);
-    }
+    let by_container = {
+        let state = context.state();
+        let of = |(id, sandbox): (&String, &Sandbox)| {
+            Some((id.clone(), relayed_ports(&state, sandbox)))
+                .filter(|(_, ports)| !ports.is_empty())
+        };
+        let own = state.sandboxes.get_key_value(container).and_then(of);
+        match &*served {
+            Some(served) if served.get(container) == own.as_ref().map(|(_, ports)| ports) => {
+                return Ok(());
+            }
+            Some(served) => {
+                let mut next = served.clone();
+                next.remove(container);
+                next.extend(own);
+                next
+            }
+            None => state.sandboxes.iter().filter_map(of).collect(),
+        }
+    };
+    // After an error it is unknown which of the changes have yet to be made.
+    *served = None;
+    relay
+        .serve(by_container.values().flatten().cloned().collect())
+        .await?;
+    *served = Some(by_container);
     Ok(())
 }

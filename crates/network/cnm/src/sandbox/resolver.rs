@@ -89,7 +89,7 @@ fn names(state: &State) -> Names {
         if !names.zones.contains_key(id)
             && let Some(entry) = state.networks.get(id)
         {
-            names.zones.insert(id.clone(), entry.zone.load_full());
+            names.zones.insert(id.clone(), entry.zone.clone());
         }
     }
     names

@@ -1,16 +1,16 @@
 //! Names of endpoints: what resolvers answer, and what other hosts are told.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dns::Zone;
 use engine_types::id;
 use peers::{LocalEndpoint, LocalEndpoints, NameRecord};
 
 use super::State;
-use crate::driver::Capability;
+use super::service_tracker::ServiceKey;
 use crate::model::{Endpoint, GATEWAY_BRIDGE, Network, Sandbox, SandboxSpec, Scope};
+use crate::zone::Named;
 
 /// Container name, aliases, short id and host name, each once (moby, daemon/container_operations.go).
 pub(crate) fn dns_names(spec: &SandboxSpec, aliases: Option<&[String]>) -> Vec<String> {
@@ -59,109 +59,122 @@ impl State {
             direct: endpoint.virtual_ips().next().is_some()
                 && (self.host.egress_chains || !on_ingress),
             zone: self.zone.clone(),
-            service,
+            service: Arc::new(service),
         })
     }
 
-    /// Rebuilds the zone of a network. An unchanged zone stays the same object.
-    pub fn refresh_zone(&self, network: &str) {
-        if let Some(entry) = self.networks.get(network) {
-            let zone = self.build_zone(&entry.network);
-            if **entry.zone.load() != zone {
-                entry.zone.store(Arc::new(zone));
-            }
-        }
+    /// Brings the zone of a network up to date.
+    pub fn refresh_zone(&mut self, network: &str) {
+        let changes = self.zone_changes(network).unwrap_or_default();
+        self.networks.update_zone(network, changes);
     }
 
-    fn build_zone(&self, network: &Network) -> Zone {
-        let mut zone = Zone::default();
-        if network.ingress {
-            return zone;
+    fn zone_changes(&self, network: &str) -> Option<Vec<(Arc<str>, Option<Named>)>> {
+        let entry = self
+            .networks
+            .get(network)
+            .filter(|entry| !entry.network.ingress)?;
+        if entry.renamed.as_ref().is_some_and(BTreeSet::is_empty) {
+            return None;
         }
-        zone.network = network.name.clone();
-        let local = self.local_tasks(&network.id);
-        let mut reachable = BTreeMap::<IpAddr, bool>::new();
-        let mut virtual_ip = |record: &NameRecord, task: IpAddr| {
-            let address = record.service.virtual_ip_like(task)?;
-            let reachable = reachable.entry(address).or_insert_with(|| {
-                let service = self.service_at(&network.id, &local, address);
-                service.is_some_and(|service| self.reaches(&service))
-            });
-            reachable.then_some(address)
-        };
-        for (sandbox, endpoint) in local.endpoints.values() {
-            if let Some(record) = self.name_record(sandbox, endpoint) {
-                add_names(&mut zone, &record, |task| virtual_ip(&record, task));
+        let (local, remote) = (self.local_tasks(network), self.remote.get(network));
+        let mut endpoints = entry.renamed.clone().unwrap_or_else(|| {
+            let remote = remote
+                .into_iter()
+                .flat_map(|remote| remote.names().keys().cloned());
+            local
+                .endpoints
+                .keys()
+                .map(|id| Arc::from(*id))
+                .chain(remote)
+                .collect()
+        });
+        // Without balancing in sockets, a service's address is reached or not depending on all of its tasks.
+        let mut unreached = BTreeSet::new();
+        if !self.host.socket_balancing && !endpoints.is_empty() {
+            for key in self.service_keys(network, &local) {
+                let ServiceKey::Address(address) = key else {
+                    continue;
+                };
+                let service = self.service_at(network, &local, address);
+                unreached.extend(
+                    service
+                        .filter(|service| !self.reaches(service))
+                        .map(|_| address),
+                );
+                endpoints.extend(
+                    local
+                        .of(&key)
+                        .iter()
+                        .map(|(_, endpoint)| Arc::from(&*endpoint.id)),
+                );
+                endpoints.extend(
+                    remote
+                        .into_iter()
+                        .flat_map(|r| r.tasks(&key))
+                        .map(|(id, _)| id.clone()),
+                );
             }
         }
-        let remote = self.remote.get(&network.id);
-        let remote = remote.into_iter().flat_map(|remote| remote.names());
-        for (_, record) in remote.filter(|(id, _)| !local.has(id)) {
-            add_names(&mut zone, record, |task| virtual_ip(record, task));
-        }
-        zone
+        let named = |id: &str| {
+            let record = match local.endpoints.get(id) {
+                Some((sandbox, endpoint)) => Arc::new(self.name_record(sandbox, endpoint)?),
+                None => remote?.names().get(id)?.clone(),
+            };
+            let is_reached = |v6| {
+                !record
+                    .service
+                    .virtual_ips()
+                    .any(|ip| ip.is_ipv6() == v6 && unreached.contains(&ip))
+            };
+            Some(Named {
+                to_service: [false, true].map(is_reached),
+                record,
+            })
+        };
+        Some(
+            endpoints
+                .into_iter()
+                .map(|id| (id.clone(), named(&id)))
+                .collect(),
+        )
     }
 
     /// This host's endpoints, as announced to other hosts.
     pub fn local_endpoints(&self) -> LocalEndpoints {
-        let shared = self.all_networks().filter(|n| self.is_shared(n));
-        let shared: BTreeMap<&str, Capability> = shared
-            .filter_map(|n| {
-                let capability = self.capability(n).filter(|c| c.multi_host)?;
-                Some((n.id.as_str(), capability))
-            })
-            .collect();
         let mut all = LocalEndpoints::default();
         for sandbox in self.sandboxes.values() {
-            for endpoint in &sandbox.endpoints {
-                let mut addresses = endpoint.addresses();
-                let capability = shared.get(endpoint.network.as_str());
-                let (Some(address), Some(capability)) = (addresses.next(), capability) else {
-                    continue;
-                };
-                let endpoints = all.networks.entry(endpoint.network.clone()).or_default();
-                endpoints.insert(
-                    endpoint.id.clone(),
-                    LocalEndpoint {
-                        address,
-                        address_v6: addresses.next(),
-                        mac: endpoint.mac,
-                        tunnelled: capability.scope == Scope::Swarm,
-                        docker_esp: self.host.docker_esp,
-                        record: self.name_record(sandbox, endpoint),
-                    },
-                );
-            }
+            self.add_local_endpoints(sandbox, &mut all);
         }
         all
     }
-}
 
-/// Adds an endpoint's names to a zone. `virtual_ip` returns the address that its service's name resolves to instead of the
-/// task's.
-fn add_names(
-    zone: &mut Zone,
-    record: &NameRecord,
-    mut virtual_ip: impl FnMut(IpAddr) -> Option<IpAddr>,
-) {
-    let service = &record.service;
-    let names = std::iter::once(&record.name).chain(&record.task_aliases);
-    let mut own: Vec<String> = names.map(|n| n.to_lowercase()).collect();
-    let mut shared = Vec::new();
-    if !service.name.is_empty() {
-        let names = std::iter::once(&service.name).chain(&service.aliases);
-        shared.extend(names.map(|n| n.to_lowercase()).filter(|n| !n.is_empty()));
-        own.extend(shared.iter().map(|name| format!("tasks.{name}")));
-    }
-    let mut add = |names: &[String], address: IpAddr| {
-        for name in names.iter().filter(|n| !n.is_empty()) {
-            zone.names.entry(name.clone()).or_default().insert(address);
+    /// Adds or replaces the endpoints that a sandbox has on shared networks.
+    pub fn add_local_endpoints(&self, sandbox: &Sandbox, all: &mut LocalEndpoints) {
+        for endpoint in &sandbox.endpoints {
+            let network = self
+                .network(&endpoint.network)
+                .ok()
+                .filter(|n| self.is_shared(n));
+            let capability = network
+                .and_then(|n| self.capability(n))
+                .filter(|c| c.multi_host);
+            let mut addresses = endpoint.addresses();
+            let (Some(address), Some(capability)) = (addresses.next(), capability) else {
+                continue;
+            };
+            let endpoints = all.networks.entry(endpoint.network.clone()).or_default();
+            endpoints.insert(
+                endpoint.id.clone(),
+                LocalEndpoint {
+                    address,
+                    address_v6: addresses.next(),
+                    mac: endpoint.mac,
+                    tunnelled: capability.scope == Scope::Swarm,
+                    docker_esp: self.host.docker_esp,
+                    record: self.name_record(sandbox, endpoint),
+                },
+            );
         }
-    };
-    for address in record.addresses() {
-        add(&own, address);
-        add(&shared, virtual_ip(address).unwrap_or(address));
-        let pointer = zone.reverse.entry(address);
-        pointer.or_insert_with(|| record.name.clone());
     }
 }

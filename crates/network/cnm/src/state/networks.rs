@@ -1,16 +1,15 @@
 //! This host's networks. They change only together with the store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
-use dns::Zone;
 use ipam::Addresses;
 
 use super::service_tracker::ServiceTracker;
 use crate::model::{Network, Pool};
 use crate::store::StoredNetwork;
+use crate::zone::{Named, Zone};
 
 /// Networks by id.
 #[derive(Default)]
@@ -21,7 +20,9 @@ pub(crate) struct NetworkEntry {
     pub network: Network,
     /// Free and used addresses of each pool.
     pub addresses: Vec<Addresses>,
-    pub zone: ArcSwap<Zone>,
+    pub zone: Zone,
+    /// Endpoints whose names in `zone` may be out of date; `None` for all.
+    pub renamed: Option<BTreeSet<Arc<str>>>,
     pub services: ServiceTracker,
     /// Held while endpoints or peers of an on-demand network change, so that nobody adds rows of a peer to a network that is
     /// being removed from the kernel.
@@ -59,6 +60,25 @@ impl Networks {
         Some(&mut self.0.get_mut(id)?.services)
     }
 
+    /// Notes that the names of an endpoint may have changed.
+    pub fn mark_renamed(&mut self, id: &str, endpoint: Arc<str>) {
+        if let Some(renamed) = self.0.get_mut(id).and_then(|entry| entry.renamed.as_mut()) {
+            renamed.insert(endpoint);
+        }
+    }
+
+    /// Applies changes to a network's zone, which is up to date then.
+    pub fn update_zone(&mut self, id: &str, changes: Vec<(Arc<str>, Option<Named>)>) {
+        let Some(entry) = self.0.get_mut(id) else {
+            return;
+        };
+        entry.renamed = Some(BTreeSet::new());
+        entry.zone.network.clone_from(&entry.network.name);
+        for (endpoint, named) in changes {
+            entry.zone.set(endpoint, named);
+        }
+    }
+
     /// A network and the address spaces of its pools.
     pub fn addresses_mut(&mut self, id: &str) -> Option<(&Network, &mut [Addresses])> {
         let entry = self.0.get_mut(id)?;
@@ -71,7 +91,8 @@ impl NetworkEntry {
         Self {
             addresses: network.pools.iter().map(address_space).collect(),
             network,
-            zone: ArcSwap::default(),
+            zone: Zone::default(),
+            renamed: None,
             services: ServiceTracker::default(),
             lock: Arc::default(),
         }

@@ -1,10 +1,10 @@
 //! Endpoints and nodes on other hosts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use peers::RemoteEndpoint;
+use peers::{RemoteEndpoint, RemoteHost};
 
 use super::State;
 use crate::model::Network;
@@ -38,14 +38,30 @@ impl State {
 
     /// Other nodes that have endpoints on a network.
     pub fn nodes_on(&self, network: &str) -> impl Iterator<Item = IpAddr> {
-        self.peers_on(network).map(|peer| peer.vtep)
+        self.hosts_on(network).map(|host| host.vtep)
     }
 
-    /// Peers on other hosts.
-    pub fn peers_on(&self, network: &str) -> impl Iterator<Item = &RemoteEndpoint> {
-        let remote = self.remote.get(network).into_iter();
-        let peers = remote.flat_map(|remote| remote.peers.iter().map(|(_, peer)| peer));
-        peers.filter(|peer| self.is_elsewhere(peer))
+    /// Other hosts that have endpoints on a network.
+    pub fn hosts_on(&self, network: &str) -> impl Iterator<Item = &RemoteHost> {
+        let hosts = self
+            .remote
+            .get(network)
+            .into_iter()
+            .flat_map(|remote| remote.peers.hosts());
+        hosts.filter(|host| Some(host.vtep) != self.host.vtep)
+    }
+
+    /// A destination behind each of those hosts.
+    pub fn one_destination_per_host(&self, network: &str) -> Vec<IpNet> {
+        let peers = self
+            .remote
+            .get(network)
+            .into_iter()
+            .flat_map(|remote| remote.peers.iter());
+        let peers = peers.filter_map(|(_, peer)| Some((peer.host(), *peer.destinations.first()?)));
+        let mut by_host = BTreeMap::new();
+        by_host.extend(peers);
+        by_host.into_values().collect()
     }
 
     /// The swarm's nodes; empty while this node is not in a swarm.

@@ -1,4 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use peers::{NameRecord, PeerTable};
 
@@ -8,18 +9,21 @@ use super::service_tracker::ServiceKey;
 #[derive(Default)]
 pub(crate) struct RemoteEndpoints {
     pub peers: PeerTable,
-    names: BTreeMap<String, NameRecord>,
-    tasks: BTreeMap<ServiceKey, BTreeSet<String>>,
+    names: BTreeMap<Arc<str>, Arc<NameRecord>>,
+    tasks: BTreeMap<ServiceKey, BTreeSet<Arc<str>>>,
 }
 
 impl RemoteEndpoints {
     /// Names by endpoint.
-    pub fn names(&self) -> &BTreeMap<String, NameRecord> {
+    pub fn names(&self) -> &BTreeMap<Arc<str>, Arc<NameRecord>> {
         &self.names
     }
 
     /// Tasks of the service that `key` leads to, by endpoint.
-    pub fn tasks(&self, key: &ServiceKey) -> impl Iterator<Item = (&String, &NameRecord)> {
+    pub fn tasks(
+        &self,
+        key: &ServiceKey,
+    ) -> impl Iterator<Item = (&Arc<str>, &Arc<NameRecord>)> + use<'_> {
         let endpoints = self.tasks.get(key).into_iter().flatten();
         endpoints.filter_map(|endpoint| self.names.get_key_value(endpoint))
     }
@@ -29,7 +33,7 @@ impl RemoteEndpoints {
     }
 
     /// Ids of all endpoints that have a peer or names.
-    pub fn ids(&self) -> BTreeSet<&String> {
+    pub fn ids(&self) -> BTreeSet<&Arc<str>> {
         let peers = self.peers.iter().map(|(endpoint, _)| endpoint);
         peers.chain(self.names.keys()).collect()
     }
@@ -37,14 +41,24 @@ impl RemoteEndpoints {
     /// Sets or (`None`) removes an endpoint's names. Returns the keys whose tasks may have changed, or `None` if nothing has.
     pub fn set_names(
         &mut self,
-        endpoint: &str,
+        endpoint: &Arc<str>,
         record: Option<NameRecord>,
     ) -> Option<BTreeSet<ServiceKey>> {
-        if self.names.get(endpoint) == record.as_ref() {
+        if self.names.get(endpoint).map(AsRef::as_ref) == record.as_ref() {
             return None;
         }
+        let record = record.map(|mut record| {
+            // The tasks of a service share its description.
+            let key = ServiceKey::all(&record.service).next();
+            if let Some((_, other)) = key.and_then(|key| self.tasks(&key).next())
+                && other.service == record.service
+            {
+                record.service = other.service.clone();
+            }
+            Arc::new(record)
+        });
         let former = match record.clone() {
-            Some(record) => self.names.insert(endpoint.to_owned(), record),
+            Some(record) => self.names.insert(endpoint.clone(), record),
             None => self.names.remove(endpoint),
         };
         let mut changed = BTreeSet::new();
@@ -59,7 +73,7 @@ impl RemoteEndpoints {
         }
         for key in record.iter().flat_map(|r| ServiceKey::all(&r.service)) {
             let tasks = self.tasks.entry(key.clone()).or_default();
-            tasks.insert(endpoint.to_owned());
+            tasks.insert(endpoint.clone());
             changed.insert(key);
         }
         Some(changed)

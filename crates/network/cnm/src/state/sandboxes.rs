@@ -1,5 +1,7 @@
 //! Replaces sandboxes and names, and marks the services whose rows follow from them.
 
+use std::sync::Arc;
+
 use peers::NameRecord;
 
 use super::State;
@@ -23,6 +25,8 @@ impl State {
                 let is_other = |(s, _): (&Sandbox, _)| s.spec.container_id != container;
                 let alone = !self.endpoints_on(network).any(is_other);
                 let is_ingress = one.as_ref().is_some_and(Sandbox::is_ingress);
+                self.networks
+                    .mark_renamed(network, endpoint.id.as_str().into());
                 if let Some(services) = self.networks.services_mut(network) {
                     // Services have rows on this host as long as it has an endpoint on the network.
                     if is_ingress || (alone && !stays) {
@@ -38,9 +42,11 @@ impl State {
     /// Sets or removes the names of an endpoint on another host. Returns whether anything has changed.
     pub fn set_names(&mut self, network: &str, endpoint: &str, record: Option<NameRecord>) -> bool {
         let remote = self.remote.entry(network.to_owned()).or_default();
-        let Some(changed) = remote.set_names(endpoint, record) else {
+        let endpoint = Arc::from(endpoint);
+        let Some(changed) = remote.set_names(&endpoint, record) else {
             return false;
         };
+        self.networks.mark_renamed(network, endpoint);
         if let Some(services) = self.networks.services_mut(network) {
             services.mark(changed);
         }

@@ -57,6 +57,13 @@ pub struct FakeKernel {
 
 #[async_trait]
 impl KernelNetwork for FakeKernel {
+    async fn recent_traffic(
+        &self,
+        _: Vec<(Ns, String)>,
+    ) -> Result<netstate::RecentTraffic, netstate::Error> {
+        Ok(Default::default())
+    }
+
     async fn set_many(&self, owners: Vec<OwnerRows>) -> Result<(), netstate::Error> {
         tokio::task::yield_now().await;
         let latency = {
@@ -495,14 +502,18 @@ impl World {
             .networks
             .iter()
             .map(|(id, links)| dns::NetworkView {
-                zone: Arc::new(state.networks[id].zone.load_full().into()),
+                zone: dns::Zone::new(
+                    &state.networks[id].zone.network,
+                    state.networks[id].zone.changes_since(&Default::default()).1,
+                )
+                .into(),
                 links: links.clone(),
             });
         let view = dns::View {
             networks: networks.collect(),
             ..dns::View::default()
         };
-        let found = view.lookup(name, Clone::clone).unwrap_or_default();
+        let found = view.lookup(name).unwrap_or_default();
         found.iter().map(|ip| ip.to_string()).collect()
     }
 }

@@ -74,7 +74,8 @@ async fn the_proxy_starts_before_its_rows_and_stops_after_them() {
                 ..ServicePort::default()
             }],
             ..ServiceBinding::default()
-        },
+        }
+        .into(),
         ..NameRecord::default()
     };
     let set = async |record| {

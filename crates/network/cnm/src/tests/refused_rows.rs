@@ -72,7 +72,7 @@ async fn refused_service_is_tried_again() {
         name: "db.1".into(),
         address: Some([10, 0, 9, 4].into()),
         direct: true,
-        service,
+        service: service.into(),
         ..NameRecord::default()
     };
     *world.kernel.refuses.lock().unwrap() = Some("service net-o");

@@ -47,7 +47,7 @@ async fn set(c: &Controller, n: u8, task: u8, there: bool) {
         name: format!("web{n}.{task}"),
         address: Some([10, 0, n, task].into()),
         direct: true,
-        service: service(n),
+        service: service(n).into(),
         ..NameRecord::default()
     };
     let endpoint = format!("e{n}.{task}");

@@ -131,7 +131,7 @@ async fn files_of_the_first_version_are_read_in_full() {
                 "networks" => json!(state.networks[&key].network),
                 "sandboxes" => json!(state.sandboxes[&key]),
                 "peers" => json!(remote(&key).0.peers.get(&remote(&key).1)),
-                "names" => json!(remote(&key).0.names()[&remote(&key).1]),
+                "names" => json!(remote(&key).0.names()[&*remote(&key).1]),
                 _ => json!(state.host.vtep),
             };
             let old = with_present_names(old);

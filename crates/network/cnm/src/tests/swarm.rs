@@ -205,7 +205,8 @@ async fn names_of_local_and_remote_tasks_resolve() {
         service: ServiceBinding {
             name: "Web".into(),
             ..ServiceBinding::default()
-        },
+        }
+        .into(),
         ..NameRecord::default()
     };
     c.set_names("o", "e2", Some(record)).await;
@@ -249,7 +250,7 @@ async fn near_tasks_are_preferred_if_there_are_any() {
         address: Some(ip.into()),
         direct: true,
         zone: zone.into(),
-        service: of(prefer).service.unwrap(),
+        service: of(prefer).service.unwrap().into(),
         ..NameRecord::default()
     };
     for (prefer, backends) in [
@@ -309,7 +310,7 @@ async fn a_services_name_resolves_to_its_own_address() {
         name: "web.2.x".into(),
         address: Some([10, 0, 9, 4].into()),
         direct,
-        service: served("10.0.9.4").service.unwrap(),
+        service: served("10.0.9.4").service.unwrap().into(),
         ..NameRecord::default()
     };
     let settle = async || {
@@ -606,7 +607,7 @@ async fn nodes_create_shared_networks_of_local_drivers_themselves() {
     let far = NameRecord {
         name: "web.2.x".into(),
         address: Some([10, 60, 0, 130].into()),
-        service: task("", "web").service.unwrap(),
+        service: task("", "web").service.unwrap().into(),
         ..NameRecord::default()
     };
     c.set_names("wire", "e2", Some(far)).await;

@@ -174,7 +174,7 @@ pub fn peer_rows(
     rows.extend(floating_addresses::known_row(network, address, host));
     if !options::is_encrypted(network) {
         rows.extend(firewall::peer_rows(network, peer, host));
-    } else if host.uses_docker_esp(peer) {
+    } else if host.uses_docker_esp(&peer.host()) {
         rows.push(encryption::route_to_docker(peer.vtep));
     }
     rows

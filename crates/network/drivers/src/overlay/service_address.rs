@@ -94,6 +94,8 @@ fn route_rows(ns: &Ns, link: &str, service: IpAddr, backends: &[IpAddr]) -> Vec<
         ],
     };
     rows.extend(sysctls.iter().map(|(key, value)| sysctl(ns, *key, value)));
+    // Otherwise the kernel walks all routes whenever a group changes, to report those that use it.
+    rows.push(sysctl(ns, "net/ipv4/nexthop_compat_mode", "0"));
     rows
 }
 

@@ -176,7 +176,11 @@ impl std::fmt::Debug for OwnResolvers {
 #[async_trait::async_trait]
 impl Resolvers for OwnResolvers {
     async fn serve(&self, names: Names) -> engine_types::Result<Served> {
-        Ok(self.0.lock().unwrap().set(names, None))
+        Ok(self
+            .0
+            .lock()
+            .unwrap()
+            .set(resolver_process::Parts::new(&names, None)))
     }
 }
 

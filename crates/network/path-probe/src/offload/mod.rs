@@ -28,13 +28,16 @@ use self::ingress_path::IngressPath;
 pub(crate) use self::segmentation::parse_reset;
 use crate::tunnels::Tunnels;
 
-/// Time between the checks of two nodes.
+/// Time between the checks of two nodes: for the first `EAGER_CHECKS`, and then. Each check sends about 12 kB.
 const TICK: Duration = Duration::from_secs(5);
+const SLOW_TICK: Duration = Duration::from_secs(60);
+const EAGER_CHECKS: usize = 12;
 
 /// Checks the offloads until it is dropped, or until checksums are disabled: then there is nothing left to check.
 pub async fn follow_offloads(kernel: &dyn KernelNetwork, tunnels: &dyn Tunnels) {
     let mut tick = tokio::time::interval(TICK);
     let (mut last, mut unhelpful) = (None, Unhelpful::new());
+    let mut checks = 0;
     loop {
         tick.tick().await;
         let disabled = tunnels.disabled_offload();
@@ -54,6 +57,10 @@ pub async fn follow_offloads(kernel: &dyn KernelNetwork, tunnels: &dyn Tunnels) 
                 continue;
             };
             last = Some(*ip);
+            checks += 1;
+            if checks >= EAGER_CHECKS {
+                tick.reset_after(SLOW_TICK);
+            }
             let probes = NodeProbes {
                 kernel,
                 tunnels,
