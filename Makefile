@@ -22,7 +22,7 @@ help:
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
 	@echo "make bench     Pontoon, Docker and podman side by side in one lab, as ratios; services by the thousand (three quarters of an hour)"
 	@echo "make vm-bench  services and encrypted networks against Docker's IPVS and ESP, as ratios (a quarter of an hour)"
-	@echo "make scale     a manager with NODES=300 simulated nodes: time, bytes and memory for 30 tasks on each"
+	@echo "make scale     a host with 1,000 containers, a swarm with 100,000 endpoints, simulations of 10,000 nodes (an hour)"
 
 build:
 	@scripts/setup build
@@ -95,9 +95,16 @@ bench: build
 	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --quiet --workspace --test networks -- --ignored --nocapture kubernetes::speed
 	$(MAKE) scale
 
-NODES ?= 300
+# Of the simulations.
+NODES ?= 10000
 scale:
-	NODES=$(NODES) cargo test --quiet --release -p swarm --lib -- --ignored --nocapture leader::scale::thousand_nodes
+	@scripts/setup bench
+	cargo build --quiet --release -p pontoon -p bench
+	target/release/bench scale dense target/release/pontoon
+	target/release/bench scale swarm target/release/pontoon
+	target/release/bench scale swarm target/release/pontoon --etcd
+	target/release/bench scale simulate --nodes $(NODES)
+	NODES=$(NODES) cargo test --quiet --release -p swarm --lib -- --ignored --nocapture leader::scale::
 
 SECONDS ?= 20
 fuzz:

@@ -1,14 +1,15 @@
 //! Cost of a service's own address and of the routing mesh, compared with direct connections to the same task, and
 //! with Docker's services if the kernel has IPVS.
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::json;
 
+use crate::process::Running;
 use crate::sharing::NETWORK;
 use crate::world::World;
 use crate::{api, traffic};
@@ -19,16 +20,17 @@ const INGRESS: u16 = 5301;
 /// Published port of the container. Other figures need `PORT` on the host itself.
 const PUBLISHED: u16 = 5302;
 const LONG: Duration = Duration::from_secs(2);
-/// Number of clients that connect at the same time.
-const CLIENTS: usize = 4;
+
 /// Number of other services. Each publishes a port.
 const OTHERS: u16 = 99;
 const OTHER_PORTS: u16 = 6001;
 const PATIENCE: Duration = Duration::from_secs(900);
 
-/// How the client reaches the task on h2.
+/// How the client reaches the server on h2.
 #[derive(Clone, Copy)]
 pub enum Route {
+    /// From the container c1 to c2.
+    Overlay,
     /// From the container c1: by the task's address on the overlay, or by the service's.
     Task,
     Service,
@@ -49,67 +51,71 @@ pub fn throughput(world: &World, route: Route) -> Result<f64> {
 
 /// Round trip of one byte on a TCP connection, in microseconds.
 pub fn round_trip(world: &World, route: Route) -> Result<f64> {
-    load(world, route, "echo", "tcp-load")
+    Ok(1e6 / requests(world, route, 1)?)
+}
+
+/// Requests and responses of one byte per second, on one TCP connection for each client.
+pub fn requests(world: &World, route: Route, clients: usize) -> Result<f64> {
+    load(world, route, "echo", "tcp-load", clients)
 }
 
 /// New TCP connections per second. The server closes each of them, so that the client can reuse its port at once.
-pub fn connections(world: &World, route: Route) -> Result<f64> {
-    load(world, route, "hang-up", "tcp-connects")
+pub fn connections(world: &World, route: Route, clients: usize) -> Result<f64> {
+    load(world, route, "hang-up", "tcp-connects", clients)
 }
 
-fn load(world: &World, route: Route, serve: &str, ask: &str) -> Result<f64> {
+fn load(world: &World, route: Route, serve: &str, ask: &str, clients: usize) -> Result<f64> {
     let this = std::env::current_exe()?;
     behind(world, route, |mut server, client, to, port| {
         let serve = ["tcp-serve", serve, &PORT.to_string()].map(str::to_owned);
-        let mut server = Server(server.arg(&this).args(serve).spawn()?);
+        let _server = Running::start(server.arg(&this).args(serve))?;
         let mut asked = client()?;
         let output = asked
             .arg(&this)
-            .args([ask, &format!("{to}:{port}")])
+            .args([ask, &format!("{to}:{port}"), &clients.to_string()])
             .output()?;
-        server.end();
         let text = String::from_utf8_lossy(&output.stdout);
         let failed = || String::from_utf8_lossy(&output.stderr).into_owned();
         text.trim().parse().with_context(failed)
     })
 }
 
-struct Server(Child);
-
-impl Server {
-    fn end(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
-/// Creates a task on h2 and a container beside it if they do not exist. Returns commands that run in the task's namespace and at
-/// the client, and the address to connect to.
+/// Creates the server's container on h2 if it does not exist. `take` gets commands that run in its namespace and at the client,
+/// and the address to connect to.
 fn behind(
     world: &World,
     route: Route,
     take: impl FnOnce(Command, &dyn Fn() -> Result<Command>, &str, u16) -> Result<f64>,
 ) -> Result<f64> {
-    let task = task(world)?;
-    let (to, port, server) = match route {
-        Route::Task => (world.address(&world.h2, &task)?, PORT, task.as_str()),
-        Route::Service => (virtual_ip(world)?, PORT, task.as_str()),
-        Route::Published => (world.h2.addr.to_string(), PUBLISHED, "beside"),
-        Route::Ingress => (world.h2.addr.to_string(), INGRESS, task.as_str()),
-        Route::IngressElsewhere => (world.h1.addr.to_string(), INGRESS, task.as_str()),
+    let server = match route {
+        Route::Overlay => "c2".to_owned(),
+        Route::Published => publisher(world)?,
+        _ => task(world)?,
+    };
+    let (to, port) = match route {
+        Route::Overlay | Route::Task => (world.address(&world.h2, &server)?, PORT),
+        Route::Service => (virtual_ip(world)?, PORT),
+        Route::Published => (world.h2.addr.to_string(), PUBLISHED),
+        Route::Ingress => (world.h2.addr.to_string(), INGRESS),
+        Route::IngressElsewhere => (world.h1.addr.to_string(), INGRESS),
     };
     let client = || match route {
+        Route::Overlay => world.inside(&world.h1, "c1"),
         Route::Task | Route::Service => world.among(&world.h1, "c1"),
         Route::Published | Route::Ingress => Ok(world.h1.command("env")),
         Route::IngressElsewhere => Ok(world.h2.command("env")),
     };
-    take(world.inside(&world.h2, server)?, &client, &to, port)
+    take(world.inside(&world.h2, &server)?, &client, &to, port)
+}
+
+fn publisher(world: &World) -> Result<String> {
+    let run = format!(
+        "run -d --name beside --network {NETWORK} -p {PUBLISHED}:{PORT} busybox sleep 36000"
+    );
+    match world.engine(&world.h2, "ps -q --filter name=beside")? {
+        none if none.is_empty() => world.engine(&world.h2, &run),
+        found => Ok(found),
+    }
 }
 
 fn task(world: &World) -> Result<String> {
@@ -120,10 +126,6 @@ fn task(world: &World) -> Result<String> {
     }
     create(world, "kept", INGRESS, Some("node.hostname==h2"))?;
     running(world, 1)?;
-    let run = format!(
-        "run -d --name beside --network {NETWORK} -p {PUBLISHED}:{PORT} busybox sleep 36000"
-    );
-    world.engine(&world.h2, &run)?;
     world.engine(&world.h2, of_service)
 }
 
@@ -192,49 +194,62 @@ pub fn serve(how: &str, port: &str) -> Result<()> {
     for connection in listener.incoming() {
         let connection = connection?;
         if how == "echo" {
-            std::thread::spawn(move || -> std::io::Result<u64> {
+            std::thread::spawn(move || -> io::Result<u64> {
                 connection.set_nodelay(true)?;
-                std::io::copy(&mut &connection, &mut &connection)
+                io::copy(&mut &connection, &mut &connection)
             });
         }
     }
     Ok(())
 }
 
-/// The client of the echo server.
-pub fn ask(to: &str) -> Result<f64> {
-    let mut connection = connect(to)?;
-    connection.set_nodelay(true)?;
-    let (mut done, began) = (0_u32, Instant::now());
-    while began.elapsed() < LONG {
-        connection.write_all(&[0])?;
-        connection.read_exact(&mut [0])?;
-        done += 1;
-    }
-    Ok(began.elapsed().as_secs_f64() * 1e6 / f64::from(done))
+/// Clients of the echo server.
+pub fn ask(to: &str, clients: &str) -> Result<f64> {
+    rate(to, clients, || {
+        let mut connection = TcpStream::connect(to)?;
+        connection.set_nodelay(true)?;
+        Ok(move || {
+            connection.write_all(&[0])?;
+            connection.read_exact(&mut [0])
+        })
+    })
 }
 
-/// Clients that open one connection after another, several at the same time.
-pub fn connect_again_and_again(to: &str) -> Result<f64> {
+/// Clients that open one connection after another.
+pub fn connect_again_and_again(to: &str, clients: &str) -> Result<f64> {
+    rate(to, clients, || {
+        Ok(|| {
+            TcpStream::connect(to)?
+                .read_to_end(&mut Vec::new())
+                .map(drop)
+        })
+    })
+}
+
+/// Returns how many steps the clients take together in a second.
+fn rate<Step: FnMut() -> io::Result<()>>(
+    to: &str,
+    clients: &str,
+    prepare: impl Fn() -> io::Result<Step> + Sync,
+) -> Result<f64> {
+    let clients: usize = clients.parse()?;
     connect(to)?;
     let began = Instant::now();
     let client = || -> Result<u32> {
-        let mut done = 0;
+        let (mut step, mut done) = (prepare()?, 0);
         while began.elapsed() < LONG {
-            TcpStream::connect(to)?.read_to_end(&mut Vec::new())?;
+            step()?;
             done += 1;
         }
         Ok(done)
     };
-    let done: Result<Vec<u32>> = std::thread::scope(|scope| {
-        let all: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(client)).collect();
-        let ended = |one: std::thread::ScopedJoinHandle<_>| match one.join() {
-            Ok(done) => done,
-            Err(_) => bail!("a client panicked"),
-        };
-        all.into_iter().map(ended).collect()
+    let done: Result<u32> = std::thread::scope(|scope| {
+        let all: Vec<_> = (0..clients).map(|_| scope.spawn(client)).collect();
+        all.into_iter()
+            .map(|one| one.join().ok().context("a client panicked")?)
+            .sum()
     });
-    Ok(f64::from(done?.iter().sum::<u32>()) / began.elapsed().as_secs_f64())
+    Ok(f64::from(done?) / began.elapsed().as_secs_f64())
 }
 
 /// Tries the first connection several times, until the server listens.

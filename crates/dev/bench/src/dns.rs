@@ -99,7 +99,7 @@ pub fn load(server: &str, name: &str) -> Result<Load> {
 }
 
 /// Builds an A query.
-fn question(id: u16, name: &str) -> Vec<u8> {
+pub fn question(id: u16, name: &str) -> Vec<u8> {
     let mut packet = id.to_be_bytes().to_vec();
     packet.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     for label in name.split('.') {

@@ -1,33 +1,11 @@
 //! Throughput between two hosts through each of flannel's backends, with `pontoon subnet` on both.
 
-use std::process::{Child, Command, Stdio};
-
 use anyhow::Result;
 
+use crate::process::Running;
 use crate::sharing;
 use crate::traffic::between;
 use crate::world::World;
-
-/// Ends the process when it is dropped.
-struct Running(Child);
-
-impl Running {
-    fn start(command: &mut Command) -> Result<Self> {
-        Ok(Self(
-            command
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()?,
-        ))
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Through the backend, from and to addresses of the leased subnets.
 pub fn backend(world: &World, name: &str) -> Result<f64> {

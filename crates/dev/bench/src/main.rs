@@ -8,7 +8,8 @@
 //! that speeds up or slows down favours nobody.
 //!
 //! `bench PONTOON [--format table|json] [--only WORD]…`; `bench dns-load SERVER NAME`, `tcp-serve HOW PORT`,
-//! `tcp-load ADDRESS` and `tcp-connects ADDRESS` are this program inside a container's network namespace.
+//! `tcp-load ADDRESS CLIENTS` and `tcp-connects ADDRESS CLIENTS` are this program inside a container's network namespace.
+//! `bench scale --help` lists the measurements of large hosts and swarms.
 
 #![forbid(unsafe_code)]
 
@@ -27,15 +28,18 @@ mod memory;
 mod mixed;
 mod name_server;
 mod podman;
+mod process;
 mod publish;
 mod pull;
 mod report;
+mod scale;
 mod service;
 mod sharing;
 mod start;
 mod statistics;
 mod traffic;
 mod two_hundred;
+mod vpn;
 mod world;
 
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -131,11 +135,15 @@ fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
+        ["scale", ..] => return scale::run(&args),
         ["dns-load", server, name] => return dns::load(server, name).map(|load| load.print()),
         ["tcp-serve", how, port] => return balance::serve(how, port),
-        ["tcp-load", to] => return balance::ask(to).map(|figure| println!("{figure}")),
-        ["tcp-connects", to] => {
-            return balance::connect_again_and_again(to).map(|figure| println!("{figure}"));
+        ["tcp-load", to, clients] => {
+            return balance::ask(to, clients).map(|figure| println!("{figure}"));
+        }
+        ["tcp-connects", to, clients] => {
+            return balance::connect_again_and_again(to, clients)
+                .map(|figure| println!("{figure}"));
         }
         _ => {}
     }

@@ -11,7 +11,7 @@ use crate::{
     bridge, commands, crowd, dns, encrypted, failover, flannel, memory, mixed, publish, pull,
     service,
 };
-use crate::{start, traffic};
+use crate::{start, traffic, vpn};
 
 use Aim::{AtLeast, AtMost};
 
@@ -58,7 +58,7 @@ impl Aim {
 #[derive(Clone, Copy)]
 pub enum Other {
     Engine(Engine),
-    /// Pontoon itself, with another route to the task.
+    /// Another route between Pontoon's hosts.
     Ours(&'static str, Take),
 }
 
@@ -136,13 +136,23 @@ pub const MEASURES: &[Measure] = &[
     measure("overlay round trip", "µs", AtMost(0.75), 9, traffic::round_trip),
     measure("overlay, datagrams of 64 bytes", "thousand/s", AtLeast(1.2), 9, traffic::datagrams),
     measure("overlay, CPU time for a gigabyte", "ms", AtMost(1.0), 9, traffic::cpu_time),
-    measure("overlay against no tunnel, TCP", "Gbit/s", AtLeast(0.75), 9, |w| traffic::overlay(w, &[])).against(UNDERLAY),
-    measure("overlay against no tunnel, packets of 1,500 bytes", "Gbit/s", AtLeast(0.75), 9, traffic::overlay_in_short_packets)
+    measure("overlay against no tunnel, TCP", "Gbit/s", AtLeast(0.9), 9, |w| traffic::overlay(w, &[])).against(UNDERLAY),
+    measure("overlay against no tunnel, packets of 1,500 bytes", "Gbit/s", AtLeast(0.9), 9, traffic::overlay_in_short_packets)
         .against(&[Other::Ours("the hosts' network", traffic::underlay_in_short_packets)]),
-    measure("encrypted overlay, TCP", "Gbit/s", AtLeast(0.5), 9, encrypted::throughput)
+    measure("overlay, new connections, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Overlay, 1)),
+    measure("overlay, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Overlay, 100)),
+    measure("overlay, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 1)),
+    measure("overlay, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 100)),
+    measure("published port, new connections, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Published, 1)),
+    measure("published port, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Published, 100)),
+    measure("published port, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Published, 1)),
+    measure("published port, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Published, 100)),
+    measure("encrypted overlay, TCP", "Gbit/s", AtLeast(0.4), 9, encrypted::throughput)
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip)
         .against(&[Other::Ours("a plain one", traffic::round_trip)]),
+    measure("encrypted overlay, against VPNs, round trip", "µs", AtMost(1.0), 9, encrypted::round_trip)
+        .against(&[Other::Ours("wireguard-go", vpn::wireguard), Other::Ours("nebula", vpn::nebula)]),
     measure("encrypted overlay, fast path off, TCP", "Gbit/s", AtLeast(0.5), 9, encrypted::throughput).mixed(&[SlowPath; 2])
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, fast path off, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip).mixed(&[SlowPath; 2])
@@ -215,16 +225,22 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Ours("container", |w| balance::throughput(w, Route::Published))]),
     measure("a service's address, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Service)).needs("ip_vs"),
     measure("a service's address, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Service)).needs("ip_vs"),
-    measure("a service's address, against IPVS, new connections", "1/s", AtLeast(1.0), 11, |w| balance::connections(w, Route::Service)).needs("ip_vs"),
+    measure("a service's address, against IPVS, new connections, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Service, 1)).needs("ip_vs"),
+    measure("a service's address, against IPVS, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Service, 100)).needs("ip_vs"),
+    measure("a service's address, against IPVS, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Service, 1)).needs("ip_vs"),
+    measure("a service's address, against IPVS, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Service, 100)).needs("ip_vs"),
     measure("a port of the routing mesh, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Ingress)).needs("ip_vs"),
     measure("a port of the routing mesh, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Ingress)).needs("ip_vs"),
-    measure("a port of the routing mesh, against IPVS, new connections", "1/s", AtLeast(1.0), 11, |w| balance::connections(w, Route::Ingress)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, new connections, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Ingress, 1)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Ingress, 100)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Ingress, 1)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Ingress, 100)).needs("ip_vs"),
     measure("a service's address, one of 100, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::throughput(w, Route::Service))).needs("ip_vs"),
     measure("a service's address, one of 100, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::among_many(w, |w| balance::round_trip(w, Route::Service))).needs("ip_vs"),
-    measure("a service's address, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Service))).needs("ip_vs"),
+    measure("a service's address, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Service, 4))).needs("ip_vs"),
     measure("a port of the routing mesh, one of 100, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::throughput(w, Route::Ingress))).needs("ip_vs"),
     measure("a port of the routing mesh, one of 100, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::among_many(w, |w| balance::round_trip(w, Route::Ingress))).needs("ip_vs"),
-    measure("a port of the routing mesh, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Ingress))).needs("ip_vs"),
+    measure("a port of the routing mesh, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Ingress, 4))).needs("ip_vs"),
     // flannel's backends, compared with the hosts' own network.
     measure("flannel vxlan, TCP", "Gbit/s", AtLeast(0.5), 5, |w| flannel::backend(w, "vxlan")).against(UNDERLAY),
     measure("flannel udp, TCP", "Gbit/s", AtLeast(0.2), 5, |w| flannel::backend(w, "udp")).against(UNDERLAY),

@@ -166,10 +166,13 @@ pub fn round_trip(world: &World) -> Result<f64> {
     round_trip_to(world, &world.address(&world.h2, "c2")?)
 }
 
-/// Median of 400 echo requests from c1, 2 ms apart, in microseconds.
 pub fn round_trip_to(world: &World, address: &str) -> Result<f64> {
-    let mut ping = world.inside(&world.h1, "c1")?;
-    let output = ping
+    ping(world.inside(&world.h1, "c1")?, address)
+}
+
+/// Median of 400 echo requests, 2 ms apart, in microseconds.
+pub fn ping(mut client: Command, address: &str) -> Result<f64> {
+    let output = client
         .args(["ping", "-n", "-c", "400", "-i", "0.002", address])
         .output()?;
     let text = String::from_utf8_lossy(&output.stdout);

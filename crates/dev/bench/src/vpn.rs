@@ -1,0 +1,105 @@
+//! Round trips between two hosts through other programs that encrypt in user space.
+
+use anyhow::Result;
+use lab::Host;
+use serde_json::json;
+
+use crate::process::Running;
+use crate::world::World;
+use crate::{sharing, traffic};
+
+/// Of h1 and h2, inside the tunnel.
+const ADDRESSES: [&str; 2] = ["10.211.0.1", "10.211.0.2"];
+const PORT: u16 = 4242;
+
+pub fn wireguard(world: &World) -> Result<f64> {
+    let hosts = [&world.h1, &world.h2];
+    let key = |host: &Host| host.dir().join("wireguard.key").display().to_string();
+    // All hosts share the directory of the control sockets, which are named after the devices.
+    let device = |host: &Host| format!("wg{}{}", std::process::id(), host.name);
+    let (mut running, mut public) = (Vec::new(), Vec::new());
+    for host in hosts {
+        running.push(Running::start(
+            host.command("wireguard-go").args(["-f", &device(host)]),
+        )?);
+        public.push(shell(
+            host,
+            &format!("umask 077; wg genkey | tee {} | wg pubkey", key(host)),
+        )?);
+    }
+    for (own, other) in [(0, 1), (1, 0)] {
+        let (host, device) = (hosts[own], device(hosts[own]));
+        let set = format!(
+            "wg set {device} listen-port {PORT} private-key {} peer {} allowed-ips {} endpoint {}:{PORT}",
+            key(host),
+            public[other].trim(),
+            ADDRESSES[other],
+            hosts[other].addr
+        );
+        sharing::wait(10, "wireguard-go has started", || {
+            Ok(shell(host, &set).is_ok())
+        })?;
+        shell(
+            host,
+            &format!(
+                "ip address add {}/24 dev {device} && ip link set {device} up",
+                ADDRESSES[own]
+            ),
+        )?;
+    }
+    let figure = round_trip(world);
+    drop(running);
+    for host in hosts {
+        std::fs::remove_file(format!("/var/run/wireguard/{}.sock", device(host)))?;
+    }
+    figure
+}
+
+pub fn nebula(world: &World) -> Result<f64> {
+    let dir = world.h1.dir().join("nebula");
+    let certify = |args: &str| {
+        shell(
+            &world.h1,
+            &format!(
+                "mkdir -p {0} && cd {0} && nebula-cert {args}",
+                dir.display()
+            ),
+        )
+    };
+    certify("ca -name bench")?;
+    let (hosts, mut running) = ([&world.h1, &world.h2], Vec::new());
+    for (own, other) in [(0, 1), (1, 0)] {
+        let name = &hosts[own].name;
+        certify(&format!("sign -name {name} -ip {}/24", ADDRESSES[own]))?;
+        let all = json!([{"port": "any", "proto": "any", "host": "any"}]);
+        let config = json!({
+            "pki": {"ca": "ca.crt", "cert": format!("{name}.crt"), "key": format!("{name}.key")},
+            "static_host_map": {ADDRESSES[other]: [format!("{}:{PORT}", hosts[other].addr)]},
+            "listen": {"host": "0.0.0.0", "port": PORT},
+            "firewall": {"inbound": all, "outbound": all},
+        });
+        let file = dir.join(format!("{name}.yml"));
+        std::fs::write(&file, config.to_string())?;
+        running.push(Running::start(
+            hosts[own]
+                .command("nebula")
+                .current_dir(&dir)
+                .arg("-config")
+                .arg(file),
+        )?);
+    }
+    let figure = round_trip(world);
+    std::fs::remove_dir_all(&dir)?;
+    figure
+}
+
+fn shell(host: &Host, line: &str) -> Result<String> {
+    host.exec(&["sh", "-c", line])?.ok()
+}
+
+fn round_trip(world: &World) -> Result<f64> {
+    sharing::wait(20, "the tunnel works", || {
+        Ok(world.h1.exec(&["ping", "-c1", "-W1", ADDRESSES[1]])?.status == 0)
+    })?;
+    traffic::ping(world.h1.command("env"), ADDRESSES[1])
+}
