@@ -2,7 +2,12 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
 use crate::ethtool::Offload;
 use crate::namespaces::Namespace;
@@ -45,10 +50,40 @@ pub fn read(key: &str) -> io::Result<String> {
         return Ok(if on { "on" } else { "off" }.to_owned());
     }
     let path = path(key).ok_or(io::ErrorKind::InvalidInput)?;
-    match fs::read_to_string(&path) {
+    match read_file(&path) {
         Ok(text) => Ok(text.trim().to_owned()),
         Err(error) => Ok(value_without_ipv6(&path).ok_or(error)?.to_owned()),
     }
+}
+
+/// Reads a file below `/proc`.
+///
+/// A procfs caches each name below `sys/net` once for every network namespace, all in one hash chain. With a thousand namespaces, a
+/// lookup takes 0.3 ms. So reads go to a procfs of our own that is replaced now and then, if the kernel gives us one.
+fn read_file(path: &Path) -> io::Result<String> {
+    const READS_OF_ONE_PROCFS: usize = 512;
+    static OWN: Mutex<(usize, Option<OwnedFd>)> = Mutex::new((0, None));
+    let (reads, own) = &mut *OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    *reads += 1;
+    if *reads == READS_OF_ONE_PROCFS {
+        (*reads, *own) = (0, new_procfs().ok());
+    }
+    let (Some(own), Ok(inside)) = (own, path.strip_prefix("/proc")) else {
+        return fs::read_to_string(path);
+    };
+    let file = openat(own, inside, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+    io::read_to_string(fs::File::from(file))
+}
+
+/// It is not mounted anywhere.
+fn new_procfs() -> io::Result<OwnedFd> {
+    let procfs = fsopen("proc", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&procfs)?;
+    Ok(fsmount(
+        &procfs,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::MOUNT_ATTR_RDONLY,
+    )?)
 }
 
 /// The effective value of an IPv6 setting on a link that has no IPv6 settings.

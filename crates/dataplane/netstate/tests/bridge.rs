@@ -58,6 +58,34 @@ fn kernel() -> String {
 }
 
 #[test]
+fn each_of_many_namespaces_has_its_own_sysctl_compared() {
+    isolated(|| async {
+        let state = start().await;
+        for n in 0..100 {
+            let ns = named(&format!("c{n}"));
+            let sysctl = Row::Sysctl {
+                ns: ns.clone(),
+                key: "net.ipv4.ip_default_ttl".into(),
+                value: (100 + n).to_string(),
+            };
+            state
+                .set(&format!("sandbox/{n}"), vec![Row::Netns(ns), sysctl])
+                .await
+                .unwrap();
+        }
+        // Often enough to use several instances of procfs.
+        for n in 0..12 {
+            run_in(&format!("c{n}"), "sysctl -w net.ipv4.ip_default_ttl=7");
+            let found = state.audit().await.unwrap();
+            assert!(
+                found.len() == 1 && found[0].contains(&format!("netns c{n}")),
+                "{found:?}"
+            );
+        }
+    });
+}
+
+#[test]
 fn a_full_bridge_says_so() {
     isolated(|| async {
         let state = start().await;

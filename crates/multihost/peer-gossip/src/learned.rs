@@ -32,8 +32,8 @@ pub enum Change {
 
 #[derive(Default)]
 pub struct Learned {
-    /// Entries that this node's networks have been told of, until their network is `synced`.
-    entries: BTreeSet<EntryId>,
+    /// The endpoints, by network and table, that this node's networks have been told of, until their network is `synced`.
+    entries: BTreeMap<(String, String), BTreeSet<String>>,
     synced: BTreeSet<String>,
     /// Addresses of nodes by name.
     nodes: BTreeMap<String, IpAddr>,
@@ -75,7 +75,8 @@ impl Learned {
                 let id = (network, key, table);
                 self.kept.remove(&id);
                 if !self.synced.contains(&id.0) {
-                    self.entries.insert(id.clone());
+                    let endpoints = self.entries.entry((id.0.clone(), id.2.clone()));
+                    endpoints.or_default().insert(id.1.clone());
                 }
                 self.changes.push_back(Change::Set(id, value, time));
             }
@@ -100,16 +101,17 @@ impl Learned {
                 if !self.synced.insert(network.clone()) {
                     return;
                 }
-                let of_network = self.entries.extract_if(.., |(n, ..)| *n == network);
-                let endpoints = of_network.map(|(_, endpoint, _)| endpoint);
-                let endpoints = endpoints.collect();
+                let of_network = self.entries.extract_if(.., |(n, _), _| *n == network);
+                let endpoints = of_network.flat_map(|(_, endpoints)| endpoints).collect();
                 self.changes.push_back(Change::Retain(network, endpoints));
             }
         }
     }
 
     fn delete(&mut self, id: EntryId) {
-        self.entries.remove(&id);
+        if let Some(endpoints) = self.entries.get_mut(&(id.0.clone(), id.2.clone())) {
+            endpoints.remove(&id.1);
+        }
         self.changes.push_back(Change::Delete(id));
     }
 

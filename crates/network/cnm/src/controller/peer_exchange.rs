@@ -21,7 +21,7 @@ type EndpointId = (String, String);
 const NEWS_AT_ONCE: usize = 1024;
 /// While more news wait, services and names follow only this often. In a node that joins, each service would change once for
 /// each of its tasks.
-const NAMES_IN_A_FLOOD: Duration = Duration::from_secs(5);
+const NAMES_IN_A_FLOOD: Duration = Duration::from_secs(10);
 
 /// Announces the endpoints of a container to other hosts, after its sandbox has changed from `before`.
 pub(super) fn announce_endpoints(context: &Context, container: &str, before: Option<&Sandbox>) {
@@ -172,14 +172,20 @@ impl Controller {
     }
 
     async fn apply_news(&self, batch: &mut Batch) {
-        for (network, names) in std::mem::take(&mut batch.names) {
-            if self.note_names(&network, names) {
-                batch.renamed.insert(network);
+        let peers = async {
+            for (network, peers) in std::mem::take(&mut batch.peers) {
+                self.set_peers(&network, peers).await;
             }
-        }
-        for (network, peers) in std::mem::take(&mut batch.peers) {
-            self.set_peers(&network, peers).await;
-        }
+        };
+        // While the kernel's thread writes the peers' rows.
+        let names = async {
+            for (network, names) in std::mem::take(&mut batch.names) {
+                if self.note_names(&network, names) {
+                    batch.renamed.insert(network);
+                }
+            }
+        };
+        tokio::join!(biased; peers, names);
     }
 
     /// Confirms withdrawn endpoints once the kernel opens no new connections to them.

@@ -17,7 +17,7 @@ use crate::service::ingress::end_connections_to;
 use crate::store::{NAMES, PEERS};
 
 /// The most peers whose rows go to the kernel at once. Other changes wait no longer than for these, and they take little memory.
-const PEERS_AT_ONCE: usize = 512;
+const PEERS_AT_ONCE: usize = 1024;
 
 /// Changes of a network's endpoints on other hosts, by id and in their order; `None` removes.
 pub(super) type Changes<T> = Vec<(String, Option<T>)>;
@@ -55,10 +55,9 @@ impl Controller {
             return;
         }
         update_encrypted_tunnel(context);
-        if let Some(changed) = changed {
-            apply_peers(context, network, &Vec::from_iter(changed)).await;
-        }
-        store(context, PEERS, network, &peers);
+        let changed = Vec::from_iter(changed.into_iter().flatten());
+        let stored = async { store(context, PEERS, network, &peers) };
+        tokio::join!(biased; apply_peers(context, network, &changed), stored);
         if !gone.is_empty() {
             end_connections_to(context, network, &gone).await;
         }

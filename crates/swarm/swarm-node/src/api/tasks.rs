@@ -47,18 +47,23 @@ impl Cluster {
         let up_to_date = !filters.get("_up-to-date").is_empty();
         let wanted = |t: &pb::Task| {
             matches(t, filters)
-                && (services.is_empty() || services.contains(&t.service_id))
                 && (nodes.is_empty() || nodes.contains(&t.node_id))
                 && (desired.is_empty() || desired.contains(&t.desired_state))
                 && runtimes.iter().any(|r| r == runtime(t))
                 && (!up_to_date || swarm::is_up_to_date(&view, t))
         };
-        Ok(view
-            .tasks
-            .values()
-            .filter(|t| wanted(t))
-            .map(|t| convert::task_json(t))
-            .collect())
+        let mut tasks: Vec<_> = match (&services[..], &nodes[..]) {
+            ([], []) => view.tasks.values().collect(),
+            ([], _) => nodes.iter().flat_map(|id| view.node_tasks(id)).collect(),
+            _ => services
+                .iter()
+                .flat_map(|id| view.service_tasks(id))
+                .collect(),
+        };
+        tasks.retain(|t| wanted(t));
+        tasks.sort_by_key(|t| &t.id);
+        tasks.dedup_by_key(|t| &t.id);
+        Ok(tasks.into_iter().map(|t| convert::task_json(t)).collect())
     }
 
     pub async fn task(&self, id: &str) -> Result<api::Task> {
