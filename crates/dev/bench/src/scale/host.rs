@@ -211,10 +211,13 @@ impl Observer {
                 Err(error) if began.elapsed() > PATIENCE => {
                     return Err(error.context(self.host.name.clone()));
                 }
-                Err(_) => std::thread::sleep(
-                    (began.elapsed() / 20)
-                        .clamp(Duration::from_millis(5), Duration::from_millis(100)),
-                ),
+                Err(error) => {
+                    show_delay(began, &error);
+                    let pause = began.elapsed() / 20;
+                    std::thread::sleep(
+                        pause.clamp(Duration::from_millis(5), Duration::from_millis(100)),
+                    );
+                }
             }
         }
     }
@@ -233,8 +236,14 @@ impl Observer {
                 Err(error) if began.elapsed() > PATIENCE => {
                     return Err(error.context(self.host.name.clone()));
                 }
-                Err(_) => {}
+                Err(error) => show_delay(began, &error),
             }
         }
+    }
+}
+
+fn show_delay(began: Instant, difference: &anyhow::Error) {
+    if began.elapsed() > Duration::from_secs(2) {
+        eprint!("after {:.0?}: {difference}\x1b[K\r", began.elapsed());
     }
 }

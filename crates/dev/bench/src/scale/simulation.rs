@@ -54,6 +54,7 @@ struct Simulation {
     agent: Agent,
     arrivals: BTreeMap<(Instant, u64), Arrival>,
     count: u64,
+    delay: Duration,
     is_cut_off: bool,
     /// Bytes of the real agent, and when its link is free again: sent, received.
     links: [(usize, Instant); 2],
@@ -104,6 +105,7 @@ impl Simulation {
             agent,
             arrivals: BTreeMap::new(),
             count: 0,
+            delay: DELAY,
             is_cut_off: false,
             links: [(0, now); 2],
             view: BTreeSet::new(),
@@ -115,7 +117,7 @@ impl Simulation {
         let (total, free) = &mut self.links[usize::from(to == REAL)];
         *total += bytes;
         *free = self.now.max(*free) + Duration::from_nanos(8 * bytes as u64);
-        *free + DELAY
+        *free + self.delay
     }
 
     fn schedule(&mut self, at: Instant, arrival: Arrival) {
@@ -143,7 +145,7 @@ impl Simulation {
                 );
             }
             Transmit::Connect { stream, to, .. } => self.schedule(
-                self.now + 2 * DELAY,
+                self.now + 2 * self.delay,
                 Arrival::Connected { stream, from, to },
             ),
         }
@@ -330,6 +332,23 @@ pub fn run(options: &Options) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The owners check a new node while it pulls. If they all sent their entries, too, they would flood its link.
+    #[test]
+    fn a_slow_join_is_not_flooded_by_the_owners() {
+        let received = |delay| {
+            let mut sim = Simulation::new(&Options {
+                nodes: 50,
+                endpoints: 5000,
+            })
+            .unwrap();
+            sim.delay = delay;
+            sim.converge().unwrap();
+            sim.links[1].0
+        };
+        let (fast, slow) = (received(DELAY), received(60 * DELAY));
+        assert!(slow < fast * 5 / 4, "{fast} and {slow} bytes");
+    }
 
     #[test]
     fn a_real_agent_follows_played_nodes() {

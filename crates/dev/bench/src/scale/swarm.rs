@@ -39,6 +39,9 @@ pub struct Options {
     /// Tasks of each service
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     replicas: u32,
+    /// Seconds to measure the idle daemons, after as many for gossip about the members to die down
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+    idle: u64,
     /// Keep the manager's objects in etcd
     #[arg(long, conflicts_with = "docker")]
     etcd: bool,
@@ -106,9 +109,9 @@ fn play(options: &Options, mut lab: Lab) -> Result<()> {
             "a node that joins has everything after {:.1?}",
             worker.wait_for_all(&all(&crowd), began)?
         );
-        // Gossip about the members has to die down.
-        std::thread::sleep(Duration::from_secs(60));
-        let idle = host::idle(&[&worker.host, &swarm.manager], Duration::from_secs(60))?;
+        let time = Duration::from_secs(options.idle);
+        std::thread::sleep(time);
+        let idle = host::idle(&[&worker.host, &swarm.manager], time)?;
         println!("idle worker: {}\nidle manager: {}", idle[0], idle[1]);
         changes(&worker, &crowd)?;
         partition(&mut lab, &worker, &crowd)?;

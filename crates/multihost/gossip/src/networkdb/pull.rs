@@ -33,6 +33,13 @@ pub struct Pull {
     owners: Option<VecDeque<Owner>>,
 }
 
+impl Pull {
+    /// Whether the peer has answered.
+    pub fn has_begun(&self) -> bool {
+        self.owners.is_some()
+    }
+}
+
 #[derive(Debug)]
 struct Owner {
     theirs: Summary,

@@ -103,13 +103,13 @@ impl NetworkDb {
         }
         let share = network.entries.of(owner);
         let equal = push.digest.map(|digest| digest == share.digest());
-        let is_joining = !network.in_sync && !network.pulls.is_empty();
+        let is_pulling = (network.pulls.values()).any(|pull| !network.in_sync || pull.has_begun());
         match equal {
             Some(true) if self.table_clock.witness(push.upto) => {
                 network.entries.set_newest(owner, push.upto);
             }
             // A newer push has overtaken the check, or all owners would send what a pull brings.
-            Some(false) if share.newest() > push.upto || is_joining => return,
+            Some(false) if share.newest() > push.upto || is_pulling => return,
             _ => {}
         }
         let receipt = Receipt {

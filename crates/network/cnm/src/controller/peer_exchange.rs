@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use peers::{LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
@@ -19,9 +20,11 @@ type EndpointId = (String, String);
 
 /// The most news that are applied together.
 const NEWS_AT_ONCE: usize = 1024;
-/// While more news wait, services and names follow only this often. In a node that joins, each service would change once for
-/// each of its tasks.
+/// In a flood of news, services and names follow only this often. Otherwise, in a node that joins, each service would change once
+/// for each of its tasks.
 const NAMES_IN_A_FLOOD: Duration = Duration::from_secs(10);
+/// A flood has ended when no large batch has come for this long.
+const LULL: Duration = Duration::from_millis(250);
 
 /// Announces the endpoints of a container to other hosts, after its sandbox has changed from `before`.
 pub(super) fn announce_endpoints(context: &Context, container: &str, before: Option<&Sandbox>) {
@@ -120,8 +123,25 @@ impl Controller {
         withdrawn: mpsc::UnboundedSender<EndpointId>,
     ) {
         let (mut batch, mut some) = (Batch::default(), Vec::new());
-        let mut followed = Instant::now();
-        while news.recv_many(&mut some, NEWS_AT_ONCE).await > 0 {
+        let (mut followed, mut flood_ends) = (Instant::now(), Instant::now());
+        loop {
+            let due = flood_ends.min(followed + NAMES_IN_A_FLOOD);
+            if due <= Instant::now() {
+                followed = Instant::now();
+                for network in std::mem::take(&mut batch.renamed) {
+                    update_names_soon(&self.0, &network);
+                }
+            }
+            let count = tokio::select! {
+                count = news.recv_many(&mut some, NEWS_AT_ONCE) => count,
+                () = tokio::time::sleep_until(due), if !batch.renamed.is_empty() => continue,
+            };
+            if count == 0 {
+                return batch
+                    .renamed
+                    .iter()
+                    .for_each(|network| update_names_soon(&self.0, network));
+            }
             for one in some.drain(..) {
                 match one {
                     News::RemoteEndpoint {
@@ -162,11 +182,8 @@ impl Controller {
                 // It can only fail when the exchange ends.
                 let _ = withdrawn.send(endpoint);
             }
-            if news.len() < NEWS_AT_ONCE / 2 || followed.elapsed() > NAMES_IN_A_FLOOD {
-                followed = Instant::now();
-                for network in std::mem::take(&mut batch.renamed) {
-                    update_names_soon(&self.0, &network);
-                }
+            if count >= NEWS_AT_ONCE / 2 {
+                flood_ends = Instant::now() + LULL;
             }
         }
     }

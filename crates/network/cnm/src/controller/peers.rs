@@ -17,7 +17,7 @@ use crate::service::ingress::end_connections_to;
 use crate::store::{NAMES, PEERS};
 
 /// The most peers whose rows go to the kernel at once. Other changes wait no longer than for these, and they take little memory.
-const PEERS_AT_ONCE: usize = 1024;
+const PEERS_AT_ONCE: usize = 512;
 
 /// Changes of a network's endpoints on other hosts, by id and in their order; `None` removes.
 pub(super) type Changes<T> = Vec<(String, Option<T>)>;
