@@ -76,6 +76,26 @@ fn a_group_follows_its_members_and_goes() {
     });
 }
 
+/// The kernel reports the group after each member that it loses. A comparison would take seconds in a large network.
+#[test]
+fn replacing_a_member_causes_no_comparison() {
+    isolated(|| async {
+        let state = world().await;
+        let witness = Row::Sysctl {
+            ns: Ns::Host,
+            key: "net.ipv4.ip_default_ttl".into(),
+            value: "70".into(),
+        };
+        state.set("witness", vec![witness]).await.unwrap();
+        state.set("service", service(&[2, 3])).await.unwrap();
+        // Only a comparison finds this.
+        run("sysctl -w net.ipv4.ip_default_ttl=71");
+        state.set("service", service(&[2, 4])).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        assert_eq!(state.stats().healed, 0);
+    });
+}
+
 #[test]
 fn what_others_take_away_is_put_back() {
     isolated(|| async {
@@ -85,6 +105,7 @@ fn what_others_take_away_is_put_back() {
         for damage in [
             "ip nexthop del id 2",
             "ip nexthop del id 200",
+            "ip nexthop replace id 200 group 2 type resilient",
             "ip nexthop flush",
             "ip route del 10.1.0.200",
             "ip link set br0 down",

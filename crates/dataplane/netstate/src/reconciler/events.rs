@@ -1,6 +1,6 @@
 //! Notifications from the kernel: decides which namespaces to compare with the desired rows, and when.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{Dirty, Reconciler};
@@ -32,16 +32,19 @@ impl Reconciler {
             host_firewall,
             ..
         } = self;
-        let mut routes_changed = false;
+        let (mut routes_changed, mut differing) = (false, BTreeSet::new());
         let rtnetlink = rtnetlink_monitor.drain(most, |(id, datagram)| {
             let Some(ns) = kernel.namespaces.by_id(id) else {
                 return;
             };
             for raw in wire::messages(datagram) {
                 routes_changed |= ns == Ns::Host && may_change_routes(&raw);
-                mark_dirty(kernel, desired, &ns, raw, dirty);
+                mark_dirty(kernel, desired, &ns, raw, dirty, &mut differing);
             }
         });
+        for key in differing {
+            dirty.entry(key.ns).or_default().rtnetlink = true;
+        }
         let mut firewall_changed = false;
         let nftables = nftables_monitor.drain(most, |(id, datagram)| {
             let Some(ns) = kernel.namespaces.by_id(id) else {
@@ -128,12 +131,16 @@ fn may_change_routes(raw: &wire::Raw<'_>) -> bool {
 }
 
 /// Marks a namespace as dirty if a notification shows that a desired object differs or may differ.
+///
+/// A changed entry goes to `differing` instead, until a later notification shows it as desired: one batch of ours may change it in
+/// several steps.
 fn mark_dirty(
     kernel: &mut Kernel,
     desired: &Desired,
     ns: &Ns,
     raw: wire::Raw<'_>,
     dirty: &mut BTreeMap<Ns, Dirty>,
+    differing: &mut BTreeSet<Key>,
 ) {
     if matches!(raw.kind, link::RTM_NEWLINK | link::RTM_DELLINK) {
         let Some(seen) = link::parse(raw.body) else {
@@ -173,9 +180,15 @@ fn mark_dirty(
     let Some(seen) = names.and_then(|names| entry::parse(raw.kind, raw.body, ns, names)) else {
         return;
     };
-    let deleted = entry::is_deletion(raw.kind);
-    let wanted = desired.row(&seen.row.key());
-    if wanted.is_some_and(|row| deleted || !seen.permanent || !entry::matches(&row, &seen.row)) {
+    let key = seen.row.key();
+    let Some(wanted) = desired.row(&key) else {
+        return;
+    };
+    if entry::is_deletion(raw.kind) {
         dirty.entry(ns.clone()).or_default().rtnetlink = true;
+    } else if seen.permanent && entry::matches(&wanted, &seen.row) {
+        differing.remove(&key);
+    } else {
+        differing.insert(key);
     }
 }
