@@ -355,6 +355,30 @@ fn events(datagram: &[u8]) -> Vec<networkdb::TableEvent> {
     payloads.flatten().collect()
 }
 
+/// Of two endpoints with one address, the later one wins. A node that takes over an address may be new in the network.
+#[test]
+fn a_node_that_is_new_in_a_network_writes_later_entries_than_those_there() {
+    let now = Instant::now();
+    let (mut a, mut b) = (agent(now, "aaaaaaaaaaaa", 1), agent(now, "bbbbbbbbbbbb", 2));
+    b.set_bootstrap(now, vec![SocketAddr::from(([10, 0, 0, 1], 7946))]);
+    a.join_network(now, "ingress");
+    b.join_network(now, "ingress");
+    a.join_network(now, "net");
+    for key in 0..100 {
+        a.set_entry(now, "net", "table", &key.to_string(), Bytes::new());
+    }
+    run_agents(&mut a, &mut b, now, Duration::from_secs(5));
+    let now = now + Duration::from_secs(5);
+    b.join_network(now, "net");
+    b.set_entry(now, "net", "table", "new", Bytes::new());
+    run_agents(&mut a, &mut b, now, Duration::from_secs(5));
+    let time = std::iter::from_fn(|| a.poll_event()).find_map(|event| match event {
+        gossip::Event::EntrySet { key, time, .. } if key == "new" => Some(time),
+        _ => None,
+    });
+    assert!(time > Some(100), "{time:?}");
+}
+
 /// Docker 29 may send an update event in the peer table, which Docker 28 treats as a delete. We accept such events but send
 /// a create event instead.
 #[test]

@@ -58,6 +58,8 @@ struct Simulation {
     is_cut_off: bool,
     /// Bytes of the real agent, and when its link is free again: sent, received.
     links: [(usize, Instant); 2],
+    /// Bytes that it has received in datagrams.
+    in_datagrams: usize,
     /// Hashes of the entries that it has reported.
     view: BTreeSet<u64>,
 }
@@ -108,6 +110,7 @@ impl Simulation {
             delay: DELAY,
             is_cut_off: false,
             links: [(0, now); 2],
+            in_datagrams: 0,
             view: BTreeSet::new(),
         })
     }
@@ -164,7 +167,10 @@ impl Simulation {
         match arrival {
             Arrival::Datagram { from, to, bytes } => match node_at(to) {
                 Some(node) => self.crowd.handle_datagram(now, from, node, &bytes),
-                None => self.agent.handle_datagram(now, from, &bytes),
+                None => {
+                    self.in_datagrams += bytes.len();
+                    self.agent.handle_datagram(now, from, &bytes);
+                }
             },
             Arrival::Connected { stream, from, to } => {
                 let Some(request) = self.agent_at(from).handle_connected(now, stream) else {
@@ -273,7 +279,8 @@ impl Simulation {
     fn traffic(&mut self) -> String {
         let [sent, received] =
             [0, 1].map(|link| std::mem::take(&mut self.links[link].0) as f64 / 1e3);
-        format!("{sent:.0} kB sent, {received:.0} kB received")
+        let datagrams = std::mem::take(&mut self.in_datagrams) / 1000;
+        format!("{sent:.0} kB sent, {received:.0} kB received ({datagrams} in datagrams)")
     }
 }
 
@@ -336,18 +343,14 @@ mod tests {
     /// The owners check a new node while it pulls. If they all sent their entries, too, they would flood its link.
     #[test]
     fn a_slow_join_is_not_flooded_by_the_owners() {
-        let received = |delay| {
-            let mut sim = Simulation::new(&Options {
-                nodes: 50,
-                endpoints: 5000,
-            })
-            .unwrap();
-            sim.delay = delay;
-            sim.converge().unwrap();
-            sim.links[1].0
-        };
-        let (fast, slow) = (received(DELAY), received(60 * DELAY));
-        assert!(slow < fast * 5 / 4, "{fast} and {slow} bytes");
+        let mut sim = Simulation::new(&Options {
+            nodes: 50,
+            endpoints: 20_000,
+        })
+        .unwrap();
+        sim.delay = 60 * DELAY;
+        sim.converge().unwrap();
+        assert!(sim.in_datagrams < 200_000, "{} bytes", sim.in_datagrams);
     }
 
     #[test]

@@ -29,6 +29,7 @@ mod local;
 mod outbox;
 mod peers;
 mod pull;
+mod pull_progress;
 mod push;
 mod receive;
 mod returned_nodes;

@@ -105,6 +105,12 @@ impl NetworkDb {
     }
 
     pub fn peer_failed(&mut self, now: Instant, name: &str) {
+        // Others will take over its addresses, and their entries have to be later than its own: spread the time.
+        if self.knows_digests(name) {
+            for id in self.common_networks(name) {
+                self.schedule_sync(now, &id);
+            }
+        }
         self.peer_down(now, name, false);
     }
 

@@ -12,6 +12,7 @@ use std::{collections::VecDeque, time::Instant};
 
 use super::{
     bulk_sync::RETRY,
+    pull_progress::{Owner, Pull},
     state::{NetworkDb, StreamRequest},
     table::Share,
 };
@@ -25,48 +26,6 @@ const PIECE: usize = 192 << 10;
 const OWNERS_AT_ONCE: usize = 64;
 /// Pulls of one network at a time, so that a peer that stops answering holds up nothing.
 const MAX_PULLS: usize = 3;
-
-/// A pull from one peer.
-#[derive(Debug, Default)]
-pub struct Pull {
-    /// `None` until the summaries have arrived.
-    owners: Option<VecDeque<Owner>>,
-}
-
-impl Pull {
-    /// Whether the peer has answered.
-    pub fn has_begun(&self) -> bool {
-        self.owners.is_some()
-    }
-}
-
-#[derive(Debug)]
-struct Owner {
-    theirs: Summary,
-    /// How far the entries have arrived, while they are being asked for.
-    after: Option<u64>,
-    /// Whether the newer entries have been asked for, and all of them.
-    asked_newer: bool,
-    asked_all: bool,
-}
-
-impl Owner {
-    /// Decides what to ask for next. Returns false if there is nothing.
-    fn plan(&mut self, ours: &Share, is_own: bool) -> bool {
-        if self.after.is_some() {
-            return true;
-        }
-        // A peer that is behind has nothing for us, except entries that it wrongly takes for ours.
-        let is_behind = self.theirs.newest < ours.newest() && !is_own;
-        if self.asked_all || self.theirs.digest == ours.digest() || is_behind {
-            return false;
-        }
-        let only_newer = self.theirs.newest > ours.newest() && !self.asked_newer;
-        let after = if only_newer { ours.newest() } else { 0 };
-        (self.after, self.asked_newer, self.asked_all) = (Some(after), true, after == 0);
-        true
-    }
-}
 
 impl NetworkDb {
     /// The active nodes of a network, with the Lamport times at which they joined it and their entries.
@@ -98,6 +57,7 @@ impl NetworkDb {
                 network_id,
                 digest,
                 is_reply,
+                l_time: self.table_clock.tick(),
             };
             self.send(to, digest.to_gossip_message());
         }
@@ -105,6 +65,10 @@ impl NetworkDb {
 
     pub(super) fn handle_digest(&mut self, theirs: &Digest) {
         let (peer, id) = (&theirs.node_name, &theirs.network_id);
+        if !self.table_clock.witness(theirs.l_time) {
+            self.rejected += 1;
+            return;
+        }
         if id.is_empty() {
             return self.stream_requests.extend(self.addr_of(peer).map(|to| {
                 StreamRequest::PushPullUnless {

@@ -7,7 +7,8 @@ use std::{
 };
 
 use super::{
-    clock::Clock, outbox::Outbox, pull::Pull, returned_nodes::ReturnedNodes, table::Entries,
+    clock::Clock, outbox::Outbox, pull_progress::Pull, returned_nodes::ReturnedNodes,
+    table::Entries,
 };
 use crate::{
     broadcast::{GossipSchedule, Queue},

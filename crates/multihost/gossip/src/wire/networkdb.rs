@@ -229,6 +229,18 @@ pub fn open(bytes: &[u8]) -> Result<Envelope, Error> {
     opened.map_err(|_| Error::Malformed("gossip message body"))
 }
 
+macro_rules! gossip_messages {
+    ($($message:ident),*) => {$(
+        impl $message {
+            pub fn to_gossip_message(&self) -> Vec<u8> {
+                wrap(MessageType::$message, self.encode_to_vec())
+            }
+        }
+    )*};
+}
+
+gossip_messages!(Push, Receipt, Digest, Pull, Piece);
+
 /// Iterates over the wrapped messages in an encoded [`CompoundMessage`] without copying them: a bulk sync can hold 100,000.
 /// Stops at the first malformed part.
 pub fn parts(mut data: &[u8]) -> impl Iterator<Item = &[u8]> {

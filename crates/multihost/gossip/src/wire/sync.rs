@@ -1,9 +1,5 @@
 //! Pontoon's additions to NetworkDB: pushes with receipts, and anti-entropy by digests. Docker's nodes never get them.
 
-use prost::Message as _;
-
-use super::networkdb::{MessageType, wrap};
-
 /// A datagram with all entries of the sender whose Lamport times are above `after`, up to `upto`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Push {
@@ -53,6 +49,9 @@ pub struct Digest {
     pub digest: u64,
     #[prost(bool, tag = "4")]
     pub is_reply: bool,
+    /// The sender's Lamport time for entries. Of two endpoints with one address the later wins, so a node needs it before its first entry.
+    #[prost(uint64, tag = "5")]
+    pub l_time: u64,
 }
 
 /// A request on a stream, which a [`Piece`] answers.
@@ -105,18 +104,6 @@ pub struct Summary {
     #[prost(uint64, tag = "4")]
     pub newest: u64,
 }
-
-macro_rules! gossip_messages {
-    ($($message:ident),*) => {$(
-        impl $message {
-            pub fn to_gossip_message(&self) -> Vec<u8> {
-                wrap(MessageType::$message, self.encode_to_vec())
-            }
-        }
-    )*};
-}
-
-gossip_messages!(Push, Receipt, Digest, Pull, Piece);
 
 /// Hashes a text and a number: FNV-1a, then SplitMix64's finaliser. A digest is the XOR of such hashes, so this is part of the
 /// protocol.
