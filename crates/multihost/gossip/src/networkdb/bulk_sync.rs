@@ -32,7 +32,7 @@ pub const RETRY: Duration = Duration::from_secs(1);
 /// Peers that a node syncs with at once after joining a network. Later one at a time is enough.
 const INITIAL_SYNC_PEERS: usize = 3;
 /// If no peer has answered this long after a join, start to relay events anyway.
-const RELAY_WITHOUT_SYNC_AFTER: Duration = Duration::from_secs(5);
+pub const RELAY_WITHOUT_SYNC_AFTER: Duration = Duration::from_secs(5);
 /// How many peers of a network, on average, rejoin with a node that returned.
 const REJOINING_PEERS: usize = 6;
 const SYNC_DELAY: Duration = Duration::from_millis(100);

@@ -8,6 +8,7 @@ use std::time::Instant;
 use prost::Message as _;
 
 use super::{
+    bulk_sync::RELAY_WITHOUT_SYNC_AFTER,
     gossip::MAX_PAYLOAD,
     state::{Datagram, NetworkDb, Peer, StreamRequest},
 };
@@ -103,7 +104,9 @@ impl NetworkDb {
         }
         let share = network.entries.of(owner);
         let equal = push.digest.map(|digest| digest == share.digest());
-        let is_pulling = (network.pulls.values()).any(|pull| !network.in_sync || pull.has_begun());
+        // A node that was alone when it joined counts as in sync.
+        let is_joining = !network.in_sync || now < network.joined_at + RELAY_WITHOUT_SYNC_AFTER;
+        let is_pulling = (network.pulls.values()).any(|pull| is_joining || pull.has_begun());
         match equal {
             Some(true) if self.table_clock.witness(push.upto) => {
                 network.entries.set_newest(owner, push.upto);
