@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Update(Option<(Names, Option<Names>)>);
 
-/// An [`Update`] as the process reads it.
+/// An `Update` as the process reads it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Parts {
     pub(crate) zones: BTreeMap<String, ZoneChange>,
