@@ -94,7 +94,7 @@ pub use netlink::netns_cookie;
 pub use netns::{move_into, run_in_netns};
 pub use nftables::inspection::dropping_forward_chains;
 pub use nftables::trace::Trace;
-pub use own_address::{ADDRESS_CHECK, has_address};
+pub use own_address::{ADDRESS_CHECK, address_change, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
 pub use report::{Comparison, Difference, FastPathUse, FoundLink, RecentTraffic, Stats, Traffic};

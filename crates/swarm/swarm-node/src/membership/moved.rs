@@ -5,15 +5,19 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use engine_types::{Error, Result};
-use netstate::{ADDRESS_CHECK, has_address};
+use netstate::{ADDRESS_CHECK, address_change, has_address};
 use swarm::ca::{Identity, UnlockKey};
 use tracing::{error, info};
 
 use super::state_file::{self, StateFile};
 use crate::addresses::{self, Interface};
 use crate::node::{LocalNode, Member};
+
+/// While the address stays, how often to look whether the node has entered a swarm with another.
+const MEMBER_CHECK: Duration = Duration::from_secs(5);
 
 /// Runs as long as the node exists.
 pub async fn follow_address(node: Weak<LocalNode>) {
@@ -36,6 +40,8 @@ pub async fn follow_address(node: Weak<LocalNode>) {
         };
         let own = member.addresses.advertise.ip();
         if found_for == Some(own) && has_address(own) {
+            drop((member, node));
+            let _ = tokio::time::timeout(MEMBER_CHECK, address_change(own)).await;
             continue;
         }
         let Ok(present) = addresses::interfaces() else {
