@@ -23,6 +23,12 @@
 //
 // The kernel also gets what the maps do not name: broadcasts, ARP, containers that were not announced, hosts with IPv6, and
 // packets that are longer than one that it has sent to the same host (it tells their sender if they are too long).
+//
+// # Encrypted networks
+//
+// Their VXLAN sockets are in a namespace of their own, where the uplink is the TUN device of the process that encrypts. Their
+// crossings lead there. Each such namespace has its own programs and maps: those on the host's NIC know no encrypted network, and
+// so neither send nor accept its packets.
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
@@ -56,9 +62,9 @@ struct frame {
 	__be16 type;
 };
 
-// A VXLAN packet, up to the Ethernet header of the frame inside.
+// A VXLAN packet, from its IP header to the Ethernet header of the frame inside.
 struct tunnel {
-	struct frame link;
+
 	struct iphdr ip;
 	struct udphdr udp;
 	__be32 flags, vni;
@@ -66,7 +72,7 @@ struct tunnel {
 } __attribute__((packed, aligned(2)));
 #define VXLAN_HAS_VNI bpf_htonl(0x08000000)
 // The length of what VXLAN adds to a frame.
-#define OVERHEAD (sizeof(struct tunnel) - sizeof(struct frame))
+#define OVERHEAD sizeof(struct tunnel)
 
 // A container's MAC address on a network.
 struct address {
@@ -161,9 +167,9 @@ struct {
 	__type(value, struct traffic);
 } traffic SEC(".maps");
 
-// Returns the first bytes of a packet as a struct, or NULL if it is shorter.
-#define HEAD(type, skb) ({                                                                \
-	type *head = (void *)(long)(skb)->data;                                           \
+// Returns the bytes of a packet at `start` as a struct, or NULL if it is shorter.
+#define AT(type, skb, start) ({                                                           \
+	type *head = (void *)(long)(skb)->data + (start);                                 \
 	(void *)(head + 1) > (void *)(long)(skb)->data_end ? NULL : head;                 \
 })
 

@@ -1,5 +1,5 @@
 // The fast path of overlay networks (`fast_path.h` says how it works): the programs for all networks, on the link that has the
-// host's VTEP address.
+// host's VTEP address. `link_len` is the length of that link's own header.
 #include "fast_path.h"
 
 // Constants of kernels that are newer than Debian's headers.
@@ -19,15 +19,15 @@ static __always_inline bool is_tunnel(const struct tunnel *tunnel)
 }
 
 // Takes a VXLAN packet only if it is for a container on this host, and from the host where its sender is.
-SEC("classifier") int receive(struct __sk_buff *skb)
+static __always_inline int take(struct __sk_buff *skb, __u32 link_len)
 {
 	if (skb->protocol != bpf_htons(ETH_P_IP) || skb->pkt_type != PACKET_HOST)
 		return NEXT;
-	struct tunnel *tunnel = HEAD(struct tunnel, skb);
+	struct tunnel *tunnel = AT(struct tunnel, skb, link_len);
 	if (!tunnel) {
-		if (bpf_skb_pull_data(skb, sizeof(struct tunnel)))
+		if (bpf_skb_pull_data(skb, link_len + OVERHEAD))
 			return NEXT;
-		tunnel = HEAD(struct tunnel, skb);
+		tunnel = AT(struct tunnel, skb, link_len);
 		if (!tunnel)
 			return NEXT;
 	}
@@ -47,7 +47,7 @@ SEC("classifier") int receive(struct __sk_buff *skb)
 	if (!from || !to || !to->port || (tunnel->ip.tos & 3) == 3)
 		return NEXT;
 	struct flow flow = { .host = from->host, .direction = RECEIVED, .frame = frame, .vni = vni };
-	if (!read_flow(skb, sizeof(struct tunnel), &flow) || !is_allowed(&flow, bpf_ktime_get_ns()))
+	if (!read_flow(skb, link_len + OVERHEAD, &flow) || !is_allowed(&flow, bpf_ktime_get_ns()))
 		return NEXT;
 
 	__u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO;
@@ -59,7 +59,7 @@ SEC("classifier") int receive(struct __sk_buff *skb)
 	if (bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags | ADJ_ROOM_DECAP_L4_UDP) &&
 	    (is_router || bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags)))
 		return NEXT;
-	if (bpf_skb_store_bytes(skb, 0, &frame, sizeof(frame), 0))
+	if ((!link_len && bpf_skb_change_head(skb, ETH_HLEN, 0)) || bpf_skb_store_bytes(skb, 0, &frame, sizeof(frame), 0))
 		return DROP;
 	count(vni, RECEIVED, skb->len);
 	skb->mark = port;
@@ -67,7 +67,7 @@ SEC("classifier") int receive(struct __sk_buff *skb)
 }
 
 // Sees packets that leave. Learns from the kernel's VXLAN packets, unless a rule has marked them for other rules.
-SEC("classifier") int note_route(struct __sk_buff *skb)
+static __always_inline int learn(struct __sk_buff *skb, __u32 link_len)
 {
 	__u32 mark = skb->mark;
 
@@ -75,7 +75,7 @@ SEC("classifier") int note_route(struct __sk_buff *skb)
 		skb->mark = 0;
 	if (mark || skb->protocol != bpf_htons(ETH_P_IP))
 		return NEXT;
-	struct tunnel *tunnel = HEAD(struct tunnel, skb);
+	struct tunnel *tunnel = AT(struct tunnel, skb, link_len);
 	if (!tunnel || !is_tunnel(tunnel))
 		return NEXT;
 	__u32 vni = bpf_ntohl(tunnel->vni) >> 8;
@@ -86,17 +86,18 @@ SEC("classifier") int note_route(struct __sk_buff *skb)
 	__be32 to = tunnel->ip.daddr;
 	__u64 now = bpf_ktime_get_ns();
 	struct flow flow = { .host = to, .direction = SENT, .frame = tunnel->frame, .vni = vni };
-	if (!read_flow(skb, sizeof(struct tunnel), &flow))
+	if (!read_flow(skb, link_len + OVERHEAD, &flow))
 		return NEXT;
 	allow(&flow, now);
 
 	struct route new = {
 		.since = now,
 		.link = skb->ifindex,
-		.longest = longest_packet(skb, OVERHEAD + ETH_HLEN),
+		.longest = longest_packet(skb, link_len + OVERHEAD),
 		.ip = tunnel->ip,
-		.frame = tunnel->link,
 	};
+	if (link_len && bpf_skb_load_bytes(skb, 0, &new.frame, ETH_HLEN))
+		return NEXT;
 	new.ip.tos &= ~3;
 	struct route *old = bpf_map_lookup_elem(&routes, &to);
 	if (old && is_valid(old->since, now)) {
@@ -106,4 +107,25 @@ SEC("classifier") int note_route(struct __sk_buff *skb)
 	}
 	bpf_map_update_elem(&routes, &to, &new, BPF_ANY);
 	return NEXT;
+}
+
+SEC("classifier") int receive(struct __sk_buff *skb)
+{
+	return take(skb, ETH_HLEN);
+}
+
+SEC("classifier") int note_route(struct __sk_buff *skb)
+{
+	return learn(skb, ETH_HLEN);
+}
+
+// The same two for a TUN device. `Slot` in Rust tells them by their names.
+SEC("classifier") int ip_receive(struct __sk_buff *skb)
+{
+	return take(skb, 0);
+}
+
+SEC("classifier") int ip_note_route(struct __sk_buff *skb)
+{
+	return learn(skb, 0);
 }

@@ -56,7 +56,7 @@ static __always_inline __be16 source_port(struct __sk_buff *skb)
 SEC("classifier") int send(struct __sk_buff *skb)
 {
 	struct own *network = own_network();
-	struct frame *head = HEAD(struct frame, skb);
+	struct frame *head = AT(struct frame, skb, 0);
 	__u8 tos;
 
 	if (!head || !network)
@@ -87,7 +87,6 @@ SEC("classifier") int send(struct __sk_buff *skb)
 
 	__u32 len = skb->len + OVERHEAD - ETH_HLEN;
 	struct tunnel tunnel = {
-		.link = route->frame,
 		.ip = route->ip,
 		.udp = {
 			.source = source_port(skb),
@@ -108,14 +107,14 @@ SEC("classifier") int send(struct __sk_buff *skb)
 				BPF_F_ADJ_ROOM_FIXED_GSO | BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP |
 					BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN) | BPF_F_ADJ_ROOM_ENCAP_L2_ETH))
 		return NEXT;
-	if (bpf_skb_store_bytes(skb, 0, &tunnel, sizeof(tunnel), 0))
+	if (bpf_skb_store_bytes(skb, 0, &route->frame, ETH_HLEN, 0) || bpf_skb_store_bytes(skb, ETH_HLEN, &tunnel, sizeof(tunnel), 0))
 		return DROP;
 	count(vni, SENT, skb->len - OVERHEAD);
 	skb->mark = route->link;
 	return bpf_redirect_peer(network->crossing, 0);
 }
 
-// On the host's end of the crossing.
+// On the outer end of the crossing. The kernel removes the Ethernet header for a link that has none.
 SEC("classifier") int leave(struct __sk_buff *skb)
 {
 	__u32 link = skb->mark;
@@ -134,7 +133,7 @@ SEC("classifier") int deliver(struct __sk_buff *skb)
 SEC("classifier") int note_sender(struct __sk_buff *skb)
 {
 	struct own *network = own_network();
-	struct frame *frame = HEAD(struct frame, skb);
+	struct frame *frame = AT(struct frame, skb, 0);
 	struct place *from = frame && network ? find(network->vni, &frame->from) : NULL;
 
 	if (from && !from->port) {

@@ -247,8 +247,10 @@ impl NetState {
 
     /// Whether packets to this host, and from it, have just been able to take the fast path. After some traffic with the host, any
     /// other answer than [`FastPathUse::BothWays`] means that a firewall rule or IPsec policy of this host keeps them in the kernel.
-    pub async fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
-        self.call(move |reconciler| reconciler.fast_path_use(host))
+    ///
+    /// `sockets` is the namespace of the VXLAN sockets.
+    pub async fn fast_path_use(&self, sockets: Ns, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        self.call(move |reconciler| reconciler.fast_path_use(&sockets, host))
             .await?
     }
 

@@ -28,7 +28,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     fn has_socket_balancing(&self) -> bool;
     fn has_egress_chains(&self) -> bool;
     fn has_fast_path(&self) -> bool;
-    async fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error>;
+    async fn fast_path_use(&self, sockets: Ns, host: Ipv4Addr) -> Result<FastPathUse, Error>;
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error>;
     /// See [`NetState::recent_traffic`].
     async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error>;
@@ -72,8 +72,8 @@ impl KernelNetwork for NetState {
     fn has_fast_path(&self) -> bool {
         Self::has_fast_path(self)
     }
-    async fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
-        Self::fast_path_use(self, host).await
+    async fn fast_path_use(&self, sockets: Ns, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        Self::fast_path_use(self, sockets, host).await
     }
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {
         Self::fast_path_traffic(self).await

@@ -18,8 +18,8 @@ pub struct Kernel {
     pub mark: String,
     /// `None` if this host has no load balancing in sockets.
     pub balancer: Option<Balancer>,
-    /// `None` until a network has a fast path.
-    pub fast_path: Option<FastPath>,
+    /// By the namespace of their networks' VXLAN sockets.
+    pub fast_paths: BTreeMap<Ns, FastPath>,
     /// Whether the kernel has refused a filter of traffic control as unknown.
     pub lacks_link_filters: bool,
     /// Names of the links that were seen so far, by index. Notifications about entries only have the index.

@@ -124,7 +124,7 @@ impl Kernel {
             .map_err(|e| Error::new(what, e))?;
         if !on {
             // A filter that stays does no harm.
-            let detach = filter::detach(found.index, Direction::Ingress);
+            let detach = filter::detach(found.index, Direction::Ingress, filter::Slot::Usual);
             let _ = namespace.rtnetlink.request(detach);
         }
         Ok(true)

@@ -61,8 +61,9 @@ pub struct Route {
     pub backends: Option<usize>,
     /// The network's containers cannot reach each other: their bridge ports are isolated.
     pub isolated: bool,
-    /// Whether the network's packets between hosts can take the [fast path](Row::FastPath), or why not. `None` without tunnels.
-    pub fast_path: Option<Result<(), &'static str>>,
+    /// The namespace of the network's VXLAN sockets if its packets can take the [fast path](Row::FastPath), or why they cannot. `None`
+    /// without tunnels.
+    pub fast_path: Option<Result<netstate::Ns, &'static str>>,
     /// Kernel objects that the path needs.
     pub rows: BTreeSet<Row>,
 }

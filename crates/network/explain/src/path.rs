@@ -15,18 +15,21 @@ pub(crate) async fn check_path(
     route: &Route,
 ) -> Result<()> {
     let (Destination::Remote(peer), Some(fast_path), false) =
-        (&route.to, route.fast_path, report.has_problem())
+        (&route.to, route.fast_path.clone(), report.has_problem())
     else {
         return Ok(());
     };
     let reason = match (fast_path, peer.vtep) {
         (Err(reason), _) => reason.into(),
         (_, IpAddr::V6(_)) => "the other host has an IPv6 address".into(),
-        (_, IpAddr::V4(host)) => match kernel.fast_path_use(host).await.map_err(Error::system)? {
+        (Ok(sockets), IpAddr::V4(host)) => match kernel.fast_path_use(sockets, host).await.map_err(Error::system)? {
             FastPathUse::BothWays => {
                 let text = "packets take the fast path, past bridge and VXLAN device";
                 report.ok("path", text);
                 return Ok(());
+            }
+            FastPathUse::NotSending if route.encrypted => {
+                "the other host gets them in Docker's format of ESP".into()
             }
             FastPathUse::NotSending => {
                 "this host's firewall rules or IPsec policies change its packets to the other host, or they go through another tunnel".into()

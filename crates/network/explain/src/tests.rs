@@ -61,7 +61,7 @@ impl KernelNetwork for FakeKernel {
     fn has_fast_path(&self) -> bool {
         unreachable!()
     }
-    async fn fast_path_use(&self, _: Ipv4Addr) -> Result<netstate::FastPathUse, Error> {
+    async fn fast_path_use(&self, _: Ns, _: Ipv4Addr) -> Result<netstate::FastPathUse, Error> {
         unreachable!()
     }
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, netstate::Traffic>, Error> {

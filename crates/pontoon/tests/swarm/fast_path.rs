@@ -1,5 +1,7 @@
 //! Packets of overlay networks pass by bridge and VXLAN device.
 
+use super::encryption_failures::{capture, packets};
+use crate::common::background::Background;
 use crate::common::container::{address, can_ping, pid, run};
 use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
@@ -16,6 +18,22 @@ fn through_devices(host: &Host) -> u64 {
     counters.parse().unwrap()
 }
 
+/// Pings an address from a container. The kernel gets some packets in any case, and 40 without the fast path.
+fn is_fast(host: &Host, pid: &str, to: &str) -> bool {
+    let before = through_devices(host);
+    host.ok(&format!(
+        "nsenter -n -t {pid} ping -q -c20 -i0.002 -W1 {to}"
+    ));
+    through_devices(host) - before < 20
+}
+
+/// The step `path` of a diagnosis.
+fn why(host: &Host, to: &str) -> String {
+    let steps = host.ok(&format!("{PONTOON} network explain c1 {to}"));
+    let line = steps.lines().find(|line| line.starts_with("path"));
+    line.unwrap_or_default().to_owned()
+}
+
 #[test]
 fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
     if skip_on_docker("Docker has no fast path") {
@@ -24,35 +42,16 @@ fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
     let lab = TestLab::swarm(&[1, 1]);
     let [h1, h2] = &lab.hosts();
     h1.ok("docker network create -d overlay --attachable plain");
-    h1.ok("docker network create -d overlay --attachable --opt encrypted secret");
     run(h1, "c1", "--network plain");
     run(h2, "c2", "--network plain");
-    h1.ok("docker network connect secret c1");
-    h2.ok("docker network connect secret c2");
     let there = address(h2, "c2", "plain");
     wait_until(10, "c1 reaches c2", || can_ping(h1, "c1", &there));
-    let ping = format!(
-        "nsenter -n -t {} ping -q -c20 -i0.002 -W1 {there}",
-        pid(h1, "c1")
-    );
-    // The kernel gets some packets in any case, and 40 without the fast path.
-    let is_fast = || {
-        let before = through_devices(h1);
-        h1.ok(&ping);
-        through_devices(h1) - before < 20
-    };
-    let why = |to: &str| {
-        let steps = h1.ok(&format!("{PONTOON} network explain c1 {to}"));
-        let line = steps.lines().find(|line| line.starts_with("path"));
-        line.unwrap_or_default().to_owned()
-    };
+    let c1 = pid(h1, "c1");
+    let is_fast = || is_fast(h1, &c1, &there);
+    let why = |to: &str| why(h1, to);
     assert!(is_fast());
     let text = why(&there);
     assert!(text.contains("packets take the fast path"), "{text}");
-    let secret = address(h2, "c2", "secret");
-    wait_until(10, "c1 reaches c2", || can_ping(h1, "c1", &secret));
-    let text = why(&secret);
-    assert!(text.contains("the network is encrypted"), "{text}");
 
     let limit = "INPUT -p udp --dport 4789 -m limit --limit 5000/s -j ACCEPT";
     h1.ok(&format!("iptables-nft -A {limit}"));
@@ -85,5 +84,65 @@ fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
     wait_until(10, "the fast path ends", || !is_fast());
     let text = why(&there);
     assert!(text.contains("--fast-path=off"), "{text}");
+    lab.assert_clean();
+}
+
+/// Also runs with TUN devices as before Linux 6.17, where other programs of ours see the same packets.
+#[test]
+fn encrypted_networks_take_the_fast_path_up_to_the_tunnel() {
+    if skip_on_docker("Docker has no fast path") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1, 1]);
+    let [h1, h2] = &lab.hosts();
+    for host in [h1, h2] {
+        host.kill_daemon().unwrap();
+        start_daemon(host, &["--fast-path=on"]);
+    }
+    // With a plain network, the NIC has programs too.
+    h1.ok("docker network create -d overlay --attachable plain");
+    h1.ok("docker network create -d overlay --attachable --opt encrypted secret");
+    for host in [h1, h2] {
+        run(host, "c1", "--network plain");
+        host.ok("docker network connect secret c1");
+    }
+    let [first, second] = [h1, h2].map(|host| address(host, "c1", "secret"));
+    wait_until(20, "they reach each other", || can_ping(h1, "c1", &second));
+    let in_the_clear = capture(h2, "", "-i eth0 udp port 4789");
+    let inside = |host: &Host| format!("nsenter -n -t {}", pid(host, "c1"));
+    let sends_fast = |from: &Host, to: &Host, address: &str| {
+        let server = format!("{} iperf3 --server --one-off --forceflush", inside(to));
+        let server = Background::start(to, &server);
+        wait_until(5, "iperf3 listens", || {
+            server.output().contains("listening")
+        });
+        let before = through_devices(h1) + through_devices(h2);
+        // In writes that need segmentation offload, 2,000 of them.
+        from.ok(&format!(
+            "{} iperf3 -c {address} -n 20M -l 10K -b 200M",
+            inside(from)
+        ));
+        let slow = through_devices(h1) + through_devices(h2) - before;
+        assert!(slow < 500, "{slow} packets");
+    };
+    sends_fast(h1, h2, &second);
+    sends_fast(h2, h1, &first);
+    let text = why(h1, &second);
+    assert!(text.contains("packets take the fast path"), "{text}");
+
+    // A limit for plain VXLAN packets has nothing to do with these.
+    h1.ok("iptables-nft -A INPUT -p udp --dport 4789 -m limit --limit 5000/s -j ACCEPT");
+    let (plain, c1) = (address(h2, "c1", "plain"), pid(h1, "c1"));
+    let is_fast = |to: &str| is_fast(h1, &c1, to);
+    let seen = packets(&in_the_clear);
+    assert!(!seen.iter().any(|line| line.contains(&second)), "{seen:?}");
+    drop(in_the_clear);
+    wait_until(3, "a limit sees all packets", || !is_fast(&plain));
+    assert!(is_fast(&second));
+
+    h1.kill_daemon().unwrap();
+    assert!(is_fast(&second));
+    start_daemon(h1, &["--fast-path=off"]);
+    wait_until(10, "the fast path ends", || !is_fast(&second));
     lab.assert_clean();
 }

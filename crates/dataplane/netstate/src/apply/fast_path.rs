@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::batch::Batch;
-use crate::bpf::{Direction, FastPath, LinkProgram, Place, Tunnel};
+use crate::bpf::{Direction, FastPath, LinkProgram, Place, Slot, Tunnel};
 use crate::desired::{Change, Desired};
 use crate::error::Error;
 use crate::kernel::Kernel;
@@ -21,6 +21,8 @@ use crate::rtnetlink::{address, link};
 pub(super) struct Path<'a> {
     row: &'a Row,
     ns: &'a Ns,
+    /// The namespace of the device's socket, and of the crossing's outer end.
+    pub sockets: &'a Ns,
     vni: u32,
     pub udp_port: u16,
     /// The VTEP of this host.
@@ -64,24 +66,31 @@ impl<'a> Path<'a> {
             _ => None,
         })
         .filter_map(move |(row, vxlan, vni, crossing)| {
-            let key = Key {
-                ns: ns.clone(),
-                item: Item::Link(vxlan.clone()),
+            let link = |name: &String| {
+                let (ns, item) = (ns.clone(), Item::Link(name.clone()));
+                match desired.get(&Key { ns, item }) {
+                    Some(Row::Link(link)) => Some(link),
+                    _ => None,
+                }
             };
-            let Some(Row::Link(device)) = desired.get(&key) else {
-                return None;
-            };
+            let device = link(vxlan)?;
             let LinkKind::Vxlan {
                 port,
                 local: Some(IpAddr::V4(host)),
+                socket_ns: ref sockets,
                 ..
             } = device.kind
             else {
                 return None;
             };
+            // Packets must not leave by the links of another namespace than the kernel's would.
+            if !matches!(&link(crossing)?.kind, LinkKind::Veth { peer } if peer.ns == *sockets) {
+                return None;
+            }
             Some(Path {
                 row,
                 ns,
+                sockets,
                 vni,
                 udp_port: port,
                 host,
@@ -151,8 +160,14 @@ impl<'a> Path<'a> {
     }
 }
 
-fn both_hooks(link: u32) -> [(u32, Direction); 2] {
-    [(link, Direction::Ingress), (link, Direction::Egress)]
+const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
+
+/// The uplink is a NIC on the host, and a TUN device elsewhere.
+fn uplink_slot(sockets: &Ns) -> Slot {
+    match sockets {
+        Ns::Host => Slot::Usual,
+        Ns::Named(_) => Slot::First,
+    }
 }
 
 impl Batch<'_> {
@@ -222,24 +237,25 @@ impl Kernel {
         let failed = |e: io::Error| Error::new("eBPF programs for links", e);
         let tunnel = self.tunnel(path)?;
         let uplink = self.uplink(path)?;
-        if self.fast_path.is_none() {
-            self.fast_path = Some(self.load_fast_path()?);
-        }
+        self.load_fast_path(path.sockets)?;
         self.follow_firewall(desired);
-        let Some(fast_path) = &mut self.fast_path else {
+        let Some(fast_path) = self.fast_paths.get_mut(path.sockets) else {
             return Ok(());
         };
         let network = fast_path.add_network(tunnel).map_err(failed)?;
-        let namespace = self.namespaces.get(path.ns)?;
         let attach_inside = || {
             network.inside.attach(tunnel.inside)?;
             network.vxlan.attach(tunnel.vxlan)
         };
-        let attach_uplink = |link| fast_path.uplink.iter().try_for_each(|p| p.attach(link));
-        within(namespace.fd(), attach_inside)
+        let attach_outside = || {
+            let attach_uplink = |link| fast_path.uplink.iter().try_for_each(|p| p.attach(link));
+            network.outside.attach(tunnel.outside)?;
+            uplink.into_iter().try_for_each(attach_uplink)
+        };
+        let inside = within(self.namespaces.get(path.ns)?.fd(), attach_inside);
+        inside.flatten().map_err(failed)?;
+        within(self.namespaces.get(path.sockets)?.fd(), attach_outside)
             .flatten()
-            .and_then(|()| network.outside.attach(tunnel.outside))
-            .and_then(|()| uplink.into_iter().try_for_each(attach_uplink))
             .and_then(|()| fast_path.set_network(tunnel))
             .map_err(failed)?;
         fast_path.send.insert(path.vni, network.container);
@@ -268,10 +284,10 @@ impl Kernel {
         })
     }
 
-    /// Finds the link of the host that has the VTEP's address. Returns `None` if that is a tunnel without Ethernet headers, such as
-    /// WireGuard: the programs cannot read its packets.
+    /// Finds the link that has the VTEP's address. Returns `None` if that is a tunnel of the host without Ethernet headers, such as
+    /// WireGuard, which the programs are not made for.
     fn uplink(&mut self, path: Path<'_>) -> Result<Option<u32>, Error> {
-        let socket = &mut self.namespaces.get(&Ns::Host)?.rtnetlink;
+        let socket = &mut self.namespaces.get(path.sockets)?.rtnetlink;
         let replies = socket
             .dump(address::dump())
             .map_err(|nack| Error::new("cannot read addresses", nack.errno))?;
@@ -284,51 +300,55 @@ impl Kernel {
         let reply = socket.request(link::get_by_index(link));
         let reply = reply.map_err(|nack| Error::new("cannot read links", nack.errno))?;
         let mac = reply.and_then(|(_, body)| link::parse(&body)?.mac);
-        Ok(mac.map(|_| link))
+        Ok((mac.is_some() == (*path.sockets == Ns::Host)).then_some(link))
     }
 
-    /// Loads the programs for all networks, with the maps of a previous run if there was one.
-    fn load_fast_path(&mut self) -> Result<FastPath, Error> {
-        let (_, former): (Vec<_>, Vec<_>) = self.programs_on_host()?.into_iter().unzip();
-        FastPath::start(&former).map_err(|e| Error::new("eBPF programs for links", e))
+    /// Loads the programs for all networks with these sockets, with the maps of a previous run if there was one.
+    fn load_fast_path(&mut self, sockets: &Ns) -> Result<(), Error> {
+        if !self.fast_paths.contains_key(sockets) {
+            let (_, former): (Vec<_>, Vec<_>) = self.programs_in(sockets)?.into_iter().unzip();
+            let loaded = FastPath::start(uplink_slot(sockets), &former);
+            let loaded = loaded.map_err(|e| Error::new("eBPF programs for links", e))?;
+            self.fast_paths.insert(sockets.clone(), loaded);
+        }
+        Ok(())
     }
 
-    /// Finds our programs on the host's links.
-    fn programs_on_host(&mut self) -> Result<Vec<(u32, LinkProgram)>, Error> {
-        let socket = &mut self.namespaces.get(&Ns::Host)?.rtnetlink;
-        let replies = socket
-            .dump(link::dump())
+    /// Finds the programs of the fast path on the links of a namespace.
+    fn programs_in(&mut self, ns: &Ns) -> Result<Vec<(u32, LinkProgram)>, Error> {
+        let namespace = self.namespaces.get(ns)?;
+        let replies = (namespace.rtnetlink.dump(link::dump()))
             .map_err(|nack| Error::new("cannot read links", nack.errno))?;
         let links = replies.iter().filter_map(|(_, body)| link::parse(body));
-        // TUN devices have other programs of ours.
-        let ethernet = links.filter(|link| link.mac.is_some());
-        let hooks = ethernet.flat_map(|link| both_hooks(link.index));
-        let programs =
-            hooks.filter_map(|(link, hook)| Some((link, LinkProgram::on(link, hook).ok()??)));
-        Ok(programs.collect())
+        let hooks = links.flat_map(|link| {
+            let slot = link.mac.map_or(Slot::First, |_| Slot::Usual);
+            DIRECTIONS.map(|direction| (link.index, direction, slot))
+        });
+        let programs = hooks.filter_map(|(link, direction, slot)| {
+            Some((link, LinkProgram::on(link, direction, slot).ok()??))
+        });
+        within(namespace.fd(), || programs.collect())
+            .map_err(|e| Error::new("cannot read eBPF programs", e))
     }
 
-    /// Stops the fast path of a network; after the last one, packets of the host are not looked at any more.
+    /// Stops the fast path of a network; after the last one, packets of the uplink are not looked at any more.
     fn stop_fast_path(&mut self, vni: u32) -> Result<(), Error> {
-        let Some(fast_path) = &mut self.fast_path else {
-            return Ok(());
-        };
-        fast_path.send.remove(&vni);
-        let failed = |e: io::Error| Error::new("eBPF maps", e);
-        fast_path.remove_network(vni).map_err(failed)?;
-        match fast_path.send.is_empty() {
-            true => self.detach_fast_path(),
-            false => Ok(()),
+        let mut unused = Vec::new();
+        for (sockets, fast_path) in &mut self.fast_paths {
+            fast_path.send.remove(&vni);
+            let removed = fast_path.remove_network(vni);
+            removed.map_err(|e| Error::new("eBPF maps", e))?;
+            unused.extend(fast_path.send.is_empty().then(|| sockets.clone()));
         }
+        unused.iter().try_for_each(|ns| self.detach_fast_path(ns))
     }
 
-    fn detach_fast_path(&mut self) -> Result<(), Error> {
-        for (link, program) in self.programs_on_host()? {
-            let detached = program.detach(link);
-            detached.map_err(|e| Error::new("cannot detach an eBPF program from a link", e))?;
-        }
-        self.fast_path = None;
-        Ok(())
+    fn detach_fast_path(&mut self, sockets: &Ns) -> Result<(), Error> {
+        self.fast_paths.remove(sockets);
+        let programs = self.programs_in(sockets)?;
+        let detach = || programs.iter().try_for_each(|(link, p)| p.detach(*link));
+        let detached = within(self.namespaces.get(sockets)?.fd(), detach).flatten();
+        detached.map_err(|e| Error::new("cannot detach an eBPF program from a link", e))
     }
 
     /// Sets the place of a container on this host.
@@ -337,7 +357,7 @@ impl Kernel {
         let Some(link) = self.link(path.ns, container.link)? else {
             return Ok(());
         };
-        let Some(fast_path) = &self.fast_path else {
+        let Some(fast_path) = self.fast_paths.get(path.sockets) else {
             return Ok(());
         };
         let Some(send) = fast_path.send.get(&path.vni) else {
@@ -365,7 +385,7 @@ impl Kernel {
         has_left: bool,
     ) -> Result<(), Error> {
         let failed = |e: io::Error| Error::new(format!("container {mac}"), e);
-        let Some(fast_path) = &self.fast_path else {
+        let Some(fast_path) = self.fast_paths.get(path.sockets) else {
             return Ok(());
         };
         let found = fast_path.place(path.vni, mac).map_err(failed)?;
@@ -391,8 +411,8 @@ impl Kernel {
     }
 
     /// See [`NetState::fast_path_use`](crate::NetState::fast_path_use).
-    pub fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
-        let used = self.fast_path.as_ref().map(|path| path.use_with(host));
+    pub fn fast_path_use(&self, sockets: &Ns, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        let used = self.fast_paths.get(sockets).map(|path| path.use_with(host));
         let used = used.unwrap_or(Ok(FastPathUse::NotSending));
         used.map_err(|e| Error::new("cannot read eBPF maps", e))
     }
@@ -400,8 +420,8 @@ impl Kernel {
     /// See [`NetState::recent_traffic`](crate::NetState::recent_traffic).
     pub fn recent_traffic(&mut self, devices: &[(Ns, String)]) -> Result<RecentTraffic, Error> {
         let hosts = self
-            .fast_path
-            .as_ref()
+            .fast_paths
+            .get(&Ns::Host)
             .map(FastPath::take_destinations)
             .transpose();
         let hosts = hosts.map_err(|e| Error::new("cannot read eBPF maps", e))?;
@@ -418,11 +438,11 @@ impl Kernel {
     /// See [`NetState::fast_path_traffic`](crate::NetState::fast_path_traffic).
     pub fn fast_path_traffic(&self, desired: &Desired) -> Result<BTreeMap<Ns, Traffic>, Error> {
         let mut traffic = BTreeMap::new();
-        let Some(fast_path) = &self.fast_path else {
-            return Ok(traffic);
-        };
         for ns in desired.namespaces() {
             for path in Path::all_in(desired, &ns) {
+                let Some(fast_path) = self.fast_paths.get(path.sockets) else {
+                    continue;
+                };
                 let added = fast_path.add_traffic(path.vni, traffic.entry(ns.clone()).or_default());
                 added.map_err(|e| Error::new("cannot read eBPF maps", e))?;
             }
@@ -449,7 +469,7 @@ impl Kernel {
         let containers = path.containers(desired);
         let names: Vec<&str> = containers.iter().map(|c| c.link).collect();
         let links = self.links(path.ns, &names)?;
-        let Some(fast_path) = &self.fast_path else {
+        let Some(fast_path) = self.fast_paths.get(path.sockets) else {
             return Ok(false);
         };
         let mut expected = Vec::new();
@@ -469,20 +489,24 @@ impl Kernel {
         let on_others = on_others.filter(|mac| !own.contains(mac));
         expected.extend(on_others.map(|mac| (mac, path.peer(desired, mac))));
 
-        let has_program =
-            |link: u32, hook| LinkProgram::on(link, hook).is_ok_and(|program| program.is_some());
-        let mut outside = vec![(tunnel.outside, Direction::Ingress)];
-        outside.extend(uplink.into_iter().flat_map(both_hooks));
-        let have_programs = || {
-            inside
-                .into_iter()
-                .all(|link| has_program(link, Direction::Ingress))
-        };
-        let namespace = self.namespaces.get(path.ns)?;
-        let attached = outside
-            .into_iter()
-            .all(|(link, hook)| has_program(link, hook))
-            && within(namespace.fd(), have_programs).map_err(failed)?;
+        let ingress = |link| (link, Direction::Ingress, Slot::Usual);
+        let inside = inside.into_iter().map(ingress).collect();
+        let mut outside = vec![ingress(tunnel.outside)];
+        let slot = uplink_slot(path.sockets);
+        outside.extend(
+            uplink
+                .iter()
+                .flat_map(|link| DIRECTIONS.map(|d| (*link, d, slot))),
+        );
+        let mut attached = true;
+        for (ns, hooks) in [(path.ns, inside), (path.sockets, outside)] {
+            let have_programs = || {
+                hooks.into_iter().all(|(link, direction, slot)| {
+                    LinkProgram::on(link, direction, slot).is_ok_and(|found| found.is_some())
+                })
+            };
+            attached &= within(self.namespaces.get(ns)?.fd(), have_programs).map_err(failed)?;
+        }
         if !attached || !fast_path.has_network(tunnel).map_err(failed)? {
             return Ok(false);
         }
@@ -496,37 +520,48 @@ impl Kernel {
 
     /// Removes what a previous run left in the BPF maps and nobody has declared. Returns how many entries there were.
     pub fn remove_undeclared_fast_paths(&mut self, desired: &Desired) -> usize {
-        let removed = self.try_remove_undeclared_fast_paths(desired);
-        removed.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot remove fast paths of a previous run");
-            0
-        })
+        let mut all = BTreeSet::from([Ns::Host]);
+        for ns in desired.namespaces() {
+            all.extend(desired.in_ns(&ns).filter_map(|(_, row)| match row {
+                Row::Link(Link {
+                    kind: LinkKind::Vxlan { socket_ns, .. },
+                    ..
+                }) => Some(socket_ns.clone()),
+                _ => None,
+            }));
+        }
+        let removed = all.iter().map(|sockets| {
+            let removed = self.remove_undeclared_in(sockets, desired);
+            removed.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot remove fast paths of a previous run");
+                0
+            })
+        });
+        removed.sum()
     }
 
-    fn try_remove_undeclared_fast_paths(&mut self, desired: &Desired) -> Result<usize, Error> {
-        if self.fast_path.is_none() {
-            // None is declared. Programs of a previous run may still be attached.
-            if self.programs_on_host()?.is_empty() {
-                return Ok(0);
-            }
-            self.fast_path = Some(self.load_fast_path()?);
+    fn remove_undeclared_in(&mut self, sockets: &Ns, desired: &Desired) -> Result<usize, Error> {
+        // If none is declared, programs of a previous run may still be attached.
+        if !self.fast_paths.contains_key(sockets) && self.programs_in(sockets)?.is_empty() {
+            return Ok(0);
         }
+        self.load_fast_path(sockets)?;
         let (mut networks, mut places) = (BTreeSet::new(), BTreeSet::new());
         for ns in desired.namespaces() {
-            for path in Path::all_in(desired, &ns) {
+            for path in Path::all_in(desired, &ns).filter(|path| path.sockets == sockets) {
                 networks.insert(path.vni);
                 let own = path.containers(desired).into_iter().map(|own| own.mac);
                 let all = own.chain(path.peers(desired));
                 places.extend(all.map(|mac| (path.vni, mac)));
             }
         }
-        let Some(fast_path) = &self.fast_path else {
+        let Some(fast_path) = self.fast_paths.get(sockets) else {
             return Ok(0);
         };
         let removed = fast_path.retain(&networks, &places);
         let removed = removed.map_err(|e| Error::new("eBPF maps", e))?;
         if networks.is_empty() {
-            self.detach_fast_path()?;
+            self.detach_fast_path(sockets)?;
         }
         Ok(removed)
     }

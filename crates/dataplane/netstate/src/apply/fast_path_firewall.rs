@@ -14,6 +14,7 @@ impl Kernel {
     pub fn follow_firewall(&mut self, desired: &Desired) {
         let namespaces = desired.namespaces();
         let paths = namespaces.iter().flat_map(|ns| Path::all_in(desired, ns));
+        let paths = paths.filter(|path| *path.sockets == Ns::Host);
         let ports: BTreeSet<u16> = paths.map(|path| path.udp_port).collect();
         let reason = ports.into_iter().find_map(|port| {
             let rule = self.inspecting_rule(port).transpose()?;
@@ -22,7 +23,7 @@ impl Kernel {
                 Err(error) => error.to_string(),
             })
         });
-        let Some(fast_path) = &mut self.fast_path else {
+        let Some(fast_path) = self.fast_paths.get_mut(&Ns::Host) else {
             return;
         };
         match (&reason, fast_path.suspension()) {

@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use super::link::{Direction, LinkProgram};
+use super::link::{Direction, LinkProgram, Slot};
 use super::object::{File, Loaded, Source};
 use super::sys::{self, Map, Shape};
 use crate::netns::within_new;
@@ -49,14 +49,14 @@ pub struct Place {
     pub is_router: bool,
 }
 
-/// The properties of a network's tunnels, and the links that packets cross between its namespace and the host's.
+/// The properties of a network's tunnels, and the links that packets cross between its namespace and that of its socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tunnel {
     pub vni: u32,
     pub udp_port: u16,
     /// The VTEP of this host.
     pub host: Ipv4Addr,
-    /// Indices of the crossing's end on the host, of its end in the network's namespace, and of the VXLAN device.
+    /// Indices of the crossing's outer end, of its end in the network's namespace, and of the VXLAN device.
     pub outside: u32,
     pub inside: u32,
     pub vxlan: u32,
@@ -70,6 +70,7 @@ pub struct NetworkPrograms {
     pub vxlan: LinkProgram,
 }
 
+/// The programs and maps for all networks whose VXLAN sockets are in one namespace.
 pub struct FastPath {
     /// The programs for the link that has the host's VTEP address.
     pub uplink: [LinkProgram; 2],
@@ -98,7 +99,7 @@ impl FastPath {
     /// Whether the kernel has all that the fast path needs.
     pub fn is_supported() -> bool {
         let attach = || {
-            let programs = Self::start(&[])?.uplink;
+            let programs = Self::start(Slot::Usual, &[])?.uplink;
             programs.iter().try_for_each(|p| p.attach(LOOPBACK))
         };
         let attached = within_new(attach);
@@ -109,7 +110,11 @@ impl FastPath {
     }
 
     /// Loads the programs for all networks. `former` are those of a previous run, whose maps are taken over.
-    pub fn start(former: &[LinkProgram]) -> io::Result<Self> {
+    pub fn start(uplink: Slot, former: &[LinkProgram]) -> io::Result<Self> {
+        let [receive, note_route] = match uplink {
+            Slot::Usual => ["receive", "note_route"],
+            Slot::First => ["ip_receive", "ip_note_route"],
+        };
         let Loaded {
             mut programs,
             mut maps,
@@ -117,8 +122,8 @@ impl FastPath {
         let mut map = |name| maps.remove(name).ok_or(io::ErrorKind::NotFound);
         Ok(Self {
             uplink: [
-                LinkProgram::take(&mut programs, "receive", Direction::Ingress)?,
-                LinkProgram::take(&mut programs, "note_route", Direction::Egress)?,
+                LinkProgram::take(&mut programs, receive, Direction::Ingress)?,
+                LinkProgram::take(&mut programs, note_route, Direction::Egress)?,
             ],
             send: BTreeMap::new(),
             places: map("places")?,

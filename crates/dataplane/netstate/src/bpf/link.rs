@@ -13,13 +13,14 @@ use super::object::{Hook, Program, kernel_name, own};
 use super::sys::{self, Target};
 use crate::netlink::{Nack, Protocol, Socket};
 use crate::rtnetlink::filter;
-pub use crate::rtnetlink::filter::Direction;
+pub use crate::rtnetlink::filter::{Direction, Slot};
 use crate::rtnetlink::link::LOOPBACK;
 
 /// A program for packets that a link receives or sends.
 #[derive(Debug)]
 pub struct LinkProgram {
     pub direction: Direction,
+    slot: Slot,
     pub fd: OwnedFd,
 }
 
@@ -28,6 +29,15 @@ fn hook(direction: Direction) -> Hook {
     match direction {
         Direction::Ingress => 46,
         Direction::Egress => 47,
+    }
+}
+
+/// The slot of one of our programs follows from its name in the kernel.
+fn slot_of(name: &str) -> Slot {
+    if name.starts_with(&kernel_name("ip_")) {
+        Slot::First
+    } else {
+        Slot::Usual
     }
 }
 
@@ -50,11 +60,16 @@ impl LinkProgram {
         direction: Direction,
     ) -> io::Result<Self> {
         let Program { fd, .. } = programs.remove(name).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Self { direction, fd })
+        let slot = slot_of(&kernel_name(name));
+        Ok(Self {
+            direction,
+            slot,
+            fd,
+        })
     }
 
     /// Finds our program on a link.
-    pub fn on(link: u32, direction: Direction) -> io::Result<Option<Self>> {
+    pub fn on(link: u32, direction: Direction, slot: Slot) -> io::Result<Option<Self>> {
         let all = match has_hooks() {
             true => sys::attached(Target::Link(link), hook(direction))?,
             false => {
@@ -64,15 +79,24 @@ impl LinkProgram {
                 ids.map(sys::program).collect::<io::Result<_>>()?
             }
         };
-        Ok(own(all)?.map(|fd| Self { direction, fd }))
+        let found = own(all, |name| slot_of(name) == slot)?;
+        Ok(found.map(|fd| Self {
+            direction,
+            slot,
+            fd,
+        }))
     }
 
     /// Attaches the program to a link, in place of our former one.
     pub fn attach(&self, link: u32) -> io::Result<()> {
         if has_hooks() {
-            let old = Self::on(link, self.direction)?.map(|old| old.fd);
-            let (target, hook) = (Target::Link(link), hook(self.direction));
-            return match sys::attach(target, &self.fd, hook, old.as_ref()) {
+            let old = Self::on(link, self.direction, self.slot)?.map(|old| old.fd);
+            let hook = hook(self.direction);
+            let attached = match (old, self.slot) {
+                (None, Slot::First) => sys::attach_first(link, &self.fd, hook),
+                (old, _) => sys::attach(Target::Link(link), &self.fd, hook, old.as_ref()),
+            };
+            return match attached {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
                 result => result,
             };
@@ -83,7 +107,13 @@ impl LinkProgram {
             _ => {}
         }
         let fd = self.fd.as_raw_fd() as u32;
-        let attach = filter::attach(link, self.direction, fd, &kernel_name("fast_path"));
+        let attach = filter::attach(
+            link,
+            self.direction,
+            self.slot,
+            fd,
+            &kernel_name("fast_path"),
+        );
         socket.request(attach).map(drop).map_err(failed)
     }
 
@@ -92,7 +122,7 @@ impl LinkProgram {
             return sys::detach(Target::Link(link), &self.fd, hook(self.direction));
         }
         let mut socket = Socket::open(Protocol::Route)?;
-        let detach = filter::detach(link, self.direction);
+        let detach = filter::detach(link, self.direction, self.slot);
         socket.request(detach).map(drop).map_err(failed)
     }
 }

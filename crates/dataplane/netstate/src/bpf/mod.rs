@@ -20,5 +20,5 @@ mod tun_offload;
 
 pub use balance::{Balancer, NetnsCookie};
 pub use fast_path::{FastPath, Place, SPOOFED_MAC_MARK, Tunnel};
-pub use link::{Direction, LinkProgram};
+pub use link::{Direction, LinkProgram, Slot};
 pub use tun_offload::{TUN_OFFLOAD_MARK, attach_tun_offload};

@@ -94,13 +94,14 @@ pub fn kernel_name(name: &str) -> String {
 
 /// Finds our program on a hook.
 pub fn attached(target: Target<'_>, hook: Hook) -> io::Result<Option<OwnedFd>> {
-    own(sys::attached(target, hook)?)
+    own(sys::attached(target, hook)?, |_| true)
 }
 
-/// Returns the first of these programs that is ours.
-pub fn own(programs: Vec<OwnedFd>) -> io::Result<Option<OwnedFd>> {
+/// Returns the first of these programs that is ours and has a `wanted` name.
+pub fn own(programs: Vec<OwnedFd>, wanted: impl Fn(&str) -> bool) -> io::Result<Option<OwnedFd>> {
     for program in programs {
-        if sys::name(&program)?.starts_with(PREFIX) {
+        let name = sys::name(&program)?;
+        if name.starts_with(PREFIX) && wanted(&name) {
             return Ok(Some(program));
         }
     }

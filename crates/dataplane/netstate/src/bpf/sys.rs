@@ -23,6 +23,7 @@ const PROG_QUERY: libc::c_int = 16;
 /// Allows others to attach programs to the same cgroup.
 const ALLOW_MULTI: u32 = 2;
 const REPLACE: u32 = 4;
+const BEFORE: u32 = 8;
 /// The most programs that are listed for a hook.
 const MAX_PROGRAMS: usize = 64;
 /// The most maps that are listed for a program.
@@ -258,6 +259,12 @@ pub fn attach(
         None => attr.u32(12, flags),
     };
     call(PROG_ATTACH, &mut attr).map(drop)
+}
+
+/// Attaches a program to a link, before all others.
+pub fn attach_first(link: u32, program: &OwnedFd, hook: u32) -> io::Result<()> {
+    let attr = Fields::new().u32(0, link).fd(4, program);
+    call(PROG_ATTACH, &mut attr.u32(8, hook).u32(12, BEFORE)).map(drop)
 }
 
 pub fn detach(target: Target<'_>, program: &OwnedFd, hook: u32) -> io::Result<()> {

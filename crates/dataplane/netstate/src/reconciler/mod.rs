@@ -172,7 +172,7 @@ impl Reconciler {
                 nftables: Cache::default(),
                 mark,
                 balancer: cgroup.and_then(start_balancer),
-                fast_path: None,
+                fast_paths: BTreeMap::new(),
                 lacks_link_filters: false,
                 link_names: BTreeMap::new(),
                 own_routes_to: Vec::new(),
@@ -351,8 +351,8 @@ impl Reconciler {
         }))
     }
 
-    pub fn fast_path_use(&self, host: Ipv4Addr) -> Result<FastPathUse, Error> {
-        self.kernel.fast_path_use(host)
+    pub fn fast_path_use(&self, sockets: &Ns, host: Ipv4Addr) -> Result<FastPathUse, Error> {
+        self.kernel.fast_path_use(sockets, host)
     }
 
     pub fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error> {

@@ -112,7 +112,8 @@ pub enum Row {
         ns: Ns,
         vxlan: String,
         vni: u32,
-        /// The end in `ns` of a veth pair to the host's namespace, which nothing else uses.
+        /// The end in `ns` of a veth pair to the namespace of the device's socket, which nothing else uses. If that is not the
+        /// host's, the local address has to be on a TUN device.
         crossing: String,
     },
     Neighbour {

@@ -23,9 +23,15 @@ const DIRECT_ACTION: u32 = 1;
 /// The queueing discipline `clsact`, which has no queue, but filters in both directions.
 const CLSACT: u32 = 0xffff_0000;
 const CLSACT_PARENT: u32 = 0xffff_fff1;
-/// The place and protocol of our filters among others on the link. Any number would do that others do not use.
-const PRIORITY: u32 = 4789 << 16;
 const ALL_PROTOCOLS: u16 = 3;
+
+/// The place of a program among ours on the same link. The number is its filter's priority: any would do that others do not use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Slot {
+    /// For the fast path on a TUN device, which has to see packets before the programs of `tun_offload`.
+    First = 4788,
+    Usual = 4789,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
@@ -49,8 +55,8 @@ fn message(kind: u16, flags: u16, link: u32, [handle, parent, info]: [u32; 3]) -
     Msg::new(kind, flags, &fixed)
 }
 
-fn info() -> u32 {
-    PRIORITY | u32::from(ALL_PROTOCOLS.to_be())
+fn info(slot: Slot) -> u32 {
+    (slot as u32) << 16 | u32::from(ALL_PROTOCOLS.to_be())
 }
 
 /// Creates the place for filters. Fails with `EEXIST` if the link has it.
@@ -62,8 +68,8 @@ pub fn create_clsact(link: u32) -> Msg {
 }
 
 /// Attaches a program, in place of our former one.
-pub fn attach(link: u32, direction: Direction, program: u32, name: &str) -> Msg {
-    let place = [1, direction.parent(), info()];
+pub fn attach(link: u32, direction: Direction, slot: Slot, program: u32, name: &str) -> Msg {
+    let place = [1, direction.parent(), info(slot)];
     let mut msg = message(RTM_NEWTFILTER, wire::CREATE, link, place);
     msg.str(TCA_KIND, "bpf").nest(TCA_OPTIONS, |options| {
         options
@@ -76,7 +82,7 @@ pub fn attach(link: u32, direction: Direction, program: u32, name: &str) -> Msg 
 
 /// Attaches a classic program, an array of `struct sock_filter`, in place of our former one.
 pub fn attach_classic(link: u32, direction: Direction, program: &[u8]) -> Msg {
-    let place = [1, direction.parent(), info()];
+    let place = [1, direction.parent(), info(Slot::Usual)];
     let instructions = (program.len() / size_of::<libc::sock_filter>()) as u16;
     let mut msg = message(RTM_NEWTFILTER, wire::CREATE, link, place);
     msg.str(TCA_KIND, "bpf").nest(TCA_OPTIONS, |options| {
@@ -88,8 +94,8 @@ pub fn attach_classic(link: u32, direction: Direction, program: &[u8]) -> Msg {
     msg
 }
 
-pub fn detach(link: u32, direction: Direction) -> Msg {
-    let place = [1, direction.parent(), info()];
+pub fn detach(link: u32, direction: Direction, slot: Slot) -> Msg {
+    let place = [1, direction.parent(), info(slot)];
     let mut msg = message(RTM_DELTFILTER, 0, link, place);
     msg.str(TCA_KIND, "bpf");
     msg

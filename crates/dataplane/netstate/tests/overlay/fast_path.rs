@@ -208,7 +208,9 @@ fn the_hosts_firewall_and_ipsec_apply_to_the_fast_path() {
         for ([add, remove], expected) in cases {
             on(0, &add);
             within_a_second(&add, || way() == expected).await;
-            let used = states[0].fast_path_use([192, 0, 2, 2].into()).await;
+            let used = states[0]
+                .fast_path_use(Ns::Host, [192, 0, 2, 2].into())
+                .await;
             assert!(used.is_ok(), "{used:?}");
             on(0, &remove);
             within_a_second(&remove, || way() == Way::Fast).await;
@@ -281,7 +283,9 @@ fn rules_that_have_to_see_every_packet_suspend_the_fast_path() {
             iptables("-s 192.0.2.9 -m multiport --dports 7946,4789 -j REJECT"),
         ];
         let is_suspended = async || {
-            let used = states[0].fast_path_use([192, 0, 2, 2].into()).await;
+            let used = states[0]
+                .fast_path_use(Ns::Host, [192, 0, 2, 2].into())
+                .await;
             matches!(used.unwrap(), FastPathUse::Suspended(_))
         };
         for command in suspend {

@@ -52,13 +52,15 @@ impl Tunnels for Controller {
     }
 
     async fn busy_nodes(&self) -> Option<BTreeSet<IpAddr>> {
-        // The fast path tells where packets went. Other networks only count them.
+        // The fast path tells where packets went. Other networks only count them, as do encrypted ones, whose packets to Docker's nodes
+        // it does not see.
         let (networks, devices): (Vec<String>, Vec<_>) = {
             let state = self.0.state();
             let is_slow = |n: &&Network| {
-                state
-                    .tunnel_driver(n)
-                    .is_some_and(|driver| driver.fast_path(n, &state.host).is_err())
+                state.tunnel_driver(n).is_some_and(|driver| {
+                    driver.fast_path(n, &state.host).is_err()
+                        || driver.encrypting_devices(n).is_some()
+                })
             };
             let networks = state
                 .all_networks()

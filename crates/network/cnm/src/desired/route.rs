@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use explain::{Destination, Route};
-use netstate::{Link, Row};
+use netstate::{Link, Ns, Row};
 
 use super::peers::peer_rows;
 use super::rows::network_rows;
@@ -52,18 +52,21 @@ pub(crate) fn route(state: &State, source: &Sandbox, to: IpAddr) -> Option<Route
         Row::Link(Link { name, port, .. }) => *name == veth && port.isolated,
         _ => false,
     };
+    let encrypting = tunnels.and_then(|driver| driver.encrypting_devices(network));
+    let sockets = encrypting
+        .as_ref()
+        .map_or(Ns::Host, |devices| devices.ns.clone());
     Some(Route {
         isolated: rows.iter().any(is_isolated),
         network: network.name.clone(),
         driver: network.driver.clone(),
         multi_host: state.is_on_demand(network),
-        encrypted: (state.tunnel_driver(network))
-            .is_some_and(|driver| driver.encrypting_devices(network).is_some()),
+        encrypted: encrypting.is_some(),
         from: from.addresses().collect(),
         to: destination,
         address,
         backends,
-        fast_path: tunnels.map(|driver| driver.fast_path(network, &state.host)),
+        fast_path: tunnels.map(|driver| driver.fast_path(network, &state.host).map(|()| sockets)),
         rows,
     })
 }

@@ -140,6 +140,7 @@ impl KernelNetwork for FakeKernel {
     }
     async fn fast_path_use(
         &self,
+        _sockets: Ns,
         _host: Ipv4Addr,
     ) -> Result<netstate::FastPathUse, netstate::Error> {
         Ok(netstate::FastPathUse::BothWays)

@@ -7,9 +7,10 @@
 //!   kernel, or process ─────►    esp0 (Docker's hosts) ◄─────┘
 //! ```
 //!
-//! The sockets of their VXLAN devices are in a namespace that has no other links than these two. So their packets can only leave
-//! through a process or the kernel's ESP, which encrypt them, and only packets that these have decrypted arrive. Whatever is missing
-//! or fails, nothing is ever sent or accepted in the clear, and no firewall rule is needed for that.
+//! The sockets of their VXLAN devices are in a namespace that has no other way out than these two links, and their fast path leads
+//! there too. So their packets can only leave through a process or the kernel's ESP, which encrypt them, and only packets that these
+//! have decrypted arrive. Whatever is missing or fails, nothing is ever sent or accepted in the clear, and no firewall rule is needed
+//! for that.
 
 use std::net::IpAddr;
 
@@ -19,6 +20,7 @@ use ipnet::{IpNet, Ipv4Net};
 use netstate::{Link, LinkKind, Ns, Route, Row};
 
 use super::mtu;
+use crate::options;
 use crate::rows::link;
 
 /// The TUN device for hosts with Pontoon.
@@ -31,6 +33,15 @@ const DOCKER_MTU: u32 = 65_535;
 /// The namespace with the TUN device.
 pub fn namespace() -> Ns {
     Ns::Named("encrypted".into())
+}
+
+/// The namespace and the local address of a network's VXLAN sockets.
+pub fn socket(network: &Network, host: &Host) -> (Ns, Option<IpAddr>) {
+    if options::is_encrypted(network) {
+        (namespace(), host.vtep)
+    } else {
+        (Ns::Host, host.tunnel_source)
+    }
 }
 
 /// Without its interface, a container must not send packets for the network by its default route.

@@ -46,10 +46,7 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
             link: bridge.clone(),
             address,
         }));
-        let (socket_ns, local) = match options::is_encrypted(network) {
-            true => (encryption::namespace(), host.vtep),
-            false => (Ns::Host, host.tunnel_source),
-        };
+        let (socket_ns, local) = encryption::socket(network, host);
         let vxlan = LinkKind::Vxlan {
             vni: segment.vni,
             port: vxlan_port,
@@ -63,7 +60,7 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
             ..link(&ns, &segment.vxlan(), vxlan)
         }));
         if fast_path::check(network, host).is_ok() {
-            rows.extend(fast_path::rows(network, segment));
+            rows.extend(fast_path::rows(network, segment, host));
         }
     }
     if options::is_encrypted(network) {

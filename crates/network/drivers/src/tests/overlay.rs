@@ -199,7 +199,7 @@ fn invalid_options() {
 }
 
 #[test]
-fn fast_path_is_only_for_plain_ipv4_tunnels() {
+fn fast_path_is_only_for_ipv4_tunnels() {
     let mut net = network("overlay", &[]);
     net.pools = vec![pool("10.0.1.0/24", "10.0.1.1", Some(4097))];
     let has = |net: &Network, host: &Host| {
@@ -224,6 +224,21 @@ fn fast_path_is_only_for_plain_ipv4_tunnels() {
         };
         assert!(!has(&net, &other));
     }
+    // The crossing of an encrypted network must not lead to the host's links.
     net.options.insert("encrypted".into(), String::new());
-    assert!(!has(&net, &on));
+    assert!(has(&net, &on));
+    let crossings = Overlay
+        .network_rows(&net, &on)
+        .into_iter()
+        .filter_map(|row| match row {
+            Row::Link(netstate::Link {
+                kind: netstate::LinkKind::Veth { peer },
+                ..
+            }) => Some(peer.ns),
+            _ => None,
+        });
+    assert_eq!(
+        Vec::from_iter(crossings),
+        [netstate::Ns::Named("encrypted".into())]
+    );
 }
