@@ -1,5 +1,7 @@
 //! Packets of overlay networks pass by bridge and VXLAN device.
 
+use std::time::Instant;
+
 use super::encryption_failures::{capture, packets};
 use crate::common::background::Background;
 use crate::common::container::{address, can_ping, pid, run};
@@ -116,14 +118,18 @@ fn encrypted_networks_take_the_fast_path_up_to_the_tunnel() {
         wait_until(5, "iperf3 listens", || {
             server.output().contains("listening")
         });
-        let before = through_devices(h1) + through_devices(h2);
+        let (before, began) = (through_devices(h1) + through_devices(h2), Instant::now());
         // In writes that need segmentation offload, 2,000 of them.
         from.ok(&format!(
             "{} iperf3 -c {address} -n 20M -l 10K -b 200M",
             inside(from)
         ));
         let slow = through_devices(h1) + through_devices(h2) - before;
-        assert!(slow < 500, "{slow} packets");
+        // The kernel gets some ten a second of each flow, which both devices count.
+        assert!(
+            slow < 100 * (2 + began.elapsed().as_secs()),
+            "{slow} packets"
+        );
     };
     sends_fast(h1, h2, &second);
     sends_fast(h2, h1, &first);

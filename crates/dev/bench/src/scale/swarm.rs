@@ -196,11 +196,18 @@ impl Swarm {
 
     fn add_worker(&self, host: &Host) -> Result<Observer> {
         host.docker_ok(&format!(
-            "swarm join --availability pause --token {} {}",
+            "swarm join --token {} {}",
             self.token,
             self.address()
         ))?;
-        Observer::start(host, &self.network)
+        // Docker attaches no container on a paused node, and may lose the request of one that is not quite there yet.
+        wait(120, "the node has the ingress network", || {
+            Ok(host.docker_ok("network inspect ingress").is_ok())
+        })?;
+        let observer = Observer::start(host, &self.network)?;
+        self.manager
+            .docker_ok(&format!("node update --availability pause {}", host.name))?;
+        Ok(observer)
     }
 
     fn create_service(&self, number: u32, replicas: u32) -> Result<()> {
