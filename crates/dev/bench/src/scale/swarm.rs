@@ -136,6 +136,7 @@ struct Swarm {
     token: String,
     /// Its id.
     network: String,
+    is_docker: bool,
 }
 
 impl Swarm {
@@ -187,6 +188,7 @@ impl Swarm {
             token: manager.docker_ok("swarm join-token -q worker")?,
             network,
             manager,
+            is_docker: options.docker,
         })
     }
 
@@ -202,7 +204,7 @@ impl Swarm {
         ))?;
         // Docker attaches no container on a paused node, and may lose the request of one that is not quite there yet.
         wait(120, "the node has the ingress network", || {
-            Ok(host.docker_ok("network inspect ingress").is_ok())
+            Ok(!self.is_docker || host.docker_ok("network inspect ingress").is_ok())
         })?;
         let observer = Observer::start(host, &self.network)?;
         self.manager
