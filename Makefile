@@ -21,8 +21,8 @@ help:
 	@echo "make upgrade-test FROM=<commit>  upgrades running swarms, a mesh and a store cluster from that release, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
 	@echo "make bench     Pontoon, Docker and podman side by side in one lab, as ratios; services by the thousand (three quarters of an hour)"
-	@echo "make vm-bench  services and encrypted networks against Docker's IPVS and ESP, as ratios (a quarter of an hour)"
-	@echo "make scale     a host with 1,000 containers, a swarm with 100,000 endpoints, simulations of 10,000 nodes (an hour)"
+	@echo "make vm-bench  services and encrypted networks against Docker's IPVS and ESP, as ratios (25 minutes)"
+	@echo "make scale     a host with 1,000 containers, a swarm with 100,000 endpoints, simulations of 10,000 nodes (three quarters of an hour)"
 
 build:
 	@scripts/setup build
