@@ -4,7 +4,6 @@
 //! fragment those that allow it. A router that reports its MTU fills this cache itself. Where packets are lost without a
 //! report, we send this host the report that is missing.
 
-use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -24,9 +23,6 @@ use crate::tunnels::{InnerPath, PathChange, Tunnels};
 
 /// Interval at which the list of nodes is read, and the pause after a socket error.
 const TICK: Duration = Duration::from_secs(2);
-/// Going through all nodes takes time. Without traffic, that happens the more rarely the more there are.
-const NODES_PER_IDLE_TICK: usize = 100;
-const MOST_SKIPPED_TICKS: usize = 100;
 /// Number of bytes to read of a received packet: enough for the headers.
 const READ_LENGTH: usize = 128;
 
@@ -52,7 +48,7 @@ pub async fn follow_path_mtus(
         .map_err(|e| Error::system(format!("cannot open an ICMP socket at {own}: {e}")))?;
     let mut buffer = [0; READ_LENGTH];
     let mut prober = Prober::new(RandomState::new().hash_one(own));
-    let (mut tick, mut ticks_to_skip) = (tokio::time::interval(TICK), 0);
+    let mut tick = tokio::time::interval(TICK);
     loop {
         while let Some(request) = prober.poll_transmit() {
             match socket.send_request(request).await {
@@ -94,14 +90,8 @@ pub async fn follow_path_mtus(
         };
         tokio::select! {
             _ = tick.tick() => {
+                prober.set_nodes(Instant::now(), &tunnels.nodes(own));
                 let busy = tunnels.busy_nodes().await;
-                if ticks_to_skip > 0 && busy.as_ref().is_some_and(BTreeSet::is_empty) {
-                    ticks_to_skip -= 1;
-                    continue;
-                }
-                let nodes = tunnels.nodes(own);
-                ticks_to_skip = (nodes.len() / NODES_PER_IDLE_TICK).min(MOST_SKIPPED_TICKS);
-                prober.set_nodes(Instant::now(), &nodes);
                 prober.set_busy(Instant::now(), |node| busy.as_ref().is_none_or(|busy| busy.contains(node)));
             }
             received = socket.icmp.recv_from(&mut buffer) => {
