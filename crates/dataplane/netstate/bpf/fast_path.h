@@ -64,7 +64,6 @@ struct frame {
 
 // A VXLAN packet, from its IP header to the Ethernet header of the frame inside.
 struct tunnel {
-
 	struct iphdr ip;
 	struct udphdr udp;
 	__be32 flags, vni;

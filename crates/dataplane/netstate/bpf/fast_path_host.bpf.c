@@ -119,7 +119,7 @@ SEC("classifier") int note_route(struct __sk_buff *skb)
 	return learn(skb, ETH_HLEN);
 }
 
-// The same two for a TUN device. `Slot` in Rust tells them by their names.
+// The same for a TUN device, which has no Ethernet headers. `slot_of` in Rust relies on the prefix `ip_`.
 SEC("classifier") int ip_receive(struct __sk_buff *skb)
 {
 	return take(skb, 0);

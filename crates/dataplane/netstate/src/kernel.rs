@@ -18,7 +18,7 @@ pub struct Kernel {
     pub mark: String,
     /// `None` if this host has no load balancing in sockets.
     pub balancer: Option<Balancer>,
-    /// By the namespace of their networks' VXLAN sockets.
+    /// One for each namespace with VXLAN sockets: the host's, and that of encrypted networks.
     pub fast_paths: BTreeMap<Ns, FastPath>,
     /// Whether the kernel has refused a filter of traffic control as unknown.
     pub lacks_link_filters: bool,

@@ -29,7 +29,7 @@ pub(crate) async fn check_path(
                 return Ok(());
             }
             FastPathUse::NotSending if route.encrypted => {
-                "the other host gets them in Docker's format of ESP".into()
+                "the other host needs Docker's ESP format".into()
             }
             FastPathUse::NotSending => {
                 "this host's firewall rules or IPsec policies change its packets to the other host, or they go through another tunnel".into()

@@ -83,7 +83,7 @@ impl<'a> Path<'a> {
             else {
                 return None;
             };
-            // Packets must not leave by the links of another namespace than the kernel's would.
+            // A crossing to another namespace would let packets of an encrypted network leave in the clear.
             if !matches!(&link(crossing)?.kind, LinkKind::Veth { peer } if peer.ns == *sockets) {
                 return None;
             }

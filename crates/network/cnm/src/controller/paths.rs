@@ -52,8 +52,8 @@ impl Tunnels for Controller {
     }
 
     async fn busy_nodes(&self) -> Option<BTreeSet<IpAddr>> {
-        // The fast path tells where packets went. Other networks only count them, as do encrypted ones, whose packets to Docker's nodes
-        // it does not see.
+        // The fast path tells where packets went. For networks without it, there is only the device's counter. Encrypted networks
+        // use the counter too, because their packets to Docker's nodes do not take the fast path.
         let (networks, devices): (Vec<String>, Vec<_>) = {
             let state = self.0.state();
             let is_slow = |n: &&Network| {

@@ -9,13 +9,11 @@ use netstate::{Link, LinkKind, Row, VethPeer};
 use super::encryption::socket;
 use super::mtu;
 use super::segments::{Segment, namespace};
-
 use crate::rows::link;
 
 /// Whether the network's packets can take the fast path, or why not.
 pub fn check(network: &Network, host: &Host) -> Result<(), &'static str> {
     host.fast_path?;
-
     if host.disabled_offload.is_some() {
         return Err(
             "NIC offload is broken for tunnelled packets, and only the kernel works around that",

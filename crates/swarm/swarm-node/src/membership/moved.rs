@@ -16,7 +16,7 @@ use super::state_file::{self, StateFile};
 use crate::addresses::{self, Interface};
 use crate::node::{LocalNode, Member};
 
-/// While the address stays, how often to look whether the node has entered a swarm with another.
+/// The longest wait for an address change. The node may have joined another swarm meanwhile, with another address.
 const MEMBER_CHECK: Duration = Duration::from_secs(5);
 
 /// Runs as long as the node exists.
