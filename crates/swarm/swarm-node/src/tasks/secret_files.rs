@@ -81,7 +81,8 @@ impl SecretFiles {
             "tmpfs",
             &self.dir,
             "tmpfs",
-            MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC,
+            // Not NOEXEC: containers would inherit it, and scripts are often mounted as configs.
+            MountFlags::NOSUID | MountFlags::NODEV,
             c"mode=0700",
         )?;
         let mut binds = Vec::new();
