@@ -52,3 +52,14 @@ pub fn sysctl(data: &[u8]) {
         }
     }
 }
+
+/// The value of a policy's label. Other hosts are sent the rules as text, and must read the same ones.
+pub fn rules(data: &[u8]) {
+    let read = |text: String| {
+        let policy = policy::Policy::of_labels(&BTreeMap::from([(policy::FROM.into(), text)]));
+        Some(policy.ok()?.from?.to_string())
+    };
+    if let Some(text) = read(String::from_utf8_lossy(data).into()) {
+        assert_eq!(read(text.clone()), Some(text));
+    }
+}

@@ -6,6 +6,9 @@
 //!   pontoon drift             ask a running daemon what differs in the kernel                         commands::drift
 //!   pontoon network explain   ask a running daemon why two containers (do not) reach each other       commands::explain
 //!   pontoon network clear     remove what a stopped daemon left in the kernel                         commands::clear
+//!   pontoon flows             list who talks to whom                                                  commands::flows
+//!   pontoon policy suggest    print the labels that allow just that                                   commands::policy
+//!   pontoon ui                show it as a map in a browser                                           commands::ui
 //!   pontoon attach, detach    connect a container to a bridge or interface of the host                commands::attach
 //!   pontoon mesh              list the hosts of a mesh, and remove one                                commands::mesh
 //!   pontoon migrate           move the host from Docker to Pontoon, or back                           commands::migrate
@@ -73,6 +76,9 @@ pub fn run() -> ExitCode {
         Some(("doctor", m)) => commands::doctor::run(m),
         Some(("drift", m)) => commands::drift::run(m),
         Some(("network", m)) => commands::explain::run(m),
+        Some(("flows", m)) => commands::flows::run(m).map(|()| true),
+        Some(("policy", m)) => commands::policy::run(m).map(|()| true),
+        Some(("ui", m)) => commands::ui::run(m).map(|()| true),
         Some(("attach", m)) => commands::attach::run_attach(m).map(|()| true),
         Some(("detach", m)) => commands::attach::run_detach(m).map(|()| true),
         Some(("mesh", m)) => commands::mesh::run(m).map(|()| true),
@@ -109,6 +115,9 @@ pub fn command_line() -> Command {
         .subcommand(commands::doctor::command())
         .subcommand(commands::drift::command())
         .subcommand(commands::explain::command())
+        .subcommand(commands::flows::command())
+        .subcommand(commands::policy::command())
+        .subcommand(commands::ui::command())
         .subcommand(commands::attach::attach())
         .subcommand(commands::attach::detach())
         .subcommand(commands::mesh::command())

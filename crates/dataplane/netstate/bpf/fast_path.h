@@ -82,8 +82,11 @@ struct address {
 struct place {
 	__be32 host; // its VTEP
 	__u32 port;  // on this host: the container's veth in the network's namespace; otherwise 0
-	__u32 is_router;
+	__u32 flags;
 };
+#define ROUTER 1u
+// Packets to the container have to pass its guard (`guard.bpf.c`). A port's number can carry this flag.
+#define GUARDED (1u << 31)
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::host_firewall::HostFirewall;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
-use crate::report::{Comparison, FastPathUse, FoundLink, RecentTraffic, Stats, Traffic};
+use crate::report::{Comparison, FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::{Ns, Route, Row};
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
@@ -264,6 +264,11 @@ impl NetState {
     pub async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error> {
         self.call(move |reconciler| reconciler.recent_traffic(&devices))
             .await?
+    }
+
+    /// Returns what the [guards](crate::Guard) have counted since the last call.
+    pub async fn take_flows(&self) -> Result<SeenFlows, Error> {
+        self.call(Reconciler::take_flows).await?
     }
 
     pub fn stats(&self) -> Stats {

@@ -13,7 +13,7 @@ use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::handle::NetState;
-use crate::report::{Comparison, FastPathUse, RecentTraffic, Stats, Traffic};
+use crate::report::{Comparison, FastPathUse, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::Ns;
 
 /// The methods of [`NetState`] that the network controller uses; see there for what they do.
@@ -32,6 +32,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error>;
     /// See [`NetState::recent_traffic`].
     async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error>;
+    async fn take_flows(&self) -> Result<SeenFlows, Error>;
     fn stats(&self) -> Stats;
     async fn compare(&self) -> Result<Comparison, Error>;
     async fn pause_healing(&self, time: Duration) -> Result<(), Error>;
@@ -80,6 +81,9 @@ impl KernelNetwork for NetState {
     }
     async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error> {
         Self::recent_traffic(self, devices).await
+    }
+    async fn take_flows(&self) -> Result<SeenFlows, Error> {
+        Self::take_flows(self).await
     }
     fn stats(&self) -> Stats {
         Self::stats(self)

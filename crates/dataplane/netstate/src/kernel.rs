@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use rustix::io::Errno;
 
-use crate::bpf::{Balancer, FastPath};
+use crate::bpf::guard::Guards;
+use crate::bpf::{Balancer, FastPath, NetnsCookie};
 use crate::error::Error;
 use crate::namespaces::Namespaces;
 use crate::nftables::cache::Cache;
@@ -20,6 +21,10 @@ pub struct Kernel {
     pub balancer: Option<Balancer>,
     /// One for each namespace with VXLAN sockets: the host's, and that of encrypted networks.
     pub fast_paths: BTreeMap<Ns, FastPath>,
+    /// `None` while no guard is declared.
+    pub guards: Option<Guards>,
+    /// The links that have guards, as the programs know them: by the namespace's cookie and the index.
+    pub guarded: BTreeMap<(Ns, String), (NetnsCookie, u32)>,
     /// Whether the kernel has refused a filter of traffic control as unknown.
     pub lacks_link_filters: bool,
     /// Names of the links that were seen so far, by index. Notifications about entries only have the index.

@@ -97,10 +97,13 @@ pub use nftables::trace::Trace;
 pub use own_address::{ADDRESS_CHECK, address_change, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
-pub use report::{Comparison, Difference, FastPathUse, FoundLink, RecentTraffic, Stats, Traffic};
+pub use report::{
+    Comparison, Difference, FastPathUse, Fault, FoundLink, RecentTraffic, SeenFlow, SeenFlows,
+    Stats, Traffic,
+};
 pub use row::{
-    BalancePolicy, BridgePort, EspKey, EspPolicy, IpvlanFlag, IpvlanMode, Link, LinkKind, Mac,
-    MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Route, Row, SecretKey, VethPeer, VxlanMode,
-    WireGuard, WireGuardPeer, nft,
+    BalancePolicy, BridgePort, EspKey, EspPolicy, Guard, GuardMode, GuardedEndpoint, IpvlanFlag,
+    IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Ports, Proof,
+    Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
 pub use xfrm::{EspCounters, esp_counters, has_esp};

@@ -75,3 +75,41 @@ pub struct RecentTraffic {
     /// How many packets each of the devices has sent in all; 0 if it is missing.
     pub sent_packets: Vec<u64>,
 }
+
+/// What the guards have counted in some time.
+#[derive(Clone, Debug, Default)]
+pub struct SeenFlows {
+    pub flows: Vec<SeenFlow>,
+    /// Packets that were not counted, because there were too many flows.
+    pub lost: u64,
+}
+
+/// The connections between a guarded endpoint and a peer to one port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeenFlow {
+    pub endpoint: u64,
+    /// The peer's id, if it is a member of the network.
+    pub member: Option<u64>,
+    /// For [`Fault::Spoofed`], the address that the endpoint has claimed.
+    pub peer: IpAddr,
+    pub protocol: u8,
+    pub port: u16,
+    /// The peer has opened them.
+    pub is_incoming: bool,
+    pub fault: Option<Fault>,
+    pub is_dropped: bool,
+    /// Each packet that is dropped without a connection counts as one.
+    pub connections: u64,
+    /// Of IP packets.
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+}
+
+/// The check that a packet has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    NoRule,
+    Spoofed,
+    /// Or neither IP nor ARP.
+    Malformed,
+}

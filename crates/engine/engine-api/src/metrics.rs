@@ -12,6 +12,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use engine::Action;
+use engine_types::traffic::{Side, Totals};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -54,7 +55,9 @@ async fn page(backend: &Backend) -> String {
     let mut page = Page::default();
     engine(&mut page, backend);
     swarm(&mut page, backend.cluster.metrics().await);
-    networks(&mut page, backend.networks.metrics().await);
+    let metrics = backend.networks.metrics().await;
+    flows(&mut page, &metrics);
+    networks(&mut page, metrics);
     page.text
 }
 
@@ -229,6 +232,55 @@ fn swarm(page: &mut Page, metrics: Option<swarm_node::Metrics>) {
             rejected,
         );
     }
+}
+
+fn flows(page: &mut Page, metrics: &cnm::Metrics) {
+    type Count = fn(&Totals) -> u64;
+    let families: [(_, _, Count); 3] = [
+        (
+            "pontoon_flow_connections_total",
+            "Connections between two services",
+            |t| t.connections,
+        ),
+        (
+            "pontoon_flow_sent_bytes_total",
+            "Bytes from the client of these connections",
+            |t| t.sent_bytes,
+        ),
+        (
+            "pontoon_flow_received_bytes_total",
+            "Bytes to the client of these connections",
+            |t| t.received_bytes,
+        ),
+    ];
+    for (name, help, count) in families {
+        page.family(name, Kind::Counter, help);
+        for (pair, totals) in &metrics.flows {
+            let seen_by = if pair.seen_by == Side::Client {
+                "client"
+            } else {
+                "server"
+            };
+            let labels = [
+                ("from", &*pair.from),
+                ("network", &pair.network),
+                ("seen_by", seen_by),
+                ("to", &pair.to),
+                ("verdict", pair.verdict.as_str()),
+            ];
+            page.sample(&labels, count(totals));
+        }
+    }
+    page.counter(
+        "pontoon_flow_lost_records_total",
+        "Records of flows that were given up to make room",
+        metrics.lost_flow_records,
+    );
+    page.counter(
+        "pontoon_flow_lost_packets_total",
+        "Packets that no flow has counted, for lack of room",
+        metrics.lost_flow_packets,
+    );
 }
 
 fn networks(page: &mut Page, metrics: cnm::Metrics) {

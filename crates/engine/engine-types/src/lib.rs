@@ -29,6 +29,7 @@ pub mod reference;
 mod request;
 pub mod swarm;
 pub mod system;
+pub mod traffic;
 pub mod volume;
 
 pub use error::{Error, ErrorKind, Result};

@@ -1,4 +1,4 @@
-//! The values of the two tables that Docker's nodes share, as protobuf messages.
+//! The values of the two tables that Docker's nodes share, and of one of Pontoon's own, as protobuf messages.
 //!
 //! Fields with tags from 1000 on are Pontoon's extensions. Docker's nodes ignore them and pass them on unchanged.
 
@@ -89,4 +89,28 @@ pub struct PortConfig {
     /// Nodes publish the port only on their addresses in this subnet; empty for all addresses.
     #[prost(string, tag = "1001")]
     pub within: String,
+}
+
+/// What policies know of an endpoint, in table `identity_table`. Only Pontoon's nodes read that table; Docker's pass it on.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct IdentityRecord {
+    #[prost(string, tag = "1")]
+    pub container: String,
+    #[prost(string, tag = "2")]
+    pub service: String,
+    #[prost(string, tag = "3")]
+    pub stack: String,
+    #[prost(bool, tag = "4")]
+    pub is_task: bool,
+    #[prost(string, tag = "5")]
+    pub node: String,
+    #[prost(fixed64, repeated, tag = "6")]
+    pub labels: Vec<u64>,
+    #[prost(bool, tag = "7")]
+    pub stamps: bool,
+    /// 0 without a policy, 1 with one in audit mode, 2 with one that is enforced.
+    #[prost(uint32, tag = "8")]
+    pub protection: u32,
+    #[prost(string, optional, tag = "9")]
+    pub rules: Option<String>,
 }

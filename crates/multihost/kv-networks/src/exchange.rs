@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kv::{Entry, Event, Expected, Lease, RollbackFilter, Store};
-use peers::{LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
+use peers::{Identity, LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -29,6 +29,8 @@ struct Record {
     host: String,
     peer: RemoteEndpoint,
     names: Option<NameRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    identity: Option<Box<Identity>>,
 }
 
 impl disk::json::Record for Record {
@@ -102,6 +104,7 @@ impl Exchange {
                     host: self.host.id.clone(),
                     peer: RemoteEndpoint::container(addresses, endpoint.mac, self.host.address),
                     names: endpoint.record.clone(),
+                    identity: endpoint.identity.clone(),
                 };
                 let value = disk::json::encode(&record, None).unwrap_or_default();
                 records.insert(format!("{DIRECTORY}/{network}/{id}"), value);
@@ -190,6 +193,7 @@ async fn follow_network(
             ..record.peer
         };
         Some([
+            identity_news(&network, id(&entry.key), record.identity),
             peer_news(&network, id(&entry.key), Some(peer)),
             names_news(&network, id(&entry.key), record.names),
         ])
@@ -217,6 +221,7 @@ async fn follow_network(
                 Event::Deleted(key) => vec![
                     peer_news(&network, id(&key), None),
                     names_news(&network, id(&key), None),
+                    identity_news(&network, id(&key), None),
                 ],
             }
         };
@@ -243,6 +248,15 @@ fn names_news(network: &str, endpoint: String, record: Option<NameRecord>) -> Ne
         network,
         endpoint,
         record: record.map(Box::new),
+    }
+}
+
+fn identity_news(network: &str, endpoint: String, identity: Option<Box<Identity>>) -> News {
+    let network = network.to_owned();
+    News::Identity {
+        network,
+        endpoint,
+        identity,
     }
 }
 

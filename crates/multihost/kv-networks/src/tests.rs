@@ -60,6 +60,7 @@ impl TestHost {
 
     fn local(&self) -> LocalEndpoints {
         let endpoint = |address: &IpNet| LocalEndpoint {
+            identity: None,
             address: *address,
             address_v6: None,
             mac: Mac([2, 0, 0, 0, 0, 1]),
@@ -295,7 +296,8 @@ async fn endpoints_reach_other_hosts_and_go_with_their_lease() {
     let none = BTreeSet::new();
     tokio::select! {
         () = from.publish(&lease, &none) => {}
-        news = to.next() => {
+        (first, news) = async { (to.next().await, to.next().await) } => {
+            assert!(matches!(first, Some(News::Identity { .. })), "{first:?}");
             let Some(News::RemoteEndpoint { peer: Some(peer), .. }) = news else { panic!("{news:?}") };
             assert_eq!(peer.vtep, IpAddr::from([192, 0, 2, 1]));
             assert_eq!(peer.destinations, ["10.0.0.5/32".parse().unwrap()]);

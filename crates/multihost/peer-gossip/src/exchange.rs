@@ -12,7 +12,7 @@ use tracing::{debug, warn};
 
 use crate::learned::{Change, Learned};
 use crate::published::{Published, Step, steps};
-use crate::records::{NAMES, PEERS, read_name, read_peer};
+use crate::records::{IDENTITIES, NAMES, PEERS, read_identity, read_name, read_peer};
 
 /// A confirmation is a single datagram, so it is repeated after this time.
 const REPEAT: Duration = Duration::from_millis(100);
@@ -112,6 +112,18 @@ impl GossipExchange {
                     record: None,
                 }
             }
+            Change::Set((network, endpoint, table), value, _) if table == IDENTITIES => {
+                News::Identity {
+                    network,
+                    endpoint,
+                    identity: read_identity(&value).map(Box::new),
+                }
+            }
+            Change::Delete((network, endpoint, table)) if table == IDENTITIES => News::Identity {
+                network,
+                endpoint,
+                identity: None,
+            },
             Change::Set((_, _, table), ..) | Change::Delete((_, _, table)) => {
                 debug!(table, "ignoring an entry of an unknown table");
                 return None;

@@ -13,6 +13,7 @@ pub fn peer(value: &Bytes) -> Option<RemoteEndpoint> {
 /// An entry about what an endpoint is called.
 pub fn name(value: &Bytes) -> Option<NameRecord> {
     records::disabled(value);
+    records::read_identity(value);
     records::read_name(value)?
 }
 

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Endpoints are entries of two tables, as in Docker's NetworkDB: one says behind which node an endpoint is, the other what it is
-//! called.
+//! called. A third one has what policies know of it.
 //!
 //! This crate does not choose the nodes to join or the keys: its callers do.
 #![forbid(unsafe_code)]

@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use peers::{LocalEndpoint, LocalEndpoints};
 
-use crate::records::{NAMES, PEERS, disabled, is_disabled, name_record, peer_record};
+use crate::records::{
+    IDENTITIES, NAMES, PEERS, disabled, identity_record, is_disabled, name_record, peer_record,
+};
 
 /// This node's endpoints by network and id, with the values of their entries by table.
 pub type Published = BTreeMap<String, BTreeMap<String, (LocalEndpoint, Values)>>;
@@ -57,6 +59,12 @@ pub fn steps(published: &mut Published, local: &LocalEndpoints, vtep: IpAddr) ->
             let new: Values = peer
                 .into_iter()
                 .chain(name.map(|name| (NAMES, name)))
+                .chain(
+                    endpoint
+                        .identity
+                        .iter()
+                        .map(|own| (IDENTITIES, identity_record(own))),
+                )
                 .collect();
             steps.extend(changes(network, id, &old, &new));
             have.insert(id.clone(), (endpoint.clone(), new));
@@ -75,6 +83,7 @@ fn changes(network: &str, id: &str, old: &Values, new: &Values) -> Vec<Step> {
     for (table, value) in new {
         match old.get(table) {
             Some(old) if old == value => continue,
+            Some(_) if *table == IDENTITIES => {}
             // Docker ignores updates of a name record, except one that disables it. Others have to delete it first.
             Some(_) if *table != NAMES || !is_disabled(value) => steps.push(delete(table)),
             _ => {}

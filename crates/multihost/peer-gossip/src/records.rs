@@ -1,13 +1,14 @@
-//! Encodes and decodes the records of Docker's two tables of endpoints.
+//! Encodes and decodes the records of Docker's two tables of endpoints, and of our own third one.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gossip::records::{EndpointRecord, PeerRecord, PortConfig};
+use gossip::records::{EndpointRecord, IdentityRecord, PeerRecord, PortConfig};
 use ipnet::IpNet;
 use peers::{
-    Balance, LocalEndpoint, NameRecord, Prefer, RemoteEndpoint, ServiceBinding, ServicePort,
+    Balance, Identity, LocalEndpoint, NameRecord, Prefer, Protection, RemoteEndpoint,
+    ServiceBinding, ServicePort,
 };
 use prost::Message;
 
@@ -17,6 +18,65 @@ use crate::port_name;
 pub const PEERS: &str = "overlay_peer_table";
 /// Table of endpoints' names and services.
 pub const NAMES: &str = "endpoint_table";
+/// Table of endpoints' identities. Its name sorts before that of [`PEERS`], so a policy is announced before the way to its endpoint.
+pub const IDENTITIES: &str = "identity_table";
+
+pub fn identity_record(identity: &Identity) -> Bytes {
+    let Identity {
+        container,
+        service,
+        stack,
+        is_task,
+        node,
+        labels,
+        stamps,
+        protection,
+        rules,
+    } = identity.clone();
+    let record = IdentityRecord {
+        container,
+        service,
+        stack,
+        is_task,
+        node,
+        labels,
+        stamps,
+        protection: protection as u32,
+        rules,
+    };
+    record.encode_to_vec().into()
+}
+
+pub fn read_identity(value: &Bytes) -> Option<Identity> {
+    let IdentityRecord {
+        container,
+        service,
+        stack,
+        is_task,
+        node,
+        mut labels,
+        stamps,
+        protection,
+        rules,
+    } = IdentityRecord::decode(value.clone()).ok()?;
+    labels.sort_unstable();
+    let protection = match protection {
+        0 => Protection::None,
+        1 => Protection::Audit,
+        _ => Protection::Enforce,
+    };
+    Some(Identity {
+        container,
+        service,
+        stack,
+        is_task,
+        node,
+        labels,
+        stamps,
+        protection,
+        rules,
+    })
+}
 
 pub fn peer_record(endpoint: &LocalEndpoint, vtep: IpAddr) -> Bytes {
     let record = PeerRecord {
@@ -194,6 +254,7 @@ pub(super) mod tests {
 
     pub fn endpoint(name: Option<&str>) -> LocalEndpoint {
         LocalEndpoint {
+            identity: None,
             address: "10.0.1.5/24".parse().unwrap(),
             address_v6: None,
             mac: netstate::Mac([2, 0x42, 10, 0, 1, 5]),

@@ -29,6 +29,8 @@ pub struct Config {
     pub default_binding: IpAddr,
     /// Let packets between hosts take the [fast path](netstate::Row::FastPath) (`--fast-path`).
     pub fast_path: bool,
+    /// Record flows also while nobody asks for them (`--flows`).
+    pub flows: bool,
     /// Encrypt packets as Docker does also towards hosts with Pontoon (`--esp-format=docker`).
     pub docker_esp: bool,
     /// Options for new networks by driver (`--default-network-opt`).
@@ -57,6 +59,7 @@ impl Default for Config {
             firewall: Firewall::default(),
             default_binding: Ipv4Addr::UNSPECIFIED.into(),
             fast_path: true,
+            flows: false,
             docker_esp: false,
             network_options: BTreeMap::new(),
             labels: Vec::new(),

@@ -19,6 +19,7 @@ use crate::resolv_conf::Overrides;
 use crate::state::State;
 use crate::store::{Records, SANDBOXES};
 use crate::userland_proxy::RelayedPort;
+use crate::watching::{Guards, Watching};
 
 /// The networks of this host. Clones are handles to the same ones.
 #[derive(Clone)]
@@ -64,6 +65,11 @@ pub(crate) struct Context {
     pub telling_resolvers: tokio::sync::Mutex<()>,
     /// How many packets the tunnel devices without a fast path had sent when they were last looked at.
     pub sent_packets: Mutex<BTreeMap<(Ns, String), u64>>,
+    /// Locked while they change.
+    pub guards: tokio::sync::Mutex<Guards>,
+    /// There are guards now, or somebody asks for flows.
+    pub guards_needed: Arc<Notify>,
+    pub watching: Mutex<Watching>,
     state: Arc<Mutex<State>>,
 }
 
@@ -73,6 +79,7 @@ impl Drop for Context {
         self.names_changed.notify_one();
         self.nodes_changed.notify_one();
         self.rows_refused.notify_one();
+        self.guards_needed.notify_one();
     }
 }
 
@@ -110,6 +117,9 @@ impl Context {
             waiting: Mutex::default(),
             telling_resolvers: tokio::sync::Mutex::default(),
             sent_packets: Mutex::default(),
+            guards: tokio::sync::Mutex::default(),
+            guards_needed: Arc::default(),
+            watching: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
         }
     }

@@ -67,6 +67,7 @@ mod service;
 mod state;
 mod store;
 mod userland_proxy;
+mod watching;
 mod zone;
 
 pub use config::{Config, DefaultBridge};

@@ -50,4 +50,7 @@ pub struct Served {
     /// By container, for the resolvers that came without ports: their ports, or why they do not run.
     pub started: BTreeMap<String, Result<Ports, String>>,
     pub stats: Stats,
+    /// Since the last answer.
+    #[serde(default)]
+    pub failures: dns::Failures,
 }

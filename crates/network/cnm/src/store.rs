@@ -27,6 +27,8 @@ pub(crate) const SANDBOXES: Table = Table::new("sandboxes");
 pub(crate) const PEERS: Table = Table::new("peers");
 /// `<network>/<endpoint>` to its names.
 pub(crate) const NAMES: Table = Table::new("names");
+/// `<network>/<endpoint>` to its identity.
+pub(crate) const IDENTITIES: Table = Table::new("identities");
 /// A random name of this host, under an empty key.
 pub(crate) const HOST_ID: Table = Table::new("host-id");
 /// The tunnel's address, under an empty key.
@@ -143,10 +145,11 @@ impl Records {
         written.map_err(Error::system)
     }
 
-    /// Deletes the peers and names with these keys.
+    /// Deletes the peers, identities and names with these keys.
     pub fn forget_remote(&self, keys: Vec<String>) -> Result<()> {
         let deletions = || keys.iter().map(|key| (key.clone(), None::<&Value>));
         self.set_many(PEERS, deletions())?;
+        self.set_many(IDENTITIES, deletions())?;
         self.set_many(NAMES, deletions())
     }
 

@@ -19,3 +19,8 @@ fn ports() {
 fn sysctl() {
     corpus::replay("cnm_sysctl", targets::sysctl);
 }
+
+#[test]
+fn rules() {
+    corpus::replay("cnm_rules", targets::rules);
+}

@@ -8,7 +8,7 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-use crate::stats;
+use crate::{failures, stats};
 
 /// Maximum number of datagrams to receive before other events are handled.
 const MAX_BATCH: usize = 64;
@@ -28,7 +28,7 @@ impl ReplyBatch {
     }
 
     /// Sends all replies and clears the batch. Replies that the kernel does not accept are lost, like any datagram may be.
-    pub fn send(&mut self, socket: &UdpSocket) {
+    pub fn send(&mut self, socket: &UdpSocket, sandbox: &str) {
         if self.ends.is_empty() {
             return;
         }
@@ -43,6 +43,9 @@ impl ReplyBatch {
             })
             .collect();
         stats::count(slices.iter().map(|[reply]| &**reply));
+        slices
+            .iter()
+            .for_each(|[reply]| failures::note(sandbox, reply));
         let mut controls: Vec<_> = slices
             .iter()
             .map(|_| SendAncillaryBuffer::default())

@@ -32,6 +32,7 @@ mod answer;
 mod attempts;
 mod batch;
 mod cache;
+mod failures;
 mod forward;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -47,6 +48,7 @@ mod zone;
 
 pub use answer::{Outcome, TTL, Transport, answer};
 pub use cache::{Cache, Caches};
+pub use failures::{FailedLookup, Failures, take_failures};
 pub use resolver::Resolver;
 pub use stats::{Stats, stats};
 pub use upstream::{Dial, Upstream, open_tcp, open_udp};

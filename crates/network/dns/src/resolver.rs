@@ -169,7 +169,7 @@ impl Server {
                     forwarder.handle_query(now, client, &query, question, &view);
                 }
             });
-            replies.send(udp);
+            replies.send(udp, &view.sandbox);
             received
         })
     }
@@ -195,7 +195,7 @@ impl Server {
             while let Some(reply) = self.forwarder.poll_event() {
                 scratch.replies.push(reply.client.into(), &reply.bytes);
             }
-            scratch.replies.send(&self.udp);
+            scratch.replies.send(&self.udp, &self.view.load().sandbox);
         });
     }
 

@@ -11,6 +11,8 @@ use crate::zone::{SharedZone, Zone};
 /// Everything that one sandbox can resolve.
 #[derive(Clone, Debug, Default)]
 pub struct View {
+    /// Names the sandbox in reports of failed lookups.
+    pub sandbox: String,
     /// In search order.
     pub networks: Vec<NetworkView>,
     pub upstreams: Vec<Upstream>,

@@ -10,6 +10,7 @@
 //! | rows | lists the kernel objects that the path needs |
 //! | kernel | they exist and are as they should be |
 //! | firewall | the network lets its containers talk to each other |
+//! | policy | names the rule that allows the connection, if either side has a policy |
 //! | encryption | the other host answers encrypted packets, if the network is encrypted |
 //! | reply | an echo request is answered, or a port; if not, which rule dropped the packet |
 //! | path | says whether packets to another host take the fast path |
@@ -40,9 +41,14 @@ use engine_types::Result;
 use engine_types::pontoon::Explanation;
 use netstate::KernelNetwork;
 
-pub use self::networks::{Container, Destination, Endpoint, Networks, Route, Sandbox, Target};
+pub use self::networks::{
+    Container, Decision, Destination, Endpoint, Networks, Route, Sandbox, Target,
+};
+pub use self::ping::round_trip;
 pub use self::probe::Port;
 use self::report::Report;
+
+const ICMP: u8 = 1;
 
 /// Diagnoses the path from a container to another one on this host, or to a name or address as the container would use it.
 pub async fn explain(
@@ -100,7 +106,12 @@ async fn run_steps(
         return Ok(());
     };
     route::check_kernel(report, kernel, &route).await?;
-    route::check_firewall(report, &route);
+    let (protocol, number) = port.map_or((ICMP, 0), Port::numbers);
+    route::check_firewall(
+        report,
+        &route,
+        networks.decisions(from.id, route.address, protocol, number),
+    );
     encryption::check(report, networks, &route).await;
     let ends: Vec<_> = [ns]
         .into_iter()

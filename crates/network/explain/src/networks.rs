@@ -18,6 +18,8 @@ pub trait Networks: Send + Sync {
     /// The route from that sandbox to an address, by the network that the address is on, else by the one that gives the default
     /// route. `None` if there is neither.
     fn route(&self, container: &str, to: IpAddr) -> Option<Route>;
+    /// What the policies of that sandbox and of the address's owner say to a connection; nothing if they have none.
+    fn decisions(&self, container: &str, to: IpAddr, protocol: u8, port: u16) -> Vec<Decision>;
     /// How packets of an encrypted network get to another host. The error says why they do not.
     async fn encryption(&self, host: IpAddr) -> Result<Encryption>;
 }
@@ -66,6 +68,18 @@ pub struct Route {
     pub fast_path: Option<Result<netstate::Ns, &'static str>>,
     /// Kernel objects that the path needs.
     pub rows: BTreeSet<Row>,
+}
+
+/// What a policy says to a connection.
+#[derive(Clone, Debug)]
+pub enum Decision {
+    Passes(String),
+    Dropped {
+        text: String,
+        advice: String,
+    },
+    /// This host does not know the policy.
+    Unknown(String),
 }
 
 /// Who has the address.

@@ -39,6 +39,11 @@ pub(crate) fn ping(to: IpAddr) -> Outcome {
     }
 }
 
+/// Measures the time to an address and back, from the calling thread's network namespace. Blocks for at most 1.4 seconds.
+pub fn round_trip(to: IpAddr) -> Option<Duration> {
+    send_and_wait(to).ok().flatten()
+}
+
 fn send_and_wait(to: IpAddr) -> io::Result<Option<Duration>> {
     let (domain, protocol) = match to {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),

@@ -25,6 +25,13 @@ pub struct Port {
     is_udp: bool,
 }
 
+impl Port {
+    /// The protocol's number and the port's.
+    pub(crate) fn numbers(self) -> (u8, u16) {
+        (if self.is_udp { UDP } else { TCP }, self.number)
+    }
+}
+
 impl FromStr for Port {
     type Err = Error;
 
@@ -152,6 +159,7 @@ pub(crate) async fn check_port(
             "reply",
             format!("{what} did not answer, as most UDP servers do not; no nftables rule on this host dropped the packet"),
         ),
+        Err((_, error)) if report.is_wrong("policy") => report.skipped("reply", format!("{what}: {error}, as the policy says")),
         Err((_, error)) => report.problem(
             "reply",
             format!("{what}: {error}; no nftables rule on this host dropped the packet"),

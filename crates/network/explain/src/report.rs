@@ -36,6 +36,13 @@ impl Report {
         self.0.wrong.is_some()
     }
 
+    pub fn is_wrong(&self, step: &str) -> bool {
+        self.0
+            .steps
+            .iter()
+            .any(|own| own.name == step && own.state == StepState::Wrong)
+    }
+
     pub fn set_reached(&mut self) {
         self.0.reached = true;
     }

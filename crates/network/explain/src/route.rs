@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Row};
 
-use crate::networks::{Destination, Route};
+use crate::networks::{Decision, Destination, Route};
 use crate::report::{Report, list};
 
 /// Checks that there is a route from the container `name` to the address, and somebody at its end.
@@ -113,13 +113,15 @@ fn rank(row: &Row) -> u8 {
         Row::Fdb { .. }
         | Row::ServiceClients { .. }
         | Row::Service { .. }
+        | Row::Guard(_)
         | Row::FastPath { .. } => 6,
         Row::NftTable(_) => 7,
         Row::NftChain(_) | Row::NftSet(_) | Row::NftElement(_) | Row::NftRule(_) => 8,
     }
 }
 
-pub(crate) fn check_firewall(report: &mut Report, route: &Route) {
+/// Reports the firewall, and what policies decide.
+pub(crate) fn check_firewall(report: &mut Report, route: &Route, decisions: Vec<Decision>) {
     let network = &route.network;
     match &route.to {
         Destination::Local(_) if route.isolated => report.problem(
@@ -127,6 +129,7 @@ pub(crate) fn check_firewall(report: &mut Report, route: &Route) {
             format!("{network} keeps its containers apart: their ports on the bridge are isolated"),
             "use a network created without -o com.docker.network.bridge.enable_icc=false",
         ),
+        Destination::Local(_) if !decisions.is_empty() => {}
         Destination::Local(_) => report.ok(
             "firewall",
             format!("pontoon does not filter packets between containers on {network}"),
@@ -135,5 +138,12 @@ pub(crate) fn check_firewall(report: &mut Report, route: &Route) {
             "firewall",
             "filters outside this host's networks cannot be checked",
         ),
+    }
+    for decision in decisions {
+        match decision {
+            Decision::Passes(text) => report.ok("policy", text),
+            Decision::Dropped { text, advice } => report.problem("policy", text, advice),
+            Decision::Unknown(text) => report.skipped("policy", text),
+        }
     }
 }

@@ -67,6 +67,9 @@ impl KernelNetwork for FakeKernel {
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, netstate::Traffic>, Error> {
         unreachable!()
     }
+    async fn take_flows(&self) -> Result<netstate::SeenFlows, Error> {
+        unreachable!()
+    }
     fn stats(&self) -> netstate::Stats {
         unreachable!()
     }
@@ -93,6 +96,9 @@ impl Networks for FakeNetworks {
     }
     fn route(&self, _: &str, _: IpAddr) -> Option<Route> {
         self.route.clone()
+    }
+    fn decisions(&self, _: &str, _: IpAddr, _: u8, _: u16) -> Vec<crate::Decision> {
+        Vec::new()
     }
     async fn encryption(&self, _: IpAddr) -> engine_types::Result<Encryption> {
         let missing = || engine_types::Error::unavailable("this node has no keys yet");

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use async_trait::async_trait;
 
-use crate::{LocalEndpoints, NameRecord, RemoteEndpoint};
+use crate::{Identity, LocalEndpoints, NameRecord, RemoteEndpoint};
 
 /// Carries peers and names between this host and others.
 ///
@@ -36,6 +36,12 @@ pub enum News {
         network: String,
         endpoint: String,
         record: Option<Box<NameRecord>>,
+    },
+    /// An endpoint has this identity; `None`: its host announces none.
+    Identity {
+        network: String,
+        endpoint: String,
+        identity: Option<Box<Identity>>,
     },
     /// An endpoint takes no new connections, and its host waits for a [`PeerExchange::confirm`].
     Withdrawn { network: String, endpoint: String },

@@ -6,6 +6,7 @@
 //!          News    ◄── next ──────                ◄───────────────────────────────
 //!           │
 //!           ├─ RemoteEndpoint  where a container is: its host and MAC address ──► PeerTable
+//!           ├─ Identity        what policies know of it
 //!           └─ NameRecord      what it is called, and which service it is a task of
 //! ```
 //!
@@ -16,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod exchange;
+mod identity;
 mod local;
 mod name;
 mod remote_endpoint;
@@ -23,6 +25,7 @@ mod service;
 mod table;
 
 pub use exchange::{News, PeerExchange};
+pub use identity::{Identity, Protection};
 pub use local::{LocalEndpoint, LocalEndpoints};
 pub use name::NameRecord;
 pub use remote_endpoint::{RemoteEndpoint, RemoteHost, mac_text};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 use netstate::Mac;
 
-use crate::NameRecord;
+use crate::{Identity, NameRecord};
 
 /// Everything that this host announces: by network id, its endpoints by endpoint id.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,4 +26,5 @@ pub struct LocalEndpoint {
     pub docker_esp: bool,
     /// Names to announce; `None` until the container runs and is healthy, and while it drains.
     pub record: Option<NameRecord>,
+    pub identity: Option<Box<Identity>>,
 }

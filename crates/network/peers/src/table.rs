@@ -79,6 +79,11 @@ impl PeerTable {
         self.claims.keys()
     }
 
+    /// The endpoint that was the last to claim exactly this destination.
+    pub fn owner(&self, destination: IpNet) -> Option<&Arc<str>> {
+        self.claims.get(&destination)?.last()
+    }
+
     /// Peers that claim exactly this destination, the latest first.
     pub fn claims(&self, destination: IpNet) -> impl Iterator<Item = &RemoteEndpoint> {
         let endpoints = self.claims.get(&destination).into_iter().flatten().rev();

@@ -92,7 +92,11 @@ impl Running {
         }
         self.inherited = Inherited::default();
         let stats = dns::stats();
-        Served { started, stats }
+        Served {
+            started,
+            stats,
+            failures: dns::take_failures(),
+        }
     }
 
     /// Stops all resolvers, once they have answered the queries that they have read.
@@ -106,7 +110,7 @@ impl Running {
     fn set_sandbox(&mut self, container: &str, settings: Arc<Settings>) -> io::Result<Ports> {
         let former = self.sandboxes.remove(container);
         let former = former.filter(|former| former.settings.netns == settings.netns);
-        let view = Arc::new(self.view(&settings, former.as_ref()));
+        let view = Arc::new(self.view(container, &settings, former.as_ref()));
         let sandbox = match former {
             Some(former) => {
                 former.view.store(view);
@@ -136,7 +140,7 @@ impl Running {
         Ok(ports)
     }
 
-    fn view(&self, settings: &Settings, former: Option<&Sandbox>) -> View {
+    fn view(&self, container: &str, settings: &Settings, former: Option<&Sandbox>) -> View {
         let networks = settings.networks.iter().filter_map(|(id, links)| {
             Some(NetworkView {
                 zone: self.zones.get(id)?.clone(),
@@ -156,6 +160,7 @@ impl Running {
                 .map(|former| former.view.load().cache.clone()),
         };
         View {
+            sandbox: container.into(),
             networks: networks.collect(),
             upstreams: settings.upstreams.clone(),
             cache: cache.unwrap_or_default(),

@@ -18,8 +18,8 @@ pub fn command() -> Command {
                 .about("Diagnose connectivity between two containers")
                 .long_about(
                     "Diagnose connectivity between two containers.\n\n\
-                     Checks each step on the way (name, address, endpoint, kernel state, firewall, reply), sends a real ping or tries a port, and \
-                     reports the first problem with advice. It names the firewall rule that drops the packet.\n\n\
+                     Checks each step on the way (name, address, endpoint, kernel state, firewall, policy, reply), sends a real ping or tries a port, and \
+                     reports the first problem with advice. It names the firewall rule that drops the packet, and the rule of a policy that decides.\n\n\
                      Exits with status 1 if there is a problem.",
                 )
                 .arg(arg("from", "Container on this host, by name or id"))

@@ -241,6 +241,7 @@ async fn start_networks(
         firewall: settings.firewall.clone(),
         default_binding: settings.publish_address,
         fast_path: settings.fast_path,
+        flows: settings.flows,
         docker_esp: settings.docker_esp,
         network_options: settings.network_options.clone(),
         labels: settings.labels.clone(),

@@ -219,7 +219,8 @@ fn table_has_the_options_and_labels_of_the_code() {
         .map(|[name, ..]| name.replace("PORT.", "").replace("ID", ""))
         .collect();
     let is_listed = |name: &String| {
-        listed.contains(name) || name.ends_with('.') && listed.iter().any(|l| l.starts_with(name))
+        let prefix = format!("{}.", name.trim_end_matches('.'));
+        listed.contains(name) || listed.iter().any(|l| l.starts_with(&prefix))
     };
     let missing: Vec<_> = in_code.iter().filter(|name| !is_listed(name)).collect();
     assert!(

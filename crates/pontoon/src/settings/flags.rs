@@ -124,6 +124,7 @@ pub static FLAGS: &[Flag] = &[
     supported("feature", List, "cdi=false switches CDI devices off; other features have no effect").key("features"),
     supported("fixed-cidr", Value, "IPv4 range for containers on the default bridge"),
     supported("fixed-cidr-v6", Value, "IPv6 range for containers on the default bridge"),
+    supported("flows", Bool, "Always record who talks to whom, for `pontoon flows` and Prometheus, and not only for a while after somebody has asked (Pontoon only)"),
     supported("graph", Value, "Former name of --data-root").short('g'),
     supported("group", Value, "Group that may use the unix socket [default: docker]").short('G'),
     supported("host", List, "Where to listen for API requests: unix:///path, [tcp://]host:port or fd:// [default: unix:///var/run/docker.sock]").short('H').key("hosts"),

@@ -76,6 +76,8 @@ pub struct Settings {
     pub userland_proxy: bool,
     /// Carry packets between hosts past bridges and VXLAN devices.
     pub fast_path: bool,
+    /// Record flows also while nobody asks for them.
+    pub flows: bool,
     pub docker_esp: bool,
     /// Default options of new networks, by driver.
     pub network_options: BTreeMap<String, BTreeMap<String, String>>,
@@ -203,6 +205,7 @@ impl Settings {
             publish_address: network::publish_address(options)?,
             userland_proxy: options.bool("userland-proxy", true),
             fast_path: network::fast_path(options)?,
+            flows: options.bool("flows", false),
             docker_esp: network::docker_esp(options)?,
             network_options: network::default_network_options(options)?,
             labels,

@@ -39,6 +39,7 @@ struct Container<'a> {
     /// Its veth in the network's namespace.
     link: &'a str,
     is_router: bool,
+    is_guarded: bool,
 }
 
 /// Sysctls of containers that route packets, in both spellings.
@@ -117,6 +118,7 @@ impl<'a> Path<'a> {
             mac,
             link: &link.name,
             is_router: FORWARDING.iter().any(forwards),
+            is_guarded: desired.get(&Key::guard(&link.ns, &link.name)).is_some(),
         })
     }
 
@@ -154,6 +156,7 @@ impl<'a> Path<'a> {
                 host: *host,
                 port: None,
                 is_router: false,
+                is_guarded: false,
             }),
             _ => None,
         }
@@ -351,6 +354,28 @@ impl Kernel {
         detached.map_err(|e| Error::new("cannot detach an eBPF program from a link", e))
     }
 
+    /// Tells the fast path that the container behind a link has got a guard, or lost it.
+    pub(super) fn place_again(
+        &mut self,
+        ns: &Ns,
+        link: &str,
+        desired: &Desired,
+    ) -> Result<(), Error> {
+        let key = Key {
+            ns: ns.clone(),
+            item: Item::Link(link.to_owned()),
+        };
+        let Some(Row::Link(link)) = desired.get(&key) else {
+            return Ok(());
+        };
+        for path in Path::all_in(desired, ns) {
+            if let Some(container) = path.container(desired, link) {
+                self.place_container(path, container)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sets the place of a container on this host.
     fn place_container(&mut self, path: Path<'_>, container: Container<'_>) -> Result<(), Error> {
         let failed = |e: io::Error| Error::new(format!("container {}", container.mac), e);
@@ -371,6 +396,7 @@ impl Kernel {
             host: path.host,
             port: Some(link.index),
             is_router: container.is_router,
+            is_guarded: container.is_guarded,
         };
         let placed = fast_path.set_place(path.vni, container.mac, Some(place));
         placed.map_err(failed)
@@ -481,6 +507,7 @@ impl Kernel {
                 host: path.host,
                 port,
                 is_router: container.is_router,
+                is_guarded: container.is_guarded,
             };
             expected.push((container.mac, Some(place)));
         }

@@ -8,6 +8,7 @@ mod esp;
 mod existing_links;
 mod fast_path;
 mod fast_path_firewall;
+mod guards;
 mod links;
 mod moved_links;
 mod nftables;

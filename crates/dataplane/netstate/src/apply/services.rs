@@ -67,7 +67,7 @@ impl Kernel {
         }
     }
 
-    fn netns_cookie(&mut self, ns: &Ns) -> io::Result<NetnsCookie> {
+    pub(super) fn netns_cookie(&mut self, ns: &Ns) -> io::Result<NetnsCookie> {
         let namespace = self.namespaces.get(ns).map_err(io::Error::other)?;
         Ok(namespace.rtnetlink.netns_cookie()?)
     }

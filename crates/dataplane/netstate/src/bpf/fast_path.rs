@@ -39,6 +39,9 @@ const TRAFFIC: usize = 32 * SLOT;
 /// `enum direction`
 const SENT: u8 = 0;
 const RECEIVED: u8 = 1;
+/// Flags of `struct place`.
+const ROUTER: u32 = 1;
+const GUARDED: u32 = 1 << 31;
 
 /// The host where a container is. `port` is the index of its veth in the network's namespace if that is this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +50,8 @@ pub struct Place {
     pub port: Option<u32>,
     /// It sends packets of others on.
     pub is_router: bool,
+    /// Packets to it have to pass its guard.
+    pub is_guarded: bool,
 }
 
 /// The properties of a network's tunnels, and the links that packets cross between its namespace and that of its socket.
@@ -169,14 +174,15 @@ impl FastPath {
     pub fn place(&self, vni: u32, mac: Mac) -> io::Result<Option<Place>> {
         let value = self.places.get(&place_key(vni, mac))?;
         Ok(value.and_then(|value| {
-            let [host, port, is_router] = value.as_chunks::<4>().0 else {
+            let [host, port, flags] = value.as_chunks::<4>().0 else {
                 return None;
             };
-            let port = u32::from_ne_bytes(*port);
+            let (port, flags) = (u32::from_ne_bytes(*port), u32::from_ne_bytes(*flags));
             Some(Place {
                 host: Ipv4Addr::from(*host),
                 port: Some(port).filter(|port| *port != 0),
-                is_router: *is_router != [0; 4],
+                is_router: flags & ROUTER != 0,
+                is_guarded: flags & GUARDED != 0,
             })
         }))
     }
@@ -188,7 +194,8 @@ impl FastPath {
             return self.places.remove(&key);
         };
         let host = u32::from_ne_bytes(place.host.octets());
-        let value = [host, place.port.unwrap_or_default(), place.is_router.into()];
+        let flags = u32::from(place.is_router) * ROUTER + u32::from(place.is_guarded) * GUARDED;
+        let value = [host, place.port.unwrap_or_default(), flags];
         self.places.set(&key, &words(value))
     }
 

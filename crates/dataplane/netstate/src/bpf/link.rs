@@ -34,7 +34,10 @@ fn hook(direction: Direction) -> Hook {
 
 /// The slot of one of our programs follows from its name in the kernel.
 fn slot_of(name: &str) -> Slot {
-    if name.starts_with(&kernel_name("ip_")) {
+    if ["ip_", "guard_"]
+        .iter()
+        .any(|prefix| name.starts_with(&kernel_name(prefix)))
+    {
         Slot::First
     } else {
         Slot::Usual

@@ -3,6 +3,7 @@
 //! * `balance`: load balancing in sockets
 //! * `connected_udp`: moves connected UDP sockets off backends that are gone
 //! * `fast_path`: packets between hosts, past bridge and VXLAN device
+//! * `guard`: which packets a container sends and receives
 //! * `link`: attaches programs to links
 //! * `object`: loads the compiled programs and their maps
 //! * `service_maps`: the maps of services and their backends
@@ -12,6 +13,7 @@
 mod balance;
 mod connected_udp;
 mod fast_path;
+pub mod guard;
 mod link;
 mod object;
 mod service_maps;

@@ -19,6 +19,7 @@ const PROG_FD_BY_ID: libc::c_int = 13;
 const MAP_FD_BY_ID: libc::c_int = 14;
 const INFO_BY_FD: libc::c_int = 15;
 const PROG_QUERY: libc::c_int = 16;
+const MAP_TAKE_BATCH: libc::c_int = 25;
 
 /// Allows others to attach programs to the same cgroup.
 const ALLOW_MULTI: u32 = 2;
@@ -139,6 +140,13 @@ impl Map {
         }
     }
 
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self {
+            fd: self.fd.try_clone()?,
+            ..*self
+        })
+    }
+
     /// The attribute for a command on one entry. Fails if the key or value has the wrong length, because the kernel would
     /// read beyond its end.
     fn entry(&self, key: &[u8], value: Option<&[u8]>) -> io::Result<Fields> {
@@ -171,6 +179,37 @@ impl Map {
         match call(MAP_DELETE, &mut self.entry(key, None)?) {
             Err(error) if !is_absent(&error) => Err(error),
             _ => Ok(()),
+        }
+    }
+
+    /// Removes all entries of a hash map, and calls `each` with their keys and values.
+    pub fn drain(&self, mut each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
+        const AT_ONCE: usize = 512;
+        let (mut keys, mut values) = (
+            vec![0u8; AT_ONCE * self.key],
+            vec![0u8; AT_ONCE * self.value],
+        );
+        // The bucket to go on with.
+        let mut bucket = 0u32;
+        loop {
+            let position = &raw mut bucket;
+            let attr = Fields::new().pointer(0, position).pointer(8, position);
+            let attr = attr
+                .pointer(16, keys.as_mut_ptr())
+                .pointer(24, values.as_mut_ptr());
+            let mut attr = attr.u32(32, AT_ONCE as u32).fd(36, &self.fd);
+            let is_last = match call(MAP_TAKE_BATCH, &mut attr) {
+                Ok(_) => false,
+                Err(error) if is_absent(&error) => true,
+                Err(error) => return Err(error),
+            };
+            let entries = keys.chunks(self.key).zip(values.chunks(self.value));
+            entries
+                .take(attr.read_u32(32) as usize)
+                .for_each(|(key, value)| each(key, value));
+            if is_last {
+                return Ok(());
+            }
         }
     }
 

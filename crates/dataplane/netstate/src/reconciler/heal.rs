@@ -79,7 +79,17 @@ impl Reconciler {
         let repaired = self.kernel.repair_fast_paths(ns, &self.desired);
         count(&self.counters.healed, repaired.len());
         texts.extend(repaired);
+        if *ns == Ns::Host {
+            let guards = self.guard_drifts();
+            texts.extend(self.repair(guards, BTreeMap::new(), Vec::new()));
+        }
         texts
+    }
+
+    fn guard_drifts(&mut self) -> Vec<Drift> {
+        let rows = self.kernel.compare_guards(&self.desired).into_iter();
+        rows.map(|row| (format!("{row} was incomplete"), Change::update(None, row)))
+            .collect()
     }
 
     /// Attaches our BPF programs to the containers' cgroup again if somebody removed them.
@@ -110,6 +120,7 @@ impl Reconciler {
             .iter()
             .filter_map(|ns| self.missing_namespace(ns));
         differences.extend(drifts.filter_map(difference));
+        differences.extend(self.guard_drifts().into_iter().filter_map(difference));
         differences.extend(self.detached_balancer().map(|_| Difference {
             row: Row::Netns(Ns::Host),
             text: PROGRAMS_MISSING.into(),
@@ -176,7 +187,10 @@ impl Reconciler {
             let text = format!("{row} was not wanted");
             leftovers.push((text, Change::removal(row)));
         }
-        let mut removed = fast_paths;
+        let guards = self.kernel.remove_undeclared_guards(&self.desired);
+        let guards = guards
+            .inspect_err(|error| tracing::warn!(%error, "cannot remove guards of a previous run"));
+        let mut removed = fast_paths + guards.unwrap_or_default();
         for ns in namespaces {
             removed += self.heal(&ns, Dirty::everything()).len();
         }

@@ -33,7 +33,7 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
-use crate::report::{FastPathUse, FoundLink, RecentTraffic, Stats, Traffic};
+use crate::report::{FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
 
@@ -173,6 +173,8 @@ impl Reconciler {
                 mark,
                 balancer: cgroup.and_then(start_balancer),
                 fast_paths: BTreeMap::new(),
+                guards: None,
+                guarded: BTreeMap::new(),
                 lacks_link_filters: false,
                 link_names: BTreeMap::new(),
                 own_routes_to: Vec::new(),
@@ -361,6 +363,10 @@ impl Reconciler {
 
     pub fn recent_traffic(&mut self, devices: &[(Ns, String)]) -> Result<RecentTraffic, Error> {
         self.kernel.recent_traffic(devices)
+    }
+
+    pub fn take_flows(&mut self) -> Result<SeenFlows, Error> {
+        self.kernel.take_flows()
     }
 
     pub fn take_over_link(&mut self, name: &str) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use super::nft::{Family, Rule, Table, Value};
 use super::nft_text::Body;
-use super::{Mac, Ns, Row};
+use super::{GuardKey, Mac, Ns, Row};
 
 /// The main routing table.
 pub const MAIN_TABLE: u32 = 254;
@@ -36,6 +36,8 @@ pub enum Item {
     Service(u32, IpAddr),
     /// The VXLAN device.
     FastPath(String),
+    /// All are in the host's namespace, because that of a link may not exist yet.
+    Guard(GuardKey),
     /// The VTEP counts only for [`Mac::ANY`], which can have several.
     Fdb(String, Mac, Option<IpAddr>),
     WireGuard(String),
@@ -68,6 +70,14 @@ impl Key {
         Key {
             ns: ns.clone(),
             item: Item::Netns,
+        }
+    }
+
+    /// The guard of a link.
+    pub fn guard(ns: &Ns, link: &str) -> Key {
+        Key {
+            ns: Ns::Host,
+            item: Item::Guard(GuardKey::Endpoint(ns.clone(), link.to_owned())),
         }
     }
 
@@ -123,6 +133,7 @@ impl Row {
                 network, address, ..
             } => (&Ns::Host, Item::Service(*network, *address)),
             Row::FastPath { ns, vxlan, .. } => (ns, Item::FastPath(vxlan.clone())),
+            Row::Guard(guard) => (&Ns::Host, Item::Guard(guard.key())),
             Row::Neighbour { ns, link, ip, .. } => (ns, Item::Neighbour(link.clone(), *ip)),
             Row::Fdb { ns, link, mac, dst } => {
                 let vtep = Some(*dst).filter(|_| *mac == Mac::ANY);

@@ -4,6 +4,7 @@
 //! would.
 
 mod esp;
+mod guard;
 mod identifiers;
 pub mod key;
 mod link;
@@ -20,6 +21,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 pub use esp::{EspKey, EspPolicy};
+pub use guard::{Guard, GuardKey, GuardMode, GuardedEndpoint, Ports, Proof};
 pub use identifiers::{Mac, Ns};
 pub use link::{BridgePort, Link, LinkKind, VethPeer, VxlanMode};
 pub use macvlan_ipvlan::{IpvlanFlag, IpvlanMode, MacvlanMode, Parent};
@@ -116,6 +118,7 @@ pub enum Row {
         /// host's, the local address has to be on a TUN device.
         crossing: String,
     },
+    Guard(Box<Guard>),
     Neighbour {
         ns: Ns,
         link: String,
@@ -151,4 +154,10 @@ pub enum Row {
     NftSet(nft::Set),
     NftElement(nft::Element),
     NftRule(nft::Rule),
+}
+
+impl From<Guard> for Row {
+    fn from(guard: Guard) -> Self {
+        Self::Guard(Box::new(guard))
+    }
 }

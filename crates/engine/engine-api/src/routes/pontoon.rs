@@ -3,7 +3,8 @@
 //!
 //! * `GET /pontoon/drift`: differences between desired and actual kernel state, and counters
 //! * `POST /pontoon/drift/hold?seconds=N`: stops repairs for that time; 0 resumes them
-//! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS`: diagnosis of the connectivity between them
+//! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS&port=PORT&node=HOSTNAME`: diagnosis of the connectivity between them
+//! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm
 //! * `POST /pontoon/attach?container=CONTAINER&to=HOST-INTERFACE&address=ADDRESS&gateway=ADDRESS&name=NAME&mac=MAC`
 //! * `POST /pontoon/detach?container=CONTAINER&interface=NAME`
 //! * `GET` and `POST /pontoon/join-tokens?role=ROLE&seconds=N&uses=N`: lists join tokens that end, and makes one
@@ -29,6 +30,7 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/drift", get(drift))
         .route("/pontoon/drift/hold", post(hold))
         .route("/pontoon/explain", get(explain))
+        .route("/pontoon/traffic", get(traffic))
         .route("/pontoon/tunnels", get(tunnels))
         .route("/pontoon/attach", post(attach))
         .route("/pontoon/detach", post(detach))
@@ -74,11 +76,29 @@ async fn explain(State(api): State<Api>, params: Params) -> Reply {
         params.optional(key).ok_or_else(missing)
     };
     let (from, to) = (wanted("from")?, wanted("to")?);
-    ok(&api
+    let (backend, port) = (&api.backend, params.optional("port"));
+    ok(&match params.optional("node") {
+        Some(node) => backend.cluster.explain(node, from, to, port).await?,
+        None => backend.engine.explain(from, to, port).await?,
+    })
+}
+
+async fn traffic(State(api): State<Api>, params: Params) -> Reply {
+    let mut traffic = api
         .backend
-        .engine
-        .explain(from, to, params.optional("port"))
-        .await?)
+        .cluster
+        .traffic(params.number("seconds")?)
+        .await?;
+    // A mesh encrypts below the networks.
+    if let Some(mesh) = &api.backend.mesh {
+        let hosts = mesh.hosts().await;
+        for path in traffic.nodes.iter_mut().flat_map(|node| &mut node.paths) {
+            path.is_encrypted |= hosts
+                .iter()
+                .any(|host| host.address == path.address && !host.keys.is_empty());
+        }
+    }
+    ok(&traffic)
 }
 
 async fn tunnels(State(api): State<Api>) -> Reply {

@@ -80,7 +80,13 @@ impl Engine {
             managed: managed.is_some(),
             ..Record::default()
         };
+        let own_labels = record.own_labels();
         merge(&mut record.config, &file.config.unwrap_or_default());
+        let labels = record.config.labels.iter().flat_map(BTreeMap::keys);
+        record.image_labels = labels
+            .filter(|key| !own_labels.contains_key(*key))
+            .cloned()
+            .collect();
         let warnings = self.check(&mut record)?;
         self.check_endpoints(&endpoints)?;
         self.resolve_joined(&mut record.host_config)?;
@@ -88,6 +94,14 @@ impl Engine {
             Some(requests) => requests,
             None => self.connections(&record, endpoints).await?,
         };
+
+        let is_private = matches!(
+            record.network_mode(),
+            NetworkMode::None | NetworkMode::Network(_)
+        );
+        inner
+            .networks
+            .check_policy(&own_labels, is_private, record.networks.keys())?;
 
         let id = id::random()?;
         if record.config.hostname.is_empty() {

@@ -65,6 +65,10 @@ impl Engine {
         }
         for container in containers.iter().filter(|c| c.process().is_some()) {
             self.repair_connections(container).await;
+            let labels = container.with(|record| record.own_labels());
+            if let Err(error) = inner.networks.set_labels(&container.id, labels).await {
+                tracing::debug!(id = container.id, %error, "failed to tell the networks of the container's labels");
+            }
             self.announce_names(container).await;
             self.tend_log(container).await;
             self.watch_exit(container);

@@ -19,6 +19,8 @@ pub(crate) struct Record {
     pub layers: Vec<String>,
     pub config: container::Config,
     pub host_config: container::HostConfig,
+    /// The keys of the labels that the image has added to `config`.
+    pub image_labels: Vec<String>,
     /// The networks to connect to, by the name that the user gave. `cnm` allocates addresses from this at each start. A
     /// request has its network's id once the container has joined it: see `network/reference.rs`.
     pub networks: BTreeMap<String, cnm::ConnectRequest>,
@@ -96,6 +98,13 @@ struct StoredPorts {
 }
 
 impl Record {
+    /// The labels that the user has given. Only these count for policies: an image must not give itself rights.
+    pub fn own_labels(&self) -> BTreeMap<String, String> {
+        let mut labels = self.config.labels.clone().unwrap_or_default();
+        labels.retain(|key, _| !self.image_labels.contains(key));
+        labels
+    }
+
     pub fn encode(&self) -> serde_json::Result<Vec<u8>> {
         let mut record = self.clone();
         let ports = StoredPorts {

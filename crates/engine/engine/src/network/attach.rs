@@ -24,6 +24,9 @@ impl Engine {
                 record.name
             )));
         }
+        self.inner
+            .networks
+            .check_policy(&record.own_labels(), false, [].iter())?;
         let mut interfaces = record.interfaces;
         let networks = &self.inner.networks;
         let planned =

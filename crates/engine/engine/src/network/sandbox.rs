@@ -183,6 +183,9 @@ fn sandbox_spec(id: &str, record: &Record, dir: PathBuf) -> Result<SandboxSpec> 
         ports: cnm::ports::published(&record.published_ports())?,
         exposed: cnm::ports::exposed(exposed),
         interfaces: record.interfaces.clone(),
+        labels: record.own_labels(),
+        // The controller knows them.
+        service_labels: BTreeMap::new(),
     })
 }
 

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Controller;
-use crate::desired::route;
+use crate::desired::{decisions, route};
 use crate::model::{Mode, Sandbox, Scope};
 use crate::state::State;
 
@@ -102,6 +102,20 @@ impl Networks for Controller {
     fn route(&self, container: &str, to: IpAddr) -> Option<Route> {
         let state = self.0.state();
         route(&state, find_sandbox(&state, container)?, to)
+    }
+
+    fn decisions(
+        &self,
+        container: &str,
+        to: IpAddr,
+        protocol: u8,
+        port: u16,
+    ) -> Vec<explain::Decision> {
+        let state = self.0.state();
+        let source = find_sandbox(&state, container);
+        source
+            .map(|source| decisions(&state, source, to, protocol, port))
+            .unwrap_or_default()
     }
 
     async fn encryption(&self, host: IpAddr) -> Result<Encryption> {

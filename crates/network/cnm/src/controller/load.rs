@@ -12,7 +12,7 @@ use crate::driver::Host;
 use crate::model::{Network, Sandbox};
 use crate::ports::Ports;
 use crate::state::{Drivers, IngressPorts, Networks, State};
-use crate::store::{HOST_ID, NAMES, PEERS, Records, SANDBOXES, VTEP};
+use crate::store::{HOST_ID, IDENTITIES, NAMES, PEERS, Records, SANDBOXES, VTEP};
 
 pub(super) fn load_state(
     config: &Config,
@@ -42,6 +42,12 @@ pub(super) fn load_state(
             port_relay: config.port_relay.is_some(),
         },
         zone: config.zone().to_owned(),
+        hostname: rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned(),
+        guarding: BTreeMap::new(),
+        service_labels: BTreeMap::new(),
         networks: Networks::default(),
         sandboxes: BTreeMap::new(),
         nodes: BTreeSet::new(),
@@ -110,6 +116,19 @@ fn load_remote(state: &mut State, store: &Records) -> Result<()> {
     for (key, record) in store.all::<NameRecord>(NAMES)? {
         match in_use(&key) {
             Some((network, endpoint)) => drop(state.set_names(network, &endpoint, Some(record))),
+            None => drop(unused.insert(key)),
+        }
+    }
+    for (key, identity) in store.all(IDENTITIES)? {
+        match in_use(&key) {
+            Some((network, endpoint)) => drop(
+                state
+                    .remote
+                    .entry(network.clone())
+                    .or_default()
+                    .identities
+                    .insert(endpoint.into(), identity),
+            ),
             None => drop(unused.insert(key)),
         }
     }

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use engine_types::traffic::Totals;
 use netstate::{Ns, Traffic};
 use path_probe::Tunnels as _;
 
 use super::Controller;
 use super::paths::tunnel_devices;
+use crate::locks::lock;
 use crate::network::inspect;
 use crate::sandbox::resolver::tell_resolvers;
 
@@ -22,6 +24,10 @@ pub struct Metrics {
     pub fast_paths: BTreeMap<String, Traffic>,
     /// Number of tasks that a service's name leads to, by network and service.
     pub backends: BTreeMap<(String, String), usize>,
+    /// Totals between services.
+    pub flows: BTreeMap<flows::Pair, Totals>,
+    pub lost_flow_records: u64,
+    pub lost_flow_packets: u64,
 }
 
 /// A container's interface on a network.
@@ -39,6 +45,12 @@ impl Controller {
             resolver: tell_resolvers(&self.0).await,
             ..Metrics::default()
         };
+        {
+            let recorder = &lock(&self.0.watching).recorder;
+            metrics.flows = recorder.pairs().clone();
+            (metrics.lost_flow_records, metrics.lost_flow_packets) =
+                (recorder.lost_records, recorder.lost_packets);
+        }
         let mut links = BTreeMap::<Ns, Vec<_>>::new();
         let fast_paths = self.0.kernel.fast_path_traffic().await.unwrap_or_default();
         let vtep = self.0.state().host.vtep;

@@ -8,6 +8,7 @@ mod diagnosis;
 mod drift;
 mod encryption;
 mod gateway_bridge;
+mod guards;
 mod ingress;
 mod load;
 mod metrics;
@@ -21,6 +22,7 @@ mod restore;
 mod retry;
 mod sandbox;
 mod start;
+mod traffic;
 mod transition;
 mod tunnels;
 

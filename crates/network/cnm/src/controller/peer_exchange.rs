@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peers::{LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
+use peers::{Identity, LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
+use super::guards::keep_guards;
 use super::names::update_names_soon;
 use super::peers::Changes;
 use crate::context::Context;
@@ -76,6 +77,7 @@ pub(super) fn announce_endpoints(context: &Context, container: &str, before: Opt
 struct Batch {
     peers: BTreeMap<String, Changes<RemoteEndpoint>>,
     names: BTreeMap<String, Changes<NameRecord>>,
+    identities: BTreeMap<String, Changes<Arc<Identity>>>,
     withdrawn: Vec<EndpointId>,
     /// Networks whose services and resolvers have yet to follow.
     renamed: BTreeSet<String>,
@@ -162,6 +164,15 @@ impl Controller {
                         .entry(network)
                         .or_default()
                         .push((endpoint, record.map(|record| *record))),
+                    News::Identity {
+                        network,
+                        endpoint,
+                        identity,
+                    } => batch
+                        .identities
+                        .entry(network)
+                        .or_default()
+                        .push((endpoint, identity.map(Arc::from))),
                     News::Withdrawn { network, endpoint } => {
                         batch.withdrawn.push((network.clone(), endpoint.clone()));
                         batch
@@ -189,6 +200,12 @@ impl Controller {
     }
 
     async fn apply_news(&self, batch: &mut Batch) {
+        let identities = std::mem::take(&mut batch.identities).into_iter();
+        let changed = identities.filter_map(|(network, identities)| {
+            self.note_identities(&network, identities)
+                .then_some(network)
+        });
+        let changed: Vec<String> = changed.collect();
         let peers = async {
             for (network, peers) in std::mem::take(&mut batch.peers) {
                 self.set_peers(&network, peers).await;
@@ -203,6 +220,7 @@ impl Controller {
             }
         };
         tokio::join!(biased; peers, names);
+        keep_guards(&self.0, &changed, None).await;
     }
 
     /// Confirms withdrawn endpoints once the kernel opens no new connections to them.

@@ -2,19 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use disk::Table;
 use ipnet::IpNet;
-use peers::{NameRecord, RemoteEndpoint};
+use peers::{Identity, NameRecord, RemoteEndpoint};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
+use super::guards::keep_guards;
 use super::names::update_names_soon;
 use crate::context::Context;
 use crate::desired::peer_rows;
 use crate::service::ingress::end_connections_to;
-use crate::store::{NAMES, PEERS};
+use crate::store::{IDENTITIES, NAMES, PEERS};
 
 /// The most peers whose rows go to the kernel at once. Other changes wait no longer than for these, and they take little memory.
 const PEERS_AT_ONCE: usize = 512;
@@ -54,6 +56,8 @@ impl Controller {
         if peers.is_empty() {
             return;
         }
+        // Before the way to a new peer, whose policy may need guards here.
+        keep_guards(context, [&network.to_owned()], None).await;
         update_encrypted_tunnel(context);
         let changed = Vec::from_iter(changed.into_iter().flatten());
         let stored = async { store(context, PEERS, network, &peers) };
@@ -79,6 +83,32 @@ impl Controller {
         !names.is_empty()
     }
 
+    /// Returns whether any has changed. The caller has the guards updated.
+    pub(super) fn note_identities(
+        &self,
+        network: &str,
+        mut identities: Changes<Arc<Identity>>,
+    ) -> bool {
+        let mut state = self.0.state();
+        let known = &mut state
+            .remote
+            .entry(network.to_owned())
+            .or_default()
+            .identities;
+        identities.retain(|(endpoint, identity)| match identity {
+            Some(identity) => {
+                known
+                    .insert(endpoint.as_str().into(), identity.clone())
+                    .as_ref()
+                    != Some(identity)
+            }
+            None => known.remove(endpoint.as_str()).is_some(),
+        });
+        drop(state);
+        store(&self.0, IDENTITIES, network, &identities);
+        !identities.is_empty()
+    }
+
     /// Removes all endpoints of a network on other hosts that are not among these. After a restart, the store still has those
     /// that were removed while the daemon was down.
     pub(crate) async fn retain_remote(&self, network: &str, endpoints: &BTreeSet<String>) {
@@ -89,6 +119,7 @@ impl Controller {
             let stale = known.filter(|id| !endpoints.contains(&***id));
             stale.map(ToString::to_string).collect()
         };
+        self.note_identities(network, stale.iter().map(|id| (id.clone(), None)).collect());
         self.set_peers(network, stale.iter().map(|id| (id.clone(), None)).collect())
             .await;
         if self.note_names(network, stale.into_iter().map(|id| (id, None)).collect()) {

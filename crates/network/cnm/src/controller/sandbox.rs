@@ -1,9 +1,11 @@
 use std::path::PathBuf;
 
 use engine_types::{Error, Result, id};
+use policy::{Labels, Policy};
 
 use super::Controller;
 use super::connect::detach;
+use super::guards::keep_guards;
 use super::peer_exchange::announce_endpoints;
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
@@ -39,13 +41,26 @@ impl Controller {
         if let Mode::Container(target) = &spec.mode {
             shared_sandbox(context, target)?;
         }
-        let sandbox = Sandbox::new(id::random()?, spec);
+        let mut sandbox = Sandbox::new(id::random()?, spec);
         let scope = TransitionScope {
             container: &container,
             networks: Vec::new(),
             force: false,
         };
-        transition(context, scope, |_, _| Ok(Some(sandbox))).await?;
+        transition(context, scope, |state, _| {
+            let spec = &mut sandbox.spec;
+            spec.service_labels = state
+                .service_labels
+                .get(spec.name())
+                .cloned()
+                .unwrap_or_default();
+            check_labels(
+                &spec.all_labels(),
+                spec.mode == Mode::Private && spec.interfaces.is_empty(),
+            )?;
+            Ok(Some(sandbox))
+        })
+        .await?;
         self.sandbox(&container)
             .ok_or_else(|| Error::not_found(format!("sandbox for container {container} not found")))
     }
@@ -84,6 +99,60 @@ impl Controller {
         amend(&self.0, container_id, rename).await
     }
 
+    /// Checks the policy in the labels of a container that is to join these networks, as far as this host knows them.
+    /// `is_private`: all its interfaces belong to its own endpoints.
+    pub fn check_policy<'a>(
+        &self,
+        labels: &Labels,
+        is_private: bool,
+        networks: impl Iterator<Item = &'a String>,
+    ) -> Result<()> {
+        if !policy::has_policy(labels) {
+            return Ok(());
+        }
+        check_labels(labels, is_private)?;
+        let state = self.0.state();
+        networks
+            .flat_map(|network| state.resolve(network))
+            .try_for_each(|network| state.check_policy(network, true))
+    }
+
+    /// Sets the labels of a running container. An earlier release has stored its sandbox without them.
+    pub async fn set_labels(&self, container_id: &str, labels: Labels) -> Result<()> {
+        amend(&self.0, container_id, |sandbox| {
+            sandbox.spec.labels = labels
+        })
+        .await
+    }
+
+    /// Sets the labels of the service whose task has the container with this name, also before that exists. `None` forgets them.
+    pub async fn set_service_labels(&self, container: &str, labels: Option<Labels>) {
+        let outdated = {
+            let mut state = self.0.state();
+            let Some(labels) = labels else {
+                return drop(state.service_labels.remove(container));
+            };
+            if state
+                .service_labels
+                .insert(container.to_owned(), labels.clone())
+                .as_ref()
+                == Some(&labels)
+            {
+                return;
+            }
+            let mut specs = state.sandboxes.values().map(|sandbox| &sandbox.spec);
+            specs
+                .find(|spec| spec.name() == container)
+                .map(|spec| (spec.container_id.clone(), labels))
+        };
+        if let Some((id, labels)) = outdated
+            && let Err(error) =
+                amend(&self.0, &id, |sandbox| sandbox.spec.service_labels = labels).await
+        {
+            tracing::warn!(container, %error, "cannot apply the changed labels of a service to its task");
+        }
+    }
+
     /// Replaces the legacy links (`container:alias`) of a running container on the default bridge.
     pub async fn set_links(&self, container_id: &str, links: Vec<String>) -> Result<()> {
         let context = &self.0;
@@ -100,6 +169,16 @@ impl Controller {
         update_links(context, container_id).await;
         Ok(())
     }
+}
+
+fn check_labels(labels: &Labels, is_private: bool) -> Result<()> {
+    Policy::of_labels(labels)?;
+    if policy::has_policy(labels) && !is_private {
+        return Err(Error::invalid(
+            "a policy cannot be enforced on a container that uses the network of the host or of another container, or has an attached interface",
+        ));
+    }
+    Ok(())
 }
 
 fn info(context: &Context, sandbox: &Sandbox) -> SandboxInfo {
@@ -154,7 +233,7 @@ async fn remove_sandbox(context: &Context, container: &str) -> Vec<Error> {
     removed.err().into_iter().collect()
 }
 
-/// Changes names of a sandbox. Its endpoints and rows stay the same.
+/// Changes names or labels of a sandbox. Its endpoints stay the same.
 async fn amend(
     context: &Context,
     container: &str,
@@ -175,6 +254,7 @@ async fn amend(
         state.set_sandbox(container, Some(sandbox));
         networks
     };
+    keep_guards(context, &networks, None).await;
     update_services(context, &networks).await;
     for network in &networks {
         context.state().refresh_zone(network);

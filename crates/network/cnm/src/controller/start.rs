@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use super::Controller;
 use super::create_network::create_new;
+use super::guards::{follow_guards, update_guards};
 use super::load::load_state;
 use super::names::follow_names;
 use super::remove_network::remove_local;
@@ -18,6 +19,7 @@ use crate::context::Context;
 use crate::desired::network_rows;
 use crate::driver::Driver;
 use crate::events::{Events, NetworkEvent};
+use crate::locks::lock;
 use crate::model::Pool;
 use crate::network::default_bridge::{default_bridge, has_options};
 use crate::plugin::{self, Plugins};
@@ -68,6 +70,18 @@ impl Controller {
         let refused = context.rows_refused.clone();
         tokio::spawn(retry_refused(Arc::downgrade(&context), refused));
         tokio::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
+        tokio::spawn(follow_guards(
+            Arc::downgrade(&context),
+            context.guards_needed.clone(),
+        ));
+        if context.config.flows {
+            let now = tokio::time::Instant::now();
+            lock(&context.watching).period = Some((now, now));
+            context.guards_needed.notify_one();
+        }
+        // First, and not at all without them: guards that nobody has declared are removed as leftovers.
+        let networks = Vec::from_iter(context.state().networks.keys().cloned());
+        update_guards(&context, &networks, None).await?;
         add_networks_to_kernel(&context).await;
         create_predefined(&context).await?;
         Ok(Self(context))

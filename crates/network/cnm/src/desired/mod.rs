@@ -1,7 +1,9 @@
 //! The rows that the kernel should have, as functions of the state. Each row belongs to an owner, such as `endpoint/<id>`.
 
 mod attached;
+mod decisions;
 mod ended_connections;
+mod guards;
 mod ingress;
 mod interface;
 mod legacy_links;
@@ -13,7 +15,9 @@ mod rows;
 mod sandbox;
 mod services;
 
+pub(crate) use decisions::decisions;
 pub(crate) use ended_connections::ended_connections;
+pub(crate) use guards::{Known, NetworkGuards, endpoint_owner, network_guards};
 pub(crate) use legacy_links::{LINKS_OWNER, link_rows};
 pub(crate) use peers::{changed_peer_rows, peer_rows};
 pub(crate) use relayed_ports::relayed_ports;

@@ -129,6 +129,21 @@ impl Network {
         is_predefined(&self.name)
     }
 
+    /// Whether it only leads from the outside to containers, and back. Its containers are not each other's peers.
+    pub(crate) fn is_transit(&self) -> bool {
+        self.ingress || self.name == GATEWAY_BRIDGE
+    }
+
+    pub(crate) fn border(&self) -> policy::Border {
+        let pools = self.pools.iter().filter(|_| !self.is_transit());
+        policy::Border {
+            subnets: pools.clone().map(|pool| pool.subnet).collect(),
+            gateways: pools
+                .flat_map(|pool| pool.gateway.into_iter().chain(pool.default_gateway()))
+                .collect(),
+        }
+    }
+
     pub fn has_ipam_plugin(&self) -> bool {
         !self.config_only && !matches!(self.ipam.driver.as_str(), "default" | "null")
     }

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use netstate::Ns;
+use policy::Labels;
 use serde::{Deserialize, Serialize};
 
 use super::attached::AttachedInterface;
@@ -49,12 +50,31 @@ pub struct SandboxSpec {
     /// Interfaces that belong to none of the container's networks.
     #[serde(default)]
     pub interfaces: Vec<AttachedInterface>,
+    /// The labels that the user gave the container. Its image's do not count.
+    #[serde(default)]
+    pub labels: Labels,
+    /// The present labels of its service, if it is a task.
+    #[serde(default)]
+    pub service_labels: Labels,
 }
 
 impl SandboxSpec {
     /// The container's name without the slash.
     pub fn name(&self) -> &str {
         self.container_name.trim_start_matches('/')
+    }
+
+    /// Its own labels and its service's, which take precedence.
+    pub(crate) fn all_labels(&self) -> Labels {
+        self.labels
+            .clone()
+            .into_iter()
+            .chain(self.service_labels.clone())
+            .collect()
+    }
+
+    pub(crate) fn has_policy(&self) -> bool {
+        policy::has_policy(&self.labels) || policy::has_policy(&self.service_labels)
     }
 }
 

@@ -134,6 +134,7 @@ pub(crate) fn check_shared(state: &State, name: &str, options: &mut CreateOption
         )));
     }
     network.announcements()?;
+    state.check_policy(&network, false)?;
     // Drivers without addresses allow one network on each host.
     let others = state.all_networks();
     let others = others.filter(|n| !capability.addresses && n.driver == network.driver);

@@ -38,6 +38,7 @@ pub(crate) fn allocate_subnets(
         choose_gateways(network, skip)?;
     }
     network.announcements()?;
+    state.check_policy(network, false)?;
     validate(state, network)
 }
 

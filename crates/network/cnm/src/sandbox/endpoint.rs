@@ -47,6 +47,7 @@ pub(crate) fn check_join(state: &State, sandbox: &Sandbox, network: &Network) ->
         (Mode::Private, _) => {}
         (Mode::Host | Mode::Container(_), _) => return Err(Error::invalid(SHARED_NAMESPACE)),
     }
+    state.check_policy(network, sandbox.spec.has_policy())?;
     let is_null = |n: &Network| n.driver == "null";
     let others = sandbox.endpoints.iter();
     let mut others = others.filter_map(|e| state.network(&e.network).ok());

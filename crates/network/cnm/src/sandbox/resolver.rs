@@ -5,15 +5,18 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dns::Upstream;
+use dns::{FailedLookup, Upstream};
+use engine_types::traffic::{Flow, FlowKey, Party, Verdict};
 use engine_types::{Error, Result};
 
 use super::files::resolv_conf;
 use crate::context::Context;
+use crate::locks::lock;
 use crate::model::{Sandbox, Scope};
 use crate::resolv_conf::{RESOLVER, ResolvConf};
 use crate::resolvers::{Names, Resolver, Served};
-use crate::state::{State, parse_links};
+use crate::state::{State, parse_links, party};
+use crate::watching::totals;
 
 const DNS: u16 = 53;
 /// How often the host's `resolv.conf` is read.
@@ -77,7 +80,40 @@ async fn serve(context: &Context) -> Result<Served> {
             Arc::make_mut(resolver).ports = Some(*ports);
         }
     }
+    let watching = &mut *lock(&context.watching);
+    if watching.period.is_some() {
+        watching.recorder.lost_packets += served.failures.lost;
+        for (lookup, count) in &served.failures.lookups {
+            watching.recorder.add(failed_lookup(&state, lookup, *count));
+        }
+    }
     Ok(served)
+}
+
+fn failed_lookup(state: &State, lookup: &FailedLookup, count: u64) -> Flow {
+    let from = match state.sandboxes.get(&lookup.sandbox) {
+        Some(sandbox) => party(&state.identity(sandbox)),
+        None => Party {
+            container: engine_types::id::short(&lookup.sandbox).into(),
+            ..Party::default()
+        },
+    };
+    let key = FlowKey {
+        from,
+        to: Party {
+            address: lookup.name.clone(),
+            is_outside: true,
+            ..Party::default()
+        },
+        protocol: flows::LOOKUP.into(),
+        verdict: Verdict::Failed,
+        reason: lookup.reason.clone(),
+        ..FlowKey::default()
+    };
+    Flow {
+        key,
+        totals: totals(count, 0, 0),
+    }
 }
 
 fn names(state: &State) -> Names {

@@ -9,7 +9,7 @@ use super::ingress_ports::IngressPorts;
 use super::networks::Networks;
 use super::remote_endpoints::RemoteEndpoints;
 use crate::driver::Host;
-use crate::model::Sandbox;
+use crate::model::{Guarding, Sandbox};
 use crate::ports::Ports;
 use crate::resolvers::Resolver;
 
@@ -19,6 +19,11 @@ pub(crate) struct State {
     pub host: Host,
     /// The engine label `zone`; empty for none.
     pub zone: String,
+    pub hostname: String,
+    /// What the kernel's guards do, by network. The others have none.
+    pub guarding: BTreeMap<String, Guarding>,
+    /// The labels of services, by the names of their tasks' containers. They are known before the sandboxes.
+    pub service_labels: BTreeMap<String, policy::Labels>,
     pub networks: Networks,
     /// By container.
     pub sandboxes: BTreeMap<String, Sandbox>,

@@ -12,6 +12,7 @@ mod lookup;
 mod names;
 mod networks;
 mod peers;
+mod policies;
 mod pools;
 mod publish_paths;
 mod remote_endpoints;
@@ -28,6 +29,7 @@ pub(crate) use names::dns_names;
 #[cfg(test)]
 pub(crate) use networks::NetworkEntry;
 pub(crate) use networks::Networks;
+pub(crate) use policies::{party, policy_of};
 pub(crate) use pools::choose_gateways;
 pub(crate) use service_tracker::{DesiredRows, OutOfDate, ServiceChanges, ServiceKey};
 pub(crate) use services::LocalTasks;

@@ -173,6 +173,7 @@ impl State {
                     tunnelled: capability.scope == Scope::Swarm,
                     docker_esp: self.host.docker_esp,
                     record: self.name_record(sandbox, endpoint),
+                    identity: network.and_then(|n| self.announced_identity(sandbox, n)),
                 },
             );
         }

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use peers::{NameRecord, PeerTable};
+use peers::{Identity, NameRecord, PeerTable};
 
 use super::service_tracker::ServiceKey;
 
@@ -9,6 +9,8 @@ use super::service_tracker::ServiceKey;
 #[derive(Default)]
 pub(crate) struct RemoteEndpoints {
     pub peers: PeerTable,
+    /// By endpoint.
+    pub identities: BTreeMap<Arc<str>, Arc<Identity>>,
     names: BTreeMap<Arc<str>, Arc<NameRecord>>,
     tasks: BTreeMap<ServiceKey, BTreeSet<Arc<str>>>,
 }
@@ -32,10 +34,13 @@ impl RemoteEndpoints {
         self.tasks.keys()
     }
 
-    /// Ids of all endpoints that have a peer or names.
+    /// Ids of all endpoints that have a peer, names or an identity.
     pub fn ids(&self) -> BTreeSet<&Arc<str>> {
         let peers = self.peers.iter().map(|(endpoint, _)| endpoint);
-        peers.chain(self.names.keys()).collect()
+        peers
+            .chain(self.names.keys())
+            .chain(self.identities.keys())
+            .collect()
     }
 
     /// Sets or (`None`) removes an endpoint's names. Returns the keys whose tasks may have changed, or `None` if nothing has.

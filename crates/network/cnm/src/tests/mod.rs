@@ -101,6 +101,9 @@ impl KernelNetwork for FakeKernel {
         self.step().await;
         Ok(())
     }
+    async fn take_flows(&self) -> Result<netstate::SeenFlows, netstate::Error> {
+        Ok(Default::default())
+    }
     async fn remove_leftovers(&self) -> Result<usize, netstate::Error> {
         self.step().await;
         Ok(0)

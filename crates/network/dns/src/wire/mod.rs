@@ -8,6 +8,7 @@ mod response;
 
 pub(crate) use header::{qtype, rcode};
 pub(crate) use name::reverse_address;
+pub(crate) use query::question_name;
 pub(crate) use query::{Malformed, Query};
 pub(crate) use reply::{Lifetime, age_ttl, is_failure, is_reply_to};
 pub(crate) use response::{Response, header_only, servfail, write_reply};

@@ -36,6 +36,11 @@ pub(crate) enum Malformed {
     Answer(u8),
 }
 
+/// Reads the name that a query or its reply is about, in the form of [`Query::name`].
+pub(crate) fn question_name(bytes: &[u8]) -> Option<String> {
+    name_to_text(bytes.get(HEADER..question_name_end(bytes)?)?)
+}
+
 impl<'a> Query<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let header = bytes.get(..HEADER).ok_or(Malformed::Ignore)?;

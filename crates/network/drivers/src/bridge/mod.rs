@@ -91,6 +91,10 @@ impl Driver for Bridge {
         settings.mode(v6) != GatewayMode::Isolated && !inhibited
     }
 
+    fn guarded_ns(&self, _network: &Network) -> Option<Ns> {
+        Some(Ns::Host)
+    }
+
     fn ports(&self) -> Option<&dyn PublishesPorts> {
         Some(self)
     }

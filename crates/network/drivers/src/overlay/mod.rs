@@ -86,6 +86,10 @@ impl Driver for Overlay {
         links::endpoint_rows(network, endpoint, sandbox)
     }
 
+    fn guarded_ns(&self, network: &Network) -> Option<Ns> {
+        Some(segments::namespace(network))
+    }
+
     fn hosts(&self) -> Option<&dyn SpansHosts> {
         Some(self)
     }

@@ -122,7 +122,7 @@ fn looks_like_command(line: &str) -> bool {
     split_prompt(line.trim()).is_some() || programs.contains(&first)
 }
 
-/// The first file that no command behind it uses. The daemon reads `daemon.json` when it is started.
+/// The first file that no command or file behind it uses. The daemon reads `daemon.json` when it is started.
 fn unused_file(parts: &[Part]) -> Option<&str> {
     parts.iter().enumerate().find_map(|(i, part)| {
         let Part::File { path, .. } = part else {
@@ -133,9 +133,10 @@ fn unused_file(parts: &[Part]) -> Option<&str> {
                 let starts_daemon = command.text.starts_with("systemctl");
                 command.text.contains(path) || (path.ends_with("daemon.json") && starts_daemon)
             }
-            _ => false,
+            Part::File { text, .. } => text.contains(path),
+            Part::Lab(_) => false,
         };
-        (!parts[i..].iter().any(uses)).then_some(path.as_str())
+        (!parts[i + 1..].iter().any(uses)).then_some(path.as_str())
     })
 }
 

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use self::machine::{
-    install_compose, start_unit, systemctl, with_default_paths, with_own_paths, write_programs,
+    import_servers, install_compose, start_unit, systemctl, with_default_paths, with_own_paths,
+    write_programs,
 };
 use self::markdown::{Command, Part};
 use crate::common::background::Background;
@@ -47,6 +48,7 @@ pages! {
     ipv6: "docs/ipv6.md";
     mesh: "docs/mesh.md";
     migrate: "docs/migrate.md";
+        policies: "docs/policies.md";
     services: "docs/services.md";
     swarm: "docs/swarm.md";
     swarm_security: "docs/swarm-security.md";
@@ -72,6 +74,7 @@ fn every_page_is_run_and_no_link_is_broken() {
     for page in &pages {
         assert!(readme.contains(page), "README.md has no link to {page}");
     }
+    pages.retain(|page| !page.ends_with(".png"));
     pages.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(String::from));
     for page in &pages {
         let is_run = PAGES.contains(&page.as_str());
@@ -91,8 +94,9 @@ fn every_page_is_run_and_no_link_is_broken() {
                 "" => path.clone(),
                 _ => path.parent().unwrap().join(file),
             };
-            let target = std::fs::read_to_string(&file);
+            let target = std::fs::read(&file);
             let target = target.unwrap_or_else(|error| panic!("{page}: {link}: {error}"));
+            let target = String::from_utf8_lossy(&target);
             let mut headings = target.lines().filter(|line| line.starts_with('#'));
             assert!(
                 section.is_empty() || headings.any(|heading| anchor(heading) == section),
@@ -199,6 +203,7 @@ impl Reader {
     /// * `swarm`, as the last word: h1 is the manager of a swarm, the others are workers
     /// * `ipv6`: the hosts have the addresses `fd99::1`, `fd99::2` …
     /// * `compose`: they have `docker compose`
+    /// * `servers`: they have the images `nginx:alpine` and `redis:alpine`
     /// * `docker`: they run Docker's own daemon
     /// * `stopped`: they run no daemon
     ///
@@ -239,6 +244,9 @@ impl Reader {
                         systemctl(host, "start docker");
                     } else if !is("stopped") {
                         start_unit(host);
+                    }
+                    if is("servers") {
+                        import_servers(host);
                     }
                 });
             }

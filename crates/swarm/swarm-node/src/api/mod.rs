@@ -11,5 +11,6 @@ mod service_status;
 mod services;
 mod swarm;
 mod tasks;
+mod traffic;
 
 pub use self::swarm::Rotate;

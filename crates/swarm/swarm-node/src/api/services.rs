@@ -117,6 +117,11 @@ impl Cluster {
     async fn service_spec(&self, mut spec: api::ServiceSpec) -> Result<pb::ServiceSpec> {
         let publish_options = publish_options(spec.annotations.labels.iter().flatten())?;
         balance(spec.annotations.labels.iter().flatten())?;
+        let container = spec.task_template.container_spec.iter();
+        let mut labels: policy::Labels =
+            container.flat_map(|c| c.labels.clone()).flatten().collect();
+        labels.extend(spec.annotations.labels.clone().unwrap_or_default());
+        policy::Policy::of_labels(&labels)?;
         let view = self.view().await?;
         let service_networks = spec.networks.take().unwrap_or_default();
         let networks = spec.task_template.networks.get_or_insert_default();
@@ -143,6 +148,20 @@ impl Cluster {
                     )));
                 }
                 (Err(missing), Err(_)) => return Err(missing),
+            }
+        }
+        let targets = spec.task_template.networks.iter().flatten();
+        for network in targets.filter_map(|network| view.networks.get(&network.target)) {
+            let driver = network
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.driver_config.as_ref())
+                .map_or("", |driver| &driver.name);
+            if policy::has_policy(&labels) && !matches!(driver, "" | "overlay" | "bridge") {
+                return Err(Error::invalid(format!(
+                    "a policy cannot be enforced on network {}: its driver is {driver}",
+                    network.name()
+                )));
             }
         }
         let mut spec = convert::service_spec_pb(spec)?;

@@ -265,6 +265,10 @@ impl TaskController for ContainerTask {
             _ => {}
         }
         self.secrets.remove();
+        self.context
+            .networks
+            .set_service_labels(&self.name, None)
+            .await;
         for (_, network) in request::swarm_networks(&self.task) {
             self.context.forget_unused_network(&network.id).await;
         }

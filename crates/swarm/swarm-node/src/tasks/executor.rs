@@ -15,7 +15,7 @@ use tracing::error;
 use super::attachment::AttachmentTask;
 use super::container::ContainerTask;
 use super::context::{NodeContext, platform};
-use super::logs;
+use super::{logs, questions};
 use crate::addresses::Addresses;
 use crate::config::Config;
 use crate::convert;
@@ -102,6 +102,24 @@ impl Executor for NodeExecutor {
                 }
             },
         }
+    }
+
+    async fn assigned(&self, task: &pb::Task) {
+        if let Some(service) = task
+            .service_annotations
+            .as_ref()
+            .filter(|service| !service.name.is_empty())
+        {
+            let labels = Some(service.labels.clone());
+            self.context
+                .networks
+                .set_service_labels(&swarm::task_name(task), labels)
+                .await;
+        }
+    }
+
+    async fn answer(&self, question: &str) -> Vec<u8> {
+        questions::answer(&self.context, question).await
     }
 
     fn controller(

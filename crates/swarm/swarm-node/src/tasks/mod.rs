@@ -10,6 +10,7 @@ mod context;
 mod drain;
 mod executor;
 mod logs;
+mod questions;
 mod secret_files;
 
 pub use attachments::{ATTACH_TIMEOUT, Attachment};
@@ -17,3 +18,4 @@ pub use context::NodeContext;
 pub use executor::NodeExecutor;
 #[cfg(test)]
 pub use logs::read_options;
+pub use questions::Question;

@@ -15,6 +15,12 @@ pub trait Executor: Send + Sync + 'static {
     async fn configure(&self, node: &pb::Node) -> bool;
     /// Sets the keys of the gossip between nodes. The first call starts it.
     async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>);
+    /// Called before a task's controller runs, and whenever the managers have changed the task.
+    async fn assigned(&self, _task: &pb::Task) {}
+    /// Answers what a manager asks with [`Manager::ask`](crate::manager::Manager::ask).
+    async fn answer(&self, _question: &str) -> Vec<u8> {
+        Vec::new()
+    }
     /// Creates the controller of a task: a container, or a network attachment if `task.spec.runtime` says so.
     fn controller(
         &self,

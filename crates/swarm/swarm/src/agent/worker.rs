@@ -54,6 +54,7 @@ impl Worker {
         {
             let mut tasks = worker.tasks.lock().await;
             for task in stored {
+                worker.executor.assigned(&task).await;
                 worker.run(&mut tasks, task);
             }
             worker.publish(&tasks);
@@ -111,6 +112,7 @@ impl Worker {
         self.database
             .write(Write::Task(Box::new(task.clone())))
             .await;
+        self.executor.assigned(&task).await;
         let state = task.desired_state();
         let Some(entry) = tasks.get(&task.id) else {
             return self.run(tasks, task);

@@ -35,6 +35,7 @@ mod succession;
 mod tests;
 mod watch_service;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -261,6 +262,47 @@ impl Manager {
         };
         let mut logs = LogsClient::new(self.0.leadership.client());
         Ok(logs.subscribe_logs(request).await?.into_inner())
+    }
+
+    /// Asks nodes a question, which their [executors](crate::agent::Executor::answer) answer. Returns the answers by node, as far as
+    /// they have arrived within `time`: the last part of one may be missing.
+    pub async fn ask(
+        &self,
+        nodes: Vec<String>,
+        question: &str,
+        time: Duration,
+    ) -> Result<BTreeMap<String, Vec<u8>>, Status> {
+        const MAX_ANSWER: usize = 8 << 20;
+        const MAX_TOTAL: usize = 64 << 20;
+        let selector = pb::LogSelector {
+            node_ids: nodes,
+            task_ids: vec![format!("{}{question}", crate::rpc::QUESTION)],
+            ..Default::default()
+        };
+        // No line of any task, from nodes that take it for a subscription.
+        let options = pb::LogSubscriptionOptions {
+            tail: -1,
+            streams: vec![pb::LogStream::Stdout.into()],
+            ..Default::default()
+        };
+        let mut parts = self.subscribe_logs(selector, options).await?;
+        let (mut answers, mut total) = (BTreeMap::<String, Vec<u8>>::new(), 0);
+        let read = async {
+            // An error at the end names the nodes that are down.
+            while let Ok(Some(message)) = parts.message().await {
+                for part in message.messages {
+                    let answer = answers
+                        .entry(part.context.unwrap_or_default().node_id)
+                        .or_default();
+                    if answer.len() < MAX_ANSWER && total < MAX_TOTAL {
+                        total += part.data.len();
+                        answer.extend(part.data);
+                    }
+                }
+            }
+        };
+        let _ = tokio::time::timeout(time, read).await;
+        Ok(answers)
     }
 
     /// Stops everything and closes the store. Returns when the port is free. A leader lets another manager take its place first.

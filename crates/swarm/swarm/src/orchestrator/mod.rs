@@ -132,6 +132,7 @@ impl Orchestrator {
             memory.updates.remove(id);
             return reaper::reap_removed_service(pass, id);
         };
+        task::update_labels(pass, &service)?;
         match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {
             Some(Mode::Replicated(_)) => replicated::reconcile(memory, pass, &service)?,
             Some(Mode::Global(_)) => global::reconcile(memory, pass, &service)?,

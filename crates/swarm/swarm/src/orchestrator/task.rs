@@ -92,7 +92,37 @@ fn network_labels(
     annotations: Option<&pb::Annotations>,
 ) -> impl Iterator<Item = (&String, &String)> {
     let labels = annotations.into_iter().flat_map(|a| &a.labels);
-    labels.filter(|(key, _)| key.starts_with("pontoon."))
+    labels.filter(|(key, _)| needs_new_task(key))
+}
+
+fn needs_new_task(label: &str) -> bool {
+    label.starts_with("pontoon.")
+        && !label.starts_with("pontoon.allow")
+        && !label.starts_with("pontoon.policy")
+}
+
+/// Copies a service's other labels into its tasks that have not ended. So nodes apply changed policies to running tasks.
+pub fn update_labels(pass: &mut Pass, service: &pb::Service) -> Result<(), Error> {
+    fn live(annotations: Option<&pb::Annotations>) -> impl Iterator<Item = (&String, &String)> {
+        annotations
+            .into_iter()
+            .flat_map(|a| &a.labels)
+            .filter(|(key, _)| !needs_new_task(key))
+    }
+    let wanted = service.spec.as_ref().and_then(|s| s.annotations.as_ref());
+    let tasks = pass
+        .state()
+        .service_tasks(&service.id)
+        .filter(|task| !task.ended());
+    let outdated = tasks.filter(|task| !live(task.service_annotations.as_ref()).eq(live(wanted)));
+    for id in Vec::from_iter(outdated.map(|task| task.id.clone())) {
+        pass.change_task(&id, |task| {
+            let labels = &mut task.service_annotations.get_or_insert_default().labels;
+            labels.retain(|key, _| needs_new_task(key));
+            labels.extend(live(wanted).map(|(key, value)| (key.clone(), value.clone())));
+        })?;
+    }
+    Ok(())
 }
 
 fn node_matches(state: &State, task: &pb::Task, placement: Option<&pb::Placement>) -> bool {

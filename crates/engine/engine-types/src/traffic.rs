@@ -1,0 +1,146 @@
+//! `GET /pontoon/traffic`: who talks to whom, on this host or in its whole swarm.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Traffic {
+    pub nodes: Vec<Node>,
+    pub endpoints: Vec<Endpoint>,
+    /// The oldest first.
+    pub flows: Vec<Flow>,
+    /// Nodes that gave no answer: they are down, or run Docker or an older release.
+    pub silent: Vec<String>,
+    /// Records that were given up to make room, and packets that were not counted for lack of room.
+    pub lost_records: u64,
+    pub lost_packets: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Node {
+    pub name: String,
+    /// Of its tunnels; empty without any.
+    pub address: String,
+    /// How long it has recorded all flows.
+    pub recording_seconds: u64,
+    pub paths: Vec<Path>,
+}
+
+/// The way from a node to another one.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Path {
+    pub address: String,
+    /// `None` if it does not answer a ping, or was not asked yet.
+    pub round_trip_microseconds: Option<u64>,
+    #[serde(rename = "MTU")]
+    pub mtu: u32,
+    /// Longer packets would be sent if the path carried them.
+    pub is_narrow: bool,
+    /// Whether any network between the two is encrypted.
+    pub is_encrypted: bool,
+}
+
+/// A running container.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Endpoint {
+    #[serde(flatten)]
+    pub party: Party,
+    pub is_task: bool,
+    pub networks: Vec<String>,
+    /// `enforce`, `audit`, or empty without a policy.
+    pub policy: String,
+}
+
+/// One side of a flow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Party {
+    /// With the name of its stack or Compose project before it.
+    pub service: String,
+    pub stack: String,
+    /// The name of the container or task.
+    pub container: String,
+    pub node: String,
+    /// For a failed lookup, the name that was asked for.
+    pub address: String,
+    /// It is no container of the flow's network.
+    pub is_outside: bool,
+}
+
+impl Party {
+    /// The service, or else the container, or else the address.
+    pub fn name(&self) -> &str {
+        let names = [&self.service, &self.container];
+        names
+            .into_iter()
+            .find(|name| !name.is_empty())
+            .unwrap_or(&self.address)
+    }
+}
+
+/// All connections from one container or address to one port of another.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Flow {
+    #[serde(flatten)]
+    pub key: FlowKey,
+    #[serde(flatten)]
+    pub totals: Totals,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct FlowKey {
+    pub network: String,
+    /// Who opened the connections.
+    pub from: Party,
+    pub to: Party,
+    /// `tcp`, `udp`, `sctp`, `icmp`, another IP protocol's number, or `lookup`. Empty for packets that belong to no connection.
+    pub protocol: String,
+    pub port: u16,
+    pub verdict: Verdict,
+    /// Why they were not allowed.
+    pub reason: String,
+    pub seen_by: Side,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    #[default]
+    Allowed,
+    /// A policy in audit mode would have dropped them.
+    Audited,
+    Dropped,
+    /// A name was not found.
+    Failed,
+}
+
+impl Verdict {
+    pub fn as_str(self) -> &'static str {
+        ["allowed", "audited", "dropped", "failed"][self as usize]
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Side {
+    #[default]
+    Client,
+    Server,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Totals {
+    /// Each attempt counts.
+    pub connections: u64,
+    /// Bytes of IP packets, from the client and to it.
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
+    /// Seconds since 1970.
+    pub first_seen: u64,
+    pub last_seen: u64,
+}

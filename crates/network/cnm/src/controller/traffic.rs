@@ -1,0 +1,168 @@
+//! Reports this host's flows, containers and paths to other hosts.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine_types::traffic::{Endpoint, Node, Path, Traffic};
+use engine_types::{Error, Result};
+use path_probe::Tunnels as _;
+use peers::Protection;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Controller;
+use super::guards::{collect, is_watched, keep_guards};
+use crate::context::Context;
+use crate::locks::lock;
+use crate::model::Sandbox;
+use crate::sandbox::resolver::tell_resolvers;
+use crate::state::{State, party, policy_of};
+use crate::watching::now;
+
+/// The most hosts that paths are reported to.
+const MAX_PATHS: usize = 32;
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Controller {
+    /// Returns the flows of the last `seconds`, or all that are remembered. From now on, all flows are recorded for a while.
+    pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
+        let context = &self.0;
+        let since = watch(context).await?;
+        collect(context, &*context.guards.lock().await).await;
+        let paths = self.paths();
+        let state = context.state();
+        let node = Node {
+            name: state.hostname.clone(),
+            address: state
+                .host
+                .vtep
+                .map(|vtep| vtep.to_string())
+                .unwrap_or_default(),
+            recording_seconds: since.elapsed().as_secs(),
+            paths,
+        };
+        let endpoints = state
+            .sandboxes
+            .values()
+            .filter_map(|sandbox| endpoint(&state, sandbox))
+            .collect();
+        drop(state);
+        let recorder = &lock(&context.watching).recorder;
+        Ok(Traffic {
+            nodes: vec![node],
+            endpoints,
+            flows: recorder.since(seconds.map_or(0, |seconds| now().saturating_sub(seconds))),
+            silent: Vec::new(),
+            lost_records: recorder.lost_records,
+            lost_packets: recorder.lost_packets,
+        })
+    }
+
+    /// The round trips are those of the last measurement; the next one runs in the background.
+    fn paths(&self) -> Vec<Path> {
+        let vtep = self.0.state().host.vtep;
+        let nodes = vtep.map(|vtep| self.nodes(vtep)).unwrap_or_default();
+        let nodes: Vec<_> = nodes.into_iter().take(MAX_PATHS).collect();
+        let round_trips = {
+            let (times, measured) = &mut lock(&self.0.watching).round_trips;
+            if !nodes.is_empty()
+                && measured.is_none_or(|measured| measured.elapsed() > PING_INTERVAL)
+            {
+                *measured = Some(Instant::now());
+                tokio::spawn(measure(
+                    self.0.clone(),
+                    nodes.iter().map(|(node, _)| *node).collect(),
+                ));
+            }
+            times.clone()
+        };
+        let state = self.0.state();
+        let paths = nodes.into_iter().map(|(node, full)| {
+            let mtu = state
+                .path_mtus
+                .get(&node)
+                .map_or(full, |mtu| full.min(*mtu));
+            let is_encrypted = |network| {
+                state
+                    .tunnel_driver(network)
+                    .is_some_and(|driver| driver.encrypting_devices(network).is_some())
+            };
+            Path {
+                address: node.to_string(),
+                round_trip_microseconds: round_trips.get(&node).map(|time| time.as_micros() as u64),
+                mtu,
+                is_narrow: mtu < full,
+                is_encrypted: state.networks_to(node).any(is_encrypted),
+            }
+        });
+        paths.collect()
+    }
+}
+
+/// Has all flows recorded. Returns since when they are.
+async fn watch(context: &Context) -> Result<Instant> {
+    let (was_watched, now) = (is_watched(context), Instant::now());
+    {
+        let period = &mut lock(&context.watching).period;
+        *period = Some((
+            period
+                .filter(|_| was_watched)
+                .map_or(now, |(since, _)| since),
+            now,
+        ));
+    }
+    if !was_watched {
+        let networks: Vec<String> = context.state().networks.keys().cloned().collect();
+        keep_guards(context, &networks, None).await;
+        tell_resolvers(context).await;
+        context.guards_needed.notify_one();
+    }
+    let period = lock(&context.watching).period;
+    period.map(|(since, _)| since).ok_or_else(|| {
+        Error::system(
+            "cannot record flows: the daemon's log says why the kernel refuses the eBPF programs",
+        )
+    })
+}
+
+async fn measure(context: Arc<Context>, nodes: Vec<IpAddr>) {
+    let mut pings = JoinSet::new();
+    for node in nodes {
+        pings.spawn_blocking(move || Some((node, explain::round_trip(node)?)));
+    }
+    let times: BTreeMap<_, _> = pings.join_all().await.into_iter().flatten().collect();
+    lock(&context.watching).round_trips.0 = times;
+}
+
+/// `None` for a sandbox that has no flows.
+fn endpoint(state: &State, sandbox: &Sandbox) -> Option<Endpoint> {
+    let networks = sandbox
+        .endpoints
+        .iter()
+        .filter_map(|endpoint| state.network(&endpoint.network).ok());
+    let networks: Vec<_> = networks
+        .filter(|network| state.guarded_ns(network).is_some())
+        .collect();
+    let protection = networks
+        .iter()
+        .map(|network| policy_of(sandbox, network).protection())
+        .max();
+    let policy = match protection.filter(|_| !sandbox.is_ingress())? {
+        Protection::None => "",
+        Protection::Audit => "audit",
+        Protection::Enforce => "enforce",
+    };
+    let identity = state.identity(sandbox);
+    Some(Endpoint {
+        party: party(&identity),
+        is_task: identity.is_task,
+        networks: networks
+            .iter()
+            .filter(|network| !network.is_transit())
+            .map(|network| network.name.clone())
+            .collect(),
+        policy: policy.into(),
+    })
+}

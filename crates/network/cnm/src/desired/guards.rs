@@ -1,0 +1,373 @@
+//! The guards of a network: one for each endpoint on this host, their rules, and the owners of all addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use netstate::{Guard, GuardedEndpoint, Mac, Ns, Ports, Proof};
+use peers::{Identity, ServicePort};
+use policy::{Border, Rules, group, id};
+
+use super::Rows;
+use crate::model::{Endpoint, Guarding, Network, Sandbox};
+use crate::state::{State, policy_of};
+
+const PROTOCOLS: [(&str, u8); 3] = [("tcp", 6), ("udp", 17), ("sctp", 132)];
+const ICMP: u8 = 1;
+
+#[derive(Default)]
+pub(crate) struct NetworkGuards {
+    pub rows: Rows,
+    /// By the ids that guards report.
+    pub known: BTreeMap<u64, Known>,
+}
+
+/// An endpoint on any host, or a service's address.
+#[derive(Clone)]
+pub(crate) struct Known {
+    pub identity: Arc<Identity>,
+    pub network: Arc<Network>,
+    pub addresses: Vec<IpAddr>,
+    /// On the ingress network, packets still have the published port, and rules are about the one that the task listens on.
+    pub published: Vec<ServicePort>,
+    proof: Proof,
+}
+
+impl Known {
+    /// The port that a packet to this one ends at.
+    pub fn target(&self, protocol: u8, port: u16) -> u16 {
+        let mut published = self.published.iter();
+        published
+            .find(|p| p.published == port && number(p) == protocol)
+            .map_or(port, |p| p.target)
+    }
+}
+
+fn number(port: &ServicePort) -> u8 {
+    let found = PROTOCOLS.iter().find(|(name, _)| *name == port.protocol);
+    found.map_or(0, |(_, number)| *number)
+}
+
+/// Returns the container and the endpoint whose guard this owner of rows is.
+pub(crate) fn endpoint_owner(owner: &str) -> Option<(&str, &str)> {
+    owner.strip_prefix("guard/endpoint/")?.split_once('/')
+}
+
+fn stamp(endpoint: &str) -> u16 {
+    (id(&[endpoint]) as u16).max(1)
+}
+
+/// `former`: who was known until now. A task on one of Docker's nodes withdraws its names before it stops, and keeps its rights.
+pub(crate) fn network_guards(
+    state: &State,
+    network: &Network,
+    guarding: Guarding,
+    former: &BTreeMap<u64, Known>,
+) -> NetworkGuards {
+    let Some(ns) = state.guarded_ns(network) else {
+        return NetworkGuards::default();
+    };
+    let shared = Arc::new(network.clone());
+    let mut builder = Builder {
+        state,
+        network: &shared,
+        guarding,
+        ns,
+        border: network.border(),
+        guards: NetworkGuards::default(),
+    };
+    if !network.is_transit() {
+        builder.add_remote(former);
+        builder.add_services();
+    }
+    // Last, because an address that is in use on this host belongs to nobody else.
+    let local = state
+        .endpoints_on(&network.id)
+        .filter(|(sandbox, _)| !sandbox.is_ingress());
+    let local: Vec<_> = local.collect();
+    local
+        .iter()
+        .for_each(|(sandbox, endpoint)| builder.add_local(sandbox, endpoint));
+    let identities: Vec<_> = builder
+        .guards
+        .known
+        .values()
+        .map(|known| known.identity.clone())
+        .collect();
+    let groups = identities
+        .iter()
+        .filter(|_| !network.is_transit())
+        .map(|identity| (group(identity), &**identity))
+        .collect();
+    local
+        .iter()
+        .for_each(|(sandbox, endpoint)| builder.add_guard(sandbox, endpoint, &groups));
+    let on_link = addresses(
+        id(&[&network.id]),
+        network.pools.iter().map(|pool| pool.subnet),
+    );
+    builder.guards.rows.insert(
+        format!("guard/network/{}", network.id),
+        vec![on_link.into()],
+    );
+    builder.guards
+}
+
+/// Rules that only list subnets.
+fn addresses(id: u64, subnets: impl Iterator<Item = IpNet>) -> Guard {
+    let subnets = subnets
+        .map(|subnet| (subnet.trunc(), BTreeSet::new()))
+        .collect();
+    Guard::Rules {
+        id,
+        subnets,
+        groups: BTreeMap::new(),
+    }
+}
+
+struct Builder<'a> {
+    state: &'a State,
+    network: &'a Arc<Network>,
+    guarding: Guarding,
+    ns: Ns,
+    border: Border,
+    guards: NetworkGuards,
+}
+
+impl Builder<'_> {
+    fn add(&mut self, id: u64, known: Known) {
+        let network = &self.network.id;
+        for address in known
+            .addresses
+            .iter()
+            .copied()
+            .filter(|_| !self.network.is_transit())
+        {
+            let member = Guard::Member {
+                network: policy::id(&[network]),
+                address,
+                id,
+                group: group(&known.identity),
+                proof: known.proof,
+            };
+            self.guards.rows.insert(
+                format!("guard/member/{network}/{address}"),
+                vec![member.into()],
+            );
+        }
+        self.guards.known.insert(id, known);
+    }
+
+    fn known(
+        &self,
+        identity: Arc<Identity>,
+        addresses: impl Iterator<Item = IpAddr>,
+        proof: Proof,
+    ) -> Known {
+        Known {
+            identity,
+            network: self.network.clone(),
+            addresses: addresses.collect(),
+            published: Vec::new(),
+            proof,
+        }
+    }
+
+    fn add_remote(&mut self, former: &BTreeMap<u64, Known>) {
+        let (state, network) = (self.state, &self.network.id);
+        let Some(remote) = state.remote.get(network) else {
+            return;
+        };
+        for (endpoint, peer) in remote
+            .peers
+            .iter()
+            .filter(|(_, peer)| Some(peer.vtep) != state.host.vtep)
+        {
+            let id = id(&[endpoint]);
+            let identity = state.remote_identity(network, endpoint);
+            let identity = identity
+                .or_else(|| Some(former.get(&id)?.identity.clone()))
+                .unwrap_or_default();
+            let proof = if identity.stamps {
+                Proof::Stamp(stamp(endpoint))
+            } else {
+                Proof::None
+            };
+            let owned = peer
+                .destinations
+                .iter()
+                .filter(|to| remote.peers.owner(**to) == Some(endpoint));
+            self.add(id, self.known(identity, owned.map(IpNet::addr), proof));
+        }
+    }
+
+    /// Rules for outgoing connections also apply to packets that keep a service's address until they reach a task.
+    fn add_services(&mut self) {
+        let (state, network) = (self.state, &self.network.id);
+        let remote = state
+            .remote
+            .get(network)
+            .into_iter()
+            .flat_map(|remote| remote.names().values());
+        let local = state
+            .endpoints_on(network)
+            .filter_map(|(_, endpoint)| endpoint.service.as_ref());
+        let services: BTreeMap<_, _> = remote
+            .map(|record| &*record.service)
+            .chain(local)
+            .map(|service| (&service.name, service))
+            .collect();
+        for service in services
+            .into_values()
+            .filter(|service| service.virtual_ips().next().is_some())
+        {
+            let identity = Identity {
+                service: service.name.clone(),
+                is_task: true,
+                ..Identity::default()
+            };
+            // No frame has this sender: packets from the address have no rights.
+            let proof = Proof::Mac(Mac([0xff; 6]));
+            self.add(
+                group(&identity),
+                self.known(Arc::new(identity), service.virtual_ips(), proof),
+            );
+        }
+    }
+
+    fn stamp(&self, endpoint: &Endpoint) -> Option<u16> {
+        let stamps = self.guarding > Guarding::Watch
+            && self.state.is_on_demand(self.network)
+            && !self.network.is_transit();
+        stamps.then(|| stamp(&endpoint.id))
+    }
+
+    fn add_local(&mut self, sandbox: &Sandbox, endpoint: &Endpoint) {
+        let proof = self
+            .stamp(endpoint)
+            .map_or(Proof::Mac(endpoint.mac), Proof::Stamp);
+        let known = Known {
+            published: endpoint
+                .service
+                .iter()
+                .flat_map(|service| service.ingress_ports.clone())
+                .collect(),
+            ..self.known(
+                Arc::new(self.state.identity(sandbox)),
+                endpoint.ips(),
+                proof,
+            )
+        };
+        self.add(id(&[&endpoint.id]), known);
+    }
+
+    fn add_guard(
+        &mut self,
+        sandbox: &Sandbox,
+        endpoint: &Endpoint,
+        groups: &BTreeMap<u64, &Identity>,
+    ) {
+        let (own, policy) = (id(&[&endpoint.id]), policy_of(sandbox, self.network));
+        let stack = self
+            .guards
+            .known
+            .get(&own)
+            .map(|known| known.identity.stack.clone())
+            .unwrap_or_default();
+        let published = endpoint
+            .service
+            .as_ref()
+            .filter(|_| self.network.ingress)
+            .map(|service| &service.ingress_ports[..]);
+        let guard = GuardedEndpoint {
+            ns: self.ns.clone(),
+            link: endpoint.veth(),
+            id: own,
+            network: id(&[&self.network.id]),
+            mac: endpoint.mac,
+            addresses: endpoint.ips().collect(),
+            stamp: self.stamp(endpoint),
+            incoming: policy
+                .from
+                .as_ref()
+                .map(|rules| self.add_rules(rules, &stack, published, groups)),
+            outgoing: policy
+                .to
+                .as_ref()
+                .map(|rules| self.add_rules(rules, &stack, None, groups)),
+            mode: Guarding::of(policy.protection())
+                .map(Guarding::mode)
+                .unwrap_or_default(),
+            source_mode: self.guarding.mode(),
+        };
+        let further = endpoint
+            .virtual_ips()
+            .map(IpNet::from)
+            .chain(policy.addresses);
+        let owner = format!(
+            "guard/endpoint/{}/{}",
+            sandbox.spec.container_id, endpoint.id
+        );
+        self.guards.rows.insert(
+            owner,
+            vec![
+                addresses(own, further).into(),
+                Guard::Endpoint(guard).into(),
+            ],
+        );
+    }
+
+    /// Returns their id. Endpoints with the same rules share them.
+    fn add_rules(
+        &mut self,
+        rules: &Rules,
+        stack: &str,
+        published: Option<&[ServicePort]>,
+        groups: &BTreeMap<u64, &Identity>,
+    ) -> u64 {
+        let id = id(&[
+            &self.network.id,
+            &rules.to_string(),
+            stack,
+            &format!("{published:?}"),
+        ]);
+        self.guards
+            .rows
+            .entry(format!("guard/rules/{id}"))
+            .or_insert_with(|| {
+                let mut subnets = rules.by_subnet(&self.border);
+                if let Some(published) = published {
+                    subnets
+                        .values_mut()
+                        .for_each(|ports| *ports = as_published(ports, published));
+                }
+                vec![
+                    Guard::Rules {
+                        id,
+                        subnets,
+                        groups: rules.by_group(groups),
+                    }
+                    .into(),
+                ]
+            });
+        id
+    }
+}
+
+/// Replaces a task's own ports by the published ones that lead to them.
+fn as_published(allowed: &BTreeSet<Ports>, published: &[ServicePort]) -> BTreeSet<Ports> {
+    let open = published.iter().filter(|port| {
+        allowed
+            .iter()
+            .any(|ports| ports.contains(number(port), port.target))
+    });
+    let open = open.map(|port| Ports::Range(number(port), port.published, port.published));
+    open.chain(
+        allowed
+            .iter()
+            .copied()
+            .filter(|ports| ports.contains(ICMP, 0)),
+    )
+    .collect()
+}

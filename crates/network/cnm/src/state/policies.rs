@@ -1,0 +1,154 @@
+//! The policies of endpoints, and the identities that their rules are about.
+
+use std::sync::Arc;
+
+use engine_types::traffic::Party;
+use engine_types::{Error, Result};
+use netstate::Ns;
+use peers::{Identity, Protection};
+use policy::{Labels, Policy, has_policy};
+
+use super::State;
+use crate::model::{Guarding, Network, Sandbox};
+
+/// Longer rules are not announced, so that an identity fits into a packet of gossip.
+const MAX_ANNOUNCED_RULES: usize = 400;
+
+/// A manager that runs Docker accepts any label and option. Those that cannot be read allow nothing.
+fn own_policy(sandbox: &Sandbox) -> Policy {
+    if !sandbox.spec.has_policy() {
+        return Policy::default();
+    }
+    Policy::of_labels(&sandbox.spec.all_labels()).unwrap_or_else(|_| Policy::closed())
+}
+
+fn network_policy(network: &Network) -> Policy {
+    if !has_policy(&network.options) {
+        return Policy::default();
+    }
+    Policy::of_network(&network.options, &network.labels).unwrap_or_else(|_| Policy::closed())
+}
+
+/// The policy of a sandbox's endpoint on a network.
+pub(crate) fn policy_of(sandbox: &Sandbox, network: &Network) -> Policy {
+    own_policy(sandbox).on(&network_policy(network))
+}
+
+/// An endpoint as flows name it, without an address.
+pub(crate) fn party(identity: &Identity) -> Party {
+    Party {
+        service: identity.service.clone(),
+        stack: identity.stack.clone(),
+        container: identity.container.clone(),
+        node: identity.node.clone(),
+        ..Party::default()
+    }
+}
+
+impl State {
+    pub fn guarded_ns(&self, network: &Network) -> Option<Ns> {
+        self.driver(network).ok()?.guarded_ns(network)
+    }
+
+    /// Checks a network's options, and that the policy in them and in a container's labels can be enforced on it.
+    pub fn check_policy(&self, network: &Network, is_protected: bool) -> Result<()> {
+        Policy::of_network(&network.options, &network.labels)?;
+        let is_needed = has_policy(&network.options) || (is_protected && network.driver != "null");
+        if is_needed && self.guarded_ns(network).is_none() {
+            return Err(Error::invalid(format!(
+                "a policy cannot be enforced on network {}: its driver is {}, and only bridge and overlay support policies",
+                network.name, network.driver
+            )));
+        }
+        Ok(())
+    }
+
+    /// What the policies on a network need; `None` if there are none.
+    pub fn needed_guarding(&self, network: &Network) -> Option<Guarding> {
+        let own = self
+            .endpoints_on(&network.id)
+            .filter(|(sandbox, _)| sandbox.spec.has_policy());
+        let own = own.map(|(sandbox, _)| policy_of(sandbox, network).protection());
+        let remote = self
+            .remote
+            .get(&network.id)
+            .into_iter()
+            .flat_map(|remote| remote.identities.values());
+        let all = own.chain(remote.map(|identity| identity.protection));
+        let mut strictest = network_policy(network).protection();
+        for protection in all {
+            strictest = strictest.max(protection);
+            if strictest == Protection::Enforce {
+                break;
+            }
+        }
+        Guarding::of(strictest)
+    }
+
+    pub fn identity(&self, sandbox: &Sandbox) -> Identity {
+        let identity = policy::identity(sandbox.spec.name(), &sandbox.spec.all_labels());
+        Identity {
+            node: self.hostname.clone(),
+            ..identity
+        }
+    }
+
+    /// The identity of an endpoint of this host, if other hosts need it.
+    pub fn announced_identity(
+        &self,
+        sandbox: &Sandbox,
+        network: &Network,
+    ) -> Option<Box<Identity>> {
+        let guarding = *self.guarding.get(&network.id)?;
+        let own = own_policy(sandbox);
+        let rules = own.from.as_ref().map(ToString::to_string);
+        let identity = Identity {
+            stamps: guarding > Guarding::Watch,
+            protection: own.on(&network_policy(network)).protection(),
+            rules: rules.map(|text| {
+                if text.len() > MAX_ANNOUNCED_RULES {
+                    String::new()
+                } else {
+                    text
+                }
+            }),
+            ..self.identity(sandbox)
+        };
+        (!network.is_transit() || identity.protection != Protection::None)
+            .then(|| Box::new(identity))
+    }
+
+    /// The identity of an endpoint on another host. Of Docker's nodes, only the names tell something.
+    pub fn remote_identity(&self, network: &str, endpoint: &str) -> Option<Arc<Identity>> {
+        let remote = self.remote.get(network)?;
+        remote.identities.get(endpoint).cloned().or_else(|| {
+            let record = remote.names().get(endpoint)?;
+            Some(Arc::new(Identity {
+                container: record.name.clone(),
+                service: record.service.name.clone(),
+                is_task: !record.service.name.is_empty(),
+                node: remote.peers.get(endpoint)?.vtep.to_string(),
+                ..Identity::default()
+            }))
+        })
+    }
+
+    /// The rules for connections to an endpoint on another host, as far as it has announced them.
+    pub fn remote_rules(&self, network: &Network, identity: &Identity) -> Option<Policy> {
+        let mut labels = Labels::from([(
+            "com.docker.stack.namespace".to_owned(),
+            identity.stack.clone(),
+        )]);
+        labels.extend(
+            identity
+                .rules
+                .clone()
+                .map(|rules| (policy::FROM.to_owned(), rules)),
+        );
+        Some(
+            Policy::of_labels(&labels)
+                .ok()?
+                .on(&network_policy(network)),
+        )
+    }
+}

@@ -1,0 +1,63 @@
+//! Flows: who has talked to whom.
+//!
+//! ```text
+//!   guards, resolvers ──► Recorder ──► one node's Traffic ── merge ──► a swarm's ── suggest ──► labels of a policy
+//!                             └──────► totals between services, for Prometheus
+//! ```
+//!
+//! This crate does no I/O. `cnm` reads the kernel's counters and names their addresses; `swarm-node` asks the other nodes.
+#![forbid(unsafe_code)]
+
+mod merge;
+mod recorder;
+mod suggest;
+
+pub use merge::merge;
+pub use recorder::{Pair, Recorder};
+pub use suggest::{Kind, Suggestion, suggest};
+
+/// The protocol of a flow of failed lookups.
+pub const LOOKUP: &str = "lookup";
+
+#[cfg(test)]
+mod testing {
+    use engine_types::traffic::{Flow, FlowKey, Party, Side, Totals};
+
+    /// A task of the stack `shop`, or an address outside.
+    pub fn party(name: &str) -> Party {
+        if name.contains('.') {
+            return Party {
+                address: name.into(),
+                is_outside: true,
+                ..Party::default()
+            };
+        }
+        Party {
+            service: format!("shop_{name}"),
+            stack: "shop".into(),
+            container: format!("shop_{name}.1"),
+            address: format!("at {name}"),
+            ..Party::default()
+        }
+    }
+
+    pub fn flow(from: &str, to: &str, port: u16, last_seen: u64) -> Flow {
+        Flow {
+            key: FlowKey {
+                from: party(from),
+                to: party(to),
+                protocol: "tcp".into(),
+                port,
+                seen_by: Side::Server,
+                ..FlowKey::default()
+            },
+            totals: Totals {
+                connections: 1,
+                sent_bytes: 10,
+                received_bytes: 20,
+                first_seen: last_seen,
+                last_seen,
+            },
+        }
+    }
+}

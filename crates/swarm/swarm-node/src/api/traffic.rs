@@ -1,0 +1,118 @@
+//! Flows and diagnoses from all nodes of a swarm.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use engine_types::pontoon::Explanation;
+use engine_types::traffic::Traffic;
+use engine_types::{Error, Result};
+use serde::de::DeserializeOwned;
+use swarm_wire::pb;
+
+use crate::errors;
+use crate::node::Cluster;
+use crate::tasks::Question;
+
+/// How long nodes may take. The first question makes them attach a guard to each container.
+const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(5);
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Cluster {
+    /// The traffic of the last `seconds`: on a manager that of the whole swarm, elsewhere this host's.
+    pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
+        let own = self.node.networks.traffic(seconds).await?;
+        let (Ok(_), Some(member)) = (self.manager(), self.node.member()) else {
+            return Ok(flows::merge([own]));
+        };
+        let mut silent = self.node_names().await?;
+        silent.remove(&member.identity.node_id);
+        let answers = self
+            .ask::<Traffic>(
+                silent.keys().cloned().collect(),
+                &Question::Traffic { seconds },
+                TRAFFIC_TIMEOUT,
+            )
+            .await?;
+        let mut reports = vec![own];
+        for (node, answer) in answers {
+            if let Ok(report) = answer {
+                silent.remove(&node);
+                reports.push(report);
+            }
+        }
+        reports.push(Traffic {
+            silent: silent.into_values().collect(),
+            ..Traffic::default()
+        });
+        Ok(flows::merge(reports))
+    }
+
+    /// Runs a diagnosis on the node with this host name. Only a manager can ask another node.
+    pub async fn explain(
+        &self,
+        node: &str,
+        from: &str,
+        to: &str,
+        port: Option<&str>,
+    ) -> Result<Explanation> {
+        if rustix::system::uname().nodename().to_bytes() == node.as_bytes() {
+            return self.node.engine.explain(from, to, port).await;
+        }
+        let mut nodes = self.node_names().await?;
+        nodes.retain(|_, name| name == node);
+        let question = Question::Explain {
+            from: from.into(),
+            to: to.into(),
+            port: port.map(Into::into),
+        };
+        // A host that has joined again is there twice.
+        let answers = self
+            .ask(nodes.into_keys().collect(), &question, EXPLAIN_TIMEOUT)
+            .await?;
+        let answer = answers.into_values().min_by_key(Result::is_err);
+        let silent = || {
+            Error::unavailable(format!(
+                "node {node} does not answer: it is unknown or down, or runs Docker or an older release"
+            ))
+        };
+        answer.ok_or_else(silent)?.map_err(Error::invalid)
+    }
+
+    /// Host names by id.
+    async fn node_names(&self) -> Result<BTreeMap<String, String>> {
+        let name = |node: &pb::Node| {
+            node.description
+                .as_ref()
+                .map_or(&node.id, |d| &d.hostname)
+                .clone()
+        };
+        Ok(self
+            .view()
+            .await?
+            .nodes
+            .values()
+            .map(|node| (node.id.clone(), name(node)))
+            .collect())
+    }
+
+    /// Returns the answers that can be read, by node.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        nodes: Vec<String>,
+        question: &Question,
+        time: Duration,
+    ) -> Result<BTreeMap<String, Result<T, String>>> {
+        if nodes.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let question = serde_json::to_string(question).map_err(Error::system)?;
+        let answers = self
+            .manager()?
+            .ask(nodes, &question, time)
+            .await
+            .map_err(errors::from_status)?;
+        let read =
+            |(node, json): (String, Vec<u8>)| Some((node, serde_json::from_slice(&json).ok()?));
+        Ok(answers.into_iter().filter_map(read).collect())
+    }
+}

@@ -1,0 +1,32 @@
+//! What a manager can ask this node.
+
+use engine_types::Result;
+use serde::{Deserialize, Serialize};
+
+use super::context::NodeContext;
+
+#[derive(Serialize, Deserialize)]
+pub enum Question {
+    Traffic {
+        seconds: Option<u64>,
+    },
+    Explain {
+        from: String,
+        to: String,
+        port: Option<String>,
+    },
+}
+
+/// Returns a `Result` in JSON, whose error is a text. Returns nothing for a question of a later release.
+pub async fn answer(context: &NodeContext, question: &str) -> Vec<u8> {
+    fn json(result: Result<impl Serialize>) -> Vec<u8> {
+        serde_json::to_vec(&result.map_err(|error| error.message)).unwrap_or_default()
+    }
+    match serde_json::from_str(question) {
+        Ok(Question::Traffic { seconds }) => json(context.networks.traffic(seconds).await),
+        Ok(Question::Explain { from, to, port }) => {
+            json(context.engine.explain(&from, &to, port.as_deref()).await)
+        }
+        Err(_) => Vec::new(),
+    }
+}
