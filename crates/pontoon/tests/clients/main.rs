@@ -11,6 +11,7 @@ mod common;
 
 mod buildx;
 mod cli;
+mod live_map;
 
 use std::path::{Path, PathBuf};
 

@@ -22,6 +22,7 @@ pub mod mesh_protocol_1;
 pub mod mixed_swarm;
 pub mod plugin;
 pub mod proxy_header;
+pub mod random;
 pub mod registry;
 pub mod swarm;
 

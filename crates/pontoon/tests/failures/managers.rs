@@ -5,10 +5,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use lab::Host;
 
+use crate::common::random::Random;
 use crate::common::swarm::swarm_join_as;
 use crate::common::{Shell as _, TestLab, swarm_init, wait_until};
 use crate::linearizability::{Action, Operation, is_linearizable};
-use crate::random_kills::Random;
 
 /// Services and networks that the clients create, change and remove. No id has a hyphen: the name of a missing object would
 /// otherwise stand for another one whose id begins like it.

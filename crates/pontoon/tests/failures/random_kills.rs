@@ -1,9 +1,10 @@
 //! The daemon is killed at random moments of a container's life: afterwards every container and image is whole or gone.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use crate::common::background::Background;
+use crate::common::random::Random;
 use crate::common::{Shell as _, TestLab, eventually_eq, footprint, skip_on_docker};
 use lab::Host;
 
@@ -20,30 +21,12 @@ const TIME: Duration = Duration::from_secs(15);
 /// The longest command takes about as long.
 const LONGEST_MS: u64 = 250;
 
-/// Random numbers that are the same for the same seed (xorshift).
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 >> 33).unwrap() % limit
-    }
-}
-
 #[test]
 fn daemon_killed_at_random_moments_leaves_whole_containers_and_images() {
     if skip_on_docker("Docker 20.10 leaves unfinished changes behind") {
         return;
     }
-    let seed = std::env::var("SEED").map(|seed| seed.parse::<u64>().unwrap());
-    let seed = seed.unwrap_or_else(|_| {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        now.subsec_nanos().into()
-    });
-    println!("set SEED={seed} to repeat this test");
-    let mut random = Random(seed | 1);
+    let mut random = Random::seeded();
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     let before = footprint(&h1);

@@ -10,4 +10,6 @@ mod data_root;
 mod forwarding;
 mod listeners;
 mod mesh_keys;
+mod policies;
+mod policy_model;
 mod removed_manager;

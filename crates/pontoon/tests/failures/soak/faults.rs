@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::losses::now;
 use super::site::{Mode, SERVICE, Site, guest_names};
+use crate::common::random::Random;
 use crate::common::swarm::{change_address, update_state};
 use crate::common::{Shell as _, eventually_eq, wait_until};
-use crate::random_kills::Random;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {

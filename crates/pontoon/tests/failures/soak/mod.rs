@@ -8,7 +8,7 @@ mod site;
 
 use std::time::{Duration, Instant};
 
-use crate::random_kills::Random;
+use crate::common::random::Random;
 use site::{Mode, Site};
 
 /// The time without faults after each one. It is longer than the time in which losses are put down to it.
