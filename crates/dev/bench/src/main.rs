@@ -23,6 +23,7 @@ mod encrypted;
 mod engine;
 mod failover;
 mod flannel;
+mod guarded;
 mod measures;
 mod memory;
 mod mixed;

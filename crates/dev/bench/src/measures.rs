@@ -143,6 +143,10 @@ pub const MEASURES: &[Measure] = &[
     measure("overlay, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Overlay, 100)),
     measure("overlay, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 1)),
     measure("overlay, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 100)),
+    measure("1,000 rules and flows, TCP", "Gbit/s", AtLeast(0.95), 9, |w| balance::throughput(w, Route::Guarded))
+        .against(&[Other::Ours("no policy", |w| balance::throughput(w, Route::Overlay))]),
+    measure("1,000 rules and flows, new connections", "1/s", AtLeast(0.9), 9, |w| balance::connections(w, Route::Guarded, 1))
+        .against(&[Other::Ours("no policy", |w| balance::connections(w, Route::Overlay, 1))]),
     measure("published port, new connections, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Published, 1)),
     measure("published port, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Published, 100)),
     measure("published port, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Published, 1)),
