@@ -1,13 +1,13 @@
 //! Compares the kernel's verdicts on real packets with a simple model, for random policies and containers that come and go.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::AsFd as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use lab::Host;
+use netstate::run_in_netns;
 use socket2::{Domain, Socket, Type};
 
 use crate::common::container::{address, address_v6, pid, run};
@@ -104,20 +104,10 @@ struct Container {
     from: Rules,
     to: Rules,
     addresses: [IpAddr; 2],
-    netns: File,
+    /// Sockets stay in the namespace that they were made in.
+    netns: PathBuf,
     _tcp: [Socket; 3],
     udp: [UdpSocket; 3],
-}
-
-/// Sockets stay in the namespace that they were made in.
-fn inside<T: Send>(netns: &File, work: impl FnOnce() -> T + Send) -> T {
-    std::thread::scope(|scope| {
-        let thread = scope.spawn(|| {
-            rustix::thread::move_into_link_name_space(netns.as_fd(), None).unwrap();
-            work()
-        });
-        thread.join().unwrap()
-    })
 }
 
 fn socket(domain: Domain, kind: Type) -> Socket {
@@ -138,7 +128,7 @@ impl Container {
         let addresses = [address(host, &name, "net"), address_v6(host, &name, "net")]
             .map(|text| text.parse().unwrap());
         println!("{name} on {} has {addresses:?}: {options}", host.name);
-        let netns = File::open(format!("/proc/{}/ns/net", pid(host, &name))).unwrap();
+        let netns = PathBuf::from(format!("/proc/{}/ns/net", pid(host, &name)));
         let bound = |kind, port| {
             let socket = socket(Domain::IPV6, kind);
             socket
@@ -146,12 +136,13 @@ impl Container {
                 .unwrap();
             socket
         };
-        let (tcp, udp) = inside(&netns, || {
+        let (tcp, udp) = run_in_netns(&netns, || {
             (
                 PORTS.map(|port| bound(Type::STREAM, port)),
                 PORTS.map(|port| bound(Type::DGRAM, port).into()),
             )
-        });
+        })
+        .unwrap();
         tcp.iter().for_each(|socket| socket.listen(4096).unwrap());
         Self {
             number,
@@ -221,7 +212,7 @@ fn send(all: &[Container], attempts: &[Attempt]) -> [BTreeSet<Attempt>; 2] {
             .iter()
             .enumerate()
             .filter(|(_, attempt)| attempt.from == from.number);
-        inside(&from.netns, || Vec::from_iter(own.map(start)))
+        run_in_netns(&from.netns, || Vec::from_iter(own.map(start))).unwrap()
     };
     let sockets: Vec<_> = all.iter().flat_map(of).collect();
     std::thread::sleep(Duration::from_millis(150));
