@@ -378,6 +378,9 @@ static __always_inline int track(struct __sk_buff *skb, const struct endpoint *e
 	bool is_multicast = bpf_ntohs(frame->to.words[0]) & 0x100;
 	if (direction == OUT && endpoint->stamp && (new.member || is_multicast) && (!is_tcp || (is_syn && !packet->fragment)))
 		stamp(skb, packet, v6, endpoint->stamp);
+	// These are up to half of all packets. To count them, the CPUs of both directions would write to one cache line.
+	if (packet->is_bare_ack && !is_new && !new.fault)
+		return NEXT;
 
 	flow->member = new.member;
 	flow->peer = tuple.peer;
@@ -395,7 +398,7 @@ static __always_inline int guard(struct __sk_buff *skb, enum direction direction
 	struct endpoint *endpoint = bpf_map_lookup_elem(&endpoints, &link);
 	struct frame frame;
 
-	if (!endpoint || bpf_skb_load_bytes(skb, 0, &frame, sizeof(frame)))
+	if (!endpoint || !LOAD(skb, 0, &frame))
 		return DROP;
 	struct flow flow = { .endpoint = endpoint->id, .opener = direction };
 	bool checks_source = direction == OUT && endpoint->source_mode != OFF;

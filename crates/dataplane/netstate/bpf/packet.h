@@ -31,7 +31,17 @@ struct packet {
 	__u8 protocol;	// `IPPROTO_ICMP` also for ICMPv6
 	__u8 kind;	// TCP's flags, or ICMP's type
 	__u8 fragment;
+	bool is_bare_ack;
 };
+
+// Copies a header from the packet. Returns false if that is too short. Where it can, it saves the call of a helper.
+#define LOAD(skb, start, header) ({                                                        \
+	typeof(header) at = (void *)(long)(skb)->data + (start);                           \
+	bool is_direct = __builtin_constant_p(start) && (void *)(at + 1) <= (void *)(long)(skb)->data_end; \
+	if (is_direct)                                                                     \
+		*(header) = *at;                                                           \
+	is_direct || !bpf_skb_load_bytes(skb, start, header, sizeof(*at));                 \
+})
 
 static __always_inline struct address mapped(__be32 ipv4)
 {
@@ -47,7 +57,7 @@ static __always_inline bool read_ipv4(struct __sk_buff *skb, __u32 start, struct
 {
 	struct iphdr ip;
 
-	if (bpf_skb_load_bytes(skb, start, &ip, sizeof(ip)) || ip.version != 4 || ip.ihl < 5)
+	if (!LOAD(skb, start, &ip) || ip.version != 4 || ip.ihl < 5)
 		return false;
 	packet->from = mapped(ip.saddr);
 	packet->to = mapped(ip.daddr);
@@ -69,7 +79,7 @@ static __always_inline bool read_ipv6(struct __sk_buff *skb, __u32 start, struct
 		__be32 id;
 	} extension;
 
-	if (bpf_skb_load_bytes(skb, start, &ip, sizeof(ip)) || ip.version != 6)
+	if (!LOAD(skb, start, &ip) || ip.version != 6)
 		return false;
 	__builtin_memcpy(&packet->from, &ip.saddr, 16);
 	__builtin_memcpy(&packet->to, &ip.daddr, 16);
@@ -104,9 +114,9 @@ static __always_inline bool read_ipv6(struct __sk_buff *skb, __u32 start, struct
 static __always_inline bool read_packet(struct __sk_buff *skb, __u32 start, bool v6, bool is_quoted, struct packet *packet)
 {
 	union {
-		__be16 words[4];
-		__u8 bytes[8];
-	} head;
+		__be16 words[7];
+		__u8 bytes[14];
+	} head = {};
 
 	if (!(v6 ? read_ipv6(skb, start, packet) : read_ipv4(skb, start, packet)))
 		return false;
@@ -114,12 +124,18 @@ static __always_inline bool read_packet(struct __sk_buff *skb, __u32 start, bool
 	bool has_ports = protocol == IPPROTO_TCP || protocol == IPPROTO_UDP || protocol == IPPROTO_SCTP;
 	if (packet->fragment == LATER_FRAGMENT || !(has_ports || protocol == IPPROTO_ICMP))
 		return true;
-	if (bpf_skb_load_bytes(skb, packet->payload, &head, sizeof(head)))
+	if (protocol == IPPROTO_TCP && !is_quoted) {
+		if (bpf_skb_load_bytes(skb, packet->payload, &head, sizeof(head)))
+			return false;
+		packet->kind = head.bytes[13];
+		packet->is_bare_ack = packet->kind == TCP_ACK && skb->len <= packet->payload + (head.bytes[12] >> 4) * 4;
+	} else if (bpf_skb_load_bytes(skb, packet->payload, &head, 8)) {
 		return false;
+	}
 	if (has_ports) {
 		packet->from_port = head.words[0];
 		packet->to_port = head.words[1];
-		return protocol != IPPROTO_TCP || is_quoted || !bpf_skb_load_bytes(skb, packet->payload + 13, &packet->kind, 1);
+		return true;
 	}
 	packet->kind = head.bytes[0];
 	// Never 0, so that a request is not taken for the reply to one in the other direction.

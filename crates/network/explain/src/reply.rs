@@ -43,6 +43,13 @@ pub(crate) async fn check_reply(
             );
             return Ok(());
         }
+        Outcome::Unanswered(_) if report.is_wrong("policy") => {
+            report.skipped(
+                "reply",
+                format!("{address} does not answer an echo request, as the policy says"),
+            );
+            return Ok(());
+        }
         Outcome::Unanswered(neighbour) => neighbour,
     };
     let text = match neighbour {

@@ -78,7 +78,19 @@ fn policies_hold_from_the_first_packet_and_without_daemon_and_firewall() {
     wait_until(5, "app reaches db", || reaches(&host, &app, "10.77.0.9 80"));
     wait_for_flow(&host, "other db 0 dropped no rule");
     assert!(!flood.output().contains("bytes from"));
-    drop(flood);
+    let follow = Background::start(
+        &host,
+        &format!("{} flows --follow --dropped", binary().display()),
+    );
+    wait_until(10, "--follow prints the drops of each second", || {
+        follow.output().matches("dropped: no rule").count() > 2
+    });
+    drop((flood, follow));
+    let explained = pontoon(&host, "network explain other db");
+    assert!(
+        explained.contains("echo request, as the policy says"),
+        "{explained}"
+    );
     let first = host.ok("docker run --rm --network net -l pontoon.allow.to=none busybox sh -c 'ping -c1 -W1 10.77.0.2 | grep received'");
     assert!(first.contains(" 0 packets received"), "{first}");
 
