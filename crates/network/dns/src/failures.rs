@@ -42,20 +42,33 @@ pub struct Failures {
     pub lost: u64,
 }
 
-/// Returns the lookups over UDP that have failed since the last call.
-pub fn take_failures() -> Failures {
-    let next = Kept {
-        wanted_until: Some(Instant::now() + WANTED_FOR),
-        ..Kept::default()
-    };
-    let kept = std::mem::replace(
-        &mut *KEPT.lock().unwrap_or_else(PoisonError::into_inner),
-        next,
-    );
-    Failures {
-        lookups: kept.counts.into_iter().collect(),
-        lost: kept.lost,
+impl Kept {
+    fn is_wanted(&self, now: Instant) -> bool {
+        self.wanted_until.is_some_and(|until| now < until)
     }
+
+    fn take(&mut self, now: Instant) -> Failures {
+        let next = Self {
+            wanted_until: Some(now + WANTED_FOR),
+            ..Self::default()
+        };
+        let kept = std::mem::replace(self, next);
+        // They have no time of their own, and old ones would pass for new.
+        if !kept.is_wanted(now) {
+            return Failures::default();
+        }
+        Failures {
+            lookups: kept.counts.into_iter().collect(),
+            lost: kept.lost,
+        }
+    }
+}
+
+/// Returns the lookups over UDP that have failed since the last call, if that was a moment ago.
+pub fn take_failures() -> Failures {
+    KEPT.lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .take(Instant::now())
 }
 
 pub(crate) fn note(sandbox: &str, reply: &[u8]) {
@@ -66,9 +79,7 @@ pub(crate) fn note(sandbox: &str, reply: &[u8]) {
         _ => return,
     };
     let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_wanted = kept
-        .wanted_until
-        .is_some_and(|until| Instant::now() < until);
+    let is_wanted = kept.is_wanted(Instant::now());
     let Some(name) = is_wanted.then(|| wire::question_name(reply)).flatten() else {
         return;
     };
@@ -81,5 +92,26 @@ pub(crate) fn note(sandbox: &str, reply: &[u8]) {
         *kept.counts.entry(lookup).or_default() += 1;
     } else {
         kept.lost += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_failures_are_not_reported() {
+        let (mut kept, mut now) = (Kept::default(), Instant::now());
+        kept.take(now);
+        for (pause, reported) in [(1, 1), (60, 0), (1, 1)] {
+            let lookup = FailedLookup {
+                sandbox: "web".into(),
+                name: "db".into(),
+                reason: "no such name".into(),
+            };
+            kept.counts.insert(lookup, 1);
+            now += Duration::from_secs(pause);
+            assert_eq!(kept.take(now).lookups.len(), reported);
+        }
     }
 }
