@@ -378,7 +378,7 @@ static __always_inline int track(struct __sk_buff *skb, const struct endpoint *e
 	bool is_multicast = bpf_ntohs(frame->to.words[0]) & 0x100;
 	if (direction == OUT && endpoint->stamp && (new.member || is_multicast) && (!is_tcp || (is_syn && !packet->fragment)))
 		stamp(skb, packet, v6, endpoint->stamp);
-	// These are up to half of all packets. To count them, the CPUs of both directions would write to one cache line.
+	// Empty ACKs are not counted: they are up to half of all packets, and both directions' counters share a cache line.
 	if (packet->is_bare_ack && !is_new && !new.fault)
 		return NEXT;
 

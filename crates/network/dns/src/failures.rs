@@ -53,7 +53,7 @@ impl Kept {
             ..Self::default()
         };
         let kept = std::mem::replace(self, next);
-        // They have no time of their own, and old ones would pass for new.
+        // Failures carry no timestamp, so the caller would report old ones as new.
         if !kept.is_wanted(now) {
             return Failures::default();
         }
