@@ -65,6 +65,26 @@ fn cluster_store_of_16a60e5_opens() {
     opens("16a60e5", Sharing::ClusterStore);
 }
 
+#[test]
+fn swarm_of_0f95895_opens() {
+    opens("0f95895", Sharing::Swarm);
+}
+
+#[test]
+fn swarm_store_of_0f95895_opens() {
+    opens("0f95895", Sharing::SwarmStore);
+}
+
+#[test]
+fn mesh_of_0f95895_opens() {
+    opens("0f95895", Sharing::Mesh);
+}
+
+#[test]
+fn cluster_store_of_0f95895_opens() {
+    opens("0f95895", Sharing::ClusterStore);
+}
+
 fn write(sharing: Sharing) {
     let site = Site::new(sharing);
     site.on_both(site.starter(&earlier_release()));
