@@ -17,6 +17,17 @@ const MODE: u32 = 0o710;
 /// Creates the data root, or corrects its owner and mode. Changes nothing in one that is Docker's.
 pub fn claim(root: &Path) -> Result<()> {
     refuse_dockers(root)?;
+    for path in [root.to_owned(), root.join("volumes")] {
+        if let Ok(target) = path.read_link()
+            && !path.exists()
+        {
+            bail!(
+                "{} is a link to {}, which is missing: mount its disk",
+                path.display(),
+                target.display()
+            );
+        }
+    }
     let close = || {
         disk::create_dirs(root, 0o711)?;
         let found = root.metadata()?;

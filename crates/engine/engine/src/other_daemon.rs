@@ -43,8 +43,11 @@ impl OtherDaemon {
         found.find(|other| {
             // If the data folder is missing, it was moved while containers were running.
             let same = |a: &Path, b: &Path| a.canonicalize().ok() == b.canonicalize().ok();
+            // The folder `containers` may be a link to another disk.
+            let containers = |root: &Path| root.join("containers");
             other.data_root.exists()
-                && !(same(&other.data_root, data_root) && same(&other.exec_root, exec_root))
+                && !(same(&containers(&other.data_root), &containers(data_root))
+                    && same(&other.exec_root, exec_root))
         })
     }
 }

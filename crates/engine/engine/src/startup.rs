@@ -118,7 +118,7 @@ impl Engine {
 }
 
 /// Refuses a data folder that has containers or images but no store. They would all be removed, as no record names them.
-fn check_store_is_present(data_root: &Path) -> Result<()> {
+pub(crate) fn check_store_is_present(data_root: &Path) -> Result<()> {
     let store = data_root.join(STORE);
     let is_empty = store.metadata().map_or(true, |file| file.len() == 0);
     let [containers, layers] = ["containers", "layers"].map(|name| data_root.join(name));

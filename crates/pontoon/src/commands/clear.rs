@@ -42,7 +42,7 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
 }
 
 /// Returns whether forwarding was disabled, and how many objects were removed.
-pub async fn clear(exec_root: &Path) -> Result<(bool, usize)> {
+async fn clear(exec_root: &Path) -> Result<(bool, usize)> {
     create_root(exec_root)?;
     let lock = InstanceLock::acquire(KERNEL_MARK, exec_root, exec_root).await;
     let _lock = lock.context("stop the daemon first")?;

@@ -39,7 +39,7 @@ mod signals;
 mod subnet_lease;
 
 use self::api_servers::ApiServers;
-use self::engine_config::engine_config;
+pub use self::engine_config::engine_config;
 use self::reload::Reload;
 use self::signals::{Request, Signals};
 use crate::files::{PidFile, create_root};
@@ -93,7 +93,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
     let mut signals = Signals::register()?;
     crate::data_root::claim(data_root)?;
-    engine::migrate::Journal::check_complete(data_root)?;
+    migrate::Journal::check_complete(data_root)?;
     create_root(exec_root)?;
     let _pid_file = PidFile::create(&settings.pidfile)?;
     let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;

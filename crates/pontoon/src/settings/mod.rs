@@ -18,6 +18,7 @@ use ipnet::IpNet;
 
 mod cluster_store;
 mod containers;
+pub mod dockerd;
 mod file;
 pub mod flags;
 mod mesh;
@@ -175,7 +176,7 @@ impl Settings {
             bail!("bad attribute format: {label}");
         }
         Ok(Self {
-            data_root: options.path("data-root", &text("graph", DATA_ROOT)),
+            data_root: resolved(&options.path("data-root", &text("graph", DATA_ROOT)))?,
             exec_root: options.path("exec-root", "/run/pontoon"),
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
@@ -253,6 +254,21 @@ impl Settings {
             mistakes: problems.mistakes,
         })
     }
+}
+
+/// Follows the links in the part of a path that exists, as dockerd does for its data root.
+pub fn resolved(path: &Path) -> Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let resolve = |known: &Path| {
+        Some(
+            known
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(known).ok()?),
+        )
+    };
+    let found = path.ancestors().find_map(resolve).unwrap_or(path.clone());
+    Ok(found.components().collect())
 }
 
 const ROOT_KEYS: [&str; 2] = ["data-root", "graph"];

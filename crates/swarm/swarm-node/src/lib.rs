@@ -19,7 +19,6 @@
 //! | `control_plane` | lets the managers create networks and allocate addresses for this host's containers |
 //! | `encryption` | tells the processes that encrypt packets between nodes (`tunnel`) the swarm's keys and hosts |
 //! | `peer_exchange` | exchanges endpoints and names with other nodes by gossip |
-//! | [`migrate`] | moves a node from Docker to Pontoon and back |
 //!
 //! # A container joins an attachable network
 //!
@@ -42,15 +41,16 @@ mod encryption;
 mod errors;
 mod labels;
 mod membership;
-pub mod migrate;
 mod node;
 mod peer_exchange;
 mod tasks;
 
+pub use addresses::source_address;
 pub use api::Rotate;
 pub use config::Config;
 pub use convert::generic_resources;
 pub use encryption::Tunnels;
 pub use membership::metrics::{Metrics, Objects};
+pub use membership::state_file;
 pub use node::Cluster;
 pub use raft_store::External as ExternalStore;

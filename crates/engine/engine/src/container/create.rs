@@ -11,9 +11,7 @@ use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result, Time, id};
 
 use crate::container::image_defaults::merge;
-use crate::container::validate::{
-    check_health, check_modes, check_network, check_restart, set_defaults,
-};
+use crate::container::validate::{check_network, check_settings, set_defaults};
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::files::directory::{remove_dir, set_mode};
@@ -23,9 +21,9 @@ use crate::metrics::Action;
 use crate::model::mount::ContainerMount;
 use crate::model::record::{NetworkMode, Record};
 use crate::names;
+use crate::runtime::apparmor;
 use crate::runtime::programs::init_program;
-use crate::runtime::{apparmor, signal};
-use crate::spec::{capabilities, devices, resources, seccomp};
+use crate::spec::{devices, resources};
 use crate::state::container::Container;
 use crate::volume::mount_points;
 
@@ -80,6 +78,8 @@ impl Engine {
             managed: managed.is_some(),
             ..Record::default()
         };
+        // The ports that the image exposes conflict with no network mode.
+        check_network(&record)?;
         let own_labels = record.own_labels();
         merge(&mut record.config, &file.config.unwrap_or_default());
         let labels = record.config.labels.iter().flat_map(BTreeMap::keys);
@@ -271,20 +271,9 @@ impl Engine {
                 )));
             }
         }
-        if !config.stop_signal.is_empty() {
-            signal::parse(&config.stop_signal)?;
-        }
-        if let Some(health) = &config.healthcheck {
-            check_health(health)?;
-        }
         self.inner.runtimes.binary(&host.runtime)?;
-        resources::validate(&host.resources)?;
-        seccomp::filter(host, &capabilities::effective(host)?, &own.seccomp)?;
+        check_settings(record, own)?;
         devices::collect(host)?;
-        check_modes(host)?;
-        check_network(record)?;
-        cnm::ports::published(&record.published_ports())?;
-        check_restart(host)?;
         if own.has_init(&record.host_config) {
             init_program(own)?;
         }

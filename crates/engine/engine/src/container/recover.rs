@@ -338,7 +338,7 @@ impl Inner {
 /// `on-failure` if it failed.
 fn restarts_at_boot(record: &Record) -> bool {
     let state = &record.state;
-    if state.started_at.is_zero() || record.managed {
+    if state.started_at.is_zero() || state.held || record.managed {
         return false;
     }
     match record.host_config.restart_policy.name.as_str() {

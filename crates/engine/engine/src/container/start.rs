@@ -125,11 +125,13 @@ impl Engine {
         let defaults = &settings.defaults;
         let requests = host.resources.device_requests.as_deref();
         let vendor = cdi::find(requests.unwrap_or_default(), &inner.config.device_specs)?;
+        // runc refuses a path that leads through a link.
+        let rootfs = inner.rootfs(&container.id).canonicalize();
         let mut config = generate(
             &record,
             &Facts {
                 id: &container.id,
-                rootfs: &inner.rootfs(&container.id),
+                rootfs: &rootfs.doing("find the root file system")?,
                 data_dir: &inner.data_dir(&container.id),
                 devices: vendor.add_devices(devices::collect(host)?, &user)?,
                 user,
@@ -212,6 +214,8 @@ impl Engine {
             state.started_at = started_at;
             state.finished_at = Time::default();
             state.manually_stopped = false;
+            state.held = false;
+            record.former_ports = None;
             state.health = health::initial(&record.config);
         });
         *lock(&container.process) = Some(Arc::new(process));

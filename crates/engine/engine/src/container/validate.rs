@@ -7,7 +7,8 @@ use engine_types::{Error, Result};
 
 use crate::config::Defaults;
 use crate::model::record::{NetworkMode, Record};
-use crate::runtime::cgroup;
+use crate::runtime::{cgroup, signal};
+use crate::spec::{capabilities, resources, seccomp};
 
 /// Fills in defaults. `network` is the daemon's default network.
 pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -> Result<()> {
@@ -51,7 +52,23 @@ pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -
     Ok(())
 }
 
-pub(crate) fn check_modes(host: &HostConfig) -> Result<()> {
+/// Checks the settings that depend on no file of the host and on no other container.
+pub(crate) fn check_settings(record: &Record, own: &Defaults) -> Result<()> {
+    let host = &record.host_config;
+    if !record.config.stop_signal.is_empty() {
+        signal::parse(&record.config.stop_signal)?;
+    }
+    if let Some(health) = &record.config.healthcheck {
+        check_health(health)?;
+    }
+    resources::validate(&host.resources)?;
+    seccomp::filter(host, &capabilities::effective(host)?, &own.seccomp)?;
+    check_modes(host)?;
+    cnm::ports::published(&record.published_ports())?;
+    check_restart(host)
+}
+
+fn check_modes(host: &HostConfig) -> Result<()> {
     let invalid =
         |what: &str, value: &str| Err(Error::invalid(format!("invalid {what} mode: {value}")));
     match host.ipc_mode.as_str() {

@@ -14,7 +14,7 @@ pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<()> {
 }
 
 /// Removes a folder with all its contents. A failure is only logged: the next start removes the rest.
-pub(crate) fn remove_dir(path: &Path) {
+pub fn remove_dir(path: &Path) {
     if let Err(error) = remove_tree(rustix::fs::CWD, path.as_os_str())
         && error.kind() != std::io::ErrorKind::NotFound
     {

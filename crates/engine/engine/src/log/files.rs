@@ -175,7 +175,24 @@ impl LogFiles {
         Ok(numbers)
     }
 
-    /// The same with the next file, which is prepared but still empty.
+    /// Paths of the files that have been written to, oldest first.
+    pub fn paths(&self) -> Result<Vec<PathBuf>> {
+        let current = inode(&self.path).ok();
+        let mut paths = Vec::new();
+        for number in self.numbers()? {
+            match self.inode_of(number) {
+                None => paths.push(self.compressed(number)),
+                found if found == current => {}
+                Some(_) => paths.push(self.with_suffix(number)),
+            }
+        }
+        if current.is_some() {
+            paths.push(self.path.clone());
+        }
+        Ok(paths)
+    }
+
+    /// Like [`Self::numbers`], with the next file, which is prepared but still empty.
     fn all_numbers(&self) -> Result<Vec<u64>> {
         let own = self.path.file_name().unwrap_or_default().to_string_lossy();
         let mut numbers = Vec::new();

@@ -3,7 +3,7 @@
 use crate::streams::StdStream;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Line<'a> {
+pub struct Line<'a> {
     pub time: &'a str,
     pub stream: StdStream,
     /// The line of output is complete (`F`). Otherwise the stream's next record continues it (`P`).
@@ -12,7 +12,7 @@ pub(crate) struct Line<'a> {
 }
 
 /// Parses a line, given without its newline. `None` if it is no log record.
-pub(crate) fn parse(line: &[u8]) -> Option<Line<'_>> {
+pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
     let stream = match parts.next()? {

@@ -5,7 +5,7 @@ use engine_types::{Error, Result};
 use super::record::{NetworkMode, Record};
 
 /// Splits a link into the other container and the alias. Without an alias, the container's name is the alias.
-pub(crate) fn parse(link: &str) -> Result<(&str, &str)> {
+pub fn parse(link: &str) -> Result<(&str, &str)> {
     let (child, alias) = link.split_once(':').unwrap_or((link, link));
     let (child, alias) = (child.trim_start_matches('/'), base(alias));
     match child.is_empty() || alias.is_empty() || alias.contains(':') {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// A mount as it was resolved when the container was created.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ContainerMount {
+pub struct ContainerMount {
     pub point: MountPoint,
     /// tmpfs only: options like `size=…`, without `ro` and `rw`.
     pub options: Vec<String>,
@@ -25,7 +25,7 @@ pub(crate) struct ContainerMount {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Submounts {
+pub enum Submounts {
     /// Read-only too, if the runtime supports that.
     #[default]
     Inherit,

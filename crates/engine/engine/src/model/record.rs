@@ -10,7 +10,7 @@ use crate::model::mount::ContainerMount;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Record {
+pub struct Record {
     /// Without the leading slash that Docker shows.
     pub name: String,
     pub created: Time,
@@ -31,12 +31,15 @@ pub(crate) struct Record {
     pub mounts: Vec<ContainerMount>,
     pub state: State,
     pub restart_count: i64,
+    /// The ports that Docker had published, with the host ports that it chose. They replace
+    /// [`Self::published_ports`] at the first start after a migration.
+    pub former_ports: Option<PortMap>,
 }
 
 /// `State` of `docker inspect`, and what restart policies need to know.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct State {
+pub struct State {
     pub running: bool,
     pub paused: bool,
     /// It has ended, and its restart policy will start it again.
@@ -50,6 +53,9 @@ pub(crate) struct State {
     pub finished_at: Time,
     /// A user stopped or killed it. Only the policy `always` starts it again, and only when the daemon starts.
     pub manually_stopped: bool,
+    /// No restart policy starts the container when the daemon starts. A migration sets this for
+    /// stopped containers, and their next start clears it.
+    pub held: bool,
     pub health: Option<container::Health>,
 }
 
@@ -182,7 +188,7 @@ impl Record {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NetworkMode<'a> {
+pub enum NetworkMode<'a> {
     Host,
     None,
     Container(&'a str),

@@ -161,6 +161,7 @@ fn sandbox_spec(id: &str, record: &Record, dir: PathBuf) -> Result<SandboxSpec> 
     let host = &record.host_config;
     let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
     let exposed = record.config.exposed_ports.iter().flat_map(PortSet::names);
+    let ports = record.published_ports();
     Ok(SandboxSpec {
         container_id: id.to_owned(),
         container_name: record.name.clone(),
@@ -180,7 +181,7 @@ fn sandbox_spec(id: &str, record: &Record, dir: PathBuf) -> Result<SandboxSpec> 
         // The runtime sets the sysctls, once. As rows of desired state they would be reset when a privileged container changes
         // them.
         sysctls: BTreeMap::new(),
-        ports: cnm::ports::published(&record.published_ports())?,
+        ports: cnm::ports::published(record.former_ports.as_ref().unwrap_or(&ports))?,
         exposed: cnm::ports::exposed(exposed),
         interfaces: record.interfaces.clone(),
         labels: record.own_labels(),

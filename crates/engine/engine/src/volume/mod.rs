@@ -1,6 +1,6 @@
 //! Volumes, and the mounts that containers ask for.
 
-mod device;
+pub(crate) mod device;
 mod dockers_paths;
 pub(crate) mod fill;
 mod manage;

@@ -153,7 +153,7 @@ pub(super) fn subpath(path: &str) -> Result<String, String> {
     Ok(clean.to_string_lossy().into_owned())
 }
 
-pub(crate) fn tmpfs_mount(
+pub fn tmpfs_mount(
     mount: &Mount,
     target: String,
     invalid: &impl Fn(String) -> Error,
@@ -181,7 +181,7 @@ pub(crate) fn tmpfs_mount(
     Ok(tmpfs(target, list))
 }
 
-pub(crate) fn tmpfs(target: String, options: Vec<String>) -> ContainerMount {
+pub fn tmpfs(target: String, options: Vec<String>) -> ContainerMount {
     let rw = !options.iter().any(|option| option == "ro");
     ContainerMount {
         point: MountPoint {

@@ -28,9 +28,9 @@ pub(super) const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 pub(crate) const LOCAL: &str = "local";
 
-pub(crate) const LABELS: &str = "labels.json";
-pub(crate) const OPTIONS: &str = "options.json";
-pub(crate) const DRIVER: &str = "driver";
+pub const LABELS: &str = "labels.json";
+pub const OPTIONS: &str = "options.json";
+pub const DRIVER: &str = "driver";
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
@@ -270,7 +270,7 @@ impl Volumes {
     }
 }
 
-fn check(name: &str) -> Result<()> {
+pub fn check(name: &str) -> Result<()> {
     if name.len() == 1 {
         return Err(Error::invalid(format!(
             "create {name}: volume name is too short, names should be at least two alphanumeric characters"

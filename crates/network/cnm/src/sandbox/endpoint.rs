@@ -110,8 +110,8 @@ pub(crate) fn new_endpoint(
         &endpoint.settings.global_ipv6_address,
     ];
     let former: Vec<_> = former.iter().filter_map(|text| text.parse().ok()).collect();
-    let former =
-        (wanted.is_empty() && !former.is_empty()).then(|| state.allocate(&network.id, &former));
+    let fits = given.is_none() && wanted.iter().all(|address| former.contains(address));
+    let former = (fits && !former.is_empty()).then(|| state.allocate(&network.id, &former));
     let allocated = match former {
         Some(Ok(allocated)) => allocated,
         _ => state.allocate(&network.id, &wanted)?,

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
-use engine::migrate::Journal;
+use migrate::Journal;
 use netstate::iptables;
 use rustix::mount::{FsOpenFlags, fsopen};
 
@@ -138,7 +138,7 @@ fn engines(report: &mut Report, root: &Path) {
     let migrate = "pontoon migrate shows how to move the host";
     let journal = Journal::load(root).ok().flatten();
     let docker = settings::dockers_root().unwrap_or("/var/lib/docker".into());
-    if journal.as_ref().is_some_and(|journal| !journal.complete) {
+    if journal.as_ref().is_some_and(Journal::is_interrupted) {
         report.problem(
             "engines",
             "a move between Docker and Pontoon was interrupted",
@@ -171,9 +171,7 @@ fn engines(report: &mut Report, root: &Path) {
             "pontoon migrate --apply removes that, and so does a reboot",
         );
     }
-    if journal.is_none()
-        && docker_data::volumes(&docker.join("volumes")).is_ok_and(|all| !all.is_empty())
-    {
+    if journal.is_none() && migrate::has_docker_volumes(&docker) {
         report.warning(
             "engines",
             format!(

@@ -15,7 +15,7 @@ pub struct StateFile {
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
-    /// See [`Addresses::dynamic`]. Docker's file does not have it.
+    /// See `Addresses::dynamic`. Docker's file does not have it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dynamic_addr: bool,
     pub default_address_pool: Option<Vec<String>>,
@@ -29,7 +29,7 @@ impl disk::json::Record for StateFile {
 }
 
 impl StateFile {
-    pub fn new(addresses: &Addresses) -> Self {
+    pub(crate) fn new(addresses: &Addresses) -> Self {
         Self {
             local_addr: addresses.local.to_string(),
             listen_addr: addresses.listen.to_string(),
@@ -41,7 +41,7 @@ impl StateFile {
     }
 
     /// `None` if one of the addresses is missing or invalid.
-    pub fn addresses(&self) -> Option<Addresses> {
+    pub(crate) fn addresses(&self) -> Option<Addresses> {
         Some(Addresses {
             listen: self.listen_addr.parse().ok()?,
             advertise: self.advertise_addr.parse().ok()?,

@@ -1,0 +1,192 @@
+//! Reads and writes the records of logs: Docker's `json-file` and `local`, and conmon's CRI format.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read as _, Write};
+use std::path::Path;
+
+use engine::StdStream;
+use flate2::read::MultiGzDecoder;
+use jiff::Timestamp;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+
+/// Both engines split longer lines into several records.
+const MAX_RECORD: u64 = 8 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Json,
+    /// Protobuf messages, each between two copies of its length.
+    Local,
+    Cri,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    pub time: Timestamp,
+    pub is_stderr: bool,
+    /// The text ends with a newline, unless the next record continues it.
+    pub text: Vec<u8>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct JsonEntry {
+    log: String,
+    stream: String,
+    time: Timestamp,
+}
+
+#[derive(prost::Message)]
+struct LocalEntry {
+    #[prost(string, tag = "1")]
+    source: String,
+    #[prost(int64, tag = "2")]
+    time_nano: i64,
+    #[prost(bytes = "vec", tag = "3")]
+    line: Vec<u8>,
+    #[prost(bool, tag = "4")]
+    partial: bool,
+    #[prost(message, optional, tag = "5")]
+    part: Option<Part>,
+}
+
+#[derive(prost::Message)]
+struct Part {
+    #[prost(bool, tag = "1")]
+    last: bool,
+}
+
+pub fn is_compressed(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "gz")
+}
+
+impl Format {
+    /// Calls `each` with the lines of a file. Skips damaged records, and stops where a crash has
+    /// torn the file. Returns the length up to the end of the last whole record.
+    pub fn read(
+        self,
+        path: &Path,
+        mut each: impl FnMut(Line) -> io::Result<()>,
+    ) -> io::Result<u64> {
+        let file = File::open(path)?;
+        let mut input: Box<dyn BufRead> = if is_compressed(path) {
+            Box::new(BufReader::new(MultiGzDecoder::new(file)))
+        } else {
+            Box::new(BufReader::new(file))
+        };
+        let mut length = 0;
+        loop {
+            let record = match self.next_record(&mut input) {
+                Ok(record) => record,
+                Err(error) if error.raw_os_error().is_some() => return Err(error),
+                Err(_) => return Ok(length),
+            };
+            length += record.len() as u64;
+            if let Some(line) = self.decode(&record) {
+                for text in line.text.split_inclusive(|byte| *byte == b'\n') {
+                    each(Line {
+                        text: text.to_vec(),
+                        ..line
+                    })?;
+                }
+            }
+        }
+    }
+
+    fn next_record(self, input: &mut impl BufRead) -> io::Result<Vec<u8>> {
+        let mut record = Vec::new();
+        let is_whole = if self == Self::Local {
+            let mut header = [0; 4];
+            input.read_exact(&mut header)?;
+            record.extend(header);
+            let rest = u64::from(u32::from_be_bytes(header)) + 4;
+            input.take(rest.min(MAX_RECORD)).read_to_end(&mut record)? as u64 == rest
+        } else {
+            let length = input.take(MAX_RECORD).read_until(b'\n', &mut record)?;
+            record.ends_with(b"\n") || length as u64 == MAX_RECORD
+        };
+        if is_whole {
+            Ok(record)
+        } else {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        }
+    }
+
+    fn decode(self, record: &[u8]) -> Option<Line> {
+        let ended =
+            |text: &[u8], is_complete: bool| [text, if is_complete { b"\n" } else { b"" }].concat();
+        match self {
+            Self::Json => {
+                // A power cut leaves zeros in front of the next record.
+                let entry: JsonEntry =
+                    serde_json::from_slice(record.rsplit(|byte| *byte == 0).next()?).ok()?;
+                Some(Line {
+                    time: entry.time,
+                    is_stderr: entry.stream == "stderr",
+                    text: entry.log.into_bytes(),
+                })
+            }
+            Self::Local => {
+                let message = record
+                    .get(4..record.len() - 4)
+                    .filter(|bytes| !bytes.is_empty())?;
+                let entry = LocalEntry::decode(message).ok()?;
+                Some(Line {
+                    time: Timestamp::from_nanosecond(entry.time_nano.into()).ok()?,
+                    is_stderr: entry.source == "stderr",
+                    text: ended(
+                        &entry.line,
+                        !entry.partial || entry.part.is_some_and(|part| part.last),
+                    ),
+                })
+            }
+            Self::Cri => {
+                let line = engine::offline::parse_log_line(record.strip_suffix(b"\n")?)?;
+                Some(Line {
+                    time: line.timestamp()?,
+                    is_stderr: line.stream == StdStream::Stderr,
+                    text: ended(line.text, line.complete),
+                })
+            }
+        }
+    }
+
+    pub fn write(self, line: &Line, out: &mut impl Write) -> io::Result<()> {
+        let stream = if line.is_stderr { "stderr" } else { "stdout" };
+        let is_partial = !line.text.ends_with(b"\n");
+        let text = line.text.strip_suffix(b"\n").unwrap_or(&line.text);
+        match self {
+            Self::Json => {
+                let entry = JsonEntry {
+                    log: String::from_utf8_lossy(&line.text).into_owned(),
+                    stream: stream.to_owned(),
+                    time: line.time,
+                };
+                writeln!(out, "{}", serde_json::to_string(&entry)?)
+            }
+            Self::Local => {
+                let entry = LocalEntry {
+                    source: stream.to_owned(),
+                    time_nano: line.time.as_nanosecond().try_into().unwrap_or(i64::MAX),
+                    line: text.to_vec(),
+                    partial: is_partial,
+                    part: is_partial.then(Part::default),
+                };
+                let length = u32::try_from(entry.encoded_len())
+                    .map_err(io::Error::other)?
+                    .to_be_bytes();
+                out.write_all(&[&length[..], &entry.encode_to_vec(), &length].concat())
+            }
+            Self::Cri => {
+                write!(
+                    out,
+                    "{} {stream} {} ",
+                    line.time,
+                    if is_partial { "P" } else { "F" }
+                )?;
+                out.write_all(text)?;
+                out.write_all(b"\n")
+            }
+        }
+    }
+}

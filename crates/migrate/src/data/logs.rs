@@ -1,0 +1,216 @@
+//! Converts a container's log for Pontoon, and appends the new lines to Docker's on the way back.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use super::folders::create_dir;
+use super::log_formats::{Format, is_compressed};
+use crate::docker::Container;
+
+/// The length of a record that a crash may have torn. A longer rest is not ours to cut off.
+const TORN_RECORD: u64 = 128 << 10;
+
+fn format_of(container: &Container) -> Format {
+    if container.host_config.log_config.r#type == "local" {
+        Format::Local
+    } else {
+        Format::Json
+    }
+}
+
+/// Counts the bytes that are written to it.
+struct Counter(u64);
+
+impl Write for Counter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// An upper limit for the space that [`to_pontoon`] takes. A CRI line is shorter than its JSON, and
+/// less than twice as long as its protobuf message. Compressed files stay compressed.
+pub fn space_at_pontoon(container: &Container) -> Result<u64> {
+    let mut bytes = 0;
+    for path in container.logs()? {
+        let factor = if is_compressed(&path) || format_of(container) == Format::Local {
+            2
+        } else {
+            1
+        };
+        // A running container may have rotated the file away.
+        bytes += path
+            .metadata()
+            .map_or(0, |file| file.len().max(file.blksize()) * factor);
+    }
+    Ok(bytes)
+}
+
+pub fn space_at_docker(from: &Path, container: &Container) -> Result<u64> {
+    let mut counter = Counter(0);
+    write_new_lines(from, container, &mut counter)?;
+    Ok(counter.0)
+}
+
+/// Docker's current file becomes `to`, and the older ones get numbers.
+pub fn to_pontoon(container: &Container, to: &Path) -> Result<()> {
+    let format = format_of(container);
+    for (number, path) in (1..).zip(container.logs()?) {
+        let name = if container.current_log().as_ref() == Some(&path) {
+            to.to_owned()
+        } else {
+            let suffix = if is_compressed(&path) { ".gz" } else { "" };
+            to.with_extension(format!("log.{number}{suffix}"))
+        };
+        convert(format, &path, &name)
+            .with_context(|| format!("cannot convert {}", path.display()))?;
+    }
+    Ok(())
+}
+
+fn convert(format: Format, from: &Path, to: &Path) -> io::Result<()> {
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(to)?;
+    let copy = |out: &mut dyn Write| {
+        let mut out = BufWriter::new(out);
+        format.read(from, |line| Format::Cri.write(&line, &mut out))?;
+        out.flush()
+    };
+    if is_compressed(from) {
+        let mut out = GzEncoder::new(&file, Compression::default());
+        copy(&mut out)?;
+        out.finish()?;
+    } else {
+        copy(&mut &file)?;
+    }
+    file.sync_data()
+}
+
+/// Appends the lines that Docker lacks. After an interruption it goes on behind the last whole record.
+pub fn to_docker(from: &Path, container: &Container) -> Result<()> {
+    let Some(current) = container.current_log() else {
+        return Ok(());
+    };
+    create_dir(current.parent().unwrap_or(&container.dir), 0o700)?;
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o640)
+        .open(&current)?;
+    let whole = format_of(container).read(&current, |_| Ok(()))?;
+    if file.metadata()?.len().saturating_sub(whole) < TORN_RECORD {
+        file.set_len(whole)?;
+    }
+    let mut out = BufWriter::new(&file);
+    write_new_lines(from, container, &mut out)?;
+    out.flush()?;
+    Ok(file.sync_data()?)
+}
+
+fn write_new_lines(from: &Path, container: &Container, out: &mut impl Write) -> Result<()> {
+    if container.current_log().is_none() {
+        return Ok(());
+    }
+    let format = format_of(container);
+    // Docker's newest time, and the number of its lines that have this time.
+    let mut newest = None;
+    let mut known = 0_u64;
+    for path in container.logs()?.iter().rev() {
+        format.read(path, |line| {
+            if Some(line.time) > newest {
+                newest = Some(line.time);
+                known = 0;
+            }
+            known += u64::from(Some(line.time) == newest);
+            Ok(())
+        })?;
+        if newest.is_some() {
+            break;
+        }
+    }
+    for path in engine::offline::log_files(from)? {
+        let copied = Format::Cri.read(&path, |line| {
+            if Some(line.time) == newest && known > 0 {
+                known -= 1;
+            } else if Some(line.time) >= newest {
+                format.write(&line, out)?;
+            }
+            Ok(())
+        });
+        // A running container may have rotated the file away.
+        if path.exists() {
+            copied?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::log_formats::Line;
+    use super::*;
+
+    fn lines() -> impl Strategy<Value = Vec<Line>> {
+        let line =
+            (0..4_i64, any::<bool>(), "[a-z\"ö ]{1,9}\n?").prop_map(|(second, is_stderr, text)| {
+                Line {
+                    time: jiff::Timestamp::from_second(1_700_000_000 + second).unwrap(),
+                    is_stderr,
+                    text: text.into_bytes(),
+                }
+            });
+        prop::collection::vec(line, 1..12).prop_map(|mut lines| {
+            lines.sort_by_key(|line| line.time);
+            lines
+        })
+    }
+
+    fn encode(format: Format, lines: &[Line]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        lines
+            .iter()
+            .for_each(|line| format.write(line, &mut bytes).unwrap());
+        bytes
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn a_log_that_is_torn_anywhere_gets_each_missing_line_once(
+            lines in lines(),
+            driver in "json-file|local",
+            cut: prop::sample::Index,
+        ) {
+            let dir = tempfile::tempdir().unwrap();
+            let mut container = Container { dir: dir.path().into(), ..Container::default() };
+            container.host_config.log_config.r#type = driver;
+            let dockers = container.current_log().unwrap();
+            let pontoons = dir.path().join("container.log");
+            let whole = encode(format_of(&container), &lines);
+            std::fs::create_dir_all(dockers.parent().unwrap()).unwrap();
+            std::fs::write(&dockers, &whole).unwrap();
+            to_pontoon(&container, &pontoons).unwrap();
+            prop_assert_eq!(std::fs::read(&pontoons).unwrap(), encode(Format::Cri, &lines));
+
+            std::fs::write(&dockers, &whole[..cut.index(whole.len() + 1)]).unwrap();
+            to_docker(&pontoons, &container).unwrap();
+            prop_assert_eq!(std::fs::read(&dockers).unwrap(), whole);
+        }
+    }
+}
