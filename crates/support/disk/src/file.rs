@@ -8,6 +8,11 @@ use redb::{DatabaseError, StorageBackend};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
+/// Limits of the room that is allocated beyond the file's end, in bytes. redb trims a file until
+/// even a removal may have to double it.
+const MIN_RESERVE: u64 = 512 << 10;
+const MAX_RESERVE: u64 = 16 << 20;
+
 #[derive(Debug)]
 pub struct Allocated {
     file: File,
@@ -23,6 +28,19 @@ impl Allocated {
             Err(TryLockError::Error(error)) => Err(error.into()),
         }
     }
+
+    /// Allocates blocks without changing the length: ext4 keeps the part that did fit, and redb
+    /// would take such a length for damage.
+    fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
+        if to <= from {
+            return Ok(());
+        }
+        match fallocate(&self.file, FallocateFlags::KEEP_SIZE, from, to - from) {
+            // Some file systems cannot allocate in advance.
+            Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
 impl StorageBackend for Allocated {
@@ -34,14 +52,14 @@ impl StorageBackend for Allocated {
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
         let before = self.len()?;
-        if len > before {
-            match fallocate(&self.file, FallocateFlags::empty(), before, len - before) {
-                // Some file systems cannot allocate in advance.
-                Ok(()) | Err(Errno::OPNOTSUPP) => {}
-                Err(error) => return Err(error.into()),
-            }
+        self.allocate(before, len)?;
+        self.file.set_len(len)?;
+        // If the whole reserve does not fit, the blocks that were just freed still do.
+        let reserve = len + len.clamp(MIN_RESERVE, MAX_RESERVE);
+        if self.allocate(len, reserve).is_err() {
+            let _ = self.allocate(len, reserve.min(before));
         }
-        self.file.set_len(len)
+        Ok(())
     }
     fn sync_data(&self) -> io::Result<()> {
         match self.synced {

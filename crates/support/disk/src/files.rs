@@ -4,8 +4,10 @@
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
+
+use crate::room::is_unwritable;
 
 /// What a change has to survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +19,21 @@ pub enum Survives {
 }
 
 /// Creates or replaces a file as a whole. Callers must not replace one path twice at a time.
+///
+/// A file that has these contents already needs no room on the disk.
 pub fn replace_file(path: &Path, bytes: &[u8], mode: u32, survives: Survives) -> io::Result<()> {
+    let is_unchanged = || {
+        path.metadata()
+            .is_ok_and(|file| file.mode() & 0o777 == mode)
+            && fs::read(path).is_ok_and(|stored| stored == bytes)
+    };
+    match write_and_rename(path, bytes, mode, survives) {
+        Err(error) if is_unwritable(&error) && is_unchanged() => sync_parent(path),
+        other => other,
+    }
+}
+
+fn write_and_rename(path: &Path, bytes: &[u8], mode: u32, survives: Survives) -> io::Result<()> {
     let mut name = OsString::from(path.file_name().unwrap_or_default());
     name.push(".tmp");
     let temporary = path.with_file_name(name);

@@ -14,6 +14,8 @@ mod file;
 mod files;
 mod format;
 pub mod json;
+mod retrying;
+mod room;
 mod table;
 mod text;
 
@@ -35,6 +37,8 @@ pub use error::{Error, Problem};
 pub use files::{Survives, create_dirs, remove_file, rename, replace_file, sync_parent};
 pub use format::{Format, rewrite_json};
 pub use redb::ReadableTable;
+pub use retrying::{Change, RetryingDatabase};
+pub use room::{check_room, is_unwritable};
 pub use table::Table;
 pub use text::read_text;
 

@@ -7,7 +7,7 @@ use redb::TableDefinition;
 use crate::error::Problem;
 
 /// A table that maps names to encoded values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Table(&'static str);
 
 impl Table {

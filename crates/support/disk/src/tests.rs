@@ -175,3 +175,43 @@ fn file_with_missing_pages_opens_or_counts_as_damaged() {
     }
     assert!(damaged > 2);
 }
+
+#[test]
+fn failed_change_is_repeated_unless_it_is_undone_or_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Database::open(&dir.path().join("db"), Options::default()).unwrap();
+    let table = Table::new("numbers");
+    let change = |table, key: &str, value: &str, retry| Change {
+        table,
+        key: key.into(),
+        value: Some(value.into()),
+        merge: |new, _| new,
+        retry,
+    };
+    let database = RetryingDatabase::new(open());
+    let failed = database.write(vec![
+        change(table, "kept", "1", true),
+        change(table, "replaced", "1", true),
+        change(table, "undone", "1", false),
+        // This table has other types, which fails the transaction.
+        change(Table::new("format"), "", "", false),
+    ]);
+    assert!(failed.is_err());
+    database
+        .write(vec![change(table, "replaced", "2", false)])
+        .unwrap();
+    drop(database);
+    let stored: Vec<(String, u8)> = open().entries(table).unwrap().json().unwrap();
+    assert_eq!(stored, [("kept".into(), 1), ("replaced".into(), 2)]);
+}
+
+#[test]
+fn closed_file_keeps_the_blocks_to_double_on_a_full_disk() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("db");
+    drop(Database::open(&path, Options::default()).unwrap());
+    let file = path.metadata().unwrap();
+    assert!(file.blocks() * 512 >= 2 * file.len(), "{file:?}");
+}
