@@ -10,8 +10,8 @@ use registry::Registries;
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::database::{CONTAINERS, Records, Write};
-use crate::error::{Doing, blocking};
+use crate::database::{Records, Write};
+use crate::error::blocking;
 use crate::events::Events;
 use crate::image::download::Downloads;
 use crate::image::store::Images;
@@ -82,28 +82,21 @@ impl Inner {
         self.data_dir(id).join("rootfs")
     }
 
-    /// Queues the record to be written; the future resolves when it is on disk.
+    /// Queues the record to be written; the future resolves when it is on disk. After a failure,
+    /// the record is written as soon as the disk takes it.
     pub fn save(
         &self,
         container: &Container,
     ) -> Result<impl Future<Output = Result<()>> + Send + 'static + use<>> {
-        let value = container.with(Record::encode).doing("encode a container")?;
-        Ok(self.store.write(vec![Write {
-            table: CONTAINERS,
-            key: container.id.clone(),
-            value: Some(value),
-        }]))
+        let write = container.with(|record| Write::container(&container.id, record))?;
+        Ok(self.store.write_or_retry(write))
     }
 
-    /// Writes a record that is newer than the one in memory.
+    /// Like [`Self::save`], for a record that is newer than the one in memory.
     pub async fn save_record(&self, id: &str, record: &Record) -> Result<()> {
-        let value = record.encode().doing("encode a container")?;
-        let write = Write {
-            table: CONTAINERS,
-            key: id.to_owned(),
-            value: Some(value),
-        };
-        self.store.write(vec![write]).await
+        self.store
+            .write_or_retry(Write::container(id, record)?)
+            .await
     }
 
     /// Queues the record to be written, and does not wait for the disk.

@@ -12,6 +12,7 @@ use engine_types::{Error, Result, Time, id};
 
 use crate::container::image_defaults::merge;
 use crate::container::validate::{check_network, check_settings, set_defaults};
+use crate::database::Write;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::files::directory::{remove_dir, set_mode};
@@ -163,8 +164,9 @@ impl Engine {
         let mounts = record.mounts.clone();
         let stored = async {
             self.inner.fill_volumes(id, &record).await?;
+            let write = Write::container(id, &record)?;
+            self.inner.store.write(vec![write]).await?;
             let container = Arc::new(Container::new(id.to_owned(), record));
-            self.inner.save(&container)?.await?;
             self.inner.containers.insert(container.clone());
             Ok(container)
         };

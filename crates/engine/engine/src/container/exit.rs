@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use engine_types::{Result, Time};
+use engine_types::{ErrorKind, Result, Time};
 
 use crate::engine::Engine;
 use crate::error::{blocking, lock};
@@ -25,6 +25,8 @@ const LONG_RUN: Duration = Duration::from_secs(10);
 const CONMON_GRACE: Duration = Duration::from_secs(3);
 /// Time for a container to die after its conmon was killed.
 const KILL_GRACE: Duration = Duration::from_secs(10);
+/// Pause before a restart or a removal that the disk has refused is tried again.
+const DISK_RETRY: Duration = Duration::from_secs(3);
 
 impl Engine {
     /// Waits in the background for the container's exit, and handles it.
@@ -141,19 +143,35 @@ impl Engine {
             if !container.with(|r| r.state.restarting && !r.state.running) {
                 return;
             }
-            if let Err(error) = engine.start_locked(&container).await {
+            let last_error = container.with(|r| r.state.error.clone());
+            let Err(error) = engine.start_locked(&container).await else {
+                return;
+            };
+            if error.message != last_error {
                 tracing::warn!(id = container.id, %error, "failed to restart container");
+            }
+            if container.with(|r| r.state.restarting) {
+                engine.restart_later(&container, DISK_RETRY);
             }
         });
     }
 
     /// Removes a container that was created with `--rm`.
     pub(crate) async fn auto_remove(&self, container: &Arc<Container>) {
-        if self.inner.is_closing() {
-            return;
-        }
-        if let Err(error) = self.remove(&container.id, true, true).await {
+        while !self.inner.is_closing() {
+            let Err(error) = self.remove(&container.id, true, true).await else {
+                return;
+            };
             tracing::debug!(id = container.id, %error, "failed to remove container automatically");
+            // A system error means that the record could not be deleted.
+            if error.kind != ErrorKind::System {
+                return;
+            }
+            tokio::time::sleep(DISK_RETRY).await;
+            // A user may have started it again.
+            if container.process().is_some() {
+                return;
+            }
         }
     }
 }

@@ -30,13 +30,15 @@ impl Inner {
         }
         std::fs::create_dir_all(&bundle).doing("create the bundle")?;
         set_mode(&bundle, 0o700)?;
-        self.mount_rootfs(id, record)?;
         let data = self.data_dir(id);
+        // This comes first: overlayfs reports a read-only disk as an invalid argument.
         std::fs::write(
             data.join("hostname"),
             format!("{}\n", record.config.hostname),
         )
         .doing("write the container's hostname")?;
+        self.mount_rootfs(id, record)?;
+        overlay::check_writable(&self.rootfs(id)).doing("mount the root file system")?;
         if record.host_config.ipc_mode == "shareable" {
             self.mount_shm(&data, record.host_config.shm_size)?;
         }

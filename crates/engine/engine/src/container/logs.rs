@@ -96,7 +96,8 @@ impl Engine {
             let bundle = inner.bundle(&container.id);
             let rotate = async {
                 let changes = inner.logs.watch(&inner.data_dir(&container.id)).await?;
-                rotation::rotate(files, limits, &bundle, changes).await
+                rotation::rotate(files, limits, &bundle, changes).await;
+                Ok::<_, Error>(())
             };
             tokio::select! {
                 Err(error) = rotate => {
@@ -121,7 +122,7 @@ impl Engine {
         let details = Details::new(&container.id, &record, Options::new(log), "{{.ID}}")?;
         let changes = inner.logs.watch(&inner.data_dir(&container.id)).await?;
         let files = LogFiles::new(inner.log_path(&container.id));
-        let forwarder = Forwarder::new(driver, details, files).await?;
+        let forwarder = Forwarder::new(driver, details, files).await;
         tokio::spawn(forwarder.run(changes, container.phase.subscribe()));
         Ok(())
     }

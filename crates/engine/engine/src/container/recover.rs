@@ -294,8 +294,9 @@ impl Engine {
                     if error.message != last {
                         tracing::warn!(id, %error, "failed to start container at boot");
                     }
-                    // Networks, addresses and plugins may come back; wrong settings stay wrong.
+                    // Disks, networks and plugins may come back; wrong settings stay wrong.
                     let attempts = match error.kind {
+                        _ if disk::is_unwritable(&error) => u32::MAX,
                         ErrorKind::Unavailable | ErrorKind::NotFound => u32::MAX,
                         ErrorKind::InvalidParameter => 2,
                         _ => BOOT_ATTEMPTS,

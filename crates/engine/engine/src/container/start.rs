@@ -70,15 +70,18 @@ impl Engine {
             }
             Err(Failure { exit_code, error }) => {
                 self.inner.tear_down(container).await;
+                // A restart policy outlasts a full disk.
+                let restarting =
+                    disk::is_unwritable(&error) && container.with(|r| r.state.restarting);
                 container.change(|record| {
                     record.state.error.clone_from(&error.message);
                     record.state.exit_code = exit_code;
-                    record.state.restarting = false;
+                    record.state.restarting = restarting;
                 });
                 self.inner.save_soon(container);
                 lock(&container.waiting_clients).clear();
                 container.phase.send_modify(|phase| {
-                    phase.running = false;
+                    phase.running = restarting;
                     phase.exit_code = exit_code;
                 });
                 if container.with(|record| record.host_config.auto_remove) {

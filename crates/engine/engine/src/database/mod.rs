@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::mpsc;
 
-use disk::{Database, Options, ReadableTable as _, Table};
+use disk::{Change, Database, Options, RetryingDatabase, Table};
 use engine_types::{Error, Result};
 use tokio::sync::oneshot;
 
@@ -34,8 +34,32 @@ pub(crate) struct Write {
     pub value: Option<Vec<u8>>,
 }
 
+impl Write {
+    pub fn container(id: &str, record: &Record) -> Result<Self> {
+        Ok(Self {
+            table: CONTAINERS,
+            key: id.to_owned(),
+            value: Some(record.encode().doing("encode a container")?),
+        })
+    }
+
+    fn into_change(self, retry: bool) -> Change {
+        Change {
+            table: self.table,
+            key: self.key,
+            value: self.value,
+            merge: match self.table {
+                CONTAINERS => Record::keep_unknown,
+                IMAGES => disk::json::keep_unknown::<Image>,
+                _ => |new, _| new,
+            },
+            retry,
+        }
+    }
+}
+
 struct Job {
-    writes: Vec<Write>,
+    changes: Vec<Change>,
     done: oneshot::Sender<Result<()>>,
     /// Close the file before `done` is sent. No job may follow.
     last: bool,
@@ -60,7 +84,7 @@ impl Records {
         let (jobs, queue) = mpsc::channel();
         std::thread::Builder::new()
             .name("engine-store".to_owned())
-            .spawn(move || run(database, &queue))
+            .spawn(move || run(RetryingDatabase::new(database), &queue))
             .doing("start the store's thread")?;
         Ok((Self { jobs }, loaded))
     }
@@ -70,7 +94,17 @@ impl Records {
         &self,
         writes: Vec<Write>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
-        self.send(writes, false)
+        let changes = writes.into_iter().map(|write| write.into_change(false));
+        self.send(changes.collect(), false)
+    }
+
+    /// Like [`Self::write`], for a change that stays in memory even if the write fails. The row is
+    /// then written as soon as the disk takes it.
+    pub fn write_or_retry(
+        &self,
+        write: Write,
+    ) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
+        self.send(vec![write.into_change(true)], false)
     }
 
     /// Closes the file after all earlier writes. Later ones fail.
@@ -80,11 +114,15 @@ impl Records {
 
     fn send(
         &self,
-        writes: Vec<Write>,
+        changes: Vec<Change>,
         last: bool,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
         let (done, wait) = oneshot::channel();
-        let sent = self.jobs.send(Job { writes, done, last });
+        let sent = self.jobs.send(Job {
+            changes,
+            done,
+            last,
+        });
         async move {
             let stopped = || Error::system("the engine's database has stopped");
             sent.map_err(|_| stopped())?;
@@ -93,14 +131,17 @@ impl Records {
     }
 }
 
-fn run(database: Database, queue: &mpsc::Receiver<Job>) {
+fn run(database: RetryingDatabase, queue: &mpsc::Receiver<Job>) {
     let mut database = Some(database);
     while let Ok(first) = queue.recv() {
         let Some(open) = &database else {
             return;
         };
-        let jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
-        let result = commit(open, &jobs).doing("write to the engine's database");
+        let mut jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
+        let changes = jobs.iter_mut().flat_map(|job| job.changes.drain(..));
+        let result = open
+            .write(changes.collect())
+            .doing("write to the engine's database");
         if let Err(error) = &result {
             tracing::error!(%error, "failed to write to the engine's database");
         }
@@ -112,26 +153,6 @@ fn run(database: Database, queue: &mpsc::Receiver<Job>) {
             let _ = job.done.send(result.clone());
         }
     }
-}
-
-fn commit(database: &Database, jobs: &[Job]) -> std::result::Result<(), disk::Error> {
-    database.write(|transaction| {
-        for write in jobs.iter().flat_map(|job| &job.writes) {
-            let mut table = transaction.open_table(write.table.definition())?;
-            let key = write.key.as_str();
-            let Some(value) = write.value.clone() else {
-                table.remove(key)?;
-                continue;
-            };
-            let value = match (write.table, table.get(key)?) {
-                (CONTAINERS, Some(stored)) => Record::keep_unknown(value, stored.value()),
-                (IMAGES, Some(stored)) => disk::json::keep_unknown::<Image>(value, stored.value()),
-                _ => value,
-            };
-            table.insert(key, value.as_slice())?;
-        }
-        Ok(())
-    })
 }
 
 fn load(database: &Database) -> std::result::Result<Loaded, disk::Error> {

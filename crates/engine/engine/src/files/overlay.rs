@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, FileType, Mode, OFlags, Stat};
+use rustix::fs::{CWD, FileType, Mode, OFlags, Stat, StatVfsMountFlags};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, UnmountFlags,
 };
@@ -18,6 +18,17 @@ const OPTIONS: [(&str, &str); 2] = [("redirect_dir", "off"), ("metacopy", "off")
 /// Mounts the layers `lower` (topmost first, at least one) below the writable `upper` at `target`.
 pub(crate) fn mount(lower: &[PathBuf], upper: &Path, work: &Path, target: &Path) -> io::Result<()> {
     mount_layers(lower, &[("upperdir", upper), ("workdir", work)], target)
+}
+
+/// Fails if overlayfs has fallen back to a read-only mount, as it does when it cannot create its
+/// work folder. Such a mount stays read-only when the disk has room again.
+pub(crate) fn check_writable(target: &Path) -> io::Result<()> {
+    let flags = rustix::fs::statvfs(target)?.f_flag;
+    if flags.contains(StatVfsMountFlags::RDONLY) {
+        let text = "overlayfs made it a read-only file system: the disk may be full";
+        return Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, text));
+    }
+    Ok(())
 }
 
 /// Mounts layers (topmost first, at least one) without a writable one.

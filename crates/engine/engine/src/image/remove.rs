@@ -1,6 +1,7 @@
 //! Removes names of images, and images that have lost their last name.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use engine_types::id::short;
 use engine_types::image::DeleteItem;
@@ -73,7 +74,7 @@ impl Images {
     }
 
     /// Removes names from the store, and the image itself if `whole`.
-    async fn forget(&self, image: &Image, names: &[String], whole: bool) -> Result<()> {
+    async fn forget(&self, image: &Arc<Image>, names: &[String], whole: bool) -> Result<()> {
         let delete = |table, key: &str| Write {
             table,
             key: key.to_owned(),
@@ -92,7 +93,17 @@ impl Images {
             }
             self.store.write(writes)
         };
-        saved.await
+        saved.await.inspect_err(|_| {
+            // The file still has the image, so its layers must not be swept.
+            let mut state = lock(&self.state);
+            let id = &image.id;
+            if whole {
+                state.images.entry(id.clone()).or_insert(image.clone());
+            }
+            for name in names {
+                state.references.entry(name.clone()).or_insert(id.clone());
+            }
+        })
     }
 }
 

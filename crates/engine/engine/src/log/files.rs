@@ -109,29 +109,34 @@ impl LogFiles {
         ignore(ErrorKind::NotFound, linked)
     }
 
-    /// Prepares the next file, and deletes old ones until `max_files` are left.
+    /// Deletes old files until `max_files` are left, which makes room, and prepares the next file.
     pub fn tidy(&self, max_files: usize) -> Result<()> {
         let _lock = self.lock()?;
         self.number_current()?;
-        let next = self.with_suffix("tmp");
-        if !next.exists() {
-            let number = self.all_numbers()?.last().map_or(1, |last| last + 1);
-            create(&self.with_suffix(number))?;
-            match std::fs::hard_link(self.with_suffix(number), &next) {
-                // conmon is rotating alone, with a file of its own. The next call numbers that.
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                    std::fs::remove_file(self.with_suffix(number))?;
-                }
-                linked => linked?,
-            }
-        }
         let numbers = self.numbers()?;
         for number in &numbers[..numbers.len().saturating_sub(max_files.max(1))] {
             for path in [self.with_suffix(number), self.compressed(*number)] {
                 ignore(ErrorKind::NotFound, std::fs::remove_file(path))?;
             }
         }
-        Ok(())
+        let next = self.with_suffix("tmp");
+        if next.exists() {
+            return Ok(());
+        }
+        let number = self.all_numbers()?.last().map_or(1, |last| last + 1);
+        create(&self.with_suffix(number))?;
+        let linked = std::fs::hard_link(self.with_suffix(number), &next);
+        if linked.is_err() {
+            std::fs::remove_file(self.with_suffix(number))?;
+        }
+        // conmon may be rotating alone, with a file of its own. The next call numbers that.
+        ignore(ErrorKind::AlreadyExists, linked)
+    }
+
+    /// Fails if conmon could not open the next file. It would exit then, and end its container.
+    pub fn check_next(&self) -> Result<()> {
+        let next = self.with_suffix("tmp");
+        OpenOptions::new().write(true).open(next).map(drop)
     }
 
     /// Compresses all files that are complete.
@@ -154,8 +159,11 @@ impl LogFiles {
         let unfinished = self.with_suffix(format_args!("{number}.gz.tmp"));
         ignore(ErrorKind::NotFound, std::fs::remove_file(&unfinished))?;
         let mut to = GzEncoder::new(create(&unfinished)?, Compression::fast());
-        copy(&mut from, &mut to)?;
-        to.finish()?.sync_data()?;
+        let written = copy(&mut from, &mut to).and_then(|_| to.finish()?.sync_data());
+        if written.is_err() {
+            let _ = std::fs::remove_file(&unfinished);
+            return written;
+        }
         disk::rename(
             &unfinished,
             &self.compressed(number),

@@ -1,13 +1,16 @@
 //! Fills a new volume with the image's files at its mount point, as Docker does. Another container
 //! may be using the volume meanwhile.
 
+use std::ffi::OsString;
 use std::io;
+use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use rustix::fs::{self, AtFlags, FileType, OFlags, Stat};
 
 use crate::files::hard_links::HardLinks;
 use crate::files::node::Node;
+use crate::files::remove::remove_tree;
 use crate::files::root::Root;
 use crate::files::tree::walk;
 
@@ -23,16 +26,33 @@ pub(crate) fn fill(root: &Root, inside: &Path, to: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
         other => Node::new(other?)?,
     };
+    let mut created = Vec::new();
+    let copied = copy_tree(&from, &volume, &mut created);
+    if copied.as_ref().is_err_and(disk::is_unwritable) {
+        // Only an empty volume is filled, so the next container would get half of the files.
+        let top = volume.node(Path::new(""))?;
+        for name in created {
+            let _ = remove_tree(top.as_fd(), &name);
+        }
+    }
+    copied
+}
+
+/// Notes in `created` the names that it adds at the top of the volume.
+fn copy_tree(from: &Node, volume: &Root, created: &mut Vec<OsString>) -> io::Result<()> {
     let mut links = HardLinks::default();
     // The new folders that contain the current entry, each with the status of its original.
     let mut folders: Vec<(Node, Stat)> = Vec::new();
-    walk(&from, Path::new(""), |entry| {
+    walk(from, Path::new(""), |entry| {
         let original = entry.node;
         finish_folders(&mut folders, entry.depth)?;
         let (Some((dir, _)), Some(name)) = (folders.last(), entry.path.file_name()) else {
             folders.push((volume.node(Path::new(""))?, original.stat));
             return Ok(());
         };
+        if entry.depth == 1 && fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).is_err() {
+            created.push(name.to_owned());
+        }
         if let Some(first) = links.earlier(original, entry.path) {
             let first = volume.place(first, false)?;
             // A file system without hard links gets a copy.

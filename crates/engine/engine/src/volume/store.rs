@@ -20,7 +20,8 @@ use super::device::{self, DeviceOptions};
 use super::path_locks::PathLocks;
 use crate::error::Doing;
 use crate::events::Events;
-use crate::files::directory::{remove_dir, set_mode};
+use crate::files::directory::set_mode;
+use crate::files::remove::remove_tree;
 use crate::names;
 
 /// Label of volumes without a name from the user.
@@ -109,8 +110,29 @@ impl Volumes {
                 return Ok((name, driver));
             }
         }
+        let written = self.write_folder(&name, &driver, &labels, options);
+        if written.is_err() && self.driver(&name) == Ok(None) {
+            // The next volume of this name must not get these labels and options.
+            let folder = self.dir.join(&name);
+            for file in [LABELS, OPTIONS] {
+                let _ = std::fs::remove_file(folder.join(file));
+            }
+            let _ = std::fs::remove_dir(folder);
+        }
+        written?;
+        self.event("create", &name, &driver);
+        Ok((name, driver))
+    }
+
+    fn write_folder(
+        &self,
+        name: &str,
+        driver: &str,
+        labels: &Labels,
+        options: &DeviceOptions,
+    ) -> Result<()> {
         let what = format!("create volume {name}");
-        let folder = self.dir.join(&name);
+        let folder = self.dir.join(name);
         disk::create_dirs(&folder, 0o701).doing(&what)?;
         set_mode(&folder, 0o701)?;
         let write = |file_name: &str, text: &[u8]| {
@@ -121,7 +143,7 @@ impl Volumes {
                 disk::Survives::PowerCut,
             )
         };
-        for (map, file_name) in [(&labels, LABELS), (options, OPTIONS)] {
+        for (map, file_name) in [(labels, LABELS), (options, OPTIONS)] {
             if !map.is_empty() {
                 let text = serde_json::to_vec(map).doing(&what)?;
                 write(file_name, &text).doing(&what)?;
@@ -129,14 +151,13 @@ impl Volumes {
         }
         // This comes last, because a folder with neither of the two is no volume.
         if driver == LOCAL {
-            let data = self.data(&name);
+            let data = self.data(name);
             disk::create_dirs(&data, 0o755).doing(&what)?;
             set_mode(&data, 0o755)?;
         } else {
             write(DRIVER, driver.as_bytes()).doing(&what)?;
         }
-        self.event("create", &name, &driver);
-        Ok((name, driver))
+        Ok(())
     }
 
     pub fn data_root(&self) -> &Path {
@@ -258,7 +279,16 @@ impl Volumes {
             device::unmount(&data)?;
             std::fs::remove_dir(&data).doing(format!("remove {}", data.display()))?;
         }
-        remove_dir(&self.dir.join(name));
+        let folder = self.dir.join(name);
+        match remove_tree(rustix::fs::CWD, folder.as_os_str()) {
+            Err(error) if disk::is_unwritable(&error) => {
+                return Err(error).doing(format!("remove {name}"));
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                tracing::warn!(name, %error, "failed to remove the files of a volume");
+            }
+            _ => {}
+        }
         self.event("destroy", name, &driver);
         Ok(())
     }

@@ -23,6 +23,8 @@ use crate::state::container::Phase;
 const MAX_MESSAGES: usize = 1000;
 const MAX_SIZE: usize = 256 << 10;
 
+/// Pause before a position that could not be saved is written again.
+const SAVE_RETRY: Duration = Duration::from_secs(2);
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 /// How long the log of a removed container is still sent.
 const AFTER_REMOVAL: Duration = Duration::from_secs(60);
@@ -37,6 +39,8 @@ pub(crate) struct Forwarder {
     connection: Option<(Connection, Instant)>,
     /// File with the [`Sent`].
     sent: PathBuf,
+    /// The last write of that file has failed.
+    unsaved: bool,
 }
 
 /// How much of the log the receiver has.
@@ -48,7 +52,7 @@ struct Sent<U> {
 
 impl Forwarder {
     /// Goes on where the last forwarder of this log stopped.
-    pub async fn new(driver: Driver, container: Details, files: LogFiles) -> Result<Self> {
+    pub async fn new(driver: Driver, container: Details, files: LogFiles) -> Self {
         let sent = files.path().with_file_name("log-position");
         // If it is damaged, messages are sent twice rather than not at all.
         let stored = std::fs::read(&sent).ok();
@@ -60,8 +64,9 @@ impl Forwarder {
         } = stored.unwrap_or_default();
         let mut cursor = Cursor::new(files, position);
         // Once the file is open, a container that is removed right after its exit loses nothing.
-        cursor.open().await?;
-        Ok(Self {
+        // After a failure, the first read opens the file and reports the error.
+        let _ = cursor.open().await;
+        Self {
             driver,
             container,
             cursor,
@@ -69,7 +74,8 @@ impl Forwarder {
             messages: Vec::new(),
             connection: None,
             sent,
-        })
+            unsaved: false,
+        }
     }
 
     /// Runs until the container has been removed.
@@ -88,6 +94,7 @@ impl Forwarder {
                     tokio::select! {
                         Ok(()) = changes.changed() => {}
                         _ = phase.wait_for(|phase| phase.removed) => {}
+                        () = tokio::time::sleep(SAVE_RETRY), if self.unsaved => {}
                     }
                 }
                 Err(_) if gives_up => return,
@@ -119,6 +126,9 @@ impl Forwarder {
         loop {
             self.read().await?;
             if self.messages.is_empty() {
+                if self.unsaved {
+                    self.save();
+                }
                 return Ok(());
             }
             self.send().await?;
@@ -169,12 +179,14 @@ impl Forwarder {
         Ok(())
     }
 
-    fn save(&self) {
+    fn save(&mut self) {
         let sent = Sent {
             position: self.cursor.position(),
             unfinished: &self.unfinished,
         };
-        if let Err(error) = write(&self.sent, &sent) {
+        let saved = write(&self.sent, &sent);
+        self.unsaved = saved.is_err();
+        if let Err(error) = saved {
             // The container was removed, or the disk is full. In the worst case, messages are sent twice.
             tracing::debug!(%error, "failed to save how much of a log was sent");
         }
