@@ -3,6 +3,7 @@
 //! * `networks.redb` holds what the user created. It is synced to disk.
 //! * `live.redb` describes what is in the kernel now: sandboxes with their endpoints, peers and names of other hosts. None of
 //!   it survives a reboot, so the page cache is enough and connecting a container costs no fsync.
+//!   A write to it that fails is repeated until the disk takes it.
 //!
 //! Invariant: a file or an entry that cannot be read keeps the daemon from starting. Going on without it would remove running
 //! containers' interfaces, as no record asks for them. The one exception: a `live.redb` that a power cut has damaged is
@@ -11,7 +12,7 @@
 use std::marker::PhantomData;
 use std::path::Path;
 
-use disk::{Database, Entries, Format, Options, Problem, Table};
+use disk::{Change, Database, Entries, Format, Options, Problem, RetryingDatabase, Table};
 use engine_types::{Error, Result};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -51,8 +52,8 @@ const LIVE: Format = Format {
 };
 
 pub(crate) struct Records {
-    networks: Database,
-    live: Database,
+    networks: RetryingDatabase,
+    live: RetryingDatabase,
 }
 
 /// A network, or its absence, as it is on the disk. The networks in memory change by nothing else.
@@ -84,17 +85,21 @@ impl Records {
         let stored: Vec<(_, String)> = read(&networks, BOOT)?;
         let rebooted = !stored.iter().any(|(_, id)| *id == boot);
         let live = open_live(&dir.join("live.redb"), rebooted)?;
+        let records = Self {
+            networks: RetryingDatabase::new(networks),
+            live: RetryingDatabase::new(live),
+        };
         if rebooted {
-            let set = networks.set_json(BOOT, "", Some(&boot));
-            set.map_err(Error::system)?;
+            warn_if_delayed(records.set(BOOT, "", Some(&boot)));
         }
-        Ok(Self { networks, live })
+        Ok(records)
     }
 
-    fn database(&self, table: Table) -> &Database {
-        match [NETWORKS, HOST_ID].contains(&table) {
-            true => &self.networks,
-            false => &self.live,
+    fn database(&self, table: Table) -> &RetryingDatabase {
+        if [NETWORKS, HOST_ID, BOOT].contains(&table) {
+            &self.networks
+        } else {
+            &self.live
         }
     }
 
@@ -116,41 +121,29 @@ impl Records {
     ) -> Result<()> {
         let encode =
             |(key, value): (String, Option<&T>)| match value.map(serde_json::to_vec).transpose() {
-                Ok(json) => Ok((key, json)),
+                Ok(value) => Ok(Change {
+                    table,
+                    key,
+                    value,
+                    merge: disk::json::keep_unknown::<T>,
+                    // These change in memory only after they have changed on the disk.
+                    retry: ![NETWORKS, HOST_ID].contains(&table),
+                }),
                 Err(e) => Err(Error::system(format!("encode the record {key}: {e}"))),
             };
         let entries: Vec<_> = entries.into_iter().map(encode).collect::<Result<_>>()?;
         if entries.is_empty() {
             return Ok(());
         }
-        let written = self.database(table).write(|transaction| {
-            let mut rows = transaction.open_table(table.definition())?;
-            for (key, json) in entries {
-                let Some(json) = json else {
-                    rows.remove(key.as_str())?;
-                    continue;
-                };
-                let former = rows
-                    .insert(key.as_str(), json.as_slice())?
-                    .map(|former| former.value().to_vec());
-                if let Some(former) = former {
-                    rows.insert(
-                        key.as_str(),
-                        disk::json::keep_unknown::<T>(json, &former).as_slice(),
-                    )?;
-                }
-            }
-            Ok(())
-        });
-        written.map_err(Error::system)
+        self.database(table).write(entries).map_err(Error::system)
     }
 
     /// Deletes the peers, identities and names with these keys.
-    pub fn forget_remote(&self, keys: Vec<String>) -> Result<()> {
-        let deletions = || keys.iter().map(|key| (key.clone(), None::<&Value>));
-        self.set_many(PEERS, deletions())?;
-        self.set_many(IDENTITIES, deletions())?;
-        self.set_many(NAMES, deletions())
+    pub fn forget_remote(&self, keys: Vec<String>) {
+        for table in [PEERS, IDENTITIES, NAMES] {
+            let deletions = keys.iter().map(|key| (key.clone(), None::<&Value>));
+            warn_if_delayed(self.set_many(table, deletions));
+        }
     }
 
     /// Writes or deletes a network, and waits for the disk.
@@ -174,7 +167,14 @@ impl Records {
     }
 
     pub fn all<T: DeserializeOwned>(&self, table: Table) -> Result<Vec<(String, T)>> {
-        read(self.database(table), table)
+        read(self.database(table).stored(), table)
+    }
+}
+
+/// Logs the failure of a write that is repeated, for callers that need not wait for the disk.
+pub(crate) fn warn_if_delayed(written: Result<()>) {
+    if let Err(error) = written {
+        tracing::warn!(%error, "cannot store the state of networks: trying again");
     }
 }
 

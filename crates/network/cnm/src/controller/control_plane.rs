@@ -81,7 +81,8 @@ impl Controller {
             .ids()
             .into_iter()
             .map(|endpoint| format!("{id}/{endpoint}"));
-        context.store.forget_remote(keys.collect())
+        context.store.forget_remote(keys.collect());
+        Ok(())
     }
 
     /// Forgets all networks that a control plane manages in this scope, except these and those that this host uses.

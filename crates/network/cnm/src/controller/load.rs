@@ -12,7 +12,7 @@ use crate::driver::Host;
 use crate::model::{Network, Sandbox};
 use crate::ports::Ports;
 use crate::state::{Drivers, IngressPorts, Networks, State};
-use crate::store::{HOST_ID, IDENTITIES, NAMES, PEERS, Records, SANDBOXES, VTEP};
+use crate::store::{HOST_ID, IDENTITIES, NAMES, PEERS, Records, SANDBOXES, VTEP, warn_if_delayed};
 
 pub(super) fn load_state(
     config: &Config,
@@ -75,7 +75,7 @@ pub(super) fn load_state(
     }
     for (container, sandbox) in store.all::<Sandbox>(SANDBOXES)? {
         if is_lost(&state, &sandbox, kernel) {
-            store.set::<Sandbox>(SANDBOXES, &container, None)?;
+            warn_if_delayed(store.set::<Sandbox>(SANDBOXES, &container, None));
             continue;
         }
         for endpoint in &sandbox.endpoints {
@@ -132,7 +132,8 @@ fn load_remote(state: &mut State, store: &Records) -> Result<()> {
             None => drop(unused.insert(key)),
         }
     }
-    store.forget_remote(Vec::from_iter(unused))
+    store.forget_remote(Vec::from_iter(unused));
+    Ok(())
 }
 
 /// Whether the host has been rebooted since the sandbox was created, so that nothing of it is left in the kernel. If a plugin

@@ -148,7 +148,7 @@ fn store<T: Serialize + DeserializeOwned>(
         .iter()
         .map(|(endpoint, value)| (format!("{network}/{endpoint}"), value.as_ref()));
     if let Err(error) = context.store.set_many(table, entries) {
-        tracing::warn!(network, %error, "cannot store endpoints of other hosts: after a restart of the daemon they are unknown until their hosts announce them again");
+        tracing::warn!(network, %error, "cannot store endpoints of other hosts: trying again");
     }
 }
 

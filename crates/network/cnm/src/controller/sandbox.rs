@@ -15,7 +15,7 @@ use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::resolver::{tell_resolvers, update_resolver};
 use crate::service::update::update_services;
 use crate::state::dns_names;
-use crate::store::SANDBOXES;
+use crate::store::{SANDBOXES, warn_if_delayed};
 
 /// A sandbox as the engine needs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,7 +250,7 @@ async fn amend(
         }
         let endpoints = sandbox.endpoints.iter();
         let networks = endpoints.map(|e| e.network.clone()).collect();
-        context.store.set(SANDBOXES, container, Some(&sandbox))?;
+        warn_if_delayed(context.store.set(SANDBOXES, container, Some(&sandbox)));
         state.set_sandbox(container, Some(sandbox));
         networks
     };

@@ -153,8 +153,13 @@ fn write(dir: &Path, mode: &Mode, hosts: &str, resolv_conf: &str) -> Result<()> 
     if is_edited(&path, &hash_path) {
         return Ok(());
     }
-    put(&path, resolv_conf).map_err(failed("resolv.conf"))?;
-    put(&hash_path, &digest(resolv_conf.as_bytes())).map_err(failed("resolv.conf.hash"))
+    let hash = digest(resolv_conf.as_bytes());
+    let written = put(&path, resolv_conf).and_then(|()| put(&hash_path, &hash));
+    if written.is_err() {
+        // With a hash that does not match, the file would count as edited for ever.
+        let _ = std::fs::remove_file(&hash_path);
+    }
+    written.map_err(failed("resolv.conf"))
 }
 
 fn is_edited(path: &Path, hash_path: &Path) -> bool {
@@ -175,7 +180,10 @@ fn put(path: &Path, content: &str) -> io::Result<()> {
     if read_start(path, content.len() + 1).is_ok_and(|present| present == content.as_bytes()) {
         return Ok(());
     }
-    open(path, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?.write_all(content.as_bytes())
+    // Truncating first would free the file's blocks, and a full disk may not give them back.
+    let mut file = open(path, OFlags::WRONLY | OFlags::CREATE)?;
+    file.write_all(content.as_bytes())?;
+    file.set_len(content.len() as u64)
 }
 
 /// Reads the first `length` bytes of a file.
