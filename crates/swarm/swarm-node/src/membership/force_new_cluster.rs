@@ -22,17 +22,10 @@ impl Cluster {
                 "with --swarm-store, a manager that is left leads without --force-new-cluster: demote and remove the nodes that are lost",
             ));
         }
-        if let Some(member) = node.member() {
-            if member.manager.get().is_none() {
-                return Err(errors::not_manager());
-            }
-            node.stop_member(&member).await;
-            unlock_key = member.identity.unlock_key();
-            if let Some(gossip) = member.context.gossip.lock().await.take() {
-                gossip.agent.leave().await;
-            }
-            node.set_inactive(String::new());
+        if node.member().is_some() {
+            node.manager()?;
         }
+        // This comes first, so that the manager keeps running if it fails.
         if !request.advertise_addr.is_empty() {
             let addresses = Addresses::choose(
                 &request.listen_addr,
@@ -53,7 +46,18 @@ impl Cluster {
             };
             state_file::save(&node.config.dir, &state)?;
         }
-        node.resume(true, unlock_key.as_ref()).await?;
+        if let Some(member) = node.member() {
+            node.stop_member(&member).await;
+            unlock_key = member.identity.unlock_key();
+            if let Some(gossip) = member.context.gossip.lock().await.take() {
+                gossip.agent.leave().await;
+            }
+            node.set_inactive(String::new());
+        }
+        if let Err(error) = node.resume(true, unlock_key.as_ref()).await {
+            node.keep_resuming(&error, unlock_key);
+            return Err(error);
+        }
         node.wait_until_connected(JOIN_TIMEOUT).await;
         let member = node
             .member()

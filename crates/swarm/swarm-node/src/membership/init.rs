@@ -61,13 +61,18 @@ impl Cluster {
         };
         let member = NewMember {
             identity,
-            manager: Some(manager),
+            manager: Some(manager.clone()),
             addresses,
             state,
             managers: vec![addresses.advertise.to_string()],
             availability,
         };
-        self.node.start_member(member).await?;
+        if let Err(error) = self.node.start_member(member).await {
+            manager.leave().await;
+            self.node.networks.set_vtep(None).await;
+            state_file::remove_dir(&config.dir)?;
+            return Err(error);
+        }
         self.node.wait_until_connected(JOIN_TIMEOUT).await;
         info!(node = node_id, "initialized a swarm");
         Ok(node_id)

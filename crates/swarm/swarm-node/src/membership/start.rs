@@ -56,8 +56,7 @@ impl Cluster {
         let node = Arc::new(LocalNode::new(config, engine, networks));
         if let Err(e) = node.resume(false, None).await {
             warn!(error = %e, "cannot resume this node's membership in the swarm");
-            node.set_inactive(e.message);
-            tokio::spawn(resume_later(Arc::downgrade(&node)));
+            node.keep_resuming(&e, None);
         }
         tokio::spawn(follow_address(Arc::downgrade(&node)));
         Ok(Self { node })
@@ -72,7 +71,7 @@ impl Cluster {
         }
         let key = UnlockKey::parse(key).map_err(errors::from_ca)?;
         if let Err(e) = self.node.resume(false, Some(&key)).await {
-            self.node.set_inactive(e.message.clone());
+            self.node.keep_resuming(&e, Some(key));
             return Err(Error::system(format!(
                 "swarm component could not be started: {e}"
             )));
@@ -143,6 +142,12 @@ impl LocalNode {
         .await
     }
 
+    /// Shows why the membership could not be resumed, and tries again in the background.
+    pub fn keep_resuming(self: &Arc<Self>, error: &Error, unlock_key: Option<UnlockKey>) {
+        self.set_inactive(error.message.clone());
+        tokio::spawn(resume_later(Arc::downgrade(self), unlock_key));
+    }
+
     pub fn manager_config(&self, addresses: &Addresses) -> manager::Config {
         manager::Config {
             dir: self.config.dir.clone(),
@@ -153,7 +158,19 @@ impl LocalNode {
         }
     }
 
+    /// On failure, the manager is stopped, so that the next attempt gets its port and its store.
     pub async fn start_member(self: &Arc<Self>, new: NewMember) -> Result<()> {
+        let manager = new.manager.clone();
+        let started = self.start_parts(new).await;
+        if started.is_err()
+            && let Some(manager) = manager
+        {
+            manager.stop().await;
+        }
+        started
+    }
+
+    async fn start_parts(self: &Arc<Self>, new: NewMember) -> Result<()> {
         let NewMember {
             identity,
             manager,
@@ -241,8 +258,9 @@ impl LocalNode {
     }
 }
 
-/// The external store may start after this daemon, as when all hosts were switched off.
-async fn resume_later(node: Weak<LocalNode>) {
+/// The external store may start after this daemon, as when all hosts were switched off. A full
+/// disk may get room.
+async fn resume_later(node: Weak<LocalNode>, unlock_key: Option<UnlockKey>) {
     loop {
         tokio::time::sleep(RESUME_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
@@ -251,7 +269,7 @@ async fn resume_later(node: Weak<LocalNode>) {
         if !is_inactive || !node.has_stored_membership() {
             return;
         }
-        match node.resume(false, None).await {
+        match node.resume(false, unlock_key.as_ref()).await {
             Ok(()) => return,
             Err(e) => node.set_inactive(e.message),
         }

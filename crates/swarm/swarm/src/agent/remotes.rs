@@ -24,6 +24,8 @@ struct Stored {
 pub(super) struct Remotes {
     path: PathBuf,
     known: BTreeMap<String, Remote>,
+    /// The last write of the file has failed.
+    unsaved: bool,
 }
 
 struct Remote {
@@ -46,6 +48,7 @@ impl Remotes {
         let known = given.chain(stored).filter(|(addr, _)| !addr.is_empty());
         Self {
             path,
+            unsaved: false,
             known: known
                 .map(|(addr, node_id)| (addr, Remote::new(node_id, DEFAULT_WEIGHT)))
                 .collect(),
@@ -84,7 +87,14 @@ impl Remotes {
         }
     }
 
-    fn save(&self) {
+    /// Writes the file if the last attempt has failed.
+    pub fn retry_save(&mut self) {
+        if self.unsaved {
+            self.save();
+        }
+    }
+
+    fn save(&mut self) {
         let peers = self.peers().into_iter().map(|peer| Stored {
             node_id: peer.node_id,
             addr: peer.addr,
@@ -92,9 +102,12 @@ impl Remotes {
         let saved = serde_json::to_vec(&peers.collect::<Vec<_>>())
             .map_err(|error| crate::ca::Error::Other(error.to_string()))
             .and_then(|bytes| files::write(&self.path, &bytes, 0o600));
-        if let Err(error) = saved {
-            warn!(%error, "failed to store the list of managers");
+        if let Err(error) = &saved
+            && !self.unsaved
+        {
+            warn!(%error, "failed to store the list of managers: trying again");
         }
+        self.unsaved = saved.is_err();
     }
 
     pub fn peers(&self) -> Vec<pb::Peer> {

@@ -12,6 +12,8 @@ use crate::ca::{Error, Identity, request};
 
 const RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(60);
+/// Disk space for a new certificate and key, in bytes.
+const ROOM: u64 = 64 << 10;
 
 pub(super) struct Renewal {
     identity: Identity,
@@ -97,6 +99,8 @@ impl Renewal {
             .ok()
             .and_then(|channel| channel.clone());
         let channel = channel.ok_or_else(|| Error::Other("the agent is stopping".into()))?;
+        // Once the managers have issued the certificate, they may retire the former root CA.
+        disk::check_room(&self.identity.dir, ROOM).map_err(|e| Error::Other(e.to_string()))?;
         let requested = std::mem::take(&mut *self.requested());
         let root_pem = requested
             .root_pem

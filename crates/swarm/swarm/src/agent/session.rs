@@ -134,6 +134,7 @@ impl Session<'_> {
             }));
             let beat = timeout(RPC_TIMEOUT, beat).await;
             let response = beat.map_err(|_| Status::deadline_exceeded("heartbeat timed out"))??;
+            self.agent.remotes().retry_save();
             let period = response.into_inner().period.unwrap_or_default();
             sleep(
                 Duration::try_from(period)

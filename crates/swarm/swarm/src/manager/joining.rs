@@ -20,6 +20,8 @@ use crate::tls::dial::connect;
 
 /// SwarmKit's.
 const JOIN: Duration = Duration::from_secs(25);
+/// Disk space for a new store and the other files of a node, in bytes.
+const ROOM: u64 = 8 << 20;
 
 /// Returns the listener again, and the answer with this manager's Raft id.
 pub(super) async fn join(
@@ -28,6 +30,8 @@ pub(super) async fn join(
     identity: &Identity,
     managers: &[String],
 ) -> Result<(TcpListener, pb::JoinResponse), Error> {
+    // A member counts for the quorum at once, even if it cannot create its store.
+    disk::check_room(&config.dir, ROOM).map_err(|error| Error::Other(error.to_string()))?;
     let advertise = config.advertise;
     if let Some(external) = &config.external
         && !external.has_leader(&identity.cluster_id).await?

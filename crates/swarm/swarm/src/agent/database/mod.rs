@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use disk::{Options, Table};
+use disk::{Change, Options, RetryingDatabase, Table};
 use prost::Message;
 use swarm_wire::pb;
 use tokio::sync::mpsc;
@@ -48,12 +48,13 @@ impl Database {
             Ok((database, tasks))
         };
         let (database, tasks) = open().map_err(|e: disk::Error| Error::Other(e.to_string()))?;
+        let database = RetryingDatabase::new(database);
         let (sender, mut queue) = mpsc::channel(QUEUE);
         let writer = tokio::task::spawn_blocking(move || {
             let mut batch = Vec::new();
             while queue.blocking_recv_many(&mut batch, QUEUE) > 0 {
-                if let Err(error) = write(&database, &batch) {
-                    error!(%error, "failed to store this node's tasks");
+                if let Err(error) = database.write(batch.iter().flat_map(changes).collect()) {
+                    error!(%error, "failed to store this node's tasks: trying again");
                 }
                 if batch.iter().any(|write| matches!(write, Write::Close)) {
                     return;
@@ -87,25 +88,18 @@ fn read(database: &disk::Database) -> Result<Vec<pb::Task>, disk::Error> {
     Ok(tasks.into_iter().map(with_state).collect())
 }
 
-fn write(database: &disk::Database, batch: &[Write]) -> Result<(), disk::Error> {
-    database.write(|transaction| {
-        let mut tasks = transaction.open_table(TASKS.definition())?;
-        let mut states = transaction.open_table(STATES.definition())?;
-        for write in batch {
-            match write {
-                Write::Task(task) => {
-                    tasks.insert(task.id.as_str(), task.encode_to_vec().as_slice())?;
-                }
-                Write::State(id, status) => {
-                    states.insert(id.as_str(), status.encode_to_vec().as_slice())?;
-                }
-                Write::Remove(id) => {
-                    tasks.remove(id.as_str())?;
-                    states.remove(id.as_str())?;
-                }
-                Write::Close => {}
-            }
-        }
-        Ok(())
-    })
+fn changes(write: &Write) -> Vec<Change> {
+    let change = |table, id: &str, value| Change {
+        table,
+        key: id.to_owned(),
+        value,
+        merge: |new, _| new,
+        retry: true,
+    };
+    match write {
+        Write::Task(task) => vec![change(TASKS, &task.id, Some(task.encode_to_vec()))],
+        Write::State(id, status) => vec![change(STATES, id, Some(status.encode_to_vec()))],
+        Write::Remove(id) => vec![change(TASKS, id, None), change(STATES, id, None)],
+        Write::Close => Vec::new(),
+    }
 }
