@@ -20,6 +20,8 @@ impl LogLevel {
 pub fn start(level: &str, json: bool) -> Result<LogLevel> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(level)?)
+        // The report of a failed write would go to standard error too, and panic on a full disk.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr);
     if json {
         let builder = builder.json().with_filter_reloading();

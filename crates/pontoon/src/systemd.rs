@@ -9,6 +9,14 @@ pub fn notify(state: NotifyState<'_>) {
     }
 }
 
+/// Delays an exit whose cause may pass, so that systemd never stops restarting the daemon. The
+/// package's unit restarts it after two seconds, and gives up after ten starts in a minute.
+pub fn avoid_start_limit() {
+    if std::env::var_os("NOTIFY_SOCKET").is_some() {
+        std::thread::sleep(std::time::Duration::from_secs(5));
+    }
+}
+
 /// Whether the host is about to power off or reboot.
 pub async fn is_host_stopping() -> bool {
     if !engine::has_systemd() {

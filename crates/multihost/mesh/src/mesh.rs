@@ -69,10 +69,17 @@ impl Mesh {
             networks,
             kernel,
         };
-        let current = match known.unwrap_or_else(Identity::generate) {
-            identity if identity.records.is_removed(identity.id) => None,
-            identity => Some(Running::start(&around, identity).await?),
-        };
+        let identity = known.unwrap_or_else(Identity::generate);
+        let mut current = None;
+        let mut waits_for_disk = false;
+        if !identity.records.is_removed(identity.id) {
+            match Running::start(&around, identity.clone()).await {
+                Ok(started) => current = Some(started),
+                // Users need the daemon to make room.
+                Err(error) if disk::is_unwritable(&error) => waits_for_disk = true,
+                Err(error) => return Err(error),
+            }
+        }
         let (sender, running) = watch::channel(None);
         let (attach, attached) = watch::channel(Attached::new());
         let plane = MeshControlPlane {
@@ -86,7 +93,12 @@ impl Mesh {
             .set_control_plane(Scope::Global, Some(plane));
         sender.send_replace(current.as_ref().map(|(running, _)| running.clone()));
         let mut task = JoinSet::new();
-        task.spawn(renew_identity(around, current, sender, attached));
+        task.spawn(async move {
+            if waits_for_disk {
+                current = Some(keep_starting(&around, identity, &sender).await);
+            }
+            renew_identity(around, current, sender, attached).await;
+        });
         Ok(Self {
             running,
             _task: Arc::new(task),
@@ -198,17 +210,29 @@ async fn renew_identity(
         if left.await.is_err() || attached.wait_for(Attached::is_empty).await.is_err() {
             return;
         }
-        let next = loop {
-            match Running::start(&around, Identity::generate()).await {
-                Ok(next) => break next,
-                Err(error) => {
-                    let error = format!("{error:#}");
-                    warn!(error, "cannot join the mesh as a new host: trying again");
-                    sleep(RETRY).await;
-                }
+        current = Some(keep_starting(&around, Identity::generate(), &running).await);
+    }
+}
+
+/// Starts this host's part in the mesh, however many attempts it takes.
+async fn keep_starting(
+    around: &Surroundings,
+    identity: Identity,
+    running: &watch::Sender<Option<Running>>,
+) -> (Running, Tasks) {
+    loop {
+        match Running::start(around, identity.clone()).await {
+            Ok(started) => {
+                around.networks.set_waiting("--mesh", None);
+                running.send_replace(Some(started.0.clone()));
+                return started;
             }
-        };
-        running.send_replace(Some(next.0.clone()));
-        current = Some(next);
+            Err(error) => {
+                let error = format!("{error:#}");
+                warn!(error, "cannot join the mesh: trying again");
+                around.networks.set_waiting("--mesh", Some(error));
+                sleep(RETRY).await;
+            }
+        }
     }
 }

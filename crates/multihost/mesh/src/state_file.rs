@@ -11,7 +11,7 @@ use crate::address::HostId;
 use crate::records::Records;
 use crate::secret::HostKey;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
     pub id: HostId,
     /// Hosts of protocol 1 have none.

@@ -86,7 +86,12 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         .worker_threads(threads)
         .enable_all()
         .build()?;
-    runtime.block_on(serve(&settings, matches, log_level))
+    let served = runtime.block_on(serve(&settings, matches, log_level));
+    drop(runtime);
+    if served.as_ref().is_err_and(disk::is_unwritable) {
+        systemd::avoid_start_limit();
+    }
+    served
 }
 
 async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -> Result<()> {
