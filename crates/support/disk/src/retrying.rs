@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use redb::ReadableTable as _;
 
-use crate::Database;
+use crate::database::Database;
 use crate::error::Error;
 use crate::table::Table;
 

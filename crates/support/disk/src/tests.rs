@@ -1,6 +1,8 @@
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use super::*;
+use crate::database::open_private;
 
 const ANIMALS: Table = Table::new("animals");
 

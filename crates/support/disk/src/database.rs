@@ -1,0 +1,229 @@
+//! An embedded database in one file.
+
+use std::fmt::Display;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::{PoisonError, RwLock};
+
+use redb::{ReadTransaction, ReadableDatabase, ReadableTable as _, TableError, WriteTransaction};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::error::{Error, Problem};
+use crate::file;
+use crate::files::sync_parent;
+use crate::format::Format;
+use crate::table::Table;
+
+/// How to open a file.
+#[derive(Clone, Copy)]
+pub struct Options {
+    pub format: Format,
+    /// Size of the page cache in bytes.
+    pub cache: usize,
+    /// Whether a write waits for the disk. Without it, the file survives the process but not a power cut.
+    pub synced: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            format: Format::FIRST,
+            cache: 1 << 20,
+            synced: true,
+        }
+    }
+}
+
+/// An open file, locked against other processes until it is dropped.
+pub struct Database {
+    /// `None` after an error of the disk: redb then refuses all work until the file is opened again.
+    redb: RwLock<Option<redb::Database>>,
+    file: PathBuf,
+    options: Options,
+}
+
+impl Database {
+    /// Opens a file, or creates it with mode 0600, and brings it to the current format.
+    pub fn open(path: &Path, options: Options) -> Result<Self, Error> {
+        let redb = open_redb(path, options).map_err(|problem| Error::new(path, problem))?;
+        Ok(Self {
+            redb: RwLock::new(Some(redb)),
+            file: path.to_owned(),
+            options,
+        })
+    }
+
+    /// Opens a database that is in no file, for simulations of disks.
+    #[doc(hidden)]
+    pub fn on(storage: impl redb::StorageBackend, options: Options) -> Result<Self, Error> {
+        let redb = on_backend(storage, options).map_err(|e| Error::new(Path::new(""), e))?;
+        Ok(Self {
+            redb: RwLock::new(Some(redb)),
+            file: PathBuf::new(),
+            options,
+        })
+    }
+
+    /// Verifies the checksums of the whole file and goes back to the last intact commit if the latest one is torn.
+    pub fn verify(&mut self) -> Result<(), Error> {
+        let redb = self.redb.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let check = || {
+            Ok(redb
+                .as_mut()
+                .map(redb::Database::check_integrity)
+                .transpose()?)
+        };
+        panic_is_damage(check).map_err(|problem| Error::new(&self.file, problem))?;
+        Ok(())
+    }
+
+    pub fn read<T>(
+        &self,
+        f: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>,
+    ) -> Result<T, Error> {
+        self.with(|redb| f(&redb.begin_read()?))
+    }
+
+    /// Commits what `f` has written, or nothing when it fails.
+    pub fn write<T>(
+        &self,
+        f: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>,
+    ) -> Result<T, Error> {
+        self.with(|redb| {
+            let transaction = redb.begin_write()?;
+            let value = f(&transaction)?;
+            transaction.commit()?;
+            Ok(value)
+        })
+    }
+
+    /// Calls `f` with the open file. After an error of the disk, such as a full one, the next call opens the file again.
+    fn with<T>(
+        &self,
+        f: impl FnOnce(&redb::Database) -> Result<T, redb::Error>,
+    ) -> Result<T, Error> {
+        let error = |problem| Error::new(&self.file, problem);
+        let mut redb = self.redb.read().unwrap_or_else(PoisonError::into_inner);
+        if redb.is_none() {
+            drop(redb);
+            let mut closed = self.redb.write().unwrap_or_else(PoisonError::into_inner);
+            if closed.is_none() {
+                *closed = Some(open_redb(&self.file, self.options).map_err(error)?);
+            }
+            drop(closed);
+            redb = self.redb.read().unwrap_or_else(PoisonError::into_inner);
+        }
+        let result = redb.as_ref().map_or(Err(redb::Error::PreviousIo), f);
+        drop(redb);
+        if let Err(redb::Error::Io(_) | redb::Error::PreviousIo) = &result {
+            *self.redb.write().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        result.map_err(|problem| error(problem.into()))
+    }
+
+    /// Reads a whole table; one that does not exist yet is empty.
+    pub fn entries(&self, table: Table) -> Result<Entries, Error> {
+        let rows = self.read(|transaction| {
+            let rows = match transaction.open_table(table.definition()) {
+                Err(TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
+                other => other?,
+            };
+            let entries = rows.iter()?.map(|row| {
+                let (key, value) = row?;
+                Ok((key.value().to_owned(), value.value().to_owned()))
+            });
+            entries.collect()
+        })?;
+        Ok(Entries {
+            file: self.file.clone(),
+            table,
+            rows,
+        })
+    }
+
+    /// Writes a value as JSON; `None` deletes the entry.
+    pub fn set_json<T: Serialize + ?Sized>(
+        &self,
+        table: Table,
+        key: &str,
+        value: Option<&T>,
+    ) -> Result<(), Error> {
+        let json = value.map(serde_json::to_vec).transpose();
+        let json = json.map_err(|e| Error::new(&self.file, table.problem(key, e)))?;
+        self.write(|transaction| {
+            let mut rows = transaction.open_table(table.definition())?;
+            match &json {
+                Some(json) => rows.insert(key, json.as_slice())?,
+                None => rows.remove(key)?,
+            };
+            Ok(())
+        })
+    }
+}
+
+/// The entries of a table at the time when it was read.
+pub struct Entries {
+    file: PathBuf,
+    table: Table,
+    rows: Vec<(String, Vec<u8>)>,
+}
+
+impl Entries {
+    /// Decodes all values. An error names the file, the table and the key.
+    pub fn decode<T, E: Display>(
+        self,
+        decode: impl Fn(&[u8]) -> Result<T, E>,
+    ) -> Result<Vec<(String, T)>, Error> {
+        let Self { file, table, rows } = self;
+        let decoded = rows.into_iter().map(|(key, value)| match decode(&value) {
+            Ok(value) => Ok((key, value)),
+            Err(error) => Err(Error::new(&file, table.problem(&key, error))),
+        });
+        decoded.collect()
+    }
+
+    pub fn json<T: DeserializeOwned>(self) -> Result<Vec<(String, T)>, Error> {
+        self.decode(|json| serde_json::from_slice(json))
+    }
+}
+
+fn open_redb(path: &Path, options: Options) -> Result<redb::Database, Problem> {
+    on_backend(
+        file::Allocated::lock(open_private(path)?, options.synced)?,
+        options,
+    )
+}
+
+fn on_backend(
+    storage: impl redb::StorageBackend,
+    options: Options,
+) -> Result<redb::Database, Problem> {
+    let mut builder = redb::Builder::new();
+    builder.set_cache_size(options.cache);
+    panic_is_damage(|| {
+        let redb = builder.create_with_backend(storage)?;
+        options.format.check_or_migrate(&redb)?;
+        Ok(redb)
+    })
+}
+
+/// redb trusts a file that is marked as closed, and panics on a page that never reached the disk.
+fn panic_is_damage<T>(f: impl FnOnce() -> Result<T, Problem>) -> Result<T, Problem> {
+    let damaged = |_| Err(Problem::Damaged("a page is invalid".into()));
+    catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(damaged)
+}
+
+pub(crate) fn open_private(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
+    sync_parent(path)?;
+    Ok(file)
+}
