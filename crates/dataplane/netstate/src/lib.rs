@@ -72,6 +72,7 @@ mod path_mtu;
 mod reconciler;
 mod rendezvous;
 mod report;
+mod route_lookup;
 mod row;
 mod rtnetlink;
 mod sysctl;
@@ -101,6 +102,7 @@ pub use report::{
     Comparison, Difference, FastPathUse, Fault, FoundLink, RecentTraffic, SeenFlow, SeenFlows,
     Stats, Traffic,
 };
+pub use route_lookup::{ChosenRoute, route_to};
 pub use row::{
     BalancePolicy, BridgePort, EspKey, EspPolicy, Guard, GuardMode, GuardedEndpoint, IpvlanFlag,
     IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Ports, Proof,

@@ -4,14 +4,13 @@ use std::fmt::Display;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
 use redb::{ReadTransaction, ReadableDatabase, ReadableTable as _, TableError, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::error::{Error, Problem};
+use crate::error::{Error, Problem, panic_is_damage};
 use crate::file;
 use crate::files::sync_parent;
 use crate::format::Format;
@@ -208,12 +207,6 @@ fn on_backend(
         options.format.check_or_migrate(&redb)?;
         Ok(redb)
     })
-}
-
-/// redb trusts a file that is marked as closed, and panics on a page that never reached the disk.
-fn panic_is_damage<T>(f: impl FnOnce() -> Result<T, Problem>) -> Result<T, Problem> {
-    let damaged = |_| Err(Problem::Damaged("a page is invalid".into()));
-    catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(damaged)
 }
 
 pub(crate) fn open_private(path: &Path) -> io::Result<File> {

@@ -1,4 +1,5 @@
 use std::io::ErrorKind::{InvalidData, UnexpectedEof};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 /// Why a file could not be opened, read or written.
@@ -48,6 +49,12 @@ impl Error {
         let file = file.to_owned();
         Self { file, problem }
     }
+}
+
+/// redb trusts a file that is marked as closed, and panics on a page that never reached the disk.
+pub fn panic_is_damage<T>(f: impl FnOnce() -> Result<T, Problem>) -> Result<T, Problem> {
+    let damaged = |_| Err(Problem::Damaged("a page is invalid".into()));
+    catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(damaged)
 }
 
 impl<E: Into<redb::Error>> From<E> for Problem {

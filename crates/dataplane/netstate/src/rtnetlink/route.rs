@@ -32,6 +32,8 @@ const PLAIN_PROTOCOLS: [u8; 3] = [libc::RTPROT_KERNEL, libc::RTPROT_BOOT, PROTOC
 const RTMSG: usize = 12;
 /// Selects cached routes in an IPv6 dump.
 const RTM_F_CLONED: u32 = 0x200;
+const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
+const RTM_F_FIB_MATCH: u32 = 0x2000;
 const RTNH_F_ONLINK: u32 = 4;
 
 const SCOPE_LINK: u8 = 253;
@@ -147,6 +149,28 @@ pub fn dump_ipv6_cache() -> Msg {
     fixed[0] = AF_INET6;
     fixed[8..].copy_from_slice(&RTM_F_CLONED.to_ne_bytes());
     Msg::new(RTM_GETROUTE, 0, &fixed)
+}
+
+/// Requests the route that a packet to the address would take.
+pub fn lookup(address: IpAddr) -> Msg {
+    let flags = match address {
+        IpAddr::V4(_) => RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE,
+        IpAddr::V6(_) => RTM_F_FIB_MATCH,
+    };
+    let mut fixed = [0; RTMSG];
+    fixed[0] = family(address);
+    fixed[1] = IpNet::from(address).prefix_len();
+    fixed[8..].copy_from_slice(&flags.to_ne_bytes());
+    let mut msg = Msg::new(RTM_GETROUTE, 0, &fixed);
+    msg.put(RTA_DST, &ip_bytes(address));
+    msg
+}
+
+/// Returns the destination, the table and the link's index in the reply to a [`lookup`].
+pub fn parse_lookup(body: &[u8], address: IpAddr) -> Option<(IpNet, u32, Option<u32>)> {
+    let number = |kind| wire::u32_at(wire::attr(body.get(RTMSG..)?, kind)?, 0);
+    let dst = IpNet::new(address, *body.get(1)?).ok()?.trunc();
+    Some((dst, number(RTA_TABLE)?, number(RTA_OIF)))
 }
 
 /// Deletes a route that was dumped; `dumped` is the body of that message.

@@ -10,6 +10,7 @@ use netstate::iptables;
 use rustix::mount::{FsOpenFlags, fsopen};
 
 use super::report::Report;
+use super::{daemon, programs, storage};
 use crate::daemon::docker_info::confinement_warnings;
 use crate::data_root;
 use crate::identity::KERNEL_MARK;
@@ -17,14 +18,12 @@ use crate::instance_lock::check_dockerd;
 use crate::settings::{self, DATA_ROOT, Settings};
 
 const OLDEST_KERNEL: [u32; 2] = [5, 18];
-const LITTLE_SPACE: u64 = 1_000_000_000;
-const FEW_INODES: u64 = 10_000;
 
-pub fn check(report: &mut Report, settings: &Result<Settings>, is_running: bool) {
+pub async fn check(report: &mut Report, settings: &Result<Settings>, is_running: bool) {
     let known = settings.as_ref().ok();
     let root = known.map_or(Path::new(DATA_ROOT), |settings| &settings.data_root);
     kernel(report);
-    programs(report, known);
+    programs::check(report, known).await;
     cgroups(report);
     for (warning, advice) in confinement_warnings().filter_map(|text| text.rsplit_once(": ")) {
         report.warning("security", warning, advice);
@@ -33,7 +32,8 @@ pub fn check(report: &mut Report, settings: &Result<Settings>, is_running: bool)
     firewall(report, known, is_running);
     files(report, settings);
     clock(report, root);
-    disk(report, root);
+    storage::check(report, root, known.map(|s| s.exec_root.as_path()));
+    daemon::check_running(report, root, is_running);
 }
 
 fn kernel(report: &mut Report) {
@@ -63,35 +63,6 @@ fn kernel(report: &mut Report) {
     report.otherwise_ok(
         "kernel",
         format!("Linux {release}, with bridge, veth, VXLAN, nftables and overlayfs"),
-    );
-}
-
-fn programs(report: &mut Report, settings: Option<&Settings>) {
-    let runtime = settings.and_then(|s| s.runtimes.get(&s.default_runtime));
-    let runtime = runtime.map_or("runc", String::as_str);
-    let is_missing = |name| engine::find_program(name).is_none();
-    for name in [runtime, "conmon"]
-        .into_iter()
-        .filter(|name| is_missing(name))
-    {
-        report.problem(
-            "programs",
-            format!("{name} is missing: no container starts"),
-            &format!("install {name}"),
-        );
-    }
-    for (name, command, package) in [("ps", "top", "procps"), ("buildah", "build", "buildah")] {
-        if is_missing(name) {
-            report.warning(
-                "programs",
-                format!("{name} is missing: docker {command} needs it"),
-                &format!("install {package}"),
-            );
-        }
-    }
-    report.otherwise_ok(
-        "programs",
-        format!("{runtime}, conmon, ps and buildah are installed"),
     );
 }
 
@@ -226,7 +197,12 @@ fn firewall(report: &mut Report, settings: Option<&Settings>, is_running: bool) 
 }
 
 fn files(report: &mut Report, settings: &Result<Settings>) {
-    let advice = "correct the settings, and check them with pontoon daemon --validate";
+    // Docker finds its data by settings that Pontoon ignores or refuses: data-root, storage-driver,
+    // features and userns-remap. So no advice here is to remove one.
+    let advice = "correct the settings, and check them with pontoon daemon --validate; if Docker \
+                  needs its file as it is, write Pontoon's settings to /etc/pontoon/daemon.json";
+    let keep = "nothing, if Pontoon can do without it; keep Docker's settings while Docker has \
+                data here, or you may move back";
     match settings {
         Err(error) => report.problem("settings", format!("{error:#}"), advice),
         Ok(settings) => {
@@ -237,7 +213,7 @@ fn files(report: &mut Report, settings: &Result<Settings>) {
             settings
                 .warnings
                 .iter()
-                .for_each(|text| report.warning("settings", text, "remove what has no effect"));
+                .for_each(|text| report.warning("settings", text, keep));
         }
     }
     report.otherwise_ok("settings", "they are valid");
@@ -270,38 +246,4 @@ fn clock(report: &mut Report, root: &Path) {
         report.warning("clock", "it is not synchronised with a time server", advice);
     }
     report.otherwise_ok("clock", "it is not behind Pontoon's own files");
-}
-
-fn disk(report: &mut Report, root: &Path) {
-    const OVERLAYFS: i128 = 0x794c_7630;
-    const NFS: i128 = 0x6969;
-    let shown = root.display();
-    let Some(found) = root
-        .ancestors()
-        .find_map(|path| rustix::fs::statfs(path).ok())
-    else {
-        return;
-    };
-    if matches!(i128::from(found.f_type), OVERLAYFS | NFS) {
-        let text = format!("{shown} is on overlayfs or NFS, which cannot hold containers' layers");
-        report.problem("disk", text, "choose a data root on ext4 or XFS");
-    }
-    let free = found
-        .f_bavail
-        .saturating_mul(found.f_bsize.try_into().unwrap_or(0));
-    let text = format!("{shown} has {} MB free", free / 1_000_000);
-    if free < LITTLE_SPACE {
-        report.problem(
-            "disk",
-            &text,
-            "make room: docker system df shows what takes it",
-        );
-    } else if found.f_files > 0 && found.f_ffree < FEW_INODES {
-        report.problem(
-            "disk",
-            format!("{text}, but only {} inodes", found.f_ffree),
-            "remove unused images: docker image prune -a",
-        );
-    }
-    report.otherwise_ok("disk", text);
 }

@@ -1,9 +1,13 @@
 //! `pontoon doctor`: checks the host, and the paths to the other nodes.
 
+mod daemon;
 mod flannel;
 mod host;
 mod nodes;
+mod programs;
 mod report;
+mod routing;
+mod storage;
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command};
@@ -20,7 +24,8 @@ pub fn command() -> Command {
         .long_about(
             "Check this host, and the paths to the other nodes.\n\n\
              Checks the kernel, programs, cgroups, other engines and their leftovers, the firewall, the settings, the \
-             clock and disk space. If the daemon runs in a swarm or mesh, also checks the ports and the path MTU to each \
+             clock, the disk, the databases, the daemon, forwarding and routes. \
+             In a swarm or mesh, also checks this node, and the ports and the path MTU to each \
              other node. Says what to do about each finding, and changes nothing.\n\n\
              If pontoon subnet runs, checks its network too. On a host without Pontoon's daemon, or if --host names the agent's \
              socket, checks only that.\n\n\
@@ -51,8 +56,9 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
         client::agent(matches)
     };
     if agent.is_none() || (is_running && !is_named) {
-        host::check(&mut report, &settings, is_running);
+        host::check(&mut report, &settings, is_running).await;
         if is_running {
+            routing::check(&mut report, &host).await;
             nodes::check(&mut report, &host).await;
         }
     }

@@ -15,6 +15,7 @@ use serde_json::Value;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpStream;
 
+use super::daemon::check_swarm;
 use super::report::Report;
 use crate::commands::client::ask;
 
@@ -47,6 +48,7 @@ pub async fn check(report: &mut Report, host: &str) {
             );
         }
     };
+    check_swarm(report, swarm, nodes.as_ref().err());
     // A worker knows the managers, and the nodes that gossip reaches.
     let mut ports = BTreeMap::<IpAddr, Vec<u16>>::new();
     let is_other = |id: &Value| *id != swarm["NodeID"];

@@ -1,0 +1,55 @@
+//! Checks that the daemon runs, and that it takes part in its swarm.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::report::Report;
+use crate::instance_lock::check_dockerd;
+
+pub fn check_running(report: &mut Report, root: &Path, is_running: bool) {
+    let advice = "systemctl start pontoon; if that fails, journalctl -u pontoon says why";
+    if is_running {
+        return report.otherwise_ok("daemon", "it runs");
+    }
+    // The check of other engines reports that Docker runs, with other advice.
+    if check_dockerd().is_err() {
+        return;
+    }
+    if root.join("engine.redb").exists() {
+        report.problem("daemon", "it is stopped", advice);
+    } else {
+        let text = format!("it has not run yet with the data root {}", root.display());
+        report.warning("daemon", text, advice);
+    }
+}
+
+/// `swarm` is that section of `docker info`. `listing` is the error of `docker node ls`, if any.
+pub fn check_swarm(report: &mut Report, swarm: &Value, listing: Option<&anyhow::Error>) {
+    const CHECK: &str = "swarm";
+    const QUORUM: &str = "check that more than half of the managers run, are unlocked and can be \
+                          reached, and see the daemon's log";
+    let error = swarm["Error"].as_str().unwrap_or_default();
+    match swarm["LocalNodeState"].as_str().unwrap_or_default() {
+        "" | "inactive" => {}
+        "locked" => report.problem(CHECK, "this manager is locked", "docker swarm unlock"),
+        "error" => report.problem(
+            CHECK,
+            format!("this node cannot take part in its swarm: {error}"),
+            "remove that cause and restart the daemon; a worker can also leave and join again",
+        ),
+        _ if !error.is_empty() => {
+            report.problem(CHECK, format!("this node reports: {error}"), QUORUM)
+        }
+        "pending" => report.warning(CHECK, "this node still waits for a manager", QUORUM),
+        _ => {
+            if let Some(error) = listing
+                && swarm["ControlAvailable"] == true
+            {
+                let text = format!("this manager cannot list the nodes: {error}");
+                report.problem(CHECK, text, QUORUM);
+            }
+            report.otherwise_ok(CHECK, "this node is active");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Checks that the programs which the daemon runs are installed, and that they start.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use tokio::process::Command;
+
+use super::report::Report;
+use crate::settings::Settings;
+
+const CHECK: &str = "programs";
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub async fn check(report: &mut Report, settings: Option<&Settings>) {
+    let runtime = settings.and_then(|s| s.runtimes.get(&s.default_runtime));
+    let runtime = runtime.map_or("runc", String::as_str);
+    for name in [runtime, "conmon"] {
+        let Some(program) = engine::find_program(name) else {
+            let text = format!("{name} is missing: no container starts");
+            report.problem(CHECK, text, &format!("install {name}"));
+            continue;
+        };
+        if let Err(error) = ask_version(&program).await {
+            let text = format!("{name} is broken: {} --version: {error}", program.display());
+            let advice = format!("install {name} again: no container starts without it");
+            report.problem(CHECK, text, &advice);
+        }
+    }
+    for (name, command, package) in [("ps", "top", "procps"), ("buildah", "build", "buildah")] {
+        if engine::find_program(name).is_none() {
+            let text = format!("{name} is missing: docker {command} needs it");
+            report.warning(CHECK, text, &format!("install {package}"));
+        }
+    }
+    report.otherwise_ok(
+        CHECK,
+        format!("{runtime}, conmon, ps and buildah are installed"),
+    );
+}
+
+async fn ask_version(program: &Path) -> Result<()> {
+    let mut command = Command::new(program);
+    command.arg("--version").stdin(Stdio::null());
+    let output = tokio::time::timeout(PATIENCE, command.kill_on_drop(true).output()).await;
+    let output = output.context("it does not end")??;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let status = output.status.to_string();
+    let why = errors.lines().next().unwrap_or(&status);
+    ensure!(output.status.success(), "{why}");
+    ensure!(
+        !output.stdout.is_empty() || !errors.is_empty(),
+        "it prints nothing"
+    );
+    Ok(())
+}

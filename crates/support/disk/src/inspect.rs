@@ -1,0 +1,57 @@
+//! Checks a database without locking or changing its file.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use redb::StorageBackend as _;
+use redb::backends::InMemoryBackend;
+
+use crate::error::{Problem, panic_is_damage};
+
+const MAX_SIZE: u64 = 256 << 20;
+const CHUNK: usize = 1 << 20;
+/// Every commit changes these first bytes, and leaves the pages of the commit before it alone.
+const HEADER: u64 = 512;
+
+/// Verifies the checksums of a copy in memory. Returns `false` if there is no verdict, because the
+/// file is too large or is written all the time.
+pub fn inspect(path: &Path) -> Result<bool, Problem> {
+    for _ in 0..3 {
+        if path.metadata()?.len() > MAX_SIZE {
+            break;
+        }
+        let before = header(path)?;
+        let copy = copy(path)?;
+        if header(path)? == before {
+            return panic_is_damage(|| {
+                let mut builder = redb::Builder::new();
+                builder.set_cache_size(CHUNK);
+                builder.create_with_backend(copy)?.check_integrity()?;
+                Ok(true)
+            });
+        }
+    }
+    Ok(false)
+}
+
+fn header(path: &Path) -> io::Result<Vec<u8>> {
+    let mut header = Vec::new();
+    File::open(path)?.take(HEADER).read_to_end(&mut header)?;
+    Ok(header)
+}
+
+fn copy(path: &Path) -> io::Result<InMemoryBackend> {
+    let file = File::open(path)?;
+    let length = file.metadata()?.len();
+    let mut file = file.take(length);
+    let copy = InMemoryBackend::new();
+    copy.set_len(length)?;
+    let mut chunk = vec![0; CHUNK];
+    let mut offset = 0;
+    while let count @ 1.. = file.read(&mut chunk)? {
+        copy.write(offset, &chunk[..count])?;
+        offset += count as u64;
+    }
+    Ok(copy)
+}
