@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{Limit, Source, Strangers};
+use admission::{Limit, Source, Strangers, Throttle};
 use axum::serve::Listener;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -57,7 +57,7 @@ impl Listener for TlsListener {
                         match handshake.await.flatten() {
                             Ok(stream) => Some((stream, client)),
                             Err(error) => {
-                                tracing::debug!(%client, %error, "TLS handshake failed");
+                                log_failure(client, &error);
                                 None
                             }
                         }
@@ -74,6 +74,23 @@ impl Listener for TlsListener {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.tcp.local_addr()
+    }
+}
+
+/// Warns of a refused certificate at most once a minute. Clients without a certificate are counted
+/// apart, so that a port scanner does not hide the reason that a user looks for.
+fn log_failure(client: SocketAddr, error: &io::Error) {
+    static INVALID: Throttle = Throttle::new();
+    static MISSING: Throttle = Throttle::new();
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    if let Some(why) = trust::why_refused(error)
+        && INVALID.is_due()
+    {
+        tracing::warn!(%client, "refused a client of the API: {why}");
+    } else if matches!(cause, Some(rustls::Error::NoCertificatesPresented)) && MISSING.is_due() {
+        tracing::warn!(%client, "refused a client of the API: it has no certificate from a CA in --tlscacert");
+    } else {
+        tracing::debug!(%client, %error, "TLS handshake failed");
     }
 }
 

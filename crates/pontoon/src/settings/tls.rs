@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 
 use super::options::Options;
 
@@ -32,7 +31,8 @@ pub fn read(options: &Options) -> Result<Option<Tls>> {
         let given = options.non_empty(flag).map(PathBuf::from);
         given.unwrap_or_else(|| default_dir().join(name))
     };
-    let chain = certificates("tlscert", path("tlscert", "cert.pem"))?;
+    let chain_file = path("tlscert", "cert.pem");
+    let chain = certificates("tlscert", chain_file.clone())?;
     let key_file = path("tlskey", "key.pem");
     let key = PrivateKeyDer::from_pem_file(&key_file)
         .with_context(|| format!("cannot read --tlskey {}", key_file.display()))?;
@@ -40,18 +40,17 @@ pub fn read(options: &Options) -> Result<Option<Tls>> {
     let verifies_clients = options.bool("tlsverify", true);
     let builder = if verifies_clients {
         let ca_file = path("tlscacert", "ca.pem");
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates("tlscacert", ca_file.clone())? {
-            let added = roots.add(certificate);
-            added.with_context(|| format!("invalid --tlscacert {}", ca_file.display()))?;
-        }
-        builder.with_client_cert_verifier(WebPkiClientVerifier::builder(roots.into()).build()?)
+        let clients = trust::Clients::new(certificates("tlscacert", ca_file.clone())?)
+            .map_err(anyhow::Error::msg)
+            .with_context(|| format!("invalid --tlscacert {}", ca_file.display()))?;
+        builder.with_client_cert_verifier(Arc::new(clients))
     } else {
         builder.with_no_client_auth()
     };
-    let mut server = builder
-        .with_single_cert(chain, key)
+    let identity = trust::identity(chain, &chain_file, key)
+        .map_err(anyhow::Error::msg)
         .with_context(|| format!("cannot use --tlskey {}", key_file.display()))?;
+    let mut server = builder.with_cert_resolver(identity);
     server.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
     Ok(Some(Tls {
         server: server.into(),

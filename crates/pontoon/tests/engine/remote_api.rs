@@ -89,6 +89,48 @@ fn stock_cli_uses_the_api_over_mutual_tls() {
 }
 
 #[test]
+fn api_takes_old_certificates_and_logs_few_refusals() {
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let dir = h1.dir().display().to_string();
+    h1.ok(&format!(
+        "set -e; cd {dir}; openssl ecparam -name prime256v1 -genkey -out key.pem
+         openssl req -x509 -key key.pem -subj /CN=ca -out ca.pem
+         sign() {{
+             openssl req -new -key key.pem -subj /CN=$1 |
+                 openssl x509 -req -CA ca.pem -CAkey key.pem -days $2 -out $1.pem
+         }}
+         sign v1 2; sign old -1"
+    ));
+    let flags = format!(
+        "-H tcp://127.0.0.1:2376 --tlsverify --tlscacert={dir}/ca.pem --tlscert={dir}/v1.pem \
+         --tlskey={dir}/key.pem"
+    );
+    start_daemon(&h1, &flags.split(' ').collect::<Vec<_>>());
+    for version in ["--tls-max 1.2", "--tlsv1.3"] {
+        for (client, expected) in [
+            ("", ""),
+            ("-E old.pem", ""),
+            ("-E v1.pem", "OK"),
+            ("-E ca.pem", "OK"),
+        ] {
+            let answer = h1.sh(&format!(
+                "cd {dir}; curl -sSk {version} {client} --key key.pem https://127.0.0.1:2376/_ping"
+            ));
+            assert_eq!(answer.stdout, expected, "{version} {client}: {answer:?}");
+        }
+    }
+    if !crate::common::skip_part_on_docker() {
+        let log = std::fs::read_to_string(h1.log()).unwrap();
+        for why in ["certificate \"old\" expired on", "it has no certificate"] {
+            let line = format!("refused a client of the API: {why}");
+            assert_eq!(log.matches(&line).count(), 1, "{log}");
+        }
+    }
+    lab.assert_clean();
+}
+
+#[test]
 fn context_with_ssh_needs_only_a_login() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();

@@ -7,13 +7,14 @@ use crate::common::error_table::error_text;
 use crate::common::swarm::node_states;
 use crate::common::{Shell as _, TestLab, eventually_eq, swarm_init, swarm_join};
 
-/// Makes a CA, and a certificate for its server at `$1`.
+/// Makes a CA, and a certificate for its server at `$1`. That one is marked as a CA, too, as
+/// `openssl req -x509` would write it.
 const CREATE_CA: &str = r#"
-key() { openssl ecparam -name prime256v1 -genkey -noout | openssl pkcs8 -topk8 -nocrypt -out $1; }
-key root.key && key server.key
+key() { openssl ecparam -name $2 -genkey -noout | openssl pkcs8 -topk8 -nocrypt -out $1; }
+key root.key secp521r1 && key server.key prime256v1
 openssl req -x509 -new -key root.key -subj /CN=corp-ca -days 3650 -out root.pem \
   -addext basicConstraints=critical,CA:TRUE,pathlen:1 -addext keyUsage=critical,keyCertSign,cRLSign
-printf "subjectAltName=IP:$1\nextendedKeyUsage=serverAuth\n" >server.ext
+printf "subjectAltName=IP:$1\nextendedKeyUsage=serverAuth\nbasicConstraints=CA:TRUE\n" >server.ext
 openssl req -new -key server.key -subj /CN=cfssl |
   openssl x509 -req -CA root.pem -CAkey root.key -CAcreateserial -days 365 -extfile server.ext -out server.pem
 "#;
@@ -66,6 +67,19 @@ fn external_ca_issues_the_certificates_of_nodes() {
         error_text(&refused.stderr),
         "rpc error: code = InvalidArgument desc = there must be at least one valid, reachable external CA corresponding to the desired CA certificate"
     );
+    // So is one whose server has a certificate for another name, and the log says so.
+    let misnamed = external.replace(&manager.addr.to_string(), "127.0.0.1");
+    let refused = manager.sh(&format!(
+        "docker swarm ca --rotate --detach --ca-cert {dir}/root.pem {misnamed}"
+    ));
+    assert_ne!(refused.status, 0);
+    if !crate::common::skip_part_on_docker() {
+        let log = std::fs::read_to_string(manager.log()).unwrap();
+        assert!(
+            log.contains("127.0.0.1: certificate not valid for name"),
+            "{log}"
+        );
+    }
     manager.ok(&format!(
         "docker swarm ca --rotate --detach --ca-cert {dir}/root.pem {external}"
     ));

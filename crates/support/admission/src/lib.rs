@@ -25,7 +25,7 @@ pub use clients::{Admitted, Clients, Permit};
 pub use limit::Limit;
 pub use source::Source;
 pub use strangers::Strangers;
-use throttle::Throttle;
+pub use throttle::Throttle;
 
 /// Returns the next connection: `accept(|| listener.accept())`. After an error, usually a lack of
 /// file descriptors, it waits and tries again. Can be cancelled without losing a connection.

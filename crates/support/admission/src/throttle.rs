@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 
+#[derive(Default)]
 pub struct Throttle(Mutex<Option<Instant>>);
 
 impl Throttle {

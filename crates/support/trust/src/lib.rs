@@ -1,61 +1,73 @@
-//! TLS clients that accept the certificates which Go's clients accept.
+//! TLS clients and servers that accept the certificates which Go accepts.
 //!
-//! Users bring certificates that they made for Docker, etcd or Consul. rustls alone refuses three
+//! Users bring certificates that they made for Docker, etcd or Consul. rustls alone refuses several
 //! common kinds:
 //!
-//! * a server's certificate that is marked as a CA, as `openssl req -x509` writes it;
-//! * a server's certificate that is itself in the file of trusted ones, without its issuer;
-//! * a client's certificate of X.509 version 1, as `openssl x509 -req` writes it.
+//! * a peer's certificate that is marked as a CA, as `openssl req -x509` writes it;
+//! * a peer's certificate that is itself in the file of trusted ones, without its issuer;
+//! * a certificate of X.509 version 1, as `openssl x509 -req` writes it;
+//! * a certificate with the extended key usage "any".
+//!
+//! `chain` has Go's rules. `docs/security.md` lists where they are stricter here.
 
 #![forbid(unsafe_code)]
 
+mod chain;
+mod clients;
 mod files;
-mod verifier;
+mod name_constraints;
+mod refusal;
+mod servers;
+mod signature;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
+pub use crate::clients::Clients;
 use crate::files::{certificates, in_file};
-pub use crate::verifier::Servers;
-use crate::verifier::Verifier;
+pub use crate::refusal::why_refused;
+pub use crate::servers::Servers;
+use crate::servers::Verifier;
+pub use crate::signature::is_signed_by;
 
-/// Creates a client's configuration. `identity` is the PEM files of its certificate and its key.
-pub fn client(servers: &Servers, identity: Option<(&Path, &Path)>) -> Result<ClientConfig, String> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+/// Creates a client's configuration. `own` is the PEM files of its certificate and its key.
+pub fn client(servers: &Servers, own: Option<(&Path, &Path)>) -> Result<ClientConfig, String> {
+    let provider = Arc::new(default_provider());
     let verifier = Verifier::new(servers, provider.signature_verification_algorithms)?;
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let Some((certificate, key)) = identity else {
+    let Some((certificate, key)) = own else {
         return Ok(builder.with_no_client_auth());
     };
-    let identity = SingleCertAndKey::from(certified_key(&provider, certificate, key)?);
-    Ok(builder.with_client_cert_resolver(Arc::new(identity)))
-}
-
-/// Reads a certificate of any version, and checks that the key belongs to it.
-fn certified_key(
-    provider: &CryptoProvider,
-    certificate: &Path,
-    key: &Path,
-) -> Result<CertifiedKey, String> {
     let chain = certificates(certificate)?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(in_file(key))?;
-    let private = provider.key_provider.load_private_key(private);
-    let private = private.map_err(in_file(key))?;
-    let (_, own) = x509_parser::parse_x509_certificate(&chain[0]).map_err(in_file(certificate))?;
+    let identity = identity(chain, certificate, private).map_err(in_file(key))?;
+    Ok(builder.with_client_cert_resolver(identity))
+}
+
+/// Pairs a key with a certificate of any version, and checks that they belong together. Errors name
+/// `file`, from which the chain was read.
+pub fn identity(
+    chain: Vec<CertificateDer<'static>>,
+    file: &Path,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<SingleCertAndKey>, String> {
+    let private = default_provider().key_provider.load_private_key(key);
+    let private = private.map_err(|error| error.to_string())?;
+    let own = chain.first().ok_or("it has no certificate")?;
+    let (_, own) = x509_parser::parse_x509_certificate(own).map_err(in_file(file))?;
     let public = private.public_key();
     if public.is_some_and(|public| *public != *own.public_key().raw) {
-        let text = format!("it is not the key of {}", certificate.display());
-        return Err(in_file(key)(text));
+        return Err(format!("it is not the key of {}", file.display()));
     }
-    Ok(CertifiedKey::new(chain, private))
+    Ok(Arc::new(CertifiedKey::new(chain, private).into()))
 }

@@ -76,7 +76,7 @@ pub(crate) fn issuer(
         .map_err(invalid)?;
     for der in intermediates.iter().chain(&roots) {
         let (_, candidate) = X509Certificate::from_der(der).map_err(invalid)?;
-        if leaf.verify_signature(Some(candidate.public_key())).is_ok() {
+        if trust::is_signed_by(&leaf, &candidate) {
             return Ok((
                 candidate.subject().as_raw().to_vec(),
                 candidate.public_key().raw.to_vec(),
@@ -120,7 +120,7 @@ pub(crate) fn issued_by(pem: &[u8], root_pem: &[u8]) -> bool {
         X509Certificate::from_der(&leaf),
         X509Certificate::from_der(&root),
     ) {
-        (Ok((_, leaf)), Ok((_, root))) => leaf.verify_signature(Some(root.public_key())).is_ok(),
+        (Ok((_, leaf)), Ok((_, root))) => trust::is_signed_by(&leaf, &root),
         _ => false,
     }
 }

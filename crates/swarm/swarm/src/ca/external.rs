@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use admission::Throttle;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use swarm_wire::pb;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::Error;
 use super::certificate::{Leaf, Subject, issued_by};
@@ -138,10 +139,21 @@ impl ExternalCa {
             extensions: Vec::new(),
         };
         let signed = self.send(&request).await?;
-        if Leaf::parse(&signed)?.subject != *subject || !issued_by(&signed, &self.root_pem) {
-            return Err(failed("its certificate is not the requested one"));
-        }
+        self.check_issued(&signed, subject)
+            .inspect_err(log_failure)?;
         Ok(signed)
+    }
+
+    fn check_issued(&self, signed: &[u8], subject: &Subject) -> Result<(), Error> {
+        if Leaf::parse(signed)?.subject != *subject {
+            return Err(failed("it issued a certificate with another CN, OU or O"));
+        }
+        if !issued_by(signed, &self.root_pem) {
+            return Err(failed(
+                "it issued a certificate without a valid signature of the root CA",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the certificate of the next root CA, signed by this one.
@@ -180,7 +192,7 @@ impl ExternalCa {
             match self.post(url, body.clone()).await {
                 Ok(certificate) => return Ok(certificate.into_bytes()),
                 Err(error) => {
-                    debug!(url, %error, "an external CA did not sign");
+                    log_failure(&error);
                     failure = error;
                 }
             }
@@ -217,15 +229,30 @@ pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
     one == other || der(one).is_some_and(|one| Some(one) == der(other))
 }
 
+/// Warns at most once a minute, because nodes repeat their requests.
+fn log_failure(error: &Error) {
+    static WARNING: Throttle = Throttle::new();
+    if WARNING.is_due() {
+        warn!(%error, "got no certificate from the external CA");
+    } else {
+        debug!(%error, "got no certificate from the external CA");
+    }
+}
+
 fn failed(error: impl std::fmt::Display) -> Error {
     Error::Other(format!("external CA: {error}"))
 }
 
 /// Says why a request has failed: the error itself names only its URL.
 fn request_failed(error: reqwest::Error) -> Error {
-    let mut cause: &dyn std::error::Error = &error;
+    let mut cause: &(dyn std::error::Error + 'static) = &error;
     while let Some(next) = cause.source() {
         cause = next;
     }
-    failed(cause)
+    let server = error
+        .url()
+        .and_then(|url| url.host_str())
+        .unwrap_or("server");
+    let why = trust::why_refused(cause).unwrap_or_else(|| cause.to_string());
+    failed(format!("{server}: {why}"))
 }

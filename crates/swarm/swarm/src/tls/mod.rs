@@ -109,10 +109,11 @@ pub(crate) fn without_certificate(root_pem: &[u8]) -> Result<Arc<ClientConfig>, 
 
 /// Configures an HTTPS client that shows this node's certificate, and accepts servers whose certificate one of the roots has signed.
 pub(crate) fn for_https(own: &Credentials, root_pem: &[u8]) -> Result<ClientConfig, Error> {
-    let config = versions(ClientConfig::builder_with_provider(provider()))?;
-    Ok(config
-        .with_root_certificates(roots(root_pem)?)
-        .with_client_cert_resolver(own.client.client_auth_cert_resolver.clone()))
+    let roots: Result<_, _> = CertificateDer::pem_slice_iter(root_pem).collect();
+    let servers = trust::Servers::Below(roots.map_err(invalid)?);
+    let mut config = trust::client(&servers, None).map_err(invalid)?;
+    config.client_auth_cert_resolver = own.client.client_auth_cert_resolver.clone();
+    Ok(config)
 }
 
 /// Configures a client that accepts any server. Only for fetching the root CA, which is then checked against the join token.

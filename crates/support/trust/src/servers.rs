@@ -9,15 +9,17 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_t
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
-use x509_parser::prelude::{ASN1Time, X509Certificate, parse_x509_certificate};
+use x509_parser::parse_x509_certificate;
 
+use crate::chain::{self, Purpose};
 use crate::files::{certificates, in_file};
 
 /// The servers that a client trusts.
 #[derive(Clone, Debug)]
 pub enum Servers {
     Any,
+    /// Servers whose certificate is one of these, or has a chain to one.
+    Below(Vec<CertificateDer<'static>>),
     /// Servers whose certificate is in these PEM files, or is signed by one that is.
     InFiles(Vec<PathBuf>),
     /// Also servers whose certificate a CA of the host has signed.
@@ -63,33 +65,6 @@ impl Verifier {
             roots
         })
     }
-
-    /// Whether a valid certificate for servers is listed itself, or is a CA's that a listed one has
-    /// signed.
-    fn is_trusted_directly(&self, der: &CertificateDer<'_>, now: UnixTime) -> Option<bool> {
-        let (_, server) = parse_x509_certificate(der).ok()?;
-        let now = ASN1Time::from_timestamp(now.as_secs().try_into().ok()?).ok()?;
-        let has_signed = |issuer: &CertificateDer<'_>| {
-            let Ok((_, issuer)) = parse_x509_certificate(issuer) else {
-                return false;
-            };
-            issuer.is_ca()
-                && issuer.subject() == server.issuer()
-                && is_for_servers(&issuer, now)
-                && matches!(issuer.name_constraints(), Ok(None))
-                && server.verify_signature(Some(issuer.public_key())).is_ok()
-        };
-        let uses_sha1 = [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA]
-            .contains(&server.signature_algorithm.algorithm);
-        let is_signed = || server.is_ca() && !uses_sha1 && self.listed.iter().any(has_signed);
-        Some(is_for_servers(&server, now) && (self.listed.contains(der) || is_signed()))
-    }
-}
-
-fn is_for_servers(certificate: &X509Certificate<'_>, now: ASN1Time) -> bool {
-    let usage = certificate.extended_key_usage();
-    certificate.validity().is_valid_at(now)
-        && usage.is_ok_and(|usage| usage.is_none_or(|u| u.value.any || u.value.server_auth))
 }
 
 impl ServerCertVerifier for Verifier {
@@ -104,12 +79,17 @@ impl ServerCertVerifier for Verifier {
         if let Servers::Any = self.servers {
             return Ok(ServerCertVerified::assertion());
         }
-        let parsed = ParsedCertificate::try_from(server)?;
-        if self.is_trusted_directly(server, now) != Some(true) {
-            let (roots, all) = (self.roots(), self.algorithms.all);
+        let verify = |roots| chain::verify(server, intermediates, roots, Purpose::Server, now);
+        if let Servers::Below(roots) = &self.servers {
+            verify(roots)?;
+        } else if self.listed.is_empty() || verify(&self.listed).is_err() {
+            // rustls knows the host's CAs, and asks less of a listed CA than Go does.
+            let parsed = ParsedCertificate::try_from(server)?;
+            let roots = self.roots();
+            let all = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
         }
-        verify_server_name(&parsed, name)?;
+        verify_server_name(&ParsedCertificate::try_from(server)?, name)?;
         Ok(ServerCertVerified::assertion())
     }
 
