@@ -18,7 +18,19 @@ pub(crate) fn existing(lab: &str) -> Vec<PathBuf> {
     parents.filter(|parent| parent.is_dir()).collect()
 }
 
-/// Removes them; a process that has just died may hold its cgroup for a moment.
+/// Thaws paused containers. With cgroup v1, a frozen process outlives SIGKILL.
+pub(crate) fn thaw(lab: &str) {
+    let mut cgroups = existing(lab);
+    while let Some(cgroup) = cgroups.pop() {
+        let state = cgroup.join("freezer.state");
+        if state.exists() && std::fs::write(state, "THAWED").is_ok() {
+            let entries = std::fs::read_dir(cgroup).into_iter().flatten().flatten();
+            cgroups.extend(entries.map(|entry| entry.path()));
+        }
+    }
+}
+
+/// Removes the lab's cgroups; a process that has just died may hold its cgroup for a moment.
 pub(crate) fn remove(lab: &str) {
     process::wait_until(Duration::from_secs(5), || {
         for parent in existing(lab) {

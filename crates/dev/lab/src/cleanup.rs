@@ -49,6 +49,7 @@ pub fn leftovers(lab: &str) -> Vec<String> {
 
 /// Continues after errors: [`leftovers`] describes what they left.
 pub(crate) fn down(lab: &str) {
+    cgroup::thaw(lab);
     let scope = Scope::lab(lab);
     if let Err(error) = scope.kill() {
         tracing::warn!(lab, %error, "lab is not quiet");
