@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo check test upgrade-test fixtures deb image kubernetes-test host-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test upgrade-test fixtures deb image kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -16,6 +16,7 @@ help:
 	@echo "make kubernetes-test  real kubelets run that image; with FLANNELD=<program>, nodes move from flanneld and back"
 	@echo "make vm        all tests of what this kernel may lack, in a virtual machine that has it"
 	@echo "make host-test a server with systemd, AppArmor and ufw moves from Docker and back, in a virtual machine; both ways to install"
+	@echo "make migrate-test  SEEDS=50 random hosts move from Docker and back, with kills and full disks; FIRST=1 is the first seed"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm mesh external_store flannel\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
 	@echo "make upgrade-test FROM=<commit>  upgrades running swarms, a mesh and a store cluster from that release, host by host"
@@ -68,6 +69,10 @@ host-test: deb
 	@scripts/setup test
 	scripts/test-host target/debian
 	scripts/test-install target/debian
+
+migrate-test:
+	@scripts/setup test
+	cargo test --locked --workspace --test host -- --ignored --nocapture migrate_random::many_seeds
 
 MODES ?= swarm mesh external_store flannel
 soak: build

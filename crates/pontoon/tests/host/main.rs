@@ -7,4 +7,6 @@ mod common;
 mod doctor;
 mod firewall;
 mod migrate;
+mod migrate_random;
 mod restarts;
+mod server;
