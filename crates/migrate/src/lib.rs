@@ -38,6 +38,8 @@ mod switch;
 mod units;
 
 pub use command::run;
+#[doc(hidden)]
+pub use docker::fuzzing;
 pub use journal::Journal;
 pub use plan::Plan;
 pub use planner::inventory::{Selector, Side};

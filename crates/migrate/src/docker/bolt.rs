@@ -50,7 +50,7 @@ fn size(bytes: &[u8], at: usize, length: usize) -> Option<usize> {
     number(bytes, at, length)?.try_into().ok()
 }
 
-fn parse(file: &[u8]) -> Option<Bucket> {
+pub fn parse(file: &[u8]) -> Option<Bucket> {
     let page_size = size(file, PAGE_HEADER + 8, 4)?;
     // Two pages describe the tree. The newer one counts, unless a crash has torn it.
     let meta = |at: usize| {

@@ -6,6 +6,8 @@ mod bolt;
 mod containerd;
 mod containers;
 mod files;
+#[doc(hidden)]
+pub mod fuzzing;
 mod images;
 mod networks;
 mod overlay2;
