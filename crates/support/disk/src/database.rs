@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::{Error, Problem, panic_is_damage};
 use crate::file;
-use crate::files::sync_parent;
+use crate::files::{Survives, rename, sync_parent};
 use crate::format::Format;
 use crate::table::Table;
 
@@ -190,10 +190,21 @@ impl Entries {
 }
 
 fn open_redb(path: &Path, options: Options) -> Result<redb::Database, Problem> {
-    on_backend(
-        file::Allocated::lock(open_private(path)?, options.synced)?,
-        options,
-    )
+    let lock = |file| file::Allocated::lock(file, options.synced);
+    if path.symlink_metadata().map_err(|error| error.kind()).err() != Some(io::ErrorKind::NotFound)
+    {
+        return on_backend(lock(open_private(path)?)?, options);
+    }
+    // A new file gets its name once it is whole: redb refuses one that a crash has left half made.
+    let unnamed = path.with_added_extension("creating");
+    let storage = lock(open_private(&unnamed)?)?;
+    redb::StorageBackend::set_len(&storage, 0)?;
+    let redb = on_backend(storage, options)?;
+    if path.exists() {
+        return Err(redb::DatabaseError::DatabaseAlreadyOpen.into());
+    }
+    rename(&unnamed, path, Survives::PowerCut)?;
+    Ok(redb)
 }
 
 fn on_backend(

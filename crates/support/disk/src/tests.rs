@@ -217,3 +217,12 @@ fn closed_file_keeps_the_blocks_to_double_on_a_full_disk() {
     let file = path.metadata().unwrap();
     assert!(file.blocks() * 512 >= 2 * file.len(), "{file:?}");
 }
+
+#[test]
+fn a_creation_that_was_interrupted_is_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    let half_made = dir.path().join("a.redb.creating");
+    std::fs::write(&half_made, [0; 8192]).unwrap();
+    Database::open(&dir.path().join("a.redb"), Options::default()).unwrap();
+    assert!(!half_made.exists() && dir.path().join("a.redb").exists());
+}
