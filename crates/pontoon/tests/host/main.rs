@@ -7,6 +7,8 @@ mod common;
 mod doctor;
 mod firewall;
 mod migrate;
+mod migrate_blockers;
+mod migrate_checks;
 mod migrate_random;
 mod restarts;
 mod server;

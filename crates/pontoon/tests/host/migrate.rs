@@ -140,11 +140,16 @@ fn move_and_move_back(host: &Host, client: &Host, root: &str) {
     host.ok("docker run --name later -v new:/v busybox sh -c 'echo since >/v/f' && docker rm -f fresh && docker rename linked renamed");
     host.ok("docker stop db paused-by-user renamed");
     host.stop_daemon().unwrap();
-    let plan = host.ok(&migrate(host, root, "--undo"));
+    let refusal = host.sh(&migrate(host, root, "--undo"));
+    assert_eq!(refusal.status, 1);
     assert!(
-        plan.contains("container later: it was created with this engine"),
-        "{plan}"
+        refusal
+            .stdout
+            .contains("container later is unknown to Docker"),
+        "{}",
+        refusal.stdout
     );
+    host.ok(&migrate(host, root, "--undo --leave container:later"));
     start_docker(host);
     assert_eq!(
         host.ok("docker ps -a --format '{{.Names}}' | sort | xargs"),

@@ -127,9 +127,9 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     );
     let first = lines(&plan, "First");
     for part in [
-        "would be cut: rr.",
+        "tasks still run under Docker: rr.",
         "--availability drain",
-        "would be cut: own;",
+        "containers still run under Docker: ",
         "dockerd runs on",
     ] {
         assert!(first.contains(part), "{first}");
@@ -179,8 +179,8 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     let first = lines(&plan, "First");
     assert!(
         !succeeded
-            && first.contains("containers run under this engine")
-            && first.contains("this engine runs on"),
+            && first.contains("containers still run under Pontoon")
+            && first.contains("Pontoon runs on"),
         "{plan}"
     );
     set_availability(manager, "drain");

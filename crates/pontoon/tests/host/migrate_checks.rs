@@ -1,0 +1,164 @@
+//! `pontoon migrate` checks its result, goes back by itself, and leaves no trap behind.
+
+use serde_json::json;
+
+use crate::common::Shell as _;
+use crate::migrate_blockers::{RUN, assert_fails, with_database};
+use crate::server::{Dockerd, Engine, Server};
+
+const STATES: &str = "docker ps -a --format '{{.Names}}={{.State}}' | sort | xargs";
+const TAKEN_BACK: &str = "The move was taken back";
+
+/// Runs a command once, before the first call of `systemctl` that has these words.
+fn before_systemctl(server: &Server, words: &str, command: &str) {
+    let path = server.host.dir().join("bin/systemctl");
+    let once = format!(
+        "\n[[ $* = *'{words}'* ]] && mkdir '/run/{words}' 2>/dev/null && {{ {command}; }}\n"
+    );
+    let script = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, script.replacen('\n', &once, 1)).unwrap();
+}
+
+#[test]
+fn a_container_that_does_not_stay_up_takes_the_host_back() {
+    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+        return;
+    };
+    server.ok(&format!(
+        "{RUN} --name picky -v rows:/v busybox sh -c 'grep -q /lib/pontoon /proc/self/mountinfo || sleep 1d; echo new >/v/f'
+         {RUN} --name retired --restart always busybox sleep 1d; docker stop retired"
+    ));
+    assert_fails(
+        &server,
+        "--apply",
+        &["picky was running, and is exited", TAKEN_BACK],
+    );
+    assert_eq!(server.engine(), Some(Engine::Docker));
+    assert_eq!(server.ok(STATES), "db=running picky=running retired=exited");
+    assert_eq!(server.ok("docker exec db cat /v/f"), "new");
+    assert_eq!(
+        server.ok("cd /var/lib/pontoon; find containers layers volumes -mindepth 1"),
+        ""
+    );
+}
+
+#[test]
+fn a_full_disk_or_an_engine_that_does_not_start_takes_the_host_back() {
+    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+        return;
+    };
+    let assert_runs = |engine| {
+        assert_eq!(server.engine(), Some(engine));
+        assert_eq!(server.ok("docker exec db cat /v/f"), "old");
+    };
+    before_systemctl(
+        &server,
+        "--now pontoon",
+        "cat /dev/zero >/var/lib/filler; exit 1",
+    );
+    assert_fails(&server, "--apply", &["Pontoon does not start", TAKEN_BACK]);
+    assert_runs(Engine::Docker);
+    server.ok("rm /var/lib/filler && pontoon migrate --apply && echo --no-such-flag >$SERVER_DIR/docker.flags");
+    assert_fails(&server, "--undo", &["Docker does not start", TAKEN_BACK]);
+    assert_runs(Engine::Pontoon);
+}
+
+#[test]
+fn a_container_that_comes_after_the_plan_is_not_stopped() {
+    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+        return;
+    };
+    before_systemctl(
+        &server,
+        "stop pontoon",
+        &format!("{RUN} --rm --name late busybox sleep 1d"),
+    );
+    assert_fails(
+        &server,
+        "--apply",
+        &["container late has changed", TAKEN_BACK],
+    );
+    assert_eq!(server.ok(STATES), "db=running late=running");
+}
+
+#[test]
+fn data_inside_dockers_root_outlives_a_purge() {
+    const PURGE: &str = "/usr/share/docker.io/contrib/nuke-graph-directory.sh";
+    if !std::path::Path::new(PURGE).exists() {
+        return lab::skip("this package of Docker has no script that empties its root");
+    }
+    let Some(server) = Server::new(Dockerd::Installed) else {
+        return;
+    };
+    server.add_disk("/var/lib/docker", 100);
+    server.start_docker(&json!({}));
+    server.ok("docker run --rm -v rows:/v busybox touch /v/f && pontoon migrate --apply");
+    server.sh(&format!(
+        "cd /var/lib/docker; cp {PURGE} .; ./nuke-graph-directory.sh /var/lib/docker"
+    ));
+    server.ok("docker run --rm -v rows:/v busybox cat /v/f");
+}
+
+#[test]
+fn logs_of_both_drivers_move_and_return_despite_a_torn_file() {
+    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+        return;
+    };
+    server.ok("docker run --name local --log-driver local busybox sh -c 'echo out; echo err >&2'
+        docker run --name torn --log-opt compress=true --log-opt max-file=9 --log-opt max-size=20k busybox sh -c 'seq 700; sleep 1'
+        truncate -s 100 $(docker inspect -f '{{.LogPath}}' torn).1.gz && pontoon migrate --apply");
+    assert_eq!(server.ok("docker logs torn | sed -n '1p;$p'"), "1\n700");
+    assert_eq!(server.ok("docker logs local"), "out");
+    server.ok("docker start -a local && pontoon migrate --undo");
+    assert_eq!(server.ok("docker logs local 2>&1 >/dev/null"), "err\nerr");
+}
+
+/// Release 0f95895 left the same folders, and this journal.
+#[test]
+fn a_move_with_a_journal_of_format_1_is_undone() {
+    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+        return;
+    };
+    let id = server.ok("docker inspect -f '{{.Id}}' db");
+    for is_complete in [true, false] {
+        server.ok("pontoon migrate --apply && docker volume create own");
+        if !is_complete {
+            server.ok("docker update --restart no db && docker stop db && systemctl stop pontoon");
+        }
+        let journal = json!({
+            "pontoon_format": 1,
+            "complete": is_complete,
+            "running": {&id: {"bridge": ["172.17.0.2", ""]}},
+            "own_volumes": ["own"],
+        });
+        server.ok(&format!(
+            "echo '{journal}' >/var/lib/pontoon/migration.json && pontoon migrate --undo"
+        ));
+        assert_eq!(server.engine(), Some(Engine::Docker));
+        assert_eq!(
+            server.ok("docker volume ls -q; docker exec db cat /v/f"),
+            "rows\nold"
+        );
+    }
+}
+
+#[test]
+fn the_daemons_folders_may_be_links() {
+    let Some(server) = Server::new(Dockerd::Installed) else {
+        return;
+    };
+    server.ok("ln -s /mnt/data/root /var/lib/pontoon; mkdir /mnt/run; ln -s /mnt/run /run/pontoon");
+    let refusal = server.sh("systemctl start pontoon").stderr;
+    assert!(refusal.contains("mount its disk"), "{refusal}");
+    server.add_disk("/mnt/data", 100);
+    server.ok("cd /mnt/data; mkdir root; for name in containers layers volumes; do mkdir $name; ln -s ../$name root; done");
+    server.ok("systemctl start pontoon");
+    server.host.import_busybox().unwrap();
+    server.ok("printf 'FROM busybox\\nEXPOSE 80\\nRUN echo built >/f' | DOCKER_BUILDKIT=0 docker build -t app -");
+    server.ok(&format!("{RUN} --name db -v rows:/v app sleep 1d && systemctl stop pontoon && systemctl start pontoon"));
+    assert_eq!(
+        server.ok("docker run --rm --network container:db --volumes-from db app cat /f"),
+        "built"
+    );
+    server.ok("docker exec db ping -c 1 172.17.0.1 && docker rm -f db");
+}
