@@ -97,6 +97,10 @@ pub fn complete_dockers(roots: &Roots, inventory: &mut Inventory) -> Result<()> 
     for image in &mut inventory.images {
         if let Some(found) = stores.images.get(&image.id) {
             image.config = registry::digest(found.config.as_bytes());
+            // With containerd's store, the list has the digest for only one of several repositories.
+            image
+                .names
+                .extend(image_names(found.names.iter().map(String::as_str)));
         }
     }
     let mut volumes = docker::volumes(&roots.dockers_volumes())?;

@@ -32,7 +32,7 @@ fn blockers_stop_nothing_and_can_be_left_behind() {
     server.ok(&format!(
         r#"set -e
         docker create --name future busybox true
-        docker create --name shipped --log-driver awslogs busybox true
+        docker create --name shipped --log-driver awslogs --log-opt awslogs-group=g busybox true
         docker run --name renamed busybox mkdir /new
         python3 -c "import os; os.setxattr('$(docker inspect -f '{{{{.GraphDriver.Data.UpperDir}}}}' renamed)/new', 'trusted.overlay.redirect', b'bin')"
         tar -cC /etc passwd | docker import - torn

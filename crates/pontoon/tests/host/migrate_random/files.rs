@@ -44,8 +44,9 @@ pub fn scribble(folder: &Path, random: &mut Random) {
 
 /// Writes somewhere into a file, which may leave a hole.
 fn write(path: &Path, random: &mut Random) {
+    // In a sticky folder, `fs.protected_regular` refuses `O_CREAT` for another user's file.
     let file = File::options()
-        .create(true)
+        .create(!path.exists())
         .truncate(false)
         .write(true)
         .open(path);
