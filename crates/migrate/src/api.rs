@@ -105,8 +105,14 @@ impl<H: Host> Api<'_, H> {
     /// Docker lists containers that it cannot inspect, if their layers are damaged. They count as dead.
     async fn inspect(&self, row: &Value) -> Result<Value> {
         let path = format!("/containers/{}/json", text(&row["Id"]));
-        if let Ok(found) = self.get(&path).await {
-            return Ok(found);
+        let found = self.get(&path).await;
+        if found.is_ok()
+            || matches!(
+                row["State"].as_str(),
+                Some("running" | "paused" | "restarting")
+            )
+        {
+            return found;
         }
         self.get("/version").await?;
         Ok(

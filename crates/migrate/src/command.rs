@@ -163,7 +163,7 @@ async fn resume(request: &Request, host: &impl Host, plan: &mut Plan) -> Result<
         ));
         return Ok(true);
     }
-    progress("continuing an interrupted move, with the plan that it had");
+    progress("continuing an interrupted move");
     let engines = Engines {
         host,
         request,
@@ -174,7 +174,7 @@ async fn resume(request: &Request, host: &impl Host, plan: &mut Plan) -> Result<
         journal,
         current,
     };
-    match switch.end_if_outdated().await {
+    match switch.settle_interrupted().await {
         Ok(None) => conclude(plan, switch.run(request.to).await),
         Ok(Some(side)) if side != request.to => {
             if Journal::load(&request.data_root)?.is_some_and(|journal| journal.is_interrupted()) {

@@ -1,27 +1,28 @@
 //! Asks, stops and starts the engines and their containers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use engine_types::id::short;
 use futures_util::StreamExt as _;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::api::{Api, items, text};
-use crate::planner::compare::differences;
+use crate::journal::Move;
 use crate::planner::inventory::{Inventory, Side};
-use crate::request::{Host, Request, progress};
+use crate::request::{Host, Request, progress, warn_on_error};
 use crate::roots::Roots;
 use crate::{docker, stored, units};
 
-/// Attempts to start an engine, and to stop or start a container.
+/// Attempts to start an engine, and to stop its containers.
 const ATTEMPTS: u32 = 3;
 /// The time that an engine gets to answer once it runs.
 const ENGINE_START: Duration = Duration::from_secs(120);
 /// The time that containers have to stay up before they count as running.
 const OBSERVATION: Duration = Duration::from_secs(2);
-/// The time in which differences may still go away, as when a container waits for its database.
-const CONVERGENCE: Duration = Duration::from_secs(30);
+/// The time that a process gets to end after a signal.
+const GRACE: Duration = Duration::from_secs(30);
 const PARALLEL_STOPS: usize = 64;
 
 pub struct Engines<'a, H> {
@@ -34,7 +35,7 @@ impl<H: Host> Engines<'_, H> {
     pub fn is_running(&self, side: Side) -> bool {
         match side {
             Side::Docker => docker::is_in_use(&self.roots.docker),
-            Side::Pontoon => docker::is_locked(&engine::offline::database(&self.roots.pontoon)),
+            Side::Pontoon => docker::is_locked(&self.roots.pontoon),
         }
     }
 
@@ -78,17 +79,39 @@ impl<H: Host> Engines<'_, H> {
             }
             return Ok(names);
         }
+        let processes = self.pontoons_processes()?;
+        Ok(processes.keys().map(|id| short(id).to_owned()).collect())
+    }
+
+    /// The first process of each of Pontoon's containers, by the container's id.
+    fn pontoons_processes(&self) -> Result<BTreeMap<String, Pid>> {
+        let mut processes = BTreeMap::new();
         for (id, bundle) in docker::entries(&self.request.exec_root.join("containers"))? {
-            let pid = std::fs::read_to_string(bundle.join("pid")).unwrap_or_default();
-            if pid
-                .trim()
-                .parse()
-                .is_ok_and(|pid| docker::is_running(pid, &id))
-            {
-                names.push(short(&id).to_owned());
+            let text = std::fs::read_to_string(bundle.join("pid")).unwrap_or_default();
+            let number = text.trim().parse().unwrap_or(0);
+            if docker::is_running(number, &id) {
+                processes.extend(Pid::from_raw(number.try_into()?).map(|pid| (id, pid)));
             }
         }
-        Ok(names)
+        Ok(processes)
+    }
+
+    /// Ends the containers that a failing Pontoon has not stopped, so that a rollback does not need it.
+    pub async fn end_orphans(&self) -> Result<()> {
+        for signal in [Signal::TERM, Signal::KILL] {
+            for (id, pid) in self.pontoons_processes()? {
+                progress(format_args!(
+                    "ending container {} without its engine",
+                    short(&id)
+                ));
+                warn_on_error(kill_process(pid, signal).map_err(Into::into));
+            }
+            let begin = Instant::now();
+            while !self.pontoons_processes()?.is_empty() && begin.elapsed() < GRACE {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        }
+        Ok(())
     }
 
     /// Stops all containers. Restart policies and other containers may start some meanwhile.
@@ -163,61 +186,67 @@ impl<H: Host> Engines<'_, H> {
         bail!("{side} does not answer, or uses another data root")
     }
 
-    /// Starts the containers that ran, and returns the differences from `expected` that remain.
-    pub async fn restore(
-        &self,
-        side: Side,
-        expected: &Inventory,
-        is_exact: bool,
-    ) -> Result<Vec<String>> {
-        let mut starts = BTreeMap::new();
-        let mut deadline = None;
+    /// Starts the containers that ran, and returns the differences that do not go away.
+    pub async fn restore(&self, side: Side, current: &Move) -> Result<Vec<String>> {
+        let expected = current.expected(side);
+        let mut started = BTreeSet::new();
+        let mut errors = self.start_containers(side, &expected, &mut started).await?;
+        progress(format_args!(
+            "comparing what {side} shows with the inventory"
+        ));
+        let begin = Instant::now();
+        let mut next_attempt = Duration::ZERO;
         loop {
-            let errors = self.start_containers(side, expected, &mut starts).await?;
-            let deadline = *deadline.get_or_insert_with(|| {
-                progress(format_args!(
-                    "comparing what {side} shows with the inventory"
-                ));
-                Instant::now() + CONVERGENCE
-            });
             tokio::time::sleep(OBSERVATION).await;
             self.api(side)?;
-            let mut found = differences(expected, &self.inventory(side).await?, is_exact);
-            if found.is_empty() {
+            let mut found = current.differences(side, &self.inventory(side).await?);
+            let Some(first) = found.first() else {
+                errors.iter().for_each(progress);
                 return Ok(found);
-            }
-            if Instant::now() > deadline {
+            };
+            let waited = begin.elapsed();
+            if waited > self.request.wait {
                 found.extend(errors);
                 return Ok(found);
+            }
+            if waited > next_attempt {
+                progress(format_args!("waiting, because {first}"));
+                next_attempt = waited + waited / 2;
+                errors = self.start_containers(side, &expected, &mut started).await?;
             }
         }
     }
 
     /// Starts and pauses containers in the order of their last starts, and returns the errors.
-    /// `starts` counts the starts of each container.
-    pub async fn start_containers(
+    /// A container that was `started` before is started again only if it has failed.
+    async fn start_containers(
         &self,
         side: Side,
         expected: &Inventory,
-        starts: &mut BTreeMap<String, u32>,
+        started: &mut BTreeSet<String>,
     ) -> Result<Vec<String>> {
         let api = self.api(side)?;
         let rows = api.get("/containers/json?all=1").await?;
-        let states: BTreeMap<_, _> = items(&rows)
-            .map(|row| (text(&row["Id"]), text(&row["State"])))
-            .collect();
-        let state = |id: &str| states.get(id).map_or("", String::as_str);
+        let rows: BTreeMap<_, _> = items(&rows).map(|row| (text(&row["Id"]), row)).collect();
+        let field = |id: &str, name| {
+            rows.get(id)
+                .and_then(|row| row[name].as_str())
+                .unwrap_or_default()
+        };
+        let state = |id: &str| field(id, "State");
         let mut wanted: Vec<_> = expected.containers.iter().filter(|c| c.is_up()).collect();
         // A container that restarts has no address to keep, and must not take that of another one.
         wanted.sort_by_key(|container| container.state == "restarting");
         let mut errors = Vec::new();
         for container in &wanted {
-            let count = starts.entry(container.id.clone()).or_default();
-            if matches!(state(&container.id), "created" | "exited") && *count < ATTEMPTS {
+            let id = &container.id;
+            let has_finished =
+                started.contains(id) && field(id, "Status").starts_with("Exited (0)");
+            if matches!(state(id), "created" | "exited") && !has_finished {
                 match api.act(&container.id, "start").await {
                     Ok(()) => {
                         progress(format_args!("started container {}", container.name));
-                        *count += 1;
+                        started.insert(id.clone());
                     }
                     Err(error) => errors.push(format!(
                         "container {} does not start: {error:#}",

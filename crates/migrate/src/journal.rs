@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use disk::Survives;
 use serde::{Deserialize, Serialize};
 
+use crate::planner::compare;
 use crate::planner::inventory::{Inventory, Key, Kind, Side};
 use crate::roots::Roots;
 
@@ -47,8 +48,10 @@ pub struct Move {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// The origin has all the data, but its containers may have been stopped.
+    /// The origin runs as before.
     Preparing,
+    /// The origin has all the data, but it and its containers may have been stopped.
+    Stopping,
     /// Neither engine may run.
     Moving,
     /// This engine has all the data, and is being started and checked.
@@ -71,10 +74,32 @@ impl Move {
         }
     }
 
+    /// Compares what an engine shows with what it has to show.
+    pub fn differences(&self, side: Side, found: &Inventory) -> Vec<String> {
+        let expected = self.expected(side);
+        // Docker cannot be told which addresses and ports to choose.
+        let is_exact = self.origin == Side::Docker && side == Side::Pontoon;
+        let mut all = compare::differences(&expected, found, is_exact);
+        for container in found
+            .containers
+            .iter()
+            .filter(|c| c.is_up() && expected.is_live)
+        {
+            let id = &container.id;
+            if expected.container(id).is_none() && self.target.container(id).is_some() {
+                all.push(format!(
+                    "container {} was stopped, and has come alive",
+                    container.name
+                ));
+            }
+        }
+        all
+    }
+
     /// The engine that has all the data.
     pub fn holder(&self) -> Option<Side> {
         match self.stage {
-            Stage::Preparing => Some(self.origin),
+            Stage::Preparing | Stage::Stopping => Some(self.origin),
             Stage::Moving => None,
             Stage::Starting(side) => Some(side),
             Stage::Tidying => Some(Side::Docker),

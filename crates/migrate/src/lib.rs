@@ -38,6 +38,7 @@ mod switch;
 mod units;
 
 pub use command::run;
+pub use data::relocation::guard_earlier_move;
 #[doc(hidden)]
 pub use docker::fuzzing;
 pub use journal::Journal;

@@ -14,6 +14,8 @@ pub struct Request {
     pub to: Side,
     pub dry_run: bool,
     pub leave: Vec<Selector>,
+    /// The time in which differences may still go away, as when a container waits for its database.
+    pub wait: Duration,
     pub docker_root: Option<PathBuf>,
     pub docker_exec_root: Option<PathBuf>,
     pub containerd_root: Option<PathBuf>,
@@ -30,6 +32,8 @@ pub struct Request {
     pub daemon: Option<Result<engine::Config, String>>,
     /// Settings of dockerd that Pontoon would not have, by name, with their remedies.
     pub dropped_settings: BTreeMap<String, String>,
+    /// The `--cgroup-parent` of dockerd.
+    pub dockers_cgroup_parent: Option<String>,
     /// The alias of Pontoon's own links.
     pub kernel_mark: &'static str,
 }
@@ -74,16 +78,19 @@ pub fn progress(step: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{step}");
 }
 
-/// Turns an error into a warning if `is_tolerable`. The way back after a failure goes on wherever
-/// no data is at stake.
-pub fn tolerate(result: Result<()>, is_tolerable: bool) -> Result<()> {
-    match result {
-        Err(error) if is_tolerable => {
-            progress(format_args!("warning: {error:#}"));
-            Ok(())
-        }
-        other => other,
+pub fn warn_on_error(result: Result<()>) {
+    if let Err(error) = result {
+        progress(format_args!("warning: {error:#}"));
     }
+}
+
+/// Turns an error into a warning during a rollback, which goes on wherever no data is at stake.
+pub fn tolerate(result: Result<()>, is_rollback: bool) -> Result<()> {
+    if !is_rollback {
+        return result;
+    }
+    warn_on_error(result);
+    Ok(())
 }
 
 /// Shows the progress of work that is usually quick, every two seconds.

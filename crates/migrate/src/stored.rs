@@ -83,7 +83,7 @@ pub fn dockers(roots: &Roots) -> Result<Inventory> {
 }
 
 /// Adds what Docker's API does not say: the digests of the images' configurations, build steps
-/// that containers were created from, and the options of volumes whose folders a user has copied.
+/// that containers were created from, and the options with which volumes are really mounted.
 pub fn complete_dockers(roots: &Roots, inventory: &mut Inventory) -> Result<()> {
     let stores = roots.open_stores()?;
     for Container { image: id, .. } in &inventory.containers {
@@ -105,8 +105,9 @@ pub fn complete_dockers(roots: &Roots, inventory: &mut Inventory) -> Result<()> 
     }
     let mut volumes = docker::volumes(&roots.dockers_volumes())?;
     for volume in &mut inventory.volumes {
-        let options = volumes.remove(&volume.name).and_then(|found| found.options);
-        volume.options.extend(options.unwrap_or_default());
+        if let Some(found) = volumes.remove(&volume.name) {
+            volume.options = found.options.unwrap_or_default();
+        }
     }
     Ok(())
 }

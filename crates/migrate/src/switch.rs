@@ -1,7 +1,5 @@
-//! Carries out a move, stage by stage. The way back after a failure is the same code with the other
+//! Carries out a move, stage by stage. The rollback after a failure is the same code with the other
 //! engine as its goal, and so is the continuation of an interrupted move.
-
-use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow, bail};
 
@@ -9,9 +7,9 @@ use crate::data::reserve::Reserve;
 use crate::data::{self, networks};
 use crate::engines::Engines;
 use crate::journal::{Journal, Move, Stage};
-use crate::planner::compare::{addition, change, differences};
+use crate::planner::compare::{addition, change, removal};
 use crate::planner::inventory::Side;
-use crate::request::{Host, progress, tolerate};
+use crate::request::{Host, progress, tolerate, warn_on_error};
 use crate::units;
 
 pub struct Switch<'a, H> {
@@ -25,7 +23,7 @@ impl<H: Host> Switch<'_, H> {
     pub async fn run(&mut self, to: Side) -> Result<()> {
         let origin = self.current.origin;
         if to == origin {
-            return self.go_back().await;
+            return self.roll_back().await;
         }
         let roots = self.engines.roots.clone();
         let moved = async {
@@ -38,20 +36,21 @@ impl<H: Host> Switch<'_, H> {
             Ok(())
         };
         let Err(error) = moved.await else {
-            return self.finish(to).await;
+            self.finish(to).await;
+            return Ok(());
         };
         progress(format_args!(
             "the move failed, and is taken back: {error:#}"
         ));
-        match self.go_back().await {
+        match self.roll_back().await {
             Ok(()) => {
                 bail!("{error:#}\nThe move was taken back: {origin} has everything as before")
             }
-            Err(second) => bail!("{error:#}\nThe way back failed too: {second:#}"),
+            Err(second) => bail!("{error:#}\nTaking the move back failed too: {second:#}"),
         }
     }
 
-    async fn go_back(&mut self) -> Result<()> {
+    async fn roll_back(&mut self) -> Result<()> {
         let origin = self.current.origin;
         Reserve::release(&self.engines.roots);
         let flag = if origin == Side::Docker {
@@ -65,13 +64,14 @@ impl<H: Host> Switch<'_, H> {
             .await
             .map_err(|error| anyhow!("{error:#}\n{remedy}"))?;
         if found.is_empty() {
-            return self.finish(origin).await;
+            self.finish(origin).await;
+            return Ok(());
         }
         // The journal knows what ran. It stays for one more attempt, which the user asks for.
         if self.engines.request.to != origin {
             bail!("{origin} has the data, but: {}\n{remedy}", found.join("; "));
         }
-        self.finish(origin).await?;
+        self.finish(origin).await;
         bail!("{origin} has the data, but: {}", found.join("; "))
     }
 
@@ -85,43 +85,48 @@ impl<H: Host> Switch<'_, H> {
             // Docker may need the space. `finish` tries again, and reports a failure.
             let _ = data::tidy(&self.engines.roots, &self.journal, &self.current).await;
         }
-        let expected = self.current.expected(side);
-        let is_exact = is_forward && side == Side::Pontoon;
+        if self.current.stage == Stage::Preparing {
+            return Ok(Vec::new());
+        }
+        self.hold_stopped(side).await?;
         if !self.can_start(side) {
             if self.engines.request.manages_units {
                 units::remove_aliases()?;
             }
-            return Ok(differences(
-                &expected,
-                &self.engines.inventory(side).await?,
-                is_exact,
-            ));
+            return Ok(self
+                .current
+                .differences(side, &self.engines.inventory(side).await?));
         }
-        self.start_engine(side).await?;
-        if !is_forward && self.current.stage == Stage::Preparing {
+        self.engines.start_engine(side).await?;
+        let mut current = self.current.clone();
+        if current.stage == Stage::Stopping {
             // Nothing has moved, so a missing object is one that a user has removed.
-            let mut present = self.engines.inventory(side).await?;
-            for container in &mut present.containers {
-                if let Some(before) = expected.container(&container.id).filter(|c| c.is_up()) {
+            current.source = self.engines.inventory(side).await?;
+            for container in &mut current.source.containers {
+                if let Some(before) = self
+                    .current
+                    .source
+                    .container(&container.id)
+                    .filter(|c| c.is_up())
+                {
                     *container = before.clone();
                 }
             }
-            return self.engines.restore(side, &present, false).await;
         }
-        self.engines.restore(side, &expected, is_exact).await
+        self.engines.restore(side, &current).await
     }
 
     fn can_start(&self, side: Side) -> bool {
         self.engines.request.manages_units && (side == Side::Pontoon || units::can_start_docker())
     }
 
-    async fn start_engine(&self, side: Side) -> Result<()> {
-        if !self.engines.is_running(side) {
-            let held =
-                data::hold_stopped(&self.engines.roots, side, &self.current.expected(side)).await;
-            tolerate(held, side == self.current.origin)?;
+    async fn hold_stopped(&self, side: Side) -> Result<()> {
+        if self.engines.is_running(side) {
+            return Ok(());
         }
-        self.engines.start_engine(side).await
+        let held =
+            data::hold_stopped(&self.engines.roots, side, &self.current.expected(side)).await;
+        tolerate(held, side == self.current.origin)
     }
 
     async fn hand_over(&mut self, side: Side) -> Result<()> {
@@ -161,19 +166,26 @@ impl<H: Host> Switch<'_, H> {
         self.enter(Stage::Starting(side))
     }
 
-    async fn stop(&self, side: Side) -> Result<()> {
+    async fn stop(&mut self, side: Side) -> Result<()> {
         self.check_unchanged().await?;
-        // Without the engine's help, `check_stopped` finds what still runs.
-        tolerate(self.engines.stop_containers(side).await, true)?;
+        if self.current.stage == Stage::Preparing {
+            self.enter(Stage::Stopping)?;
+        }
+        // `check_stopped` finds the containers that still run.
+        warn_on_error(self.engines.stop_containers(side).await);
         self.check_unchanged().await?;
         progress(format_args!("stopping {side}"));
-        units::stop_engines()
+        units::stop_engines()?;
+        if self.current.origin == Side::Docker && side == Side::Pontoon {
+            self.engines.end_orphans().await?;
+        }
+        Ok(())
     }
 
     /// Fails if somebody has used the old engine since the plan was made.
     async fn check_unchanged(&self) -> Result<()> {
         let Move { origin, source, .. } = &self.current;
-        if self.current.stage == Stage::Preparing
+        if matches!(self.current.stage, Stage::Preparing | Stage::Stopping)
             && self.engines.is_running(*origin)
             && let Some(object) = change(source, &self.engines.inventory(*origin).await?)
         {
@@ -198,7 +210,7 @@ impl<H: Host> Switch<'_, H> {
     }
 
     /// Ends the move at the engine that has the data.
-    async fn finish(&mut self, side: Side) -> Result<()> {
+    async fn finish(&mut self, side: Side) {
         let roots = self.engines.roots.clone();
         Reserve::release(&roots);
         let finished = async {
@@ -213,12 +225,12 @@ impl<H: Host> Switch<'_, H> {
             Journal::remove(&roots.pontoon)
         };
         // The host works, and the next run of the command does the rest.
-        tolerate(finished.await, true)
+        warn_on_error(finished.await);
     }
 
-    /// Ends an interrupted move where it is, if the engine there may have been used since: its
-    /// inventory in the journal is out of date then. Returns that engine.
-    pub async fn end_if_outdated(&mut self) -> Result<Option<Side>> {
+    /// Starts the engine at which a move was interrupted, and asks whether it has been used since.
+    /// If so, the journal's inventory is out of date: the move ends there, and this returns that engine.
+    pub async fn settle_interrupted(&mut self) -> Result<Option<Side>> {
         let Some(side) = self.current.holder() else {
             return Ok(None);
         };
@@ -229,29 +241,32 @@ impl<H: Host> Switch<'_, H> {
             target,
             ..
         } = &self.current;
-        let is_untouched = *stage == Stage::Preparing && !source.is_live && side == Side::Docker;
-        if self.can_start(side) && *stage != Stage::Tidying && !is_untouched {
-            if self.start_engine(side).await.is_err() {
+        let mut found = Vec::new();
+        if self.can_start(side) && matches!(stage, Stage::Stopping | Stage::Starting(_)) {
+            warn_on_error(self.hold_stopped(side).await);
+            if self.engines.start_engine(side).await.is_err() {
                 return Ok(None);
             }
             let now = self.engines.inventory(side).await?;
-            let is_outdated = match stage {
-                Stage::Preparing => change(source, &now).is_some(),
+            let removed = removal(&self.current.expected(side), &now);
+            if removed.or(addition(&[source, target], &now)).is_some() {
+                found = self.current.differences(side, &now);
+            } else if *stage == Stage::Starting(Side::Docker)
+                && self.engines.request.to == Side::Pontoon
+            {
                 // Pontoon's records lack whatever has happened under Docker since.
-                Stage::Starting(Side::Docker) if self.engines.request.to == Side::Pontoon => true,
-                _ => addition(&[source, target], &now).is_some(),
-            };
-            if !is_outdated {
+                found = self.engines.restore(side, &self.current).await?;
+            } else {
                 return Ok(None);
             }
-            let expected = self.current.expected(side);
-            let errors = self
-                .engines
-                .start_containers(side, &expected, &mut BTreeMap::new())
-                .await?;
-            errors.iter().for_each(progress);
         }
-        self.finish(side).await?;
+        self.finish(side).await;
+        if !found.is_empty() {
+            bail!(
+                "the interrupted move ends at {side}, which has been used since: {}\nStart the containers that you still want. Then you can move the host again",
+                found.join("; ")
+            );
+        }
         Ok(Some(side))
     }
 }

@@ -105,6 +105,8 @@ pub fn overrides() -> Vec<PathBuf> {
 pub fn stop_engines() -> Result<()> {
     if has_docker() {
         systemctl(&["disable", "--now", "docker.socket", "docker.service"])?;
+        // After a power cut, a unit that needs Docker would start it on half of its data.
+        systemctl(&["mask", "docker.socket", "docker.service"])?;
     }
     stop_pontoon()
 }
@@ -150,8 +152,10 @@ fn add_aliases() -> Result<()> {
     systemctl(&["daemon-reload"]).map(drop)
 }
 
+/// Gives Docker's units their names back.
 pub fn remove_aliases() -> Result<()> {
     disk::remove_file(Path::new(DROP_IN), disk::Survives::PowerCut)?;
+    systemctl(&["unmask", "docker.socket", "docker.service"])?;
     // This removes the other names, too.
     systemctl(&["disable", "pontoon.socket", "pontoon.service"]).map(drop)
 }

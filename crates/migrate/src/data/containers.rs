@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail};
 use engine::offline::{Layer, Record, Store, remove_dir};
+use rustix::mount::{UnmountFlags, unmount};
 
 use super::folders::{create_dir, exists, finish_transfer, rename, transfer};
 use super::{dockers_record, logs, record};
@@ -75,14 +76,14 @@ pub async fn to_docker(
     current: &Move,
     staying: &BTreeSet<Key>,
 ) -> Result<()> {
-    let is_way_back = current.origin == Side::Docker;
+    let is_rollback = current.origin == Side::Docker;
     let stores = roots.open_stores()?;
     let mut records = BTreeMap::new();
     let read = Store::with(&roots.pontoon, async |store| {
         records.clone_from(&store.containers);
         Ok(())
     });
-    tolerate(read.await, is_way_back)?;
+    tolerate(read.await, is_rollback)?;
     let folders = docker::container_folders(&roots.containers_aside())?;
     for (number, (id, dir)) in (1..).zip(&folders) {
         let key = Kind::Container.key(id);
@@ -96,12 +97,14 @@ pub async fn to_docker(
         let returns = exists(&upper) && !staying.contains(&key);
         match layer {
             Some(layer) if returns => {
+                // A container that has ended without its daemon leaves this mount.
+                let _ = unmount(roots.container(id).join("rootfs"), UnmountFlags::DETACH);
                 if let Some(record) = records.get(id) {
                     let is_up = current.source.container(id).is_some_and(Container::is_up);
                     let updated = update(roots, id, record, &records, is_up);
                     tolerate(
                         updated.with_context(|| format!("cannot update Docker's record of {name}")),
-                        is_way_back,
+                        is_rollback,
                     )?;
                 }
                 transfer(&upper, &layer)?;
@@ -147,6 +150,7 @@ pub async fn forget_returned(roots: &Roots) -> Result<()> {
 }
 
 /// Keeps restart policies from starting, together with their engine, containers that did not run.
+/// Pontoon starts the others only on request too, so that they come in their order.
 pub async fn hold_stopped(roots: &Roots, side: Side, expected: &Inventory) -> Result<()> {
     // Without a state, the restart policy decides as the old engine would have.
     let is_held = |id: &str| {
@@ -166,7 +170,11 @@ pub async fn hold_stopped(roots: &Roots, side: Side, expected: &Inventory) -> Re
         return Ok(());
     }
     Store::with(&roots.pontoon, async |store| {
-        for (id, record) in store.containers.iter().filter(|(id, _)| is_held(id)) {
+        for (id, record) in store
+            .containers
+            .iter()
+            .filter(|(id, _)| expected.is_live || is_held(id))
+        {
             let mut record = record.clone();
             record.state.held = true;
             store.set_container(id, Some(&record)).await?;

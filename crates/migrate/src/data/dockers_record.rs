@@ -54,7 +54,7 @@ pub fn update(
         let changed = json!({
             "Name": format!("/{}", record.name),
             "HasBeenManuallyStopped": state.manually_stopped && !is_up,
-            "HasBeenStartedBefore": !state.started_at.is_zero() && !state.held,
+            "HasBeenStartedBefore": !state.started_at.is_zero() && (is_up || !state.held),
         });
         set(config, changed);
         let last_run = json!({

@@ -52,14 +52,24 @@ pub fn relocate(data_root: &Path, place: &Path) -> Result<()> {
 
 /// Takes the script's name with a dangling link, through which `cp` does not write.
 pub fn guard_against_purge(roots: &Roots) -> Result<()> {
-    if !roots.is_inside_docker() {
+    let script = roots.docker.join(PURGE_SCRIPT);
+    if !roots.is_inside_docker() || script.is_symlink() {
         return Ok(());
     }
-    let script = roots.docker.join(PURGE_SCRIPT);
     disk::remove_file(&script, disk::Survives::PowerCut)?;
     symlink(Path::new("disabled/because-pontoon-has-data-here"), &script)
 }
 
 pub fn allow_purge(roots: &Roots) -> Result<()> {
     remove_link(&roots.docker.join(PURGE_SCRIPT))
+}
+
+/// Protects a data root that release 0f95895 has put inside Docker's usual one.
+pub fn guard_earlier_move(data_root: &Path) -> Result<()> {
+    let roots = Roots {
+        docker: "/var/lib/docker".into(),
+        pontoon: data_root.to_owned(),
+        ..Roots::default()
+    };
+    guard_against_purge(&roots)
 }

@@ -1,4 +1,4 @@
-//! Sets space aside for the way back, which has to work on a disk that has filled up.
+//! Sets space aside for a rollback, which has to work on a disk that has filled up.
 
 use std::path::PathBuf;
 

@@ -41,7 +41,7 @@ pub fn to_pontoon(roots: &Roots, moving: &Inventory) -> Result<()> {
         }
         // Pontoon asks the plugins for volumes with other names.
         if check_volume_name(name).is_ok() {
-            describe(volume, &ours.join(name))?;
+            write_metadata(volume, &ours.join(name))?;
         }
     }
     // The link is for scripts, and for containers that mount Docker's folder.
@@ -55,7 +55,7 @@ pub fn to_pontoon(roots: &Roots, moving: &Inventory) -> Result<()> {
     Ok(())
 }
 
-fn describe(volume: &Volume, folder: &Path) -> Result<()> {
+fn write_metadata(volume: &Volume, folder: &Path) -> Result<()> {
     create_dir(folder, 0o701)?;
     for (map, file) in [
         (&volume.labels, VOLUME_LABELS),

@@ -1,4 +1,4 @@
-//! Reads the data root of Docker 20.10 to 29: its containers, images, volumes and networks.
+//! Reads the data root of Docker 20.10 and later: its containers, images, volumes and networks.
 //!
 //! It reads files, so it works whether dockerd runs or not. It writes nothing, and knows nothing of our own formats.
 

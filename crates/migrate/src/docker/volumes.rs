@@ -37,12 +37,19 @@ pub fn volumes(dir: &Path) -> Result<BTreeMap<String, Volume>> {
         let options: serde_json::Value =
             files::json(&folder.join("opts.json"))?.unwrap_or_default();
         for (option, key) in Volume::OPTIONS {
-            if let Some(value) = options[key].as_str().filter(|value| !value.is_empty()) {
-                volume
-                    .options
-                    .get_or_insert_default()
-                    .insert(option.into(), value.into());
-            }
+            let all = volume.options.get_or_insert_default();
+            match options[key].as_str().filter(|value| !value.is_empty()) {
+                Some(value) => all.insert(option.into(), value.into()),
+                None => all.remove(option),
+            };
+        }
+        // A bind needs no type, but the option has to be there.
+        if let Some(all) = volume
+            .options
+            .as_mut()
+            .filter(|all| all.contains_key("device"))
+        {
+            all.entry("type".into()).or_default();
         }
         found.insert(name, volume);
     }

@@ -153,6 +153,13 @@ pub fn addition(known: &[&Inventory], now: &Inventory) -> Option<String> {
 
 /// Names an object that was added, started or removed between two inventories of one engine.
 pub fn change(before: &Inventory, now: &Inventory) -> Option<String> {
-    let removed = before.without(&now.keys()).objects();
-    addition(&[before], now).or(removed.first().map(ToString::to_string))
+    addition(&[before], now).or(removal(before, now))
+}
+
+/// Names an object or a tag of `before` that `now` lacks.
+pub fn removal(before: &Inventory, now: &Inventory) -> Option<String> {
+    let mut removed = before.without(&now.keys());
+    removed.images.clone_from(&before.images);
+    removed.images.retain(|image| !now.has_image(image));
+    removed.objects().first().map(ToString::to_string)
 }

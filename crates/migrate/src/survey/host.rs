@@ -83,9 +83,16 @@ fn check_units(engines: &Engines<'_, impl Host>, plan: &mut Plan) {
     }
     for file in units::overrides() {
         plan.first.push(format!(
-            "{} would start dockerd in Pontoon's place: put its flags into /etc/docker/daemon.json, remove it, and restart Docker",
+            "{} would start dockerd in Pontoon's place: copy its flags to PONTOON_OPTS in /etc/default/pontoon, and remove it. \
+             Docker has to start without it: if daemon.json has \"hosts\", move those there too, as -H",
             file.display()
         ));
+    }
+    if let Some(Ok(daemon)) = &engines.request.daemon
+        && let Some(parent) = &engines.request.dockers_cgroup_parent
+        && *parent != daemon.cgroup_parent
+    {
+        plan.then.push(format!("containers leave the cgroup {parent} and its limits, unless PONTOON_OPTS has the same --cgroup-parent"));
     }
     if let Some(Err(error)) = &engines.request.daemon {
         plan.first.push(format!("Pontoon would not start: {error}"));

@@ -42,8 +42,8 @@ pub fn command() -> Command {
              along what was changed since.\n\n\
              With systemd, and without --from, --data-root and --exec-root, the command stops the containers and their \
              engine, puts the other engine in its place, also for the next boot, and starts the containers there. If the \
-             new engine then shows anything else than the old one did, the command goes back and exits with 1. Otherwise, \
-             stop the engine first. Drain a swarm's node in either case.",
+             new engine then shows anything other than the old one did, the command goes back and exits with 1. Without \
+             systemd, or with those flags, stop the engine first. Drain a swarm's node in either case.",
         )
         .arg(switch("apply", "Move the host to Pontoon (default: only show the plan)").conflicts_with("undo"))
         .arg(switch("undo", "Move the host back to Docker"))
@@ -55,6 +55,14 @@ pub fn command() -> Command {
                 .action(ArgAction::Append)
                 .value_parser(str::parse::<Selector>)
                 .help("Leave a container, image, volume, network, plugin or setting with the old engine; may be repeated"),
+        )
+        .arg(
+            Arg::new("wait")
+                .long("wait")
+                .value_name("SECONDS")
+                .value_parser(value_parser!(u64))
+                .default_value("60")
+                .help("Time that the containers get to come up under the new engine"),
         )
         .arg(dir("from", "Data root of dockerd (default: ask dockerd)"))
         .arg(
@@ -85,16 +93,16 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let mut out = std::io::stdout();
     if is_json {
         writeln!(out, "{}", serde_json::to_string(&plan)?)?;
-    } else if plan.done {
-        write!(out, "\n{plan}")?;
-    } else if plan.failure.is_none() {
+    } else if request.dry_run {
         writeln!(out, "{plan}\nNothing was changed.")?;
+    } else if plan.failure.is_none() {
+        write!(out, "{plan}")?;
     }
     if let Some(failure) = plan.failure {
         bail!(failure);
     }
     if !request.dry_run && !plan.done || !plan.refused.is_empty() {
-        bail!("the host was not moved, and nothing was written");
+        bail!("the host was not moved");
     }
     Ok(())
 }
@@ -124,6 +132,8 @@ fn request(matches: &ArgMatches) -> Result<Request> {
             .flatten()
             .cloned()
             .collect(),
+        wait: Duration::from_secs(matches.get_one("wait").copied().unwrap_or_default()),
+        dockers_cgroup_parent: None,
         docker_root: dir("from")?,
         docker_exec_root: dir("from-exec-root")?,
         containerd_root: dir("from-containerd-root")?,
@@ -156,7 +166,9 @@ fn request(matches: &ArgMatches) -> Result<Request> {
         Ok(engine_config(&settings))
     });
     request.daemon = Some(daemon.map_err(|error| format!("{error:#}")));
-    request.dropped_settings = Given::of_dockerd(find_program("dockerd")?.as_deref()).dropped();
+    let dockerd = Given::of_dockerd(find_program("dockerd")?.as_deref());
+    request.dropped_settings = dockerd.dropped();
+    request.dockers_cgroup_parent = dockerd.cgroup_parent();
     Ok(request)
 }
 

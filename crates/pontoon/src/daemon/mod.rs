@@ -99,6 +99,9 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let mut signals = Signals::register()?;
     crate::data_root::claim(data_root)?;
     migrate::Journal::check_complete(data_root)?;
+    if let Err(error) = migrate::guard_earlier_move(data_root) {
+        warn!("purging the package docker.io would delete the data root: {error:#}");
+    }
     create_root(exec_root)?;
     let _pid_file = PidFile::create(&settings.pidfile)?;
     let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;

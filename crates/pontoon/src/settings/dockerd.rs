@@ -111,6 +111,10 @@ impl Given {
         self.options.path("exec-root", "/run/docker")
     }
 
+    pub fn cgroup_parent(&self) -> Option<String> {
+        self.options.non_empty("cgroup-parent")
+    }
+
     fn addresses(&self) -> Vec<String> {
         let usual = |host: String| match host.as_str() {
             "fd://" | "unix:///var/run/docker.sock" => "unix:///run/docker.sock".to_owned(),

@@ -25,17 +25,17 @@ fn a_container_that_does_not_stay_up_takes_the_host_back() {
         return;
     };
     server.ok(&format!(
-        "{RUN} --name picky -v rows:/v busybox sh -c 'grep -q /lib/pontoon /proc/self/mountinfo || sleep 1d; echo new >/v/f'
+        "{RUN} --name picky -v rows:/v busybox sh -c 'grep -q /lib/pontoon /proc/self/mountinfo || sleep 1d; echo once >>/v/f'
          {RUN} --name retired --restart always busybox sleep 1d; docker stop retired"
     ));
     assert_fails(
         &server,
-        "--apply",
+        "--apply --wait 5",
         &["picky was running, and is exited", TAKEN_BACK],
     );
     assert_eq!(server.engine(), Some(Engine::Docker));
     assert_eq!(server.ok(STATES), "db=running picky=running retired=exited");
-    assert_eq!(server.ok("docker exec db cat /v/f"), "new");
+    assert_eq!(server.ok("docker exec db cat /v/f"), "old\nonce");
     assert_eq!(
         server.ok("cd /var/lib/pontoon; find containers layers volumes -mindepth 1"),
         ""
@@ -93,10 +93,13 @@ fn data_inside_dockers_root_outlives_a_purge() {
     server.add_disk("/var/lib/docker", 100);
     server.start_docker(&json!({}));
     server.ok("docker run --rm -v rows:/v busybox touch /v/f && pontoon migrate --apply");
-    server.sh(&format!(
-        "cd /var/lib/docker; cp {PURGE} .; ./nuke-graph-directory.sh /var/lib/docker"
-    ));
-    server.ok("docker run --rm -v rows:/v busybox cat /v/f");
+    let purge = format!(
+        "cd /var/lib/docker; cp {PURGE} .; ./nuke-graph-directory.sh /var/lib/docker; docker run --rm -v rows:/v busybox cat /v/f"
+    );
+    server.ok(&purge);
+    // Release 0f95895 left the data without this protection.
+    server.ok("rm /var/lib/docker/nuke-graph-directory.sh && systemctl stop pontoon && systemctl start pontoon");
+    server.ok(&purge);
 }
 
 #[test]
@@ -161,4 +164,67 @@ fn the_daemons_folders_may_be_links() {
         "built"
     );
     server.ok("docker exec db ping -c 1 172.17.0.1 && docker rm -f db");
+}
+
+#[test]
+fn an_old_interruption_starts_no_container_that_a_user_has_replaced() {
+    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+        return;
+    };
+    before_systemctl(
+        &server,
+        "--now docker",
+        "kill -9 $(cat /run/migrate.pid); exit",
+    );
+    server.sh("echo $$ >/run/migrate.pid; exec pontoon migrate --apply");
+    server.ok(&format!(
+        "{RUN} --name successor -v rows:/v busybox sleep 1d"
+    ));
+    assert_fails(
+        &server,
+        "--apply",
+        &["has been used since", "db was running, and is exited"],
+    );
+    server.ok("pontoon migrate --apply");
+    assert_eq!(server.ok(STATES), "db=exited successor=running");
+}
+
+#[test]
+fn a_rollback_does_not_need_a_pontoon_that_has_died() {
+    let Some(server) = Server::new(Dockerd::Installed) else {
+        return;
+    };
+    server.start_docker(&json!({}));
+    server.ok(&format!(
+        "{RUN} --name db busybox sh -c 'trap exit TERM; sleep 1d & wait'"
+    ));
+    let output = server.ok("pontoon migrate --apply 2>&1 | while read -r line; do echo \"$line\"; case $line in 'comparing what Pontoon'*)
+        echo --no-such-flag >$SERVER_DIR/pontoon.flags; kill -9 $(cat $SERVER_DIR/pontoon.pid) ;; esac; done");
+    assert!(
+        output.contains("without its engine") && output.contains(TAKEN_BACK),
+        "{output}"
+    );
+    assert_eq!(server.engine(), Some(Engine::Docker));
+    assert_eq!(server.ok(STATES), "db=running");
+}
+
+#[test]
+fn a_container_that_fails_once_keeps_its_port_and_a_replaced_volume_loses_its_device() {
+    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+        return;
+    };
+    server.ok(&format!(
+        "docker volume create -o type=none -o o=bind -o device=/etc replaced &&
+         {RUN} --name app -p 80 busybox sh -c 'rm /not-yet && exit 1; touch /not-yet; sleep 1d'"
+    ));
+    let port = || server.ok("docker port app 80 | head -n 1");
+    let before = port();
+    server.ok("pontoon migrate --apply");
+    assert_eq!(port(), before);
+    server.ok("docker rm -f app && docker volume rm replaced && docker run --rm -v replaced:/v busybox touch /v/new");
+    server.ok("pontoon migrate --undo && pontoon migrate --apply");
+    assert_eq!(
+        server.ok("docker run --rm -v replaced:/v busybox ls /v"),
+        "new"
+    );
 }

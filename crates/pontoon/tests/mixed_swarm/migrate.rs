@@ -136,7 +136,7 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     }
     let (succeeded, _, error) = migrate(host, "--apply");
     assert!(
-        !succeeded && error.contains("nothing was written"),
+        !succeeded && error.contains("the host was not moved"),
         "{error}"
     );
     assert_eq!(swarm_files(host), before);

@@ -190,6 +190,9 @@ pub(crate) fn record_exit(record: &mut Record, end: &End, restart: bool) {
     if let Some(health) = &mut state.health {
         health.status = "unhealthy".to_owned();
     }
+    if state.manually_stopped {
+        record.former_ports = None;
+    }
     if restart {
         record.restart_count += 1;
     }

@@ -218,7 +218,6 @@ impl Engine {
             state.finished_at = Time::default();
             state.manually_stopped = false;
             state.held = false;
-            record.former_ports = None;
             state.health = health::initial(&record.config);
         });
         *lock(&container.process) = Some(Arc::new(process));

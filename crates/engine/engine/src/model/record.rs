@@ -32,7 +32,7 @@ pub struct Record {
     pub state: State,
     pub restart_count: i64,
     /// The ports that Docker had published, with the host ports that it chose. They replace
-    /// [`Self::published_ports`] at the first start after a migration.
+    /// [`Self::published_ports`] after a migration, until a user stops the container.
     pub former_ports: Option<PortMap>,
 }
 
@@ -53,8 +53,8 @@ pub struct State {
     pub finished_at: Time,
     /// A user stopped or killed it. Only the policy `always` starts it again, and only when the daemon starts.
     pub manually_stopped: bool,
-    /// No restart policy starts the container when the daemon starts. A migration sets this for
-    /// stopped containers, and their next start clears it.
+    /// No restart policy starts the container when the daemon starts. A migration sets this, and
+    /// the next start clears it.
     pub held: bool,
     pub health: Option<container::Health>,
 }

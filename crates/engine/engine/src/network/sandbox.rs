@@ -37,6 +37,10 @@ impl Inner {
             match self.connect(&container.id, request).await {
                 Ok(id) => container.change(|record| record.remember_network(name, &id)),
                 Err(mut error) => {
+                    // Another container may have got one of these ports after a reboot.
+                    if !record.state.held {
+                        container.change(|record| record.former_ports = None);
+                    }
                     self.remove_sandbox(&container.id).await;
                     if !record.managed {
                         error = explain(error, &record.name, name, &network);
