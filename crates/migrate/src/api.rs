@@ -74,7 +74,10 @@ impl<H: Host> Api<'_, H> {
             }
         }
         containers.sort_by_cached_key(started_at);
-        inventory.containers = containers.iter().map(container).collect();
+        inventory.containers = containers
+            .iter()
+            .map(|json| container(json, &containers))
+            .collect();
         for row in items(&self.get("/images/json").await?) {
             let names = items(&row["RepoTags"]).chain(items(&row["RepoDigests"]));
             inventory.images.push(Image {
@@ -140,7 +143,24 @@ fn network(row: &Value) -> Network {
     }
 }
 
-fn container(json: &Value) -> Container {
+/// Reads Compose's label, which lists `service:condition:restart` with commas between them.
+fn dependencies(json: &Value, all: &[Value]) -> BTreeMap<String, bool> {
+    let label =
+        |json: &Value, name| text(&json["Config"]["Labels"][format!("com.docker.compose.{name}")]);
+    let project = label(json, "project");
+    let mut found = BTreeMap::new();
+    for entry in label(json, "depends_on").split_terminator(',') {
+        let (service, condition) = entry.split_once(':').unwrap_or((entry, ""));
+        for other in all {
+            if label(other, "project") == project && label(other, "service") == service {
+                found.insert(text(&other["Id"]), condition.starts_with("service_healthy"));
+            }
+        }
+    }
+    found
+}
+
+fn container(json: &Value, all: &[Value]) -> Container {
     let host = &json["HostConfig"];
     let network = &json["NetworkSettings"];
     let mut container = Container {
@@ -148,6 +168,8 @@ fn container(json: &Value) -> Container {
         name: name(&json["Name"]),
         image: text(&json["Image"]),
         state: text(&json["State"]["Status"]),
+        exit_code: json["State"]["ExitCode"].as_i64().unwrap_or_default(),
+        depends_on: dependencies(json, all),
         auto_remove: host["AutoRemove"] == true,
         has_interfaces: items(&network["AttachedInterfaces"]).next().is_some(),
         ports: ports(&network["Ports"]),
@@ -178,6 +200,9 @@ fn container(json: &Value) -> Container {
             ipv4: text(&settings["IPAddress"]),
             ipv6: text(&settings["GlobalIPv6Address"]),
         };
+        container.has_fixed_address |= texts(&settings["IPAMConfig"])
+            .values()
+            .any(|ip| !ip.is_empty());
         container.networks.insert(name.clone(), endpoint);
     }
     for mode in ["NetworkMode", "PidMode", "IpcMode"] {

@@ -1,6 +1,6 @@
-//! Asks, stops and starts the engines and their containers.
+//! Asks, stops and starts the engines, and stops their containers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -9,8 +9,8 @@ use futures_util::StreamExt as _;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::api::{Api, items, text};
-use crate::journal::Move;
 use crate::planner::inventory::{Inventory, Side};
+use crate::planner::order;
 use crate::request::{Host, Request, progress, warn_on_error};
 use crate::roots::Roots;
 use crate::{docker, stored, units};
@@ -19,8 +19,8 @@ use crate::{docker, stored, units};
 const ATTEMPTS: u32 = 3;
 /// The time that an engine gets to answer once it runs.
 const ENGINE_START: Duration = Duration::from_secs(120);
-/// The time that containers have to stay up before they count as running.
-const OBSERVATION: Duration = Duration::from_secs(2);
+/// The time that an engine gets to lock its data root.
+const ENGINE_LAUNCH: Duration = Duration::from_secs(2);
 /// The time that a process gets to end after a signal.
 const GRACE: Duration = Duration::from_secs(30);
 const PARALLEL_STOPS: usize = 64;
@@ -40,7 +40,7 @@ impl<H: Host> Engines<'_, H> {
     }
 
     /// Only a running engine is asked: a request to its socket would make systemd start it.
-    fn api(&self, side: Side) -> Result<Api<'_, H>> {
+    pub fn api(&self, side: Side) -> Result<Api<'_, H>> {
         let address = match side {
             _ if !self.is_running(side) => bail!("{side} does not run"),
             Side::Docker => self.host.dockerd().and_then(|dockerd| dockerd.address),
@@ -114,8 +114,9 @@ impl<H: Host> Engines<'_, H> {
         Ok(())
     }
 
-    /// Stops all containers. Restart policies and other containers may start some meanwhile.
-    pub async fn stop_containers(&self, side: Side) -> Result<()> {
+    /// Stops all containers, each before those that it needs.
+    /// Restart policies and other containers may start some meanwhile.
+    pub async fn stop_containers(&self, side: Side, known: &Inventory) -> Result<()> {
         if !self.is_running(side) {
             if self.processes(side)?.is_empty() {
                 return Ok(());
@@ -123,6 +124,10 @@ impl<H: Host> Engines<'_, H> {
             self.start_engine(side).await?;
         }
         let api = self.api(side)?;
+        let mut ranks = BTreeMap::new();
+        for (rank, group) in order::groups(known).iter().rev().enumerate() {
+            ranks.extend(group.iter().map(|container| (container.id.clone(), rank)));
+        }
         for _ in 0..ATTEMPTS {
             let running = api.get("/containers/json").await?;
             let count = items(&running).count();
@@ -143,8 +148,13 @@ impl<H: Host> Engines<'_, H> {
                     ));
                 }
             };
-            let rows = futures_util::stream::iter(items(&running));
-            rows.for_each_concurrent(PARALLEL_STOPS, stop).await;
+            let mut rows: Vec<_> = items(&running).collect();
+            let rank = |row: &serde_json::Value| ranks.get(&text(&row["Id"]));
+            rows.sort_by_key(|row| rank(row));
+            for group in rows.chunk_by(|a, b| rank(a) == rank(b)) {
+                let group = futures_util::stream::iter(group.iter().copied());
+                group.for_each_concurrent(PARALLEL_STOPS, &stop).await;
+            }
         }
         Ok(())
     }
@@ -172,7 +182,7 @@ impl<H: Host> Engines<'_, H> {
                 started?;
             }
             let begin = Instant::now();
-            while begin.elapsed() < OBSERVATION
+            while begin.elapsed() < ENGINE_LAUNCH
                 || self.is_running(side) && begin.elapsed() < ENGINE_START
             {
                 if let Ok(api) = self.api(side)
@@ -184,88 +194,5 @@ impl<H: Host> Engines<'_, H> {
             }
         }
         bail!("{side} does not answer, or uses another data root")
-    }
-
-    /// Starts the containers that ran, and returns the differences that do not go away.
-    pub async fn restore(&self, side: Side, current: &Move) -> Result<Vec<String>> {
-        let expected = current.expected(side);
-        let mut started = BTreeSet::new();
-        let mut errors = self.start_containers(side, &expected, &mut started).await?;
-        progress(format_args!(
-            "comparing what {side} shows with the inventory"
-        ));
-        let begin = Instant::now();
-        let mut next_attempt = Duration::ZERO;
-        loop {
-            tokio::time::sleep(OBSERVATION).await;
-            self.api(side)?;
-            let mut found = current.differences(side, &self.inventory(side).await?);
-            let Some(first) = found.first() else {
-                errors.iter().for_each(progress);
-                return Ok(found);
-            };
-            let waited = begin.elapsed();
-            if waited > self.request.wait {
-                found.extend(errors);
-                return Ok(found);
-            }
-            if waited > next_attempt {
-                progress(format_args!("waiting, because {first}"));
-                next_attempt = waited + waited / 2;
-                errors = self.start_containers(side, &expected, &mut started).await?;
-            }
-        }
-    }
-
-    /// Starts and pauses containers in the order of their last starts, and returns the errors.
-    /// A container that was `started` before is started again only if it has failed.
-    async fn start_containers(
-        &self,
-        side: Side,
-        expected: &Inventory,
-        started: &mut BTreeSet<String>,
-    ) -> Result<Vec<String>> {
-        let api = self.api(side)?;
-        let rows = api.get("/containers/json?all=1").await?;
-        let rows: BTreeMap<_, _> = items(&rows).map(|row| (text(&row["Id"]), row)).collect();
-        let field = |id: &str, name| {
-            rows.get(id)
-                .and_then(|row| row[name].as_str())
-                .unwrap_or_default()
-        };
-        let state = |id: &str| field(id, "State");
-        let mut wanted: Vec<_> = expected.containers.iter().filter(|c| c.is_up()).collect();
-        // A container that restarts has no address to keep, and must not take that of another one.
-        wanted.sort_by_key(|container| container.state == "restarting");
-        let mut errors = Vec::new();
-        for container in &wanted {
-            let id = &container.id;
-            let has_finished =
-                started.contains(id) && field(id, "Status").starts_with("Exited (0)");
-            if matches!(state(id), "created" | "exited") && !has_finished {
-                match api.act(&container.id, "start").await {
-                    Ok(()) => {
-                        progress(format_args!("started container {}", container.name));
-                        started.insert(id.clone());
-                    }
-                    Err(error) => errors.push(format!(
-                        "container {} does not start: {error:#}",
-                        container.name
-                    )),
-                }
-            }
-        }
-        for container in wanted
-            .iter()
-            .filter(|c| c.state == "paused" && state(&c.id) != "paused")
-        {
-            if let Err(error) = api.act(&container.id, "pause").await {
-                errors.push(format!(
-                    "container {} does not pause: {error:#}",
-                    container.name
-                ));
-            }
-        }
-        Ok(errors)
     }
 }

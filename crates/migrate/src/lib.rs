@@ -12,7 +12,7 @@
 //! | module | job |
 //! |---|---|
 //! | `planner` | the core without I/O: two inventories to a plan, and the comparison afterwards |
-//! | `engines`, `api`, `units` | ask, stop and start the engines |
+//! | `engines`, `api`, `units`, `restore` | ask, stop and start the engines and their containers |
 //! | `locate`, `docker`, `stored` | find and read the engines' files |
 //! | `survey` | finds obstacles, and the space that the move needs |
 //! | `data`, `node` | move the files and the swarm's node; each step sees by itself whether it is done |
@@ -31,6 +31,7 @@ mod node;
 mod plan;
 mod planner;
 mod request;
+mod restore;
 mod roots;
 mod stored;
 mod survey;

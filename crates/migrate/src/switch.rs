@@ -10,6 +10,7 @@ use crate::journal::{Journal, Move, Stage};
 use crate::planner::compare::{addition, change, removal};
 use crate::planner::inventory::Side;
 use crate::request::{Host, progress, tolerate, warn_on_error};
+use crate::restore::restore;
 use crate::units;
 
 pub struct Switch<'a, H> {
@@ -88,7 +89,7 @@ impl<H: Host> Switch<'_, H> {
         if self.current.stage == Stage::Preparing {
             return Ok(Vec::new());
         }
-        self.hold_stopped(side).await?;
+        self.hold_containers(side).await?;
         if !self.can_start(side) {
             if self.engines.request.manages_units {
                 units::remove_aliases()?;
@@ -113,19 +114,33 @@ impl<H: Host> Switch<'_, H> {
                 }
             }
         }
-        self.engines.restore(side, &current).await
+        restore(&self.engines, side, current).await
     }
 
     fn can_start(&self, side: Side) -> bool {
         self.engines.request.manages_units && (side == Side::Pontoon || units::can_start_docker())
     }
 
-    async fn hold_stopped(&self, side: Side) -> Result<()> {
+    /// Keeps an engine from starting containers by itself: those that did not run, and those that
+    /// this command will start in their order.
+    async fn hold_containers(&self, side: Side) -> Result<()> {
         if self.engines.is_running(side) {
             return Ok(());
         }
-        let held =
-            data::hold_stopped(&self.engines.roots, side, &self.current.expected(side)).await;
+        let expected = self.current.expected(side);
+        // Without states, Docker's restart policies decide as they did before.
+        if side == Side::Docker && !expected.is_live {
+            return Ok(());
+        }
+        let starts_them = expected.is_live && self.can_start(side);
+        // Without a state, the restart policy decides as the old engine would have.
+        let is_held = |id: &str| {
+            starts_them
+                || expected
+                    .container(id)
+                    .is_none_or(|c| !c.is_up() && expected.is_live)
+        };
+        let held = data::hold(&self.engines.roots, side, is_held).await;
         tolerate(held, side == self.current.origin)
     }
 
@@ -172,7 +187,11 @@ impl<H: Host> Switch<'_, H> {
             self.enter(Stage::Stopping)?;
         }
         // `check_stopped` finds the containers that still run.
-        warn_on_error(self.engines.stop_containers(side).await);
+        warn_on_error(
+            self.engines
+                .stop_containers(side, &self.current.source)
+                .await,
+        );
         self.check_unchanged().await?;
         progress(format_args!("stopping {side}"));
         units::stop_engines()?;
@@ -243,7 +262,7 @@ impl<H: Host> Switch<'_, H> {
         } = &self.current;
         let mut found = Vec::new();
         if self.can_start(side) && matches!(stage, Stage::Stopping | Stage::Starting(_)) {
-            warn_on_error(self.hold_stopped(side).await);
+            warn_on_error(self.hold_containers(side).await);
             if self.engines.start_engine(side).await.is_err() {
                 return Ok(None);
             }
@@ -255,7 +274,7 @@ impl<H: Host> Switch<'_, H> {
                 && self.engines.request.to == Side::Pontoon
             {
                 // Pontoon's records lack whatever has happened under Docker since.
-                found = self.engines.restore(side, &self.current).await?;
+                found = restore(&self.engines, side, self.current.clone()).await?;
             } else {
                 return Ok(None);
             }

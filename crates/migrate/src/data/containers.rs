@@ -149,19 +149,15 @@ pub async fn forget_returned(roots: &Roots) -> Result<()> {
     .await
 }
 
-/// Keeps restart policies from starting, together with their engine, containers that did not run.
-/// Pontoon starts the others only on request too, so that they come in their order.
-pub async fn hold_stopped(roots: &Roots, side: Side, expected: &Inventory) -> Result<()> {
-    // Without a state, the restart policy decides as the old engine would have.
-    let is_held = |id: &str| {
-        expected
-            .container(id)
-            .is_none_or(|c| !matches!(&*c.state, "running" | "paused" | ""))
-    };
+/// Keeps the restart policies of some containers from starting them together with their engine.
+pub async fn hold(roots: &Roots, side: Side, is_held: impl Fn(&str) -> bool) -> Result<()> {
     if side == Side::Docker {
         for (id, dir) in docker::container_folders(&roots.docker.join("containers"))? {
             if let Ok(container) = docker::Container::read(&dir)
-                && expected.is_live
+                && roots
+                    .stores
+                    .iter()
+                    .any(|store| store.driver() == container.driver)
                 && is_held(&id)
             {
                 dockers_record::hold(&container)?;
@@ -170,11 +166,7 @@ pub async fn hold_stopped(roots: &Roots, side: Side, expected: &Inventory) -> Re
         return Ok(());
     }
     Store::with(&roots.pontoon, async |store| {
-        for (id, record) in store
-            .containers
-            .iter()
-            .filter(|(id, _)| expected.is_live || is_held(id))
-        {
+        for (id, record) in store.containers.iter().filter(|(id, _)| is_held(id)) {
             let mut record = record.clone();
             record.state.held = true;
             store.set_container(id, Some(&record)).await?;

@@ -27,7 +27,7 @@ mod volumes;
 use anyhow::Result;
 use engine::offline::{self, Store};
 
-pub use self::containers::hold_stopped;
+pub use self::containers::hold;
 use crate::journal::{Journal, Move};
 use crate::planner::inventory::{Kind, Side};
 use crate::roots::Roots;

@@ -50,7 +50,12 @@ pub fn to_pontoon(roots: &Roots, moving: &Inventory) -> Result<()> {
         rename(&path, &roots.aside().join("volumes"))?;
     }
     if !exists(&path) {
-        symlink(&ours, &path)?;
+        // A relative link also works in a container that mounts a parent of both roots.
+        let mut relative = ["../pontoon/volumes", "pontoon/volumes"]
+            .map(Path::new)
+            .into_iter();
+        let target = relative.find(|target| is_same_file(&roots.docker.join(target), &ours));
+        symlink(target.unwrap_or(&ours), &path)?;
     }
     Ok(())
 }

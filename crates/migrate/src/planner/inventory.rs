@@ -162,6 +162,10 @@ pub struct Container {
     pub ports: BTreeSet<Port>,
     /// Names or ids of the containers that have to run before this one can start.
     pub joins: Vec<String>,
+    /// The ids of the containers that Compose starts first, and whether it waits until they are healthy.
+    pub depends_on: BTreeMap<String, bool>,
+    pub has_fixed_address: bool,
+    pub exit_code: i64,
 }
 
 impl Container {

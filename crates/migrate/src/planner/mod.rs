@@ -2,6 +2,7 @@
 
 pub mod compare;
 pub mod inventory;
+pub mod order;
 #[cfg(test)]
 mod tests;
 

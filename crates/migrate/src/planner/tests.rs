@@ -239,6 +239,24 @@ fn stopping_containers_is_no_change_but_starting_and_removing_them_is() {
     assert_eq!(change(&fewer, &host()).unwrap(), "volume rows");
 }
 
+#[test]
+fn containers_start_after_those_that_they_need() {
+    let names = |edit| {
+        let inventory = edited(edit);
+        let group =
+            |group: &Vec<&Container>| group.iter().map(|c| &*c.name).collect::<Vec<_>>().join(" ");
+        order::groups(&inventory)
+            .iter()
+            .map(group)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(names(|h| h.containers.reverse()), ["db", "agent"]);
+    assert_eq!(
+        names(|h| h.containers[0].depends_on = [("id-agent".into(), true)].into()),
+        ["db agent"]
+    );
+}
+
 proptest! {
     #[test]
     fn each_object_moves_or_stays_or_blocks_and_none_moves_without_its_needs(

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use engine::offline::check_container;
 
 use super::findings::Survey;
-use crate::data::folders::{exists, is_empty, is_same_mount};
+use crate::data::folders::{exists, is_empty, is_same_file, is_same_mount};
 use crate::data::{logs, record};
 use crate::docker;
 use crate::plan::Object;
@@ -77,6 +77,15 @@ fn check_one(survey: &mut Survey<'_>, container: &Container) -> Result<()> {
     }
     for mount in container.mounts.values().filter(|mount| !mount.is_volume) {
         let source = Path::new(&mount.source);
+        if is_same_file(source, &roots.docker) && !roots.shares_volumes && !roots.is_inside_docker()
+        {
+            survey.plan.then.push(format!(
+                "container {} finds no volumes below its mount of {}: if it backs them up, mount {} instead",
+                container.name,
+                mount.source,
+                roots.volumes().display()
+            ));
+        }
         if source.starts_with(roots.docker.join("containers"))
             || source.starts_with("/var/lib/docker/containers")
         {

@@ -228,3 +228,27 @@ fn a_container_that_fails_once_keeps_its_port_and_a_replaced_volume_loses_its_de
         "new"
     );
 }
+
+#[test]
+fn containers_stop_and_start_in_the_order_of_their_needs() {
+    let Some(server) = Server::new(Dockerd::Installed) else {
+        return;
+    };
+    server.start_docker(&json!({}));
+    server.ok(&format!(
+        r#"set -e; compose='docker run -d -v order:/v -l com.docker.compose.project=shop -l com.docker.compose.'
+        ${{compose}}service=db --health-cmd 'ls /v/ready' --health-interval 300ms busybox \
+          sh -c 'trap "rm /v/ready; exit" TERM; sleep 2; touch /v/ready; sleep 1d & wait'
+        until [ -e /var/lib/docker/volumes/order/_data/ready ]; do sleep 0.2; done
+        ${{compose}}depends_on=db:service_healthy:false busybox \
+          sh -c 'use() {{ ls /v/ready >>/v/uses 2>&1; }}; trap "sleep 1; use; exit" TERM; use; sleep 1d & wait'
+        docker network create --subnet 10.60.0.0/24 fixed
+        {RUN} --name backup --network fixed --ip 10.60.0.2 -v /var/lib:/host busybox sleep 1d
+        {RUN} --network fixed --restart always busybox sleep 1d; docker restart backup"#
+    ));
+    for (flag, uses) in [("--apply", 3), ("--undo", 5)] {
+        server.ok(&format!("pontoon migrate {flag}"));
+        let found = server.ok("docker exec backup cat /host/docker/volumes/order/_data/uses");
+        assert_eq!(found, vec!["/v/ready"; uses].join("\n"));
+    }
+}

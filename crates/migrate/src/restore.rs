@@ -1,0 +1,145 @@
+//! Starts the containers that ran, and waits until the engine shows what it should.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use crate::api::Api;
+use crate::engines::Engines;
+use crate::journal::Move;
+use crate::planner::inventory::{Container, Inventory, Side};
+use crate::planner::order;
+use crate::request::{Host, Slow, progress};
+
+/// The time that containers have to stay up before they count as running.
+const OBSERVATION: Duration = Duration::from_secs(2);
+
+/// Returns the differences that do not go away.
+pub async fn restore(
+    engines: &Engines<'_, impl Host>,
+    side: Side,
+    mut current: Move,
+) -> Result<Vec<String>> {
+    let mut starter = Starter {
+        api: engines.api(side)?,
+        expected: &current.expected(side),
+        wait: engines.request.wait,
+        started: BTreeSet::new(),
+        awaited: BTreeSet::new(),
+        errors: BTreeMap::new(),
+    };
+    starter.start_all(&engines.inventory(side).await?).await?;
+    progress(format_args!(
+        "comparing what {side} shows with the inventory"
+    ));
+    let begin = Instant::now();
+    let mut next_attempt = Duration::ZERO;
+    loop {
+        tokio::time::sleep(OBSERVATION).await;
+        // The files of an engine that has died must not pass for its answer.
+        engines.api(side)?;
+        let now = engines.inventory(side).await?;
+        if side == current.origin {
+            // A job that ends well under its own engine is no fault of the move.
+            current.source.containers.retain(|c| {
+                !now.container(&c.id)
+                    .is_some_and(|c| starter.has_finished(c))
+            });
+        }
+        let mut found = current.differences(side, &now);
+        let Some(first) = found.first() else {
+            starter.errors.values().for_each(progress);
+            return Ok(found);
+        };
+        let waited = begin.elapsed();
+        if waited > starter.wait {
+            found.extend(starter.errors.into_values());
+            return Ok(found);
+        }
+        if waited > next_attempt {
+            progress(format_args!("waiting, because {first}"));
+            next_attempt = waited + waited / 2;
+            starter.start_all(&now).await?;
+        }
+    }
+}
+
+/// The sets and the map go by the containers' ids.
+struct Starter<'a, H> {
+    api: Api<'a, H>,
+    expected: &'a Inventory,
+    wait: Duration,
+    started: BTreeSet<String>,
+    /// The containers whose health has been waited for.
+    awaited: BTreeSet<String>,
+    errors: BTreeMap<String, String>,
+}
+
+impl<H: Host> Starter<'_, H> {
+    /// Whether the container has ended with success since it was started here. It is not run again.
+    fn has_finished(&self, shown: &Container) -> bool {
+        self.started.contains(&shown.id) && shown.state == "exited" && shown.exit_code == 0
+    }
+
+    async fn start_all(&mut self, now: &Inventory) -> Result<()> {
+        let wanted = order::groups(self.expected).concat();
+        for container in &wanted {
+            if now
+                .container(&container.id)
+                .is_none_or(|shown| shown.is_up() || self.has_finished(shown))
+            {
+                continue;
+            }
+            for (id, needs_health) in &container.depends_on {
+                if *needs_health && now.container(id).is_some() && self.awaited.insert(id.clone()) {
+                    self.await_health(id, &container.name).await?;
+                }
+            }
+            if self.act(container, "start").await {
+                progress(format_args!("started container {}", container.name));
+                self.started.insert(container.id.clone());
+            }
+        }
+        for container in wanted.iter().filter(|c| c.state == "paused") {
+            let is_paused = now
+                .container(&container.id)
+                .is_some_and(|shown| shown.state == "paused");
+            if !is_paused && !self.errors.contains_key(&container.id) {
+                self.act(container, "pause").await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the request has succeeded.
+    async fn act(&mut self, container: &Container, verb: &str) -> bool {
+        let Container { id, name, .. } = container;
+        self.errors.remove(id);
+        let Err(error) = self.api.act(id, verb).await else {
+            return true;
+        };
+        self.errors.insert(
+            id.clone(),
+            format!("container {name} does not {verb}: {error:#}"),
+        );
+        false
+    }
+
+    async fn await_health(&self, id: &str, dependent: &str) -> Result<()> {
+        let begin = Instant::now();
+        let mut slow = Slow::default();
+        while begin.elapsed() < self.wait {
+            let state = &self.api.get(&format!("/containers/{id}/json")).await?["State"];
+            let health = &state["Health"]["Status"];
+            if state["Status"] != "running" || health.is_null() || health == "healthy" {
+                break;
+            }
+            slow.progress(format_args!(
+                "container {dependent} waits for the health of one that it depends on"
+            ));
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        Ok(())
+    }
+}
