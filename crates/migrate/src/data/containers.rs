@@ -84,10 +84,18 @@ pub async fn to_docker(
         Ok(())
     });
     tolerate(read.await, is_rollback)?;
+    // Before a rollback, some containers may not have got a record.
+    let known = current.source.containers.iter();
+    let mut names: BTreeMap<_, _> = known.map(|c| (c.id.clone(), c.name.clone())).collect();
+    names.extend(
+        records
+            .iter()
+            .map(|(id, record)| (id.clone(), record.name.clone())),
+    );
     let folders = docker::container_folders(&roots.containers_aside())?;
     for (number, (id, dir)) in (1..).zip(&folders) {
         let key = Kind::Container.key(id);
-        let name = records.get(id).map_or(id, |record| &record.name);
+        let name = names.get(id).unwrap_or(id);
         progress(format_args!("container {number}/{} {name}", folders.len()));
         let upper = roots.upper(id);
         let layer = stores.writable_layer(id);
@@ -101,7 +109,7 @@ pub async fn to_docker(
                 let _ = unmount(roots.container(id).join("rootfs"), UnmountFlags::DETACH);
                 if let Some(record) = records.get(id) {
                     let is_up = current.source.container(id).is_some_and(Container::is_up);
-                    let updated = update(roots, id, record, &records, is_up);
+                    let updated = update(roots, id, record, &names, is_up);
                     tolerate(
                         updated.with_context(|| format!("cannot update Docker's record of {name}")),
                         is_rollback,
@@ -127,11 +135,11 @@ fn update(
     roots: &Roots,
     id: &str,
     record: &Record,
-    all: &BTreeMap<String, Record>,
+    names: &BTreeMap<String, String>,
     is_up: bool,
 ) -> Result<()> {
     let dockers = roots.dockers_container(id)?;
-    dockers_record::update(&dockers, record, all, is_up)?;
+    dockers_record::update(&dockers, record, names, is_up)?;
     logs::to_docker(&roots.log(id), &dockers)
 }
 

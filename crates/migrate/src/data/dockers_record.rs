@@ -42,10 +42,11 @@ fn within(fields: &mut Fields, key: &str, change: impl FnOnce(&mut Fields)) {
 }
 
 /// Writes what can change in a container's life: its name, state, networks, limits and restart policy.
+/// `names` has the name of each container by its id.
 pub fn update(
     docker: &Container,
     record: &Record,
-    all: &BTreeMap<String, Record>,
+    names: &BTreeMap<String, String>,
     is_up: bool,
 ) -> Result<()> {
     let before = record::convert(docker)?;
@@ -82,7 +83,7 @@ pub fn update(
         {
             let named = |link: &String| {
                 let (id, alias) = parse_link(link).ok()?;
-                Some(format!("/{}:/{}/{alias}", all.get(id)?.name, record.name))
+                Some(format!("/{}:/{}/{alias}", names.get(id)?, record.name))
             };
             set(
                 config,

@@ -28,7 +28,9 @@ fn environment(path: &str) -> BTreeMap<String, String> {
     let text = disk::read_text(path)
         .unwrap_or_default()
         .replace("\\\n", " ");
-    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    let pairs = text
+        .split(['\n', '\r'])
+        .filter_map(|line| line.split_once('='));
     let unquoted = |value: &str| value.replace(['"', '\''], "");
     pairs
         .map(|(name, value)| (name.trim().to_owned(), unquoted(value)))

@@ -155,6 +155,11 @@ fn installed_dockerd() {
 }
 
 #[test]
+fn a_link_survives_a_kill_before_its_target_has_moved() {
+    run_seeds(34, 1, 1);
+}
+
+#[test]
 fn current_dockerd_with_overlay2() {
     run_seeds(415, 1, 1);
 }
