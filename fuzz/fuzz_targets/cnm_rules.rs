@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../targets/cnm.rs"]
-#[allow(dead_code)]
-mod cnm_targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| cnm_targets::rules(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::cnm::rules(data));

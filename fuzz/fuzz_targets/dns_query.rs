@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../targets/dns.rs"]
-#[allow(dead_code)]
-mod dns_targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| dns_targets::query(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::dns::query(data));

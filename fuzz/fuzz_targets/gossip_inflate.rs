@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../targets/gossip.rs"]
-#[allow(dead_code)]
-mod gossip_targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| gossip_targets::inflate(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::gossip::inflate(data));

@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../targets/mesh.rs"]
-#[allow(dead_code)]
-mod mesh_targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| mesh_targets::messages(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::mesh::messages(data));

@@ -1,6 +1,3 @@
 #![no_main]
 
-#[path = "../targets/migrate.rs"]
-mod targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| targets::bolt(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::migrate::bolt(data));

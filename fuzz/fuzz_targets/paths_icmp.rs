@@ -1,6 +1,3 @@
 #![no_main]
 
-#[path = "../targets/paths.rs"]
-mod paths_targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| paths_targets::icmp(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::paths::icmp(data));

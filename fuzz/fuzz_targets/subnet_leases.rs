@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../targets/subnet.rs"]
-#[allow(dead_code)]
-mod subnet_targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| subnet_targets::leases(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::subnet::leases(data));

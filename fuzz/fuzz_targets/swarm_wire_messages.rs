@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../targets/swarm_wire.rs"]
-#[allow(dead_code)]
-mod swarm_wire_targets;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| swarm_wire_targets::messages(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz_targets::swarm_wire::messages(data));

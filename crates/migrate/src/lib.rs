@@ -40,7 +40,7 @@ mod units;
 
 pub use command::run;
 pub use data::relocation::guard_earlier_move;
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub use docker::fuzzing;
 pub use journal::Journal;
 pub use plan::Plan;

@@ -33,6 +33,7 @@ mod endpoints;
 mod esp;
 mod esp_udp;
 mod framing;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod gro;
 mod gso;

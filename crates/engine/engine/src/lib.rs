@@ -43,7 +43,7 @@ mod error;
 mod events;
 mod files;
 mod filter;
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod image;
 mod log;

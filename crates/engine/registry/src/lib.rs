@@ -15,7 +15,7 @@
 mod auth;
 mod endpoint;
 mod error;
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;
 mod manifest;

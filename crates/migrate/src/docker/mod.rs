@@ -6,7 +6,7 @@ mod bolt;
 mod containerd;
 mod containers;
 mod files;
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod images;
 mod networks;

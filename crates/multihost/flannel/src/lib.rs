@@ -26,6 +26,7 @@ mod config;
 mod discovery;
 mod env;
 mod error;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod interfaces;
 mod json;

@@ -51,6 +51,7 @@ mod control_plane;
 mod data_path;
 mod device;
 mod extensible;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod handshake;
 mod keyring;

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod exchange;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod learned;
 pub mod port_name;

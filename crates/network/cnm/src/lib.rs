@@ -53,6 +53,7 @@ pub mod driver;
 mod encrypted_tunnel;
 mod endpoint_settings;
 mod events;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod import;
 mod locks;

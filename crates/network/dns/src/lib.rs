@@ -34,7 +34,7 @@ mod batch;
 mod cache;
 mod failures;
 mod forward;
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod resolver;
 mod scratch;

@@ -24,6 +24,7 @@
 
 mod containers;
 mod encryption;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod names;
 mod networks;

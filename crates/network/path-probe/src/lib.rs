@@ -20,6 +20,7 @@
 //! link, because only the path to one node may be limited. It does not change the host's own network devices.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod icmp;
 mod offload;

@@ -19,6 +19,7 @@ mod address;
 mod authorization;
 mod client;
 mod discovery;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod ipam;
 mod network;

@@ -14,6 +14,7 @@
 
 mod dispatch;
 mod endpoints;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod leases;
 mod networks;

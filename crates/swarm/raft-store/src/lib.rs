@@ -32,7 +32,7 @@ mod applied;
 mod docker;
 mod error;
 mod external;
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod key;
 mod log;

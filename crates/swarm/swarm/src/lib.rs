@@ -29,7 +29,7 @@ pub mod ca;
 mod constraint;
 pub mod control;
 mod ext;
-#[doc(hidden)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod id;
 mod leader;
