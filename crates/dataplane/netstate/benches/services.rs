@@ -5,7 +5,7 @@
 //! service, in turn; how long one changed backend takes; what the kernel and this process keep for each service.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot measure ends")]
 
-#[path = "../tests/common/mod.rs"]
+#[path = "../tests/kernel/common/mod.rs"]
 mod common;
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -1,0 +1,222 @@
+//! Modules of a crate do not import each other in circles, so that each can be read on its own.
+//!
+//! Reads the sources as text: `use` trees and paths that begin with `crate`, `super`, `self` or a child module. Re-exports
+//! are followed to where an item is defined. Modules of tests are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// A module's path in its crate: `["network", "create"]`.
+type Module = Vec<String>;
+
+#[test]
+fn modules_do_not_import_each_other_in_circles() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let entries = |dir: &Path| std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
+    let mut found = Vec::new();
+    for path in entries(&crates).flat_map(|folder| entries(&folder).chain([folder])) {
+        let name = path.file_name().unwrap().to_string_lossy().into_owned();
+        let circles = circles(&path.join("src")).into_iter();
+        found.extend(circles.map(|circle| format!("{name}: {}", circle.join(", "))));
+    }
+    found.sort();
+    assert!(
+        found.is_empty(),
+        "modules that import each other:\n{}",
+        found.join("\n")
+    );
+}
+
+fn circles(src: &Path) -> Vec<Vec<String>> {
+    let mut files = Vec::new();
+    collect(src, &mut files);
+    let modules: BTreeMap<Module, Source> = files
+        .iter()
+        .map(|file| (module_of(src, file), Source::read(file)))
+        .collect();
+    let imports: BTreeMap<&Module, BTreeSet<&Module>> = modules
+        .iter()
+        .map(|(module, source)| {
+            let paths = source.paths(module);
+            let targets = paths.iter().filter_map(|path| resolve(&modules, path, 8));
+            (module, targets.filter(|target| *target != module).collect())
+        })
+        .collect();
+    let reached: BTreeMap<&Module, BTreeSet<&Module>> =
+        modules.keys().map(|m| (m, reach(&imports, m))).collect();
+    let mutual = |a: &&Module| -> Vec<String> {
+        let others = reached[*a].iter().filter(|b| reached[**b].contains(*a));
+        others
+            .map(|module| format!("crate::{}", module.join("::")))
+            .collect()
+    };
+    let circles: BTreeSet<Vec<String>> = modules.keys().map(|m| mutual(&m)).collect();
+    circles
+        .into_iter()
+        .filter(|circle| circle.len() > 1)
+        .collect()
+}
+
+/// Everything that a module imports, directly or through others.
+fn reach<'a>(
+    imports: &BTreeMap<&'a Module, BTreeSet<&'a Module>>,
+    from: &'a Module,
+) -> BTreeSet<&'a Module> {
+    let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
+    while let Some(module) = open.pop() {
+        open.extend(imports[module].iter().filter(|next| seen.insert(**next)));
+    }
+    seen
+}
+
+fn collect(dir: &Path, files: &mut Vec<PathBuf>) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten() {
+        let path = entry.unwrap().path();
+        let name = path.file_stem().unwrap().to_string_lossy().into_owned();
+        if name == "tests" || name.ends_with("_tests") || name == "fuzzing" {
+            continue;
+        }
+        match path.is_dir() {
+            true => collect(&path, files),
+            false if path.extension().is_some_and(|e| e == "rs") => files.push(path),
+            false => {}
+        }
+    }
+}
+
+fn module_of(src: &Path, file: &Path) -> Module {
+    let relative = file.strip_prefix(src).unwrap().with_extension("");
+    let mut module: Module = relative
+        .iter()
+        .map(|part| part.to_string_lossy().into_owned())
+        .collect();
+    if matches!(
+        module.last().map(String::as_str),
+        Some("mod" | "lib" | "main")
+    ) {
+        module.pop();
+    }
+    module
+}
+
+struct Source {
+    tokens: Vec<String>,
+}
+
+impl Source {
+    fn read(file: &Path) -> Self {
+        let text = std::fs::read_to_string(file).unwrap();
+        let code = text
+            .lines()
+            .take_while(|line| !line.ends_with("mod tests {"));
+        let code: Vec<&str> = code
+            .filter(|line| !line.trim_start().starts_with("//"))
+            .collect();
+        let (mut tokens, mut word) = (Vec::new(), String::new());
+        for c in code.join("\n").chars() {
+            match c.is_alphanumeric() || c == '_' {
+                true => word.push(c),
+                false => {
+                    if !word.is_empty() {
+                        tokens.push(std::mem::take(&mut word));
+                    }
+                    if !c.is_whitespace() {
+                        tokens.push(c.to_string());
+                    }
+                }
+            }
+        }
+        Self { tokens }
+    }
+
+    fn children(&self) -> BTreeSet<&str> {
+        let declared = self
+            .tokens
+            .windows(3)
+            .filter(|w| w[0] == "mod" && w[2] == ";");
+        declared.map(|w| w[1].as_str()).collect()
+    }
+
+    /// Absolute paths of all items of this crate that the module names.
+    fn paths(&self, module: &Module) -> Vec<Module> {
+        self.paths_from(module, |at| at == 0 || self.tokens[at - 1] != ":")
+    }
+
+    /// Where the module imports `name` from, if it does not define it.
+    fn import(&self, module: &Module, name: &str) -> Option<Module> {
+        let imported = self.paths_from(module, |at| at > 0 && self.tokens[at - 1] == "use");
+        let mut imported = imported.into_iter();
+        imported.find(|path| path.last().is_some_and(|last| last == name))
+    }
+
+    /// Absolute paths that begin at one of these places.
+    fn paths_from(&self, module: &Module, begins: impl Fn(usize) -> bool) -> Vec<Module> {
+        let children = self.children();
+        let mut paths = Vec::new();
+        for (at, token) in self.tokens.iter().enumerate().filter(|(at, _)| begins(*at)) {
+            let separator = self.tokens.get(at + 1..at + 3);
+            if separator.is_none_or(|tokens| tokens != [":", ":"]) {
+                continue;
+            }
+            let start = match token.as_str() {
+                "crate" => Vec::new(),
+                "self" => module.clone(),
+                "super" => module[..module.len().saturating_sub(1)].to_vec(),
+                child if children.contains(child) => [&module[..], &[child.to_owned()]].concat(),
+                _ => continue,
+            };
+            self.tree(at + 3, start, &mut paths);
+        }
+        paths
+    }
+
+    /// Reads what follows a `::`; returns the place behind it.
+    fn tree(&self, mut at: usize, prefix: Module, paths: &mut Vec<Module>) -> usize {
+        let token = |at: usize| self.tokens.get(at).map_or("", String::as_str);
+        if token(at) == "{" {
+            at += 1;
+            while !matches!(token(at), "}" | "") {
+                at = self.tree(at, prefix.clone(), paths);
+                if token(at) == "," {
+                    at += 1;
+                }
+            }
+            return at + 1;
+        }
+        let path = match token(at) {
+            "super" => prefix[..prefix.len().saturating_sub(1)].to_vec(),
+            "self" => prefix,
+            name => [&prefix[..], &[name.to_owned()]].concat(),
+        };
+        if token(at + 1) == ":" && token(at + 2) == ":" {
+            return self.tree(at + 3, path, paths);
+        }
+        paths.push(path);
+        match token(at + 1) {
+            "as" => at + 3,
+            _ => at + 1,
+        }
+    }
+}
+
+/// Finds the module that defines an item.
+fn resolve<'a>(
+    modules: &'a BTreeMap<Module, Source>,
+    path: &Module,
+    depth: usize,
+) -> Option<&'a Module> {
+    let length = (0..=path.len())
+        .rev()
+        .find(|length| modules.contains_key(&path[..*length]))?;
+    let (module, source) = modules.get_key_value(&path[..length])?;
+    let Some(name) = path.get(length).filter(|_| depth > 0) else {
+        return Some(module);
+    };
+    match source.import(module, name) {
+        Some(imported) if imported != *path => {
+            let rest = &path[length + 1..];
+            resolve(modules, &[&imported[..], rest].concat(), depth - 1)
+        }
+        _ => Some(module),
+    }
+}

@@ -1,0 +1,68 @@
+//! The planner's choices that depend on what is taken. `pontoon/tests/networks/shared_networks.rs`
+//! has the table of requests for all control planes.
+
+use ipam::{DefaultPool, Error, Plan, Policy, Request, SubnetRequest, Taken, plan_network, vxlan};
+use ipnet::IpNet;
+
+fn nets(texts: &[&str]) -> Vec<IpNet> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
+}
+
+fn plan(subnets: &[&str], taken: &Taken, avoid: &[&str], first_vni: u32) -> Result<Plan, Error> {
+    let subnets = subnets.iter().map(|subnet| SubnetRequest {
+        subnet,
+        ..SubnetRequest::default()
+    });
+    let request = Request {
+        ipam_driver: "",
+        ipv4: true,
+        ipv6: false,
+        subnets: subnets.collect(),
+        options: None,
+    };
+    let policy = Policy {
+        pools: &[DefaultPool::swarm()],
+        avoid: &nets(avoid),
+        first_vni,
+    };
+    plan_network(&request, taken, &policy)
+}
+
+#[test]
+fn existing_subnets_that_overlap_are_all_respected() {
+    let taken = Taken {
+        subnets: nets(&["10.0.0.0/24", "10.0.0.0/16"]),
+        ..Taken::default()
+    };
+    assert_eq!(plan(&["10.0.5.0/24"], &taken, &[], 0), Err(Error::Overlap));
+    let free = plan(&[], &taken, &[], 0).unwrap().subnets[0].subnet;
+    assert_eq!(free.to_string(), "10.1.0.0/24");
+}
+
+#[test]
+fn error_tells_excluded_pools_from_full_ones() {
+    let all = ["10.0.0.0/8"];
+    let mut taken = Taken::default();
+    assert_eq!(plan(&[], &taken, &all, 0), Err(Error::PoolsAvoided));
+    taken.subnets = nets(&all);
+    assert_eq!(plan(&[], &taken, &all, 0), Err(Error::NoPool));
+}
+
+#[test]
+fn search_for_vnis_stays_in_the_range_and_starts_over() {
+    let last = *vxlan::VNIS.end();
+    let taken = Taken {
+        vnis: [5, 4096].into(),
+        ..Taken::default()
+    };
+    for (first_vni, expected) in [
+        (6, [4097, 4098]),
+        (9000, [9000, 9001]),
+        (last, [last, 4097]),
+        (u32::MAX, [4097, 4098]),
+    ] {
+        let plan = plan(&["10.1.0.0/24", "10.2.0.0/24"], &taken, &[], first_vni).unwrap();
+        let vnis: Vec<_> = plan.subnets.iter().filter_map(|s| s.vni).collect();
+        assert_eq!((vnis, plan.next_vni), (expected.into(), expected[1] + 1));
+    }
+}
