@@ -48,13 +48,16 @@ pub async fn restore(
             });
         }
         let mut found = current.differences(side, &now);
+        // The comparison misses a container that was restarting, and does not start now.
+        let is_down = |id: &String| now.container(id).is_some_and(|c| !c.is_up());
+        if !found.is_empty() || starter.errors.keys().any(is_down) {
+            found.extend(starter.errors.values().cloned());
+        }
         let Some(first) = found.first() else {
-            starter.errors.values().for_each(progress);
             return Ok(found);
         };
         let waited = begin.elapsed();
         if waited > starter.wait {
-            found.extend(starter.errors.into_values());
             return Ok(found);
         }
         if waited > next_attempt {
@@ -65,7 +68,7 @@ pub async fn restore(
     }
 }
 
-/// The sets and the map go by the containers' ids.
+/// Starts containers in their order, and remembers by id how that went.
 struct Starter<'a, H> {
     api: Api<'a, H>,
     expected: &'a Inventory,
@@ -92,8 +95,11 @@ impl<H: Host> Starter<'_, H> {
                 continue;
             }
             for (id, needs_health) in &container.depends_on {
-                if *needs_health && now.container(id).is_some() && self.awaited.insert(id.clone()) {
-                    self.await_health(id, &container.name).await?;
+                if let Some(needed) = now.container(id)
+                    && *needs_health
+                    && self.awaited.insert(id.clone())
+                {
+                    self.await_health(needed, &container.name).await?;
                 }
             }
             if self.act(container, "start").await {
@@ -126,7 +132,8 @@ impl<H: Host> Starter<'_, H> {
         false
     }
 
-    async fn await_health(&self, id: &str, dependent: &str) -> Result<()> {
+    async fn await_health(&self, needed: &Container, dependent: &str) -> Result<()> {
+        let Container { id, name, .. } = needed;
         let begin = Instant::now();
         let mut slow = Slow::default();
         while begin.elapsed() < self.wait {
@@ -136,7 +143,7 @@ impl<H: Host> Starter<'_, H> {
                 break;
             }
             slow.progress(format_args!(
-                "container {dependent} waits for the health of one that it depends on"
+                "container {dependent} waits until {name} is healthy"
             ));
             tokio::time::sleep(Duration::from_millis(500)).await;
         }

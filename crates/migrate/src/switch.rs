@@ -89,7 +89,7 @@ impl<H: Host> Switch<'_, H> {
         if self.current.stage == Stage::Preparing {
             return Ok(Vec::new());
         }
-        self.hold_containers(side).await?;
+        self.hold_containers(side, false).await?;
         if !self.can_start(side) {
             if self.engines.request.manages_units {
                 units::remove_aliases()?;
@@ -122,8 +122,9 @@ impl<H: Host> Switch<'_, H> {
     }
 
     /// Keeps an engine from starting containers by itself: those that did not run, and those that
-    /// this command will start in their order.
-    async fn hold_containers(&self, side: Side) -> Result<()> {
+    /// this command will start in their order. If a user may have used the engine since the plan was
+    /// made, unknown containers are theirs, and keep their restart policies.
+    async fn hold_containers(&self, side: Side, may_be_used: bool) -> Result<()> {
         if self.engines.is_running(side) {
             return Ok(());
         }
@@ -133,12 +134,14 @@ impl<H: Host> Switch<'_, H> {
             return Ok(());
         }
         let starts_them = expected.is_live && self.can_start(side);
-        // Without a state, the restart policy decides as the old engine would have.
         let is_held = |id: &str| {
-            starts_them
-                || expected
-                    .container(id)
-                    .is_none_or(|c| !c.is_up() && expected.is_live)
+            if let Some(container) = expected.container(id) {
+                return starts_them || (expected.is_live && !container.is_up());
+            }
+            let is_known = [&self.current.source, &self.current.target]
+                .iter()
+                .any(|known| known.container(id).is_some());
+            is_known || !may_be_used
         };
         let held = data::hold(&self.engines.roots, side, is_held).await;
         tolerate(held, side == self.current.origin)
@@ -247,8 +250,33 @@ impl<H: Host> Switch<'_, H> {
         warn_on_error(finished.await);
     }
 
+    /// Stops an engine that does not work, and fails if its files have a container or a volume that
+    /// the interrupted move does not know, and would leave behind.
+    async fn check_files_unused(&self, side: Side, failure: &anyhow::Error) -> Result<()> {
+        if self.engines.is_running(side) {
+            // Docker would stop its containers, and delete those with `--rm`.
+            if side == Side::Docker {
+                bail!("{failure:#}");
+            }
+            units::stop_pontoon()?;
+        }
+        // A rollback must not need an engine whose files cannot be read.
+        let Ok(mut stored) = self.engines.inventory(side).await else {
+            return Ok(());
+        };
+        stored.images.clear();
+        stored.networks.clear();
+        if let Some(object) = addition(&[&self.current.source, &self.current.target], &stored) {
+            bail!(
+                "{failure:#}\n{object} is newer than the interrupted move: get {side} to run, and try again"
+            );
+        }
+        Ok(())
+    }
+
     /// Starts the engine at which a move was interrupted, and asks whether it has been used since.
-    /// If so, the journal's inventory is out of date: the move ends there, and this returns that engine.
+    /// If so, the journal's inventory is out of date: the move ends there. This then returns that
+    /// engine, or its differences from the inventory as an error.
     pub async fn settle_interrupted(&mut self) -> Result<Option<Side>> {
         let Some(side) = self.current.holder() else {
             return Ok(None);
@@ -262,11 +290,18 @@ impl<H: Host> Switch<'_, H> {
         } = &self.current;
         let mut found = Vec::new();
         if self.can_start(side) && matches!(stage, Stage::Stopping | Stage::Starting(_)) {
-            warn_on_error(self.hold_containers(side).await);
-            if self.engines.start_engine(side).await.is_err() {
-                return Ok(None);
-            }
-            let now = self.engines.inventory(side).await?;
+            warn_on_error(self.hold_containers(side, true).await);
+            let asked = async {
+                self.engines.start_engine(side).await?;
+                self.engines.inventory(side).await
+            };
+            let now = match asked.await {
+                Ok(now) => now,
+                Err(error) => {
+                    self.check_files_unused(side, &error).await?;
+                    return Ok(None);
+                }
+            };
             let removed = removal(&self.current.expected(side), &now);
             if removed.or(addition(&[source, target], &now)).is_some() {
                 found = self.current.differences(side, &now);

@@ -1,5 +1,6 @@
 //! Reads and writes the records of logs: Docker's `json-file` and `local`, and conmon's CRI format.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read as _, Write};
 use std::path::Path;
@@ -60,9 +61,59 @@ pub fn is_compressed(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "gz")
 }
 
+/// A record, after the number of damaged bytes in front of it.
+type Next = Option<(u64, Vec<u8>)>;
+
+/// Passes on only the errors of the disk. Others come from damaged gzip data, which ends the file.
+fn disk_error<T>(result: io::Result<T>) -> io::Result<()> {
+    match result {
+        Err(error) if error.raw_os_error().is_some() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn next_line(input: &mut impl BufRead) -> io::Result<Next> {
+    let mut record = Vec::new();
+    disk_error(input.take(MAX_RECORD).read_until(b'\n', &mut record))?;
+    let is_whole = record.ends_with(b"\n") || record.len() as u64 == MAX_RECORD;
+    Ok(is_whole.then_some((0, record)))
+}
+
+/// Finds the next message between two equal lengths. After a crash, dockerd appends behind the torn
+/// record. `ahead` keeps the bytes that have been read beyond the message.
+fn next_frame(input: &mut impl BufRead, ahead: &mut VecDeque<u8>) -> io::Result<Next> {
+    let mut skipped = 0;
+    while let Some(length) = length_at(0, input, ahead)? {
+        let end = 4 + length as usize;
+        if (1..=MAX_RECORD).contains(&length.into())
+            && length_at(end, input, ahead)? == Some(length)
+        {
+            return Ok(Some((skipped, ahead.drain(..end + 4).collect())));
+        }
+        ahead.pop_front();
+        skipped += 1;
+    }
+    Ok(None)
+}
+
+fn length_at(
+    at: usize,
+    input: &mut impl BufRead,
+    ahead: &mut VecDeque<u8>,
+) -> io::Result<Option<u32>> {
+    let missing = (at + 4).saturating_sub(ahead.len());
+    disk_error(io::copy(&mut input.take(missing as u64), ahead))?;
+    if ahead.len() < at + 4 {
+        return Ok(None);
+    }
+    Ok(Some(u32::from_be_bytes(std::array::from_fn(|i| {
+        ahead[at + i]
+    }))))
+}
+
 impl Format {
-    /// Calls `each` with the lines of a file. Skips damaged records, and stops where a crash has
-    /// torn the file. Returns the length up to the end of the last whole record.
+    /// Calls `each` with the lines of a file, and skips damaged records. Returns the length up to
+    /// the end of the last whole record.
     pub fn read(
         self,
         path: &Path,
@@ -75,13 +126,17 @@ impl Format {
             Box::new(BufReader::new(file))
         };
         let mut length = 0;
+        let mut ahead = VecDeque::new();
         loop {
-            let record = match self.next_record(&mut input) {
-                Ok(record) => record,
-                Err(error) if error.raw_os_error().is_some() => return Err(error),
-                Err(_) => return Ok(length),
+            let next = if self == Self::Local {
+                next_frame(&mut input, &mut ahead)?
+            } else {
+                next_line(&mut input)?
             };
-            length += record.len() as u64;
+            let Some((skipped, record)) = next else {
+                return Ok(length);
+            };
+            length += skipped + record.len() as u64;
             if let Some(line) = self.decode(&record) {
                 for text in line.text.split_inclusive(|byte| *byte == b'\n') {
                     each(Line {
@@ -90,25 +145,6 @@ impl Format {
                     })?;
                 }
             }
-        }
-    }
-
-    fn next_record(self, input: &mut impl BufRead) -> io::Result<Vec<u8>> {
-        let mut record = Vec::new();
-        let is_whole = if self == Self::Local {
-            let mut header = [0; 4];
-            input.read_exact(&mut header)?;
-            record.extend(header);
-            let rest = u64::from(u32::from_be_bytes(header)) + 4;
-            input.take(rest.min(MAX_RECORD)).read_to_end(&mut record)? as u64 == rest
-        } else {
-            let length = input.take(MAX_RECORD).read_until(b'\n', &mut record)?;
-            record.ends_with(b"\n") || length as u64 == MAX_RECORD
-        };
-        if is_whole {
-            Ok(record)
-        } else {
-            Err(io::ErrorKind::UnexpectedEof.into())
         }
     }
 
@@ -127,9 +163,7 @@ impl Format {
                 })
             }
             Self::Local => {
-                let message = record
-                    .get(4..record.len() - 4)
-                    .filter(|bytes| !bytes.is_empty())?;
+                let message = record.get(4..record.len() - 4)?;
                 let entry = LocalEntry::decode(message).ok()?;
                 Some(Line {
                     time: Timestamp::from_nanosecond(entry.time_nano.into()).ok()?,

@@ -188,6 +188,29 @@ mod tests {
         bytes
     }
 
+    #[test]
+    fn local_records_behind_a_torn_one_are_read() {
+        let line = |text: &str| Line {
+            time: jiff::Timestamp::UNIX_EPOCH,
+            is_stderr: false,
+            text: text.into(),
+        };
+        let lines = [line("after\n"), line("the crash\n")];
+        let torn = encode(Format::Local, &[line("a line that is torn\n")]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for cut in 0..torn.len() {
+            let bytes = [&torn[..cut], &[0; 5], &encode(Format::Local, &lines)].concat();
+            std::fs::write(&file, &bytes).unwrap();
+            let mut found = Vec::new();
+            let length = Format::Local.read(file.path(), |line| {
+                found.push(line);
+                Ok(())
+            });
+            assert_eq!(length.unwrap(), bytes.len() as u64);
+            assert_eq!(found, lines, "{cut}");
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 

@@ -1,4 +1,4 @@
-//! Completes the addresses in Docker's state file. Docker leaves some of them open and determines them at each start; this engine
+//! Completes the addresses in Docker's state file. Docker leaves some of them open and determines them at each start; Pontoon
 //! expects all of them in the file.
 
 use std::net::{IpAddr, SocketAddr};
@@ -52,7 +52,8 @@ fn complete_with(
         })?;
     let advertise = advertise.unwrap_or(SocketAddr::new(ip, listen.port()));
     if state.local_addr.is_empty() {
-        state.local_addr = ip.to_string();
+        // Behind NAT, the advertised address is not one of this host.
+        state.local_addr = listening().or_else(source).unwrap_or(ip).to_string();
     }
     state.advertise_addr = advertise.to_string();
     match state.data_path_addr.parse::<IpAddr>() {
@@ -97,6 +98,11 @@ mod tests {
             ..any.clone()
         };
         check(all, ["10.0.0.3", "10.0.0.4:77", "10.1.0.4"]);
+        let behind_nat = StateFile {
+            advertise_addr: "192.0.2.1:2377".into(),
+            ..any.clone()
+        };
+        check(behind_nat, ["10.0.0.9", "192.0.2.1:2377", "192.0.2.1"]);
         let no_route = complete_with(any, &[], |_| None).unwrap_err();
         assert!(no_route.message.contains("is not known"), "{no_route}");
         let bad = StateFile {

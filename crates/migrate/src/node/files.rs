@@ -1,7 +1,6 @@
 //! Files and directories that move between the engines.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -24,20 +23,21 @@ pub fn private_dir(dir: &Path) -> Result<()> {
         .map_err(|e| Error::system(format!("cannot create {}: {e}", dir.display())))
 }
 
-/// Does nothing if there is no such file.
-pub fn copy(from: &Path, to: &Path) -> Result<()> {
+pub fn copy_if_present(from: &Path, to: &Path) -> Result<()> {
     let copy = || {
+        if !from.try_exists()? {
+            return Ok(());
+        }
         let mode = fs::metadata(from)?.mode();
         disk::replace_file(to, &fs::read(from)?, mode, Survives::PowerCut)
     };
-    match copy() {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::system(format!(
+    copy().map_err(|e| {
+        Error::system(format!(
             "cannot copy {} to {}: {e}",
             from.display(),
             to.display()
-        ))),
-        _ => Ok(()),
-    }
+        ))
+    })
 }
 
 pub fn rename(from: &Path, to: &Path) -> Result<()> {

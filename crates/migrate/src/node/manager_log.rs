@@ -18,7 +18,7 @@ const OLD_LOG: &str = "raft-before-move";
 /// A log that is still being written.
 const NEW_LOG: &str = "raft-new";
 
-/// Reads the log of a Docker manager, which may be running. Fails if this engine could not continue it.
+/// Reads the log of a Docker manager, which may be running. Fails if Pontoon could not continue it.
 pub fn read(docker: &Path) -> Result<LogCopy> {
     let keys = ca::docker_log_keys(docker).map_err(Error::system)?;
     let log = LogCopy::from_docker(&docker.join(LOG), &keys).map_err(Error::system)?;
@@ -26,10 +26,10 @@ pub fn read(docker: &Path) -> Result<LogCopy> {
     Ok(log)
 }
 
-/// Copies the log to this engine's directory, which has the node's certificate already.
-pub fn take(docker: &Path, ours: &Path) -> Result<()> {
-    let key = load_identity(ours)?.store_key().map_err(Error::system)?;
-    let copied = read(docker)?.to_store(&ours.join(LOG), &key);
+/// Copies the log to Pontoon's directory, which has the node's certificate already.
+pub fn to_pontoon(docker: &Path, pontoon: &Path) -> Result<()> {
+    let key = load_identity(pontoon)?.store_key().map_err(Error::system)?;
+    let copied = read(docker)?.to_store(&pontoon.join(LOG), &key);
     copied.map_err(Error::system)
 }
 
@@ -40,27 +40,39 @@ pub fn retire(docker: &Path) -> Result<()> {
     rename(&docker.join(LOG), &docker.join(OLD_LOG))
 }
 
-/// Whether Docker can start as a manager: its log is the one that it had, or that `give_back` has written.
+/// Whether Docker can start as a manager: its log is the one that it had, or that `to_docker` has written.
 pub fn is_usable(docker: &Path) -> bool {
     docker.join(LOG).exists()
 }
 
-/// Replaces Docker's log by this engine's; removes it if the node is a worker now.
-pub fn give_back(identity: &Identity, docker: &Path) -> Result<()> {
+/// Fails for a manager that has no log yet.
+pub fn check_joined(identity: &Identity) -> Result<()> {
+    if identity.is_manager() && !identity.dir.join(LOG).exists() {
+        return Err(Error::conflict(
+            "this node has just become a manager, and has not joined the others yet: start pontoon once more",
+        ));
+    }
+    Ok(())
+}
+
+fn read_pontoons(identity: &Identity) -> Result<LogCopy> {
+    check_joined(identity)?;
+    let key = identity.store_key().map_err(Error::system)?;
+    let log = LogCopy::from_store(&identity.dir.join(LOG), &key).map_err(Error::system)?;
+    log.check_fields().map_err(Error::system)?;
+    Ok(log)
+}
+
+/// Replaces Docker's log by Pontoon's; removes it if the node is a worker now.
+pub fn to_docker(identity: &Identity, docker: &Path) -> Result<()> {
     let log = docker.join(LOG);
     let new = docker.join(NEW_LOG);
     state_file::remove_dir(&new)?;
     let mut key = None;
     if identity.is_manager() {
-        let store = identity.dir.join(LOG);
-        if !store.exists() {
-            return Err(Error::conflict(
-                "this node has just become a manager, and has not joined the others yet: start pontoon once more",
-            ));
-        }
-        let ours = identity.store_key().map_err(Error::system)?;
-        let copy = LogCopy::from_store(&store, &ours).map_err(Error::system)?;
-        copy.check_fields().map_err(Error::system)?;
+        let copy = read_pontoons(identity)?;
+        // The new log takes the space of the old one, because the disk may be full.
+        state_file::remove_dir(&docker.join(OLD_LOG))?;
         let dockers = key.insert(Key::random().map_err(Error::system)?);
         copy.to_docker(&new, dockers).map_err(Error::system)?;
     }

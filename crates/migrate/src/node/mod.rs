@@ -1,4 +1,4 @@
-//! Moves a swarm node from Docker's engine to this one, and back (`pontoon migrate`).
+//! Moves a swarm node from Docker to Pontoon, and back (`pontoon migrate`).
 //!
 //! ```text
 //!   <docker>/swarm ──── certificate, key, root, managers, addresses, log ────► <pontoon>/swarm
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Two engines must never run as the same node, because that would disturb the whole swarm. So Docker's directory is renamed
-//! before this engine gets the node's files, this engine's directory is renamed before Docker gets its own back, and both engines
+//! before Pontoon gets the node's files, Pontoon's directory is renamed before Docker gets its own back, and both engines
 //! must be stopped. After a crash in between neither engine has the node; either direction repairs that.
 
 mod addresses;
@@ -21,7 +21,7 @@ use engine_types::{Error, Result};
 use serde::Serialize;
 use swarm::agent::known_managers;
 
-use self::files::{copy, is_member, load_identity, private_dir, rename};
+use self::files::{copy_if_present, is_member, load_identity, private_dir, rename};
 use swarm_node::state_file;
 
 const SWARM: &str = "swarm";
@@ -37,7 +37,7 @@ const MANAGERS: &str = "state.json";
 pub struct DataRoots {
     /// dockerd's `--data-root`
     pub docker: PathBuf,
-    /// This engine's `--data-root`
+    /// Pontoon's `--data-root`
     pub pontoon: PathBuf,
 }
 
@@ -72,12 +72,12 @@ pub struct Node {
 }
 
 impl DataRoots {
-    /// Whether Docker's node is with this engine, or on its way.
+    /// Whether Docker's node is with Pontoon, or on its way.
     pub fn is_moved(&self) -> bool {
         self.docker.join(MOVED_AWAY).exists()
     }
 
-    /// Moves the node from Docker to this engine, or completes that. Both engines must be stopped.
+    /// Moves the node from Docker to Pontoon, or completes that. Both engines must be stopped.
     pub fn apply(&self) -> Result<()> {
         let moved_away = self.docker.join(MOVED_AWAY);
         let partial = self.pontoon.join(PARTIAL);
@@ -108,10 +108,10 @@ impl DataRoots {
             state_file::remove_dir(&partial)?;
             private_dir(&partial)?;
             identity.save_in(&partial).map_err(Error::system)?;
-            copy(&docker.join(MANAGERS), &partial.join(MANAGERS))?;
+            copy_if_present(&docker.join(MANAGERS), &partial.join(MANAGERS))?;
             state_file::save(&partial, &state)?;
             if identity.is_manager() {
-                manager_log::take(&docker, &partial)?;
+                manager_log::to_pontoon(&docker, &partial)?;
             }
             rename(&docker, &self.docker.join(MOVED_AWAY))
         };
@@ -129,8 +129,8 @@ impl DataRoots {
         if is_member(&pontoon) {
             let identity = load_identity(&pontoon)?;
             identity.save_in(&moved_away).map_err(Error::system)?;
-            copy(&pontoon.join(MANAGERS), &moved_away.join(MANAGERS))?;
-            manager_log::give_back(&identity, &moved_away)?;
+            copy_if_present(&pontoon.join(MANAGERS), &moved_away.join(MANAGERS))?;
+            manager_log::to_docker(&identity, &moved_away)?;
             state_file::remove_dir(&partial)?;
             rename(&pontoon, &partial)?;
         }

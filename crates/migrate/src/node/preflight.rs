@@ -9,6 +9,7 @@ use swarm::ca::Identity;
 
 use super::files::{is_member, load_identity};
 use super::{DataRoots, MOVED_AWAY, Node, Plan, SWARM, addresses, manager_log};
+use crate::data::folders::is_same_mount;
 use swarm_node::state_file;
 
 impl DataRoots {
@@ -19,6 +20,12 @@ impl DataRoots {
         let pontoon = self.pontoon.join(SWARM);
         if !is_member(&docker) {
             return plan;
+        }
+        if !docker.is_symlink() && !is_same_mount(&docker, &self.docker) {
+            plan.refuse(format!(
+                "{} is a mount point, and cannot be set aside: stop Docker, and move its files into a plain folder",
+                docker.display()
+            ));
         }
         match load_node(&docker) {
             Ok((node, identity)) => {
@@ -38,7 +45,7 @@ impl DataRoots {
             ));
         } else if is_member(&pontoon) {
             plan.refuse(format!(
-                "{}: this engine is already in a swarm; leave it first (docker swarm leave)",
+                "{}: Pontoon is already in a swarm; leave it first (docker swarm leave)",
                 pontoon.display()
             ));
         }
@@ -61,18 +68,21 @@ impl DataRoots {
             ));
         }
         match load_identity(&moved_away) {
-            // Docker's copy of the certificate may have expired since. That does not matter if this engine has a newer one.
+            // Docker's copy of the certificate may have expired since. That does not matter if Pontoon has a newer one.
             moved if is_member(&pontoon) => match load_node(&pontoon) {
                 Ok((_, identity)) if has_expired(&identity) => plan.refuse(format!(
-                    "{}: this node's certificate has expired, and Docker could not replace it: start this engine, which asks the managers for a new one",
+                    "{}: this node's certificate has expired, and Docker could not replace it: start Pontoon, which asks the managers for a new one",
                     pontoon.display()
                 )),
-                Ok((node, _)) => {
+                Ok((node, identity)) => {
+                    if let Err(error) = manager_log::check_joined(&identity) {
+                        plan.refuse(error.message);
+                    }
                     if let Ok(moved) = moved
                         && moved.node_id != node.id
                     {
                         plan.refuse(format!(
-                            "this engine is now node {} in another swarm, not node {}, which was moved: leave that swarm first (docker swarm leave)",
+                            "Pontoon is now node {} in another swarm, not node {}, which was moved: leave that swarm first (docker swarm leave)",
                             node.id, moved.node_id
                         ));
                     }

@@ -255,6 +255,15 @@ fn containers_start_after_those_that_they_need() {
         names(|h| h.containers[0].depends_on = [("id-agent".into(), true)].into()),
         ["db agent"]
     );
+    let with_fixed_address = |h: &mut Inventory| {
+        h.containers[1].has_fixed_address = true;
+        h.containers.push(Container {
+            name: "other".into(),
+            state: "running".into(),
+            ..Container::default()
+        });
+    };
+    assert_eq!(names(with_fixed_address), ["db", "agent", "other"]);
 }
 
 proptest! {

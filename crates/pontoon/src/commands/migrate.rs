@@ -91,12 +91,18 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let is_json = wants_json(matches);
     let plan = migrate::run(&request, &ThisHost { is_json }).await;
     let mut out = std::io::stdout();
-    if is_json {
-        writeln!(out, "{}", serde_json::to_string(&plan)?)?;
+    let printed = if is_json {
+        writeln!(out, "{}", serde_json::to_string(&plan)?)
     } else if request.dry_run {
-        writeln!(out, "{plan}\nNothing was changed.")?;
+        writeln!(out, "{plan}\nNothing was changed.")
     } else if plan.failure.is_none() {
-        write!(out, "{plan}")?;
+        write!(out, "{plan}")
+    } else {
+        Ok(())
+    };
+    // The exit code says whether the host has moved, also if the terminal is gone.
+    if !plan.done {
+        printed?;
     }
     if let Some(failure) = plan.failure {
         bail!(failure);

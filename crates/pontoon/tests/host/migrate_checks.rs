@@ -178,8 +178,11 @@ fn an_old_interruption_starts_no_container_that_a_user_has_replaced() {
     );
     server.sh("echo $$ >/run/migrate.pid; exec pontoon migrate --apply");
     server.ok(&format!(
-        "{RUN} --name successor -v rows:/v busybox sleep 1d"
+        "{RUN} --name successor --restart always -v rows:/v busybox sleep 1d"
     ));
+    server.ok("systemctl stop docker && echo --no-such-flag >$SERVER_DIR/docker.flags");
+    assert_fails(&server, "--apply", &["container successor is newer"]);
+    server.ok(": >$SERVER_DIR/docker.flags");
     assert_fails(
         &server,
         "--apply",
