@@ -1,10 +1,13 @@
-//! Modules of a crate do not import each other in circles, so that each can be read on its own.
+//! Neither the folders of `crates/` nor the modules of a crate import each other in circles, so that
+//! each can be read on its own.
 //!
 //! Reads the sources as text: `use` trees and paths that begin with `crate`, `super`, `self` or a child module. Re-exports
 //! are followed to where an item is defined. Modules of tests are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+
+use serde_json::Value;
 
 /// A module's path in its crate: `["network", "create"]`.
 type Module = Vec<String>;
@@ -25,6 +28,76 @@ fn modules_do_not_import_each_other_in_circles() {
         "modules that import each other:\n{}",
         found.join("\n")
     );
+}
+
+/// The folders of `crates/`, lowest first. A crate may import those of its folder and of earlier ones.
+const LAYERS: [&str; 11] = [
+    "support",
+    "dataplane",
+    "network",
+    "multihost",
+    "engine",
+    "swarm",
+    "engine-api",
+    "migrate",
+    "doctor",
+    "dev",
+    "pontoon",
+];
+
+/// Our crates as paths below `crates/`, each with those that it imports outside of its tests.
+fn crate_imports() -> Vec<(Module, Vec<Module>)> {
+    let mut cargo = std::process::Command::new(env!("CARGO"));
+    cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
+    let metadata: Value = serde_json::from_slice(&cargo.output().unwrap().stdout).unwrap();
+    let crates = format!("{}/crates/", metadata["workspace_root"].as_str().unwrap());
+    let place = |path: &Value| -> Option<Module> {
+        let path = path
+            .as_str()?
+            .strip_prefix(&crates)?
+            .trim_end_matches("/Cargo.toml");
+        Some(path.split('/').map(str::to_owned).collect())
+    };
+    let mut found = Vec::new();
+    for package in metadata["packages"].as_array().unwrap() {
+        let dependencies = package["dependencies"].as_array().unwrap().iter();
+        let imports = dependencies
+            .filter(|d| d["kind"] != "dev")
+            .filter_map(|d| place(&d["path"]));
+        found.push((place(&package["manifest_path"]).unwrap(), imports.collect()));
+    }
+    found
+}
+
+#[test]
+fn folders_import_only_lower_ones() {
+    let layer = |place: &Module| {
+        let found = LAYERS.iter().position(|layer| *layer == place[0]);
+        found.unwrap_or_else(|| panic!("give crates/{} a place in LAYERS", place[0]))
+    };
+    for (importer, imports) in crate_imports() {
+        for import in imports {
+            assert!(
+                layer(&import) <= layer(&importer),
+                "{importer:?} imports {import:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn pure_crates_do_not_reach_the_dataplane() {
+    let crates = crate_imports();
+    let imports = crates
+        .iter()
+        .map(|(from, to)| (from, to.iter().collect()))
+        .collect();
+    for name in ["flows", "ipam", "peers", "policy"] {
+        let pure = vec!["network".to_owned(), name.to_owned()];
+        for import in reach(&imports, &pure) {
+            assert_ne!(import[0], "dataplane", "{name} reaches {import:?}");
+        }
+    }
 }
 
 fn circles(src: &Path) -> Vec<Vec<String>> {
