@@ -1,15 +1,21 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo check test upgrade-test fixtures deb image kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-area test-all dockerd-test upgrade-test fixtures deb image kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
+
+LAST_RELEASE := 0f95895
+AREAS := kernel $(patsubst crates/pontoon/tests/%/main.rs,%,$(wildcard crates/pontoon/tests/*/main.rs))
 
 help:
 	@echo "make demo      a lab of three hosts, the walkthrough, a ping across hosts"
 	@echo "make check     formatting, clippy and the tests that need no kernel or server"
 	@echo "make test      every lint and test, some in a virtual machine; writes nothing to the tree"
+	@echo "make test-area AREA=…  the tests of one area that need the kernel: $(AREAS)"
+	@echo "make test-all  the long tests that make test leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
+	@echo "make dockerd-test  the end-to-end tests against Docker's own daemon"
 	@echo "make fix       formats and applies what clippy can mend"
 	@echo "make deb       Debian packages in target/debian"
 	@echo "make image     the OCI image for Kubernetes, as target/image/pontoon.tar"
@@ -19,7 +25,7 @@ help:
 	@echo "make migrate-test  SEEDS=50 random hosts move from Docker and back, with kills and full disks; FIRST=1 is the first seed"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm mesh external_store flannel\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
-	@echo "make upgrade-test FROM=<commit>  upgrades running swarms, a mesh and a store cluster from that release, host by host"
+	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
 	@echo "make bench     Pontoon, Docker and podman side by side in one lab, as ratios; services by the thousand (three quarters of an hour)"
 	@echo "make vm-bench  services and encrypted networks against Docker's IPVS and ESP, as ratios (25 minutes)"
@@ -29,23 +35,37 @@ build:
 	@scripts/setup build
 	cargo build --locked --release -p pontoon
 
-demo: build
+demo:
 	@scripts/setup demo
-	scripts/demo target/release/pontoon
+	cargo build --locked --profile demo -p pontoon
+	scripts/demo target/demo/pontoon
 
+# The build runs clippy (scripts/rustc).
 check:
 	@scripts/setup check
 	cargo fmt --all --check
-	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo nextest run --locked --workspace --no-fail-fast --profile check
 
 test:
 	@scripts/setup test
 	@scripts/test
 
+test-area:
+	$(if $(filter $(AREA),$(AREAS)),,$(error set AREA to one of: $(AREAS)))
+	@scripts/setup test
+	cargo nextest run --locked --workspace --no-fail-fast $(AREA:%=--test %)
+
+test-all:
+	@scripts/test-all $(PARTS)
+
+dockerd-test:
+	@scripts/setup test
+	PONTOON_E2E_ENGINE=docker cargo nextest run --locked --workspace --no-fail-fast --profile dockerd
+	@scripts/test-report target/nextest/dockerd/junit.xml
+
 upgrade-test:
 	@scripts/setup test
-	scripts/with-release '$(FROM)' rolling_upgrade
+	scripts/with-release '$(or $(FROM),$(LAST_RELEASE))' rolling_upgrade
 
 fixtures:
 	@scripts/setup test
@@ -88,7 +108,7 @@ vm-bench: build
 	@scripts/setup vm
 	cargo build --quiet --release -p bench
 	# Those among a hundred services are left out: a task of Docker's takes many seconds to start there.
-	MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon --only 'address, against IPVS' --only 'mesh, against IPVS' --only "the kernel's ESP"
+	CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon --only 'address, against IPVS' --only 'mesh, against IPVS' --only "the kernel's ESP"
 
 bench: build
 	@scripts/setup bench

@@ -221,7 +221,7 @@ impl Shell for Host {
         // Not SIGTERM: some docker commands pass that on to the container.
         let mut command = self.command("timeout");
         command
-            .args(["-s", "KILL", "40", "sh", "-c", line])
+            .args(["-s", "KILL", "90", "sh", "-c", line])
             .stdin(Stdio::null());
         let output = command.output().unwrap();
         Output {
