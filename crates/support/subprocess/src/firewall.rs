@@ -1,0 +1,97 @@
+//! Runs the programs of the host's firewall. All functions block: async code calls them in
+//! `spawn_blocking`.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use crate::Call;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+/// Waits five seconds for the lock of `iptables-legacy`.
+const WAIT_FOR_LOCK: [&str; 2] = ["-w", "5"];
+
+/// `iptables` or `ip6tables`, with either back end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Iptables {
+    V4,
+    V6,
+}
+
+impl Iptables {
+    pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
+
+    pub fn for_family(is_ipv6: bool) -> Self {
+        if is_ipv6 { Self::V6 } else { Self::V4 }
+    }
+
+    pub fn program(self) -> &'static str {
+        match self {
+            Self::V4 => "iptables",
+            Self::V6 => "ip6tables",
+        }
+    }
+
+    /// Runs one command, such as `-C` or `-A`, and returns its output, or `None` if the program is
+    /// not installed. An exit status other than 0 is an error of the kind `Other`.
+    pub fn run(self, arguments: &[&str]) -> io::Result<Option<String>> {
+        run(self.program(), &[&WAIT_FOR_LOCK, arguments].concat(), "")
+    }
+
+    /// Lists the policies, chains and rules of a table, as commands. Returns `None` on a host
+    /// without the program or the IP family.
+    pub fn list(self, table: &str) -> io::Result<Option<String>> {
+        if self == Self::V6 && !Path::new("/proc/sys/net/ipv6").exists() {
+            return Ok(None);
+        }
+        self.run(&["-t", table, "-S"])
+    }
+
+    /// Runs commands in one transaction.
+    pub fn change(self, table: &str, commands: &[String]) -> io::Result<()> {
+        if commands.is_empty() {
+            return Ok(());
+        }
+        let restore = format!("{}-restore", self.program());
+        let arguments = [&WAIT_FOR_LOCK[..], &["--noflush"]].concat();
+        let input = format!("*{table}\n{}\nCOMMIT\n", commands.join("\n"));
+        run(&restore, &arguments, &input)?;
+        Ok(())
+    }
+}
+
+/// Runs `firewall-cmd` and returns its output, or `None` if it is not installed.
+pub fn firewall_cmd(arguments: &[&str]) -> io::Result<Option<String>> {
+    run("firewall-cmd", arguments, "")
+}
+
+fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<Option<String>> {
+    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+    let mut command = Command::new(program);
+    command.args(arguments);
+    command.env("PATH", path.trim_start_matches(':'));
+    let call = Call::new(command, DEADLINE).input(input.as_bytes());
+    let output = match call.blocking_output() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        output => output?,
+    };
+    if !output.status.success() {
+        let reason = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("{program}: {}", reason.trim())));
+    }
+    Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_an_error_and_a_missing_program_is_none() {
+        assert_eq!(run("cat", &[], "rules").unwrap().unwrap(), "rules");
+        assert_eq!(run("/no/program", &[], "").unwrap(), None);
+        let error = run("sh", &[], "echo bad rule >&2; exit 1").unwrap_err();
+        assert_eq!(error.to_string(), "sh: bad rule");
+    }
+}
