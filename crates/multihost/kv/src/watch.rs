@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::future::{Future, pending};
 use std::time::Duration;
 
+use retry::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -12,8 +13,8 @@ use crate::{Entry, Result};
 /// Events that wait for a slow caller. More wait in the store.
 const BUFFER: usize = 64;
 
-/// Pause before the next attempt after an error: from the first to the second, doubled each time.
-const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), LONGEST_PAUSE);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -45,18 +46,16 @@ impl Watch {
     {
         let (sender, events) = mpsc::channel(BUFFER);
         let task = tokio::spawn(async move {
-            let [shortest, longest] = PAUSES;
-            let mut pause = shortest;
+            let mut backoff = RETRY;
             while !sender.is_closed() {
                 let started = Instant::now();
                 if let Err(error) = follow(sender.clone()).await {
                     debug!(%error, "watch was interrupted: starting again");
                 }
-                if started.elapsed() > longest {
-                    pause = shortest;
+                if started.elapsed() > LONGEST_PAUSE {
+                    backoff.reset();
                 }
-                sleep(pause).await;
-                pause = (pause * 2).min(longest);
+                sleep(backoff.pause()).await;
             }
         });
         Self {

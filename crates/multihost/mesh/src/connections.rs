@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use admission::{Clients, Limit, Strangers};
 use anyhow::{Context as _, Result, bail};
+use retry::Backoff;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -23,8 +24,7 @@ use crate::records::Records;
 use crate::rekey;
 
 const SIGN_OF_LIFE: Duration = Duration::from_secs(4);
-const FIRST_RETRY: Duration = Duration::from_millis(500);
-const LAST_RETRY: Duration = Duration::from_secs(8);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 const HANDSHAKES: Limit = Limit {
     name: "mesh, handshakes",
     per_source: 128,
@@ -180,7 +180,7 @@ pub async fn ask(node: &Node, host: HostId, question: &Message) -> Result<bool> 
 /// Keeps a connection to a host that the user has named, whatever its address is at the moment.
 pub async fn follow_named(node: Arc<Node>, host: String) {
     let mut last_error = String::new();
-    let mut pause = FIRST_RETRY;
+    let mut backoff = RETRY;
     loop {
         let followed = async {
             let addresses = lookup_host(&host)
@@ -200,7 +200,8 @@ pub async fn follow_named(node: Arc<Node>, host: String) {
             Ok((_, peer)) if peer.started == node.own_record().started => return,
             Ok((connection, peer)) => {
                 info!(host, name = peer.name, "joined the mesh");
-                (last_error, pause) = (String::new(), FIRST_RETRY);
+                last_error.clear();
+                backoff.reset();
                 let _contact = node.add_contact(peer.id, peer.your_address);
                 if let Err(error) = exchange(&node, connection, &peer).await {
                     info!(
@@ -222,8 +223,7 @@ pub async fn follow_named(node: Arc<Node>, host: String) {
                 }
             }
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(LAST_RETRY);
+        sleep(backoff.pause()).await;
     }
 }
 
@@ -266,7 +266,7 @@ async fn follow_member(node: Arc<Node>, host: HostId, number: u16, name: String)
     if host < node.id {
         return;
     }
-    let mut pause = FIRST_RETRY;
+    let mut backoff = RETRY;
     loop {
         let followed = async {
             let (connection, peer) = connect(&node, (address(number), PORT).into()).await?;
@@ -274,7 +274,7 @@ async fn follow_member(node: Arc<Node>, host: HostId, number: u16, name: String)
                 bail!("another host has its address");
             }
             let _contact = node.add_contact(peer.id, peer.your_address);
-            pause = FIRST_RETRY;
+            backoff.reset();
             exchange(&node, connection, &peer).await
         };
         if let Err(error) = followed.await {
@@ -284,7 +284,6 @@ async fn follow_member(node: Arc<Node>, host: HostId, number: u16, name: String)
                 "no connection to a mesh host"
             );
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(LAST_RETRY);
+        sleep(backoff.pause()).await;
     }
 }

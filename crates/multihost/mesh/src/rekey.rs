@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use retry::Backoff;
 use tokio::time::sleep;
 use tracing::debug;
 
@@ -16,7 +17,7 @@ const LIFETIME: Duration = Duration::from_secs(600);
 /// Tests shorten the lifetime with this environment variable.
 const LIFETIME_SECONDS: &str = "PONTOON_MESH_KEY_SECONDS";
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-const LAST_RETRY: Duration = Duration::from_secs(8);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// Makes a new key with a host whenever there is none that works, or that one is old.
 pub async fn keep_fresh(node: Arc<Node>, host: HostId, number: u16) {
@@ -25,7 +26,7 @@ pub async fn keep_fresh(node: Arc<Node>, host: HostId, number: u16) {
     let lifetime = seconds.map_or(LIFETIME, |seconds| Duration::from_secs(seconds.into()));
     // The host with the lower id goes first, so that one connection is enough.
     let lifetime = lifetime.mul_f32(if node.id < host { 1.0 } else { 1.1 });
-    let mut pause = CHECK_EVERY;
+    let mut backoff = RETRY;
     loop {
         let records = node.records();
         let is_able = records
@@ -36,11 +37,11 @@ pub async fn keep_fresh(node: Arc<Node>, host: HostId, number: u16) {
         let is_due = is_able && node.keyring().needs_session(Instant::now(), host, lifetime);
         if is_due && let Err(error) = request(&node, host, number).await {
             debug!(%host, error = format!("{error:#}"), "cannot make a new packet key");
-            pause = (pause * 2).min(LAST_RETRY);
+            sleep(backoff.pause()).await;
         } else {
-            pause = CHECK_EVERY;
+            backoff.reset();
+            sleep(CHECK_EVERY).await;
         }
-        sleep(pause).await;
     }
 }
 

@@ -10,6 +10,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use retry::Backoff;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde::Serialize;
@@ -166,8 +167,9 @@ impl Client {
         method: &'static str,
         body: Bytes,
     ) -> Result<Bytes, CallError> {
-        let mut pause = Duration::from_secs(1);
+        let mut backoff = Backoff::new(Duration::from_secs(1), DEFAULT_TIMEOUT);
         let stream = loop {
+            let pause = backoff.exact_pause();
             match self.connect().await {
                 Ok(stream) => break stream,
                 Err(error) if Instant::now() + pause >= end => {
@@ -180,7 +182,6 @@ impl Client {
                 Err(error) => {
                     tracing::info!(plugin = self.plugin, %error, "cannot reach the plugin: trying again in {pause:?}");
                     tokio::time::sleep(pause).await;
-                    pause *= 2;
                 }
             }
         };

@@ -10,19 +10,18 @@ use std::{
 };
 
 use prost::Message as _;
+use retry::Backoff;
 
 use super::table::Share;
 use crate::wire::sync::{Push, Receipt};
 
 /// Time between two announcements, so that a burst of changes shares datagrams.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before a repetition doubles from the first to the second of these. After `EAGER_TRIES` it is the third: by then
-/// the failure detector knows, and tells when the peer is back.
-const PAUSES: [Duration; 3] = [
-    Duration::from_millis(100),
-    Duration::from_millis(800),
-    Duration::from_secs(10),
-];
+/// The pauses before repetitions. They get no jitter: peers that are due together share one push.
+const EAGER_RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(800));
+/// The pause after `EAGER_TRIES`. By then the failure detector knows, and tells when the peer is
+/// back.
+const LATE_PAUSE: Duration = Duration::from_secs(10);
 const EAGER_TRIES: u32 = 10;
 /// Datagrams without a receipt: at first and after a loss, and at most.
 const FIRST_WINDOW: usize = 2;
@@ -237,9 +236,10 @@ impl Outbox {
 }
 
 fn pause(tries: u32) -> Duration {
-    match tries < EAGER_TRIES {
-        true => PAUSES[1].min(PAUSES[0] * (1 << tries)),
-        false => PAUSES[2],
+    if tries < EAGER_TRIES {
+        EAGER_RETRY.after(tries).exact_pause()
+    } else {
+        LATE_PAUSE
     }
 }
 

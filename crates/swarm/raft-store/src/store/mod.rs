@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use prost::Message as _;
+use retry::Backoff;
 use swarm_wire::pb;
 use tokio::sync::{OwnedMutexGuard, broadcast, mpsc, oneshot, watch};
 
@@ -30,7 +31,7 @@ const MAX_EXTERNAL_BYTES: usize = 400 << 10;
 
 /// How long a read waits for a leader, and after what time it asks again.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-const READ_RETRY: Duration = Duration::from_millis(200);
+const READ_RETRY: Backoff = Backoff::new(Duration::from_millis(200), READ_TIMEOUT);
 const BUSY_RETRY: Duration = Duration::from_millis(50);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -168,8 +169,10 @@ impl Store {
     pub async fn read(&self) -> Result<State, Error> {
         let asked = async {
             let (reply, mut answer) = oneshot::channel();
-            let (id, mut reply) = (random_id(), Some(reply));
-            let (mut status, mut pause) = (self.status(), READ_RETRY);
+            let id = random_id();
+            let mut reply = Some(reply);
+            let mut status = self.status();
+            let mut backoff = READ_RETRY;
             loop {
                 let leader = status.borrow().leader;
                 self.send(Input::Read {
@@ -186,9 +189,9 @@ impl Store {
                         return Ok(self.view());
                     }
                     true = async { status.wait_for(|s| s.leader != leader).await.is_ok() } => {
-                        pause = READ_RETRY;
+                        backoff.reset();
                     }
-                    () = tokio::time::sleep(pause) => pause *= 2,
+                    () = tokio::time::sleep(backoff.pause()) => {}
                 }
             }
         };

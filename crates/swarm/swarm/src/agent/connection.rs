@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use retry::Backoff;
 use tonic::{Code, Status};
 use tracing::{debug, info};
 
@@ -10,11 +11,11 @@ use super::shared::Shared;
 use crate::ca::{Error, request};
 use crate::rpc::status_text;
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(8);
+const SHORT_PAUSE: Duration = Duration::from_millis(100);
+const RETRY: Backoff = Backoff::new(SHORT_PAUSE, Duration::from_secs(8));
 
 pub(super) async fn run(agent: &Shared) {
-    let mut backoff = Duration::ZERO;
+    let mut backoff = RETRY;
     let mut session_id = String::new();
     // Number of managers to try before the next long pause.
     let mut left = 0_usize;
@@ -24,16 +25,18 @@ pub(super) async fn run(agent: &Shared) {
             return;
         };
         let mut registered = false;
-        let ended = match agent.identity.has_expired() {
-            true => replace_certificate(agent, &addr).await,
-            false => session::run(agent, &addr, &mut session_id, &mut registered).await,
+        let ended = if agent.identity.has_expired() {
+            replace_certificate(agent, &addr).await
+        } else {
+            session::run(agent, &addr, &mut session_id, &mut registered).await
         };
         if ended.code() == Code::Ok {
             debug!(reason = ended.message(), "opening the session again");
             continue;
         }
         if registered {
-            (backoff, left) = (Duration::ZERO, 0);
+            backoff.reset();
+            left = 0;
         }
         let (all_failed, managers) = {
             let mut remotes = agent.remotes();
@@ -41,11 +44,10 @@ pub(super) async fn run(agent: &Shared) {
             (remotes.all_failed(), remotes.peers().len())
         };
         // Try one manager after the other in quick succession: the next one may be the leader.
-        let mut pause = FIRST_BACKOFF;
+        let mut pause = SHORT_PAUSE;
         if all_failed && left == 0 {
             left = managers;
-            backoff = (FIRST_BACKOFF + 2 * backoff).min(MAX_BACKOFF);
-            pause = backoff;
+            pause = backoff.exact_pause();
         }
         info!(
             manager = addr,
@@ -55,6 +57,7 @@ pub(super) async fn run(agent: &Shared) {
         );
         agent.disconnected(status_text(&ended));
         left = left.saturating_sub(1);
+        // All agents lose their sessions at once, so they spread over the whole pause.
         tokio::time::sleep(pause.mul_f64(rand::random_range(0.0..1.0))).await;
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use retry::Backoff;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tonic::transport::Channel;
@@ -10,8 +11,7 @@ use tracing::warn;
 
 use crate::ca::{Error, Identity, request};
 
-const RETRY: Duration = Duration::from_secs(1);
-const MAX_RETRY: Duration = Duration::from_secs(60);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Disk space for a new certificate and key, in bytes.
 const ROOM: u64 = 64 << 10;
 
@@ -80,11 +80,10 @@ impl Renewal {
                 () = self.wait_for_request() => {}
                 () = self.identity.renew.notified() => {}
             }
-            let mut pause = RETRY;
+            let mut backoff = RETRY;
             while let Err(error) = self.renew().await {
                 warn!(node.id = self.identity.node_id, %error, "failed to renew the certificate");
-                sleep(pause).await;
-                pause = (pause * 2).min(MAX_RETRY);
+                sleep(backoff.pause()).await;
             }
         }
     }

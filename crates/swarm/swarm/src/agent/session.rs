@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use retry::Backoff;
 use swarm_wire::pb;
 use swarm_wire::pb::dispatcher_client::DispatcherClient;
 use tokio::sync::watch;
@@ -22,8 +23,7 @@ use crate::tls::dial::{MAX_MESSAGE, connect};
 /// How often to check whether the node's description has changed.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
 /// Pauses before the executor gets a node object again that it could not apply.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY: Duration = Duration::from_secs(300);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 pub(super) struct Session<'a> {
     agent: &'a Shared,
@@ -146,18 +146,15 @@ impl Session<'_> {
     }
 
     async fn receive_messages(&self, mut stream: Streaming<pb::SessionMessage>) -> UntilFailure {
-        let mut pause = FIRST_RETRY;
+        let mut backoff = RETRY;
         loop {
             let unapplied = self.unapplied.load(Ordering::Relaxed);
             tokio::select! {
                 message = stream.message() => {
                     self.handle(message?.ok_or_else(|| closed("session"))?).await;
-                    pause = FIRST_RETRY;
+                    backoff.reset();
                 }
-                () = sleep(pause), if unapplied => {
-                    self.configure().await;
-                    pause = (pause * 2).min(LONGEST_RETRY);
-                }
+                () = sleep(backoff.pause()), if unapplied => self.configure().await,
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use retry::Backoff;
 use swarm_wire::pb;
 use swarm_wire::pb::ca_client::CaClient;
 use swarm_wire::pb::node_ca_client::NodeCaClient;
@@ -159,7 +160,7 @@ async fn issue<T: GrpcService<Body, ResponseBody = Body>>(
         .issue_node_certificate(with_deadline(request))
         .await?;
     let node_id = issued.into_inner().node_id;
-    let mut pause = Duration::from_secs(1);
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     loop {
         let request = pb::NodeCertificateStatusRequest {
             node_id: node_id.clone(),
@@ -186,8 +187,7 @@ async fn issue<T: GrpcService<Body, ResponseBody = Body>>(
             Err(_) => {}
         }
         debug!(node.id = node_id, "the certificate has not been issued yet");
-        sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(30));
+        sleep(backoff.pause()).await;
     }
 }
 
