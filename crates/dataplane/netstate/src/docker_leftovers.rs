@@ -3,8 +3,10 @@
 use std::path::Path;
 use std::{fs, io};
 
+use subprocess::firewall::Iptables;
+
 use crate::error::Error;
-use crate::host_firewall::{iptables, is_bridge_name};
+use crate::host_firewall::is_bridge_name;
 use crate::netlink::{Protocol, Socket};
 use crate::netns::{is_namespace, unmount};
 use crate::nftables::{messages, read::host_tables};
@@ -25,13 +27,10 @@ pub fn docker_leftovers(own: &str) -> io::Result<Vec<String>> {
             .iter()
             .map(|t| format!("table {} {}", t.family, t.name)),
     );
-    for (v6, table, commands) in iptables_removals(&[])? {
-        let program = if v6 { "ip6tables" } else { "iptables" };
-        found.extend(
-            commands
-                .first()
-                .map(|_| format!("rules in {program}' table {table}")),
-        );
+    for (iptables, table, commands) in iptables_removals(&[])? {
+        if !commands.is_empty() {
+            found.push(format!("rules in {}' table {table}", iptables.program()));
+        }
     }
     Ok(found)
 }
@@ -64,8 +63,8 @@ pub fn remove_docker_leftovers(
             let deleted = Socket::open(Protocol::Netfilter)?.transact(&delete);
             deleted.map_err(|(_, nack)| nack.errno)?;
         }
-        for (v6, table, commands) in iptables_removals(bridges)? {
-            iptables::change(v6, table, &commands)?;
+        for (iptables, table, commands) in iptables_removals(bridges)? {
+            iptables.change(table, &commands)?;
         }
         io::Result::Ok(())
     };
@@ -107,15 +106,18 @@ fn tables() -> io::Result<Vec<Table>> {
     Ok(tables)
 }
 
-fn iptables_removals(bridges: &[String]) -> io::Result<Vec<(bool, &'static str, Vec<String>)>> {
+fn iptables_removals(bridges: &[String]) -> io::Result<Vec<(Iptables, &'static str, Vec<String>)>> {
     let mut found = Vec::new();
-    for (v6, table) in [false, true]
-        .into_iter()
-        .flat_map(|v6| IPTABLES.map(|t| (v6, t)))
-    {
-        // A table that the kernel lacks has no rules.
-        if let Ok(Some(listing)) = iptables::list(v6, table) {
-            found.push((v6, table, removals(table, &listing, bridges)));
+    for iptables in Iptables::BOTH {
+        for table in IPTABLES {
+            match iptables.list(table) {
+                Ok(Some(listing)) => {
+                    found.push((iptables, table, removals(table, &listing, bridges)))
+                }
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
+                // A table that the kernel lacks has no rules.
+                Ok(None) | Err(_) => {}
+            }
         }
     }
     Ok(found)

@@ -109,13 +109,20 @@ impl NetState {
     pub async fn set_many(&self, owners: Vec<OwnerRows>) -> Result<(), Error> {
         let (done, result) = oneshot::channel();
         self.send(Job::Set(owners, done))?;
-        result.await.map_err(|_| stopped())?
+        if let Some(update) = result.await.map_err(|_| stopped())?? {
+            update.wait().await;
+        }
+        Ok(())
     }
 
     /// Keeps containers' packets passing the host's own firewall, from now on.
+    ///
+    /// This call, and each [`Self::set`] that adds or removes a bridge, also waits for that firewall,
+    /// but for at most ten seconds.
     pub async fn keep_host_firewall(&self, config: HostFirewall) -> Result<(), Error> {
-        self.call(move |reconciler| reconciler.keep_host_firewall(config))
-            .await
+        let started = self.call(move |reconciler| reconciler.keep_host_firewall(config));
+        started.await??.wait().await;
+        Ok(())
     }
 
     /// Removes all rows of an owner.

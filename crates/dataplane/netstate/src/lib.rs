@@ -17,11 +17,26 @@
 //!
 //! # What it does not do
 //!
-//! It makes no decisions: names, addresses and policies come from the callers. It does not touch what others created. To
-//! recognise its own objects, it marks them: links have an alias, addresses, routes and neighbours a protocol number, rules a
-//! comment, nftables tables a name prefix, and named namespaces a directory of their own. Each user of
-//! the crate (the daemon, `pontoon plugin`, `pontoon subnet`) has its own mark. Two daemons would have
+//! It makes no decisions: names, addresses and policies come from the callers. It does not remove
+//! what others created, except as the next section says. To recognise its own objects, it marks
+//! them: links have an alias, addresses, routes and neighbours a protocol number, rules a comment,
+//! nftables tables a name prefix, and named namespaces a directory of their own. Each user of the
+//! crate (the daemon, `pontoon plugin`, `pontoon subnet`) has its own mark. Two daemons would have
 //! the same one, so only one runs in a network namespace.
+//!
+//! # What it does to other programs' tables, links and routes
+//!
+//! * [`NetState::keep_host_firewall`] keeps the chain `DOCKER-USER` in iptables' table `filter`, and
+//!   a jump to it in `FORWARD`. If `FORWARD` drops by default, it also keeps `PONTOON-FORWARD`, which
+//!   accepts our bridges. It puts the bridges into firewalld's zone `docker` or `trusted`.
+//! * [`clear_host_firewall`] undoes that. `DOCKER-USER` stays if it has rules.
+//! * [`remove_docker_leftovers`] deletes the iptables chains and rules, nftables tables, links and
+//!   namespaces of a dockerd that has ended.
+//! * [`NetState::take_over_link`] and [`NetState::own_routes_to`] let rows replace another program's
+//!   link or routes.
+//!
+//! Invariant: the reconciler's thread runs no other program and waits for none. `iptables` and
+//! `firewall-cmd` run on other threads, with a deadline.
 //!
 //! # Why it has its own netlink code
 //!

@@ -47,6 +47,70 @@ fn containers_pass_a_forward_chain_that_drops_also_after_a_reload() {
     lab.assert_clean();
 }
 
+/// A slow `firewall-cmd` that notes its calls, and hangs for as long as the file `hang` exists.
+const FIREWALL_CMD: &str = r#"#!/bin/sh
+cd "$(dirname "$0")"
+for _ in $(seq 900); do
+  [ -e hang ] || break
+  echo $$ >>hung
+  sleep 0.2
+done
+sleep 0.2
+echo "$@" >>calls
+"#;
+
+#[test]
+fn a_new_bridge_waits_for_a_slow_firewall_but_not_for_a_hung_one() {
+    if skip_on_docker("dockerd does not run firewall-cmd") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let programs = h1.dir().join("programs");
+    let dir = programs.display();
+    let daemon = format!(
+        "#!/bin/sh\nPATH={dir}:$PATH exec {} \"$@\"\n",
+        binary().display()
+    );
+    std::fs::create_dir(&programs).unwrap();
+    std::fs::write(programs.join("daemon"), daemon).unwrap();
+    std::fs::write(programs.join("firewall-cmd"), FIREWALL_CMD).unwrap();
+    h1.ok(&format!("chmod +x {dir}/*"));
+    h1.ok("iptables -P FORWARD DROP && nft add table inet firewalld");
+    h1.spawn_pontoon(&programs.join("daemon"), &[]).unwrap();
+    h1.import_busybox().unwrap();
+    let create = |name: &str| {
+        h1.ok(&format!(
+            "docker network create -o com.docker.network.bridge.name={name} {name}"
+        ))
+    };
+    let is_accepted = |name: &str| {
+        let calls = std::fs::read_to_string(programs.join("calls")).unwrap();
+        calls.contains(&format!("--add-interface={name}"))
+            && h1.ok("iptables -S PONTOON-FORWARD").contains(name)
+    };
+    create("first");
+    assert!(is_accepted("first"));
+
+    h1.ok(&format!("touch {dir}/hang"));
+    create("second");
+    create("third");
+    run(&h1, "web", "--network third");
+    h1.ok(&format!("ping -c 1 -W 5 {}", address(&h1, "web", "third")));
+    let hung = h1.ok(&format!("sort -u {dir}/hung | wc -l"));
+    assert_eq!(hung, "1", "all this happened while one call hung");
+    let log = std::fs::read_to_string(h1.log()).unwrap();
+    assert_eq!(log.matches("firewall-cmd does not answer").count(), 1);
+
+    h1.ok(&format!("rm {dir}/hang"));
+    wait_until(20, "the firewall has caught up", || {
+        is_accepted("second") && is_accepted("third")
+    });
+    create("fourth");
+    assert!(is_accepted("fourth"));
+    lab.assert_clean();
+}
+
 #[test]
 fn rules_in_docker_user_protect_published_ports() {
     let lab = TestLab::new(&[3]);

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use super::program::run;
+use subprocess::firewall::firewall_cmd;
+
 use crate::row::nft::Table;
 
 pub fn is_table(table: &Table) -> bool {
@@ -12,14 +13,14 @@ pub fn is_table(table: &Table) -> bool {
 
 /// Adds the bridges that are in no zone, and takes those out that are `gone`.
 pub fn keep(bridges: &BTreeSet<String>, gone: impl Fn(&str) -> bool) -> io::Result<()> {
-    let Some(zones) = run("firewall-cmd", &["--list-all-zones"], "")? else {
+    let Some(zones) = firewall_cmd(&["--list-all-zones"])? else {
         return Ok(());
     };
     let changes = changes(&zones, bridges, gone);
     // One call either adds or removes.
     for options in changes.iter().filter(|options| options.len() > 1) {
         let options: Vec<&str> = options.iter().map(String::as_str).collect();
-        run("firewall-cmd", &options, "")?;
+        firewall_cmd(&options)?;
     }
     Ok(())
 }

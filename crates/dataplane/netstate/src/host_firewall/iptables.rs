@@ -11,31 +11,14 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use super::program::run;
+use subprocess::firewall::Iptables;
 
 const USER: &str = "DOCKER-USER";
 const OURS: &str = "PONTOON-FORWARD";
 
-fn program(v6: bool) -> &'static str {
-    if v6 { "ip6tables" } else { "iptables" }
-}
-
-/// The policies, chains and rules of a table, as commands. `None` without the program or the IP family.
+/// Lists a table for [`drops_by_default`] and [`accepts_our_bridges`].
 pub fn list(v6: bool, table: &str) -> io::Result<Option<String>> {
-    if v6 && !std::path::Path::new("/proc/sys/net/ipv6").exists() {
-        return Ok(None);
-    }
-    run(program(v6), &["-w", "5", "-t", table, "-S"], "")
-}
-
-/// Runs commands in one transaction.
-pub(crate) fn change(v6: bool, table: &str, commands: &[String]) -> io::Result<()> {
-    if commands.is_empty() {
-        return Ok(());
-    }
-    let input = format!("*{table}\n{}\nCOMMIT\n", commands.join("\n"));
-    let restore = format!("{}-restore", program(v6));
-    run(&restore, &["-w", "5", "--noflush"], &input).map(drop)
+    Iptables::for_family(v6).list(table)
 }
 
 pub(super) fn has_legacy_filter() -> bool {
@@ -47,25 +30,29 @@ pub(super) fn has_legacy_filter() -> bool {
 
 /// Adds what is missing. Returns whether the chain drops by default, so that `bridges` matter.
 pub(super) fn keep(
-    v6: bool,
+    iptables: Iptables,
     bridges: Option<&BTreeSet<String>>,
     complete: bool,
 ) -> io::Result<bool> {
-    let Some(listing) = list(v6, "filter")? else {
+    let Some(listing) = iptables.list("filter")? else {
         return Ok(false);
     };
-    let bridges = bridges.filter(|_| drops_by_default(&listing));
-    change(v6, "filter", &commands(&listing, bridges, complete))?;
+    let bridges = if drops_by_default(&listing) {
+        bridges
+    } else {
+        None
+    };
+    iptables.change("filter", &commands(&listing, bridges, complete))?;
     Ok(bridges.is_some())
 }
 
-pub(super) fn clear(v6: bool) -> io::Result<()> {
-    let listing = list(v6, "filter")?.unwrap_or_default();
+pub(super) fn clear(iptables: Iptables) -> io::Result<()> {
+    let listing = iptables.list("filter")?.unwrap_or_default();
     let mut commands = remove_chain(&listing, OURS);
     if rules(&listing, USER).is_empty() {
         commands.extend(remove_chain(&listing, USER));
     }
-    change(v6, "filter", &commands)
+    iptables.change("filter", &commands)
 }
 
 fn rules<'a>(listing: &'a str, chain: &str) -> Vec<&'a str> {

@@ -58,7 +58,7 @@ impl Reconciler {
                 firewall_changed |=
                     ns == Ns::Host && !own_change && inspection::is_affected_by(raw.kind, raw.body);
                 let table = read::notification(raw.kind, raw.body, &ns).filter(|_| !own_change);
-                if let (Ns::Host, Some(table), Some(keeper)) = (&ns, &table, &mut *host_firewall) {
+                if let (Ns::Host, Some(table), Some(keeper)) = (&ns, &table, &*host_firewall) {
                     keeper.notice(table);
                 }
                 let wanted = |t: &Table| desired.get(&Key::nft(t, NftItem::Table)).is_some();
@@ -75,7 +75,7 @@ impl Reconciler {
         }
         if rtnetlink.is_err() || nftables.is_err() {
             tracing::debug!("kernel notifications were lost: comparing all namespaces");
-            self.host_firewall.iter_mut().for_each(Keeper::look_soon);
+            self.host_firewall.iter().for_each(Keeper::look_soon);
             for ns in self.desired.namespaces() {
                 self.dirty.insert(ns, Dirty::all_declared());
             }

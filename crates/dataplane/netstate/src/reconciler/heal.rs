@@ -167,7 +167,9 @@ impl Reconciler {
     /// number of other differences that were repaired on the way.
     pub fn remove_leftovers(&mut self) -> usize {
         self.remove_undeclared = true;
-        self.host_firewall.iter_mut().for_each(Keeper::look_soon);
+        self.host_firewall
+            .iter()
+            .for_each(Keeper::remove_undeclared);
         // Before their links, to which they still lead packets.
         let fast_paths = self.kernel.remove_undeclared_fast_paths(&self.desired);
         let mut leftovers = Vec::new();

@@ -28,7 +28,7 @@ use crate::bpf::Balancer;
 use crate::conntrack::delete::{self, ConntrackFilter};
 use crate::desired::{Change, Desired, OwnerRows};
 use crate::error::{Error, missing_link_kind};
-use crate::host_firewall::Keeper;
+use crate::host_firewall::{Keeper, PendingUpdate};
 use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
@@ -53,7 +53,8 @@ const ROUTE_GROUPS: u32 =
 /// `NFNLGRP_NFTABLES`
 const NFTABLES_GROUP: u32 = 1 << 6;
 
-type SetResult = oneshot::Sender<Result<(), Error>>;
+/// A change of bridges is answered with the update of the host's firewall that it has started.
+type SetResult = oneshot::Sender<Result<Option<PendingUpdate>, Error>>;
 
 pub enum Job {
     Set(Vec<OwnerRows>, SetResult),
@@ -215,8 +216,7 @@ impl Reconciler {
         loop {
             let now = Instant::now();
             let audit = next_audit.max(self.paused_until);
-            let due = [self.heal_due(), self.host_firewall_due()];
-            let due = due.into_iter().flatten().fold(audit, Instant::min);
+            let due = self.heal_due().unwrap_or(audit).min(audit);
             let idle = due.saturating_duration_since(now);
             let is_auditing = !self.unaudited.is_empty() && now >= self.paused_until;
             self.wait(
@@ -252,11 +252,8 @@ impl Reconciler {
             if self.heal_due().is_some_and(|due| due <= now) {
                 self.heal_dirty(now);
             }
-            if self.host_firewall_due().is_some_and(|due| due <= now) {
-                self.sync_host_firewall();
-            }
             if now >= next_audit.max(self.paused_until) {
-                self.host_firewall.iter_mut().for_each(Keeper::audit);
+                self.host_firewall.iter().for_each(Keeper::audit);
                 self.reattach_programs();
                 // Elements of sets may have changed.
                 self.kernel.follow_firewall(&self.desired);
@@ -280,12 +277,11 @@ impl Reconciler {
         }
     }
 
-    fn host_firewall_due(&self) -> Option<Instant> {
-        Some(self.host_firewall.as_ref()?.due?.max(self.paused_until))
-    }
-
     pub fn pause_healing(&mut self, time: Duration) {
         self.paused_until = Instant::now() + time;
+        if let Some(keeper) = &self.host_firewall {
+            keeper.pause_healing(self.paused_until);
+        }
     }
 
     fn wait(&self, wake: &OwnedFd, timeout: Duration) {
@@ -309,9 +305,9 @@ impl Reconciler {
     fn set_all(&mut self, mut sets: Vec<(Vec<OwnerRows>, SetResult)>) {
         if sets.len() > 1 {
             let all = sets.iter().flat_map(|(owners, _)| owners.clone()).collect();
-            if self.set(all).is_ok() {
+            if let Ok(update) = self.set(all) {
                 for (_, done) in sets.drain(..) {
-                    let _ = done.send(Ok(()));
+                    let _ = done.send(Ok(update.clone()));
                 }
             }
         }
@@ -396,12 +392,12 @@ impl Reconciler {
     }
 
     /// Replaces the rows of these owners. If that fails, everything is undone.
-    fn set(&mut self, owners: Vec<OwnerRows>) -> Result<(), Error> {
+    fn set(&mut self, owners: Vec<OwnerRows>) -> Result<Option<PendingUpdate>, Error> {
         self.prepare_forwarding(owners.iter().flat_map(|(_, rows)| rows))?;
         self.apply_owners(owners)
     }
 
-    fn apply_owners(&mut self, owners: Vec<OwnerRows>) -> Result<(), Error> {
+    fn apply_owners(&mut self, owners: Vec<OwnerRows>) -> Result<Option<PendingUpdate>, Error> {
         let (changes, undo) = self.desired.set(owners);
         let total = changes.len();
         let keeper = self.host_firewall.as_ref();
@@ -413,12 +409,14 @@ impl Reconciler {
             let rows = self.desired.len() as u64;
             self.counters.rows.store(rows, Ordering::Relaxed);
             self.restore_links(&outcome);
-            if bridges_changed {
-                self.sync_host_firewall();
+            let mut update = None;
+            if bridges_changed && let Some(keeper) = &mut self.host_firewall {
+                keeper.set_bridges(&self.desired);
+                update = Some(keeper.pending_update());
             }
             // After the next batch, the notifications about this one would look like somebody else's changes.
             self.read_notifications(NOTIFICATIONS_AT_ONCE + 4 * total);
-            return Ok(());
+            return Ok(update);
         };
         self.desired.undo(undo);
         let done = std::mem::take(&mut outcome.done);
