@@ -70,7 +70,7 @@ fn has_chain(listing: &str, chain: &str) -> bool {
 }
 
 /// Whether a rule is for all packets that no earlier one has accepted.
-fn is_last_word(rule: &str) -> bool {
+fn is_catch_all(rule: &str) -> bool {
     let target = rule
         .strip_prefix("-j ")
         .and_then(|rest| rest.split(' ').next());
@@ -81,7 +81,7 @@ fn is_last_word(rule: &str) -> bool {
 
 pub fn drops_by_default(listing: &str) -> bool {
     listing.lines().any(|line| line == "-P FORWARD DROP")
-        || rules(listing, "FORWARD").into_iter().any(is_last_word)
+        || rules(listing, "FORWARD").into_iter().any(is_catch_all)
 }
 
 pub fn accepts_our_bridges(listing: &str) -> bool {
@@ -140,7 +140,7 @@ fn commands(listing: &str, bridges: Option<&BTreeSet<String>>, complete: bool) -
         .iter()
         .filter(|rule| !present.contains(&rule.as_str()));
     commands.extend(missing.map(|rule| format!("-A {OURS} {rule}")));
-    let end = forward.iter().position(|rule| is_last_word(rule));
+    let end = forward.iter().position(|rule| is_catch_all(rule));
     let end = end.unwrap_or(forward.len());
     match place(&forward, &to_ours) {
         Some(ours) if ours < end => {}
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_jump_follows_the_administrators_rules_and_precedes_the_last_word() {
+    fn our_jump_follows_the_administrators_rules_and_precedes_the_catch_all() {
         let listing = "-P FORWARD ACCEPT\n-A FORWARD -d 10.0.0.1/32 -j DROP\n-A FORWARD -j REJECT --reject-with x";
         assert!(drops_by_default(listing));
         let bridges = ["docker0", "br-+", "a\"b"].map(String::from).into();
