@@ -1,5 +1,5 @@
 //! Passes on connections to published ports in processes of its own, where the kernel alone cannot do it. The processes keep
-//! running while the daemon restarts.
+//! running while the daemon restarts, and the crate `sidecar` supervises them.
 //!
 //! There are two kinds:
 //!
@@ -19,7 +19,7 @@
 //!
 //! **The port process** serves published ports in the host's namespace that the kernel does not translate: ports on the
 //! host's IPv6 addresses for containers with only IPv4, and all ports with `--iptables=false`. [`PortSupervisor`] sends it
-//! the complete list of ports whenever the list changes (see the crate `sidecar`).
+//! the complete list of ports whenever the list changes.
 //!
 //! Invariant: a PROXY header is never a guess. If the client's address cannot be determined, the connection is closed.
 //!

@@ -1,13 +1,12 @@
-//! Finds and signals relay processes. A PROXY relay is identified by its network namespace and its name, so no pid file can
-//! be out of date.
+//! Finds PROXY relays by their network namespace and process name, and signals them.
+//!
+//! This reaches the relays without a control socket: draining ones, and those of older releases.
 
 use std::ffi::CStr;
 use std::os::fd::OwnedFd;
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use sidecar::{FileId, file_id, program};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 
 /// Process name of a PROXY relay that accepts connections.
 pub const SERVING: &CStr = c"pontoon-relay";
@@ -16,7 +15,7 @@ pub const DRAINING: &CStr = c"pontoon-drain";
 
 /// A running PROXY relay.
 pub struct RelayProcess {
-    handle: AsyncFd<OwnedFd>,
+    handle: OwnedFd,
     /// Whether it accepts connections.
     pub serving: bool,
     /// Whether it runs the same executable as this process, not one from before an upgrade.
@@ -29,11 +28,6 @@ impl RelayProcess {
             tracing::debug!(%error, "failed to signal a relay process");
         }
     }
-
-    pub async fn ended(&self) {
-        // On an error, the caller looks for another process.
-        let _ = self.handle.readable().await;
-    }
 }
 
 /// Finds all PROXY relays in a network namespace.
@@ -44,7 +38,7 @@ pub fn find_relays(namespace: FileId) -> Vec<RelayProcess> {
 }
 
 /// Opens the process if it is a PROXY relay in this network namespace.
-pub fn find_relay(pid: i32, namespace: FileId) -> Option<RelayProcess> {
+fn find_relay(pid: i32, namespace: FileId) -> Option<RelayProcess> {
     // Opened before the checks, so that they concern the same process even if the pid is reused.
     let handle = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
     let file = |name: &str| format!("/proc/{pid}/{name}");
@@ -56,10 +50,8 @@ pub fn find_relay(pid: i32, namespace: FileId) -> Option<RelayProcess> {
     if !is(SERVING) && !is(DRAINING) {
         return None;
     }
-    // SAFETY: an OwnedFd names the same open file until it is dropped.
-    let handle = unsafe { AsyncFd::register_with_interest(handle, Interest::READABLE) };
     Some(RelayProcess {
-        handle: handle.ok()?,
+        handle,
         serving: is(SERVING),
         current: file_id(file("exe")).ok()? == program().ok()?,
     })

@@ -1,6 +1,5 @@
 //! The PROXY relay's process: accepts connections in the routing mesh's sandbox and passes them on to tasks with a header.
 
-use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -9,6 +8,7 @@ use admission::Clients;
 use anyhow::{Context as _, Result};
 use cnm::proxy_port;
 use netstate::ConntrackLookup;
+use sidecar::{Control, FileId, file_id};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing::{debug, info};
@@ -17,8 +17,12 @@ use crate::connection::forward_with_header;
 use crate::listener::{accept, clients, listen};
 use crate::process::{DRAINING, SERVING};
 
-/// Serves in the network namespace at `sandbox` until SIGTERM, then waits for the last connection to end. Must be called in
-/// the host's namespace, before the process has other threads.
+/// The network namespace in which a relay is wanted, if any.
+pub type Configuration = Option<FileId>;
+
+/// Serves in the network namespace at `sandbox` until the daemon or SIGTERM stops it, then waits for
+/// the last connection to end. The standard input is the control socket. Must be called in the
+/// host's namespace, before the process has other threads.
 pub fn serve_proxy(sandbox: &Path) -> Result<()> {
     let origins = ConntrackLookup::open()?;
     netstate::move_into(sandbox)?;
@@ -28,6 +32,38 @@ pub fn serve_proxy(sandbox: &Path) -> Result<()> {
 
 async fn run(origins: ConntrackLookup, clients: Clients) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
+    let mut control = Control::from_stdin()?;
+    let namespace = file_id("/proc/self/ns/net")?;
+    let mut listeners = start_listeners(origins, &clients)?;
+    rustix::thread::set_name(SERVING)?;
+    let is_daemon_waiting = loop {
+        let wanted = tokio::select! {
+            wanted = control.next::<Configuration>() => wanted?,
+            _ = terminate.recv() => break false,
+        };
+        match wanted {
+            Some(wanted) if wanted == namespace => control.answer(Ok(())).await,
+            // The sandbox was replaced while no daemon ran. The daemon starts another relay.
+            Some(_) => return Ok(()),
+            None => break true,
+        }
+    };
+    rustix::thread::set_name(DRAINING)?;
+    listeners.shutdown().await;
+    if is_daemon_waiting {
+        control.answer(Ok(())).await;
+    }
+    control.close()?;
+    let open = clients.open();
+    info!(
+        open,
+        "PROXY relay stops accepting and waits for its connections to end"
+    );
+    clients.drained().await;
+    Ok(())
+}
+
+fn start_listeners(origins: ConntrackLookup, clients: &Clients) -> Result<JoinSet<()>> {
     let origins = Arc::new(Mutex::new(origins));
     let mut listeners = JoinSet::new();
     for version in peers::ProxyHeader::ALL {
@@ -53,18 +89,5 @@ async fn run(origins: ConntrackLookup, clients: Clients) -> Result<()> {
             }
         }
     }
-    rustix::thread::set_name(SERVING)?;
-    // Tells the daemon that the relay is listening. The daemon may be gone.
-    let mut ready = io::stdout();
-    let _ = ready.write_all(b"\n").and_then(|()| ready.flush());
-    terminate.recv().await;
-    rustix::thread::set_name(DRAINING)?;
-    listeners.shutdown().await;
-    let open = clients.open();
-    info!(
-        open,
-        "PROXY relay stops accepting and waits for its connections to end"
-    );
-    clients.drained().await;
-    Ok(())
+    Ok(listeners)
 }

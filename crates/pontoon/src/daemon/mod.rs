@@ -254,6 +254,7 @@ async fn start_networks(
         network_options: settings.network_options.clone(),
         labels: settings.labels.clone(),
         proxy_relay: Some(Arc::new(userland_proxy::ProxySupervisor::start(
+            settings.exec_root.join("proxy.sock"),
             relay_arguments.clone(),
         ))),
         port_relay: settings.userland_proxy.then(|| {

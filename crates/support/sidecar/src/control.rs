@@ -8,7 +8,7 @@
 //! nothing but the default configuration, which stops them.
 
 use std::io;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::net::UnixListener as StdListener;
 
 use serde::de::DeserializeOwned;
@@ -107,6 +107,16 @@ impl Control {
             listener: UnixListener::from_std(listener)?,
             daemon: None,
         })
+    }
+
+    /// Closes the socket, for a process that only finishes its work. To the daemon, it has ended.
+    pub fn close(self) -> io::Result<()> {
+        let null = std::fs::File::open("/dev/null")?;
+        // SAFETY: both descriptors are open and stay open, and no value owns the standard input.
+        if unsafe { libc::dup2(null.as_raw_fd(), libc::STDIN_FILENO) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(())
     }
 
     /// Returns the next configuration. It can be cancelled at any time.

@@ -31,6 +31,8 @@ pub struct Supervisor<C, S>(mpsc::UnboundedSender<Request<C, S>>);
 #[derive(Debug)]
 struct Request<C, S> {
     configuration: C,
+    /// Whether to try again if no process can be started.
+    retry: bool,
     done: oneshot::Sender<Result<S>>,
 }
 
@@ -70,10 +72,21 @@ where
     ///
     /// To only read the status, send the same configuration again.
     pub async fn configure(&self, configuration: C) -> Result<S> {
+        self.request(configuration, false).await
+    }
+
+    /// Like [`Self::configure`], but if no process can be started, the supervisor keeps the
+    /// configuration and tries again every second.
+    pub async fn configure_or_retry(&self, configuration: C) -> Result<S> {
+        self.request(configuration, true).await
+    }
+
+    async fn request(&self, configuration: C, retry: bool) -> Result<S> {
         let (done, result) = oneshot::channel();
         let stopped = || anyhow!("its supervisor has stopped");
         let request = Request {
             configuration,
+            retry,
             done,
         };
         self.0.send(request).map_err(|_| stopped())?;
@@ -109,9 +122,9 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             };
             tokio::select! {
                 request = requests.recv() => {
-                    let Some(Request { configuration, done }) = request else { return };
+                    let Some(Request { configuration, retry, done }) = request else { return };
                     let result = self.configure(&configuration).await;
-                    if result.is_ok() {
+                    if result.is_ok() || (retry && self.process.is_none()) {
                         self.configuration = configuration;
                     }
                     // The caller may have stopped waiting.
@@ -298,6 +311,21 @@ mod tests {
         let (newer, _daemon, mut child) = greeted(r#"[1,2,2,{"more":true}]"#).await;
         newer.stop(&None::<u8>).await.unwrap();
         assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+    }
+
+    #[tokio::test]
+    async fn a_configuration_is_retried_after_a_failed_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("missing");
+        let supervisor = Supervisor::<u8, ()>::start("test", missing.join("socket"), Vec::new());
+        supervisor.configure_or_retry(7).await.unwrap_err();
+        supervisor.configure(8).await.unwrap_err();
+        std::fs::create_dir(&missing).unwrap();
+        let listener = tokio::net::UnixListener::bind(missing.join("socket")).unwrap();
+        let accepted = timeout(ANSWER_TIMEOUT, listener.accept()).await.unwrap();
+        let mut daemon = Connection::new(accepted.unwrap().0);
+        daemon.send(&program().unwrap()).await.unwrap();
+        assert_eq!(daemon.receive::<u8>().await.unwrap(), 7);
     }
 
     #[tokio::test(start_paused = true)]
