@@ -117,8 +117,8 @@ impl NetState {
 
     /// Keeps containers' packets passing the host's own firewall, from now on.
     ///
-    /// This call, and each [`Self::set`] that adds or removes a bridge, also waits for that firewall,
-    /// but for at most ten seconds.
+    /// This call, and each [`Self::set`] that adds or removes a bridge, also waits for that
+    /// firewall, but for at most ten seconds.
     pub async fn keep_host_firewall(&self, config: HostFirewall) -> Result<(), Error> {
         let started = self.call(move |reconciler| reconciler.keep_host_firewall(config));
         started.await??.wait().await;

@@ -26,14 +26,14 @@
 //!
 //! # What it does to other programs' tables, links and routes
 //!
-//! * [`NetState::keep_host_firewall`] keeps the chain `DOCKER-USER` in iptables' table `filter`, and
-//!   a jump to it in `FORWARD`. If `FORWARD` drops by default, it also keeps `PONTOON-FORWARD`, which
-//!   accepts our bridges. It puts the bridges into firewalld's zone `docker` or `trusted`.
+//! * [`NetState::keep_host_firewall`] keeps the chain `DOCKER-USER` in iptables' table `filter`,
+//!   and a jump to it in `FORWARD`. If `FORWARD` drops by default, it also keeps `PONTOON-FORWARD`,
+//!   which accepts our bridges. It puts the bridges into firewalld's zone `docker` or `trusted`.
 //! * [`clear_host_firewall`] undoes that. `DOCKER-USER` stays if it has rules.
 //! * [`remove_docker_leftovers`] deletes the iptables chains and rules, nftables tables, links and
 //!   namespaces of a dockerd that has ended.
-//! * [`NetState::take_over_link`] and [`NetState::own_routes_to`] let rows replace another program's
-//!   link or routes.
+//! * [`NetState::take_over_link`] and [`NetState::own_routes_to`] let rows replace another
+//!   program's link or routes.
 //!
 //! Invariant: the reconciler's thread runs no other program and waits for none. `iptables` and
 //! `firewall-cmd` run on other threads, with a deadline.

@@ -20,8 +20,8 @@ use crate::process::{DRAINING, SERVING};
 /// The network namespace in which a relay is wanted, if any.
 pub type Configuration = Option<FileId>;
 
-/// Serves in the network namespace at `sandbox` until the daemon or SIGTERM stops it, then waits for
-/// the last connection to end. The standard input is the control socket. Must be called in the
+/// Serves in the network namespace at `sandbox` until the daemon or SIGTERM stops it, then waits
+/// for the last connection to end. The standard input is the control socket. Must be called in the
 /// host's namespace, before the process has other threads.
 pub fn serve_proxy(sandbox: &Path) -> Result<()> {
     let origins = ConntrackLookup::open()?;

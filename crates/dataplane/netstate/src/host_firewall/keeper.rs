@@ -115,8 +115,8 @@ pub struct PendingUpdate {
 }
 
 impl PendingUpdate {
-    /// Waits until the update has succeeded or failed. After one caller has waited in vain, no other
-    /// waits until the firewall answers again.
+    /// Waits until the update has succeeded or failed. After one caller has waited in vain, no
+    /// other waits until the firewall answers again.
     pub async fn wait(self) {
         let mut progress = self.shared.progress.subscribe();
         let ended = progress.wait_for(|now| now.is_hung || now.generation >= self.generation);

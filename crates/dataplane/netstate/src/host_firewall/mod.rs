@@ -4,8 +4,8 @@
 //! `iptables` and firewalld, and are changed through their programs: no rows describe them. What has to
 //! pass follows from the rows, though: the bridges in one of our sets. Our table still filters their packets.
 //!
-//! These programs can hang, so a thread of their own runs them (`worker`). The reconciler only tells
-//! that thread what is wanted (`keeper`).
+//! These programs can hang, so a thread of their own runs them (`worker`). The reconciler only
+//! tells that thread what is wanted (`keeper`).
 
 mod firewalld;
 pub mod iptables;
