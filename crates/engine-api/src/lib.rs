@@ -27,7 +27,6 @@ mod events;
 mod framing;
 mod hijack;
 mod metrics;
-pub mod metrics_page;
 mod middleware;
 mod params;
 mod reply;

@@ -11,15 +11,15 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use engine::Action;
+use engine::{Action, BUCKETS};
 use engine_types::traffic::{Side, Totals};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use metrics_page::{Kind, Page};
 use tokio::net::TcpListener;
 
 use crate::backend::Backend;
-use crate::metrics_page::{Kind, Page};
 
 const CONNECTIONS: Limit = Limit {
     name: "metrics",
@@ -147,12 +147,22 @@ fn engine(page: &mut Page, backend: &Backend) {
         page.family(name, Kind::Histogram, help);
         for (action, histogram) in &durations {
             match action {
-                Action::Container(action) if !is_network => page.histogram(action, histogram),
-                Action::Network(action) if is_network => page.histogram(action, histogram),
+                Action::Container(action) if !is_network => add_histogram(page, action, histogram),
+                Action::Network(action) if is_network => add_histogram(page, action, histogram),
                 _ => {}
             }
         }
     }
+}
+
+fn add_histogram(page: &mut Page, action: &str, histogram: &engine::Histogram) {
+    let action = ("action", action);
+    for (count, bound) in histogram.buckets.iter().zip(BUCKETS) {
+        page.line("_bucket", &[action, ("le", &bound.to_string())], count);
+    }
+    page.line("_bucket", &[action, ("le", "+Inf")], histogram.count);
+    page.line("_sum", &[action], histogram.seconds);
+    page.line("_count", &[action], histogram.count);
 }
 
 fn swarm(page: &mut Page, metrics: Option<swarm_node::Metrics>) {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Limit, Strangers};
-use engine_api::metrics_page::{Kind, Page};
 use flannel::{AgentState, Status};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use metrics_page::{Kind, Page};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};

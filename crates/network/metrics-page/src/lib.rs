@@ -1,9 +1,11 @@
-//! Prometheus' text format.
+//! Writes Prometheus' text format, and the counters of `netstate` that both the daemon and
+//! flannel's agent show.
+
+#![forbid(unsafe_code)]
 
 use std::fmt::{Display, Write as _};
 
-use cnm::Stats;
-use engine::BUCKETS;
+use netstate::Stats;
 
 #[derive(Clone, Copy)]
 pub enum Kind {
@@ -46,16 +48,6 @@ impl Page {
         self.line("", labels, value);
     }
 
-    pub fn histogram(&mut self, action: &str, histogram: &engine::Histogram) {
-        let action = ("action", action);
-        for (count, bound) in histogram.buckets.iter().zip(BUCKETS) {
-            self.line("_bucket", &[action, ("le", &bound.to_string())], count);
-        }
-        self.line("_bucket", &[action, ("le", "+Inf")], histogram.count);
-        self.line("_sum", &[action], histogram.seconds);
-        self.line("_count", &[action], histogram.count);
-    }
-
     /// The counters of each manager of kernel state, with its labels.
     pub fn kernel(&mut self, all: &[(&[(&str, &str)], Stats)]) {
         let mut family = |name, kind, help, value: fn(&Stats) -> u64| {
@@ -90,7 +82,8 @@ impl Page {
         );
     }
 
-    fn line(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
+    /// Adds a sample whose name is the name of the family with a suffix, such as `_sum`.
+    pub fn line(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
         let quoted = |(name, value): &(&str, &str)| {
             let value = value
                 .replace('\\', "\\\\")
@@ -99,9 +92,10 @@ impl Page {
             format!("{name}=\"{value}\"")
         };
         let labels: Vec<String> = labels.iter().map(quoted).collect();
-        let labels = match labels.is_empty() {
-            true => String::new(),
-            false => format!("{{{}}}", labels.join(",")),
+        let labels = if labels.is_empty() {
+            String::new()
+        } else {
+            format!("{{{}}}", labels.join(","))
         };
         let _ = writeln!(self.text, "{}{suffix}{labels} {value}", self.family);
     }
