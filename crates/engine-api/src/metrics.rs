@@ -5,7 +5,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use admission::{Limit, Strangers};
 use axum::Router;
 use axum::extract::State;
 use axum::http::header;
@@ -13,9 +12,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use engine::{Action, BUCKETS};
 use engine_types::traffic::{Side, Totals};
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
+use http_endpoint::Limit;
 use metrics_page::{Kind, Page};
 use tokio::net::TcpListener;
 
@@ -28,7 +25,6 @@ const CONNECTIONS: Limit = Limit {
 };
 /// How long a connection may take for its one request.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_HEAD: usize = 16 << 10;
 
 /// Serves `/metrics` until the daemon ends. There is no authentication, as in Docker.
 pub async fn serve_metrics(listener: TcpListener, backend: Backend) {
@@ -40,15 +36,7 @@ pub async fn serve_metrics(listener: TcpListener, backend: Backend) {
             .into_response()
     };
     let routes = Router::new().route("/metrics", get(page));
-    let service = TowerToHyperService::new(routes.with_state::<()>(backend));
-    let strangers = Strangers::new(CONNECTIONS);
-    let mut http = http1::Builder::new();
-    http.keep_alive(false).max_buf_size(MAX_HEAD);
-    loop {
-        let (stream, from) = admission::accept(|| listener.accept()).await;
-        let served = http.serve_connection(TokioIo::new(stream), service.clone());
-        tokio::spawn(strangers.run(from.into(), TIMEOUT, served));
-    }
+    http_endpoint::serve(listener, CONNECTIONS, TIMEOUT, routes.with_state(backend)).await;
 }
 
 async fn page(backend: &Backend) -> String {

@@ -1,4 +1,5 @@
-//! What an agent serves: health checks and metrics on a port, and `pontoon drift` and `pontoon doctor` on a socket of root's.
+//! Serves an agent's health checks and metrics on a port, and answers `pontoon drift` and
+//! `pontoon doctor` on a socket that only root can use.
 
 use std::convert::Infallible;
 use std::os::unix::fs::PermissionsExt as _;
@@ -6,22 +7,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{Limit, Strangers};
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::IntoResponse;
+use axum::{Json, Router};
 use flannel::{AgentState, Status};
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use http_endpoint::Limit;
 use metrics_page::{Kind, Page};
 use serde_json::json;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tracing::warn;
 
 /// How long a client may take for its request.
 const PATIENCE: Duration = Duration::from_secs(5);
-const MAX_HEAD: usize = 16 << 10;
 const CONNECTIONS: Limit = Limit {
     name: "health checks",
     per_source: 16,
@@ -30,38 +29,30 @@ const CONNECTIONS: Limit = Limit {
 
 /// The agents of a process, with their names in `--networks`.
 type Agents = Arc<[(String, AgentState)]>;
-type Answer = (StatusCode, String);
 
 pub fn socket_beside(subnet_file: &Path) -> PathBuf {
     subnet_file.with_extension("sock")
 }
 
 pub async fn serve_port(listener: TcpListener, agents: Agents) {
-    let strangers = Strangers::new(CONNECTIONS);
-    loop {
-        let (client, from) = admission::accept(|| listener.accept()).await;
-        let agents = agents.clone();
-        let answer = move |request: Request<()>| {
-            let (status, text) = match request.uri().path() {
-                "/healthz" => (StatusCode::OK, "flanneld is running\n".into()),
-                "/readyz" if agents.iter().all(|(_, state)| state.is_ready()) => {
-                    (StatusCode::OK, "ok\n".into())
-                }
-                "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".into()),
-                "/metrics" => (StatusCode::OK, metrics(&agents)),
-                _ => (StatusCode::NOT_FOUND, "not found\n".into()),
-            };
-            std::future::ready((status, text))
-        };
-        tokio::spawn(strangers.run(
-            from.into(),
-            PATIENCE,
-            serve(client, Page::CONTENT_TYPE, answer),
-        ));
-    }
+    let routes = Router::new().fallback(health).with_state(agents);
+    http_endpoint::serve(listener, CONNECTIONS, PATIENCE, routes).await;
 }
 
-/// The agent works without it, so a failure is only logged.
+async fn health(State(agents): State<Agents>, uri: Uri) -> impl IntoResponse {
+    let (status, text) = match uri.path() {
+        "/healthz" => (StatusCode::OK, "flanneld is running\n".into()),
+        "/readyz" if agents.iter().all(|(_, state)| state.is_ready()) => {
+            (StatusCode::OK, "ok\n".into())
+        }
+        "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".into()),
+        "/metrics" => (StatusCode::OK, metrics(&agents)),
+        _ => (StatusCode::NOT_FOUND, "not found\n".into()),
+    };
+    (status, [(CONTENT_TYPE, Page::CONTENT_TYPE)], text)
+}
+
+/// The agent works without the socket, so a failure is only logged.
 pub async fn serve_socket(path: PathBuf, state: AgentState) -> Infallible {
     let bind = || {
         disk::remove_file(&path, disk::Survives::Crash)?;
@@ -75,53 +66,20 @@ pub async fn serve_socket(path: PathBuf, state: AgentState) -> Infallible {
             return std::future::pending().await;
         }
     };
-    loop {
-        let (client, _) = admission::accept(|| listener.accept()).await;
-        // It may have connected before the mode was set.
-        if client.peer_cred().is_ok_and(|peer| peer.uid() == 0) {
-            let state = state.clone();
-            tokio::spawn(serve(client, "application/json", move |request| {
-                command(request, state.clone())
-            }));
-        }
-    }
+    let routes = Router::new().fallback(command).with_state(state);
+    http_endpoint::serve_root(listener, routes).await
 }
 
-async fn serve<F: Future<Output = Answer>>(
-    client: impl AsyncRead + AsyncWrite + Unpin,
-    kind: &'static str,
-    answer: impl Fn(Request<()>) -> F,
-) -> hyper::Result<()> {
-    let service = service_fn(move |request: Request<_>| {
-        let answer = answer(request.map(drop));
-        async move {
-            let (status, text) = answer.await;
-            let mut response = Response::new(text);
-            *response.status_mut() = status;
-            response
-                .headers_mut()
-                .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-            Ok::<_, Infallible>(response)
-        }
-    });
-    let mut http = http1::Builder::new();
-    http.keep_alive(false)
-        .half_close(true)
-        .max_buf_size(MAX_HEAD);
-    http.serve_connection(TokioIo::new(client), service).await
-}
-
-async fn command(request: Request<()>, state: AgentState) -> Answer {
-    let seconds = request
-        .uri()
+async fn command(State(state): State<AgentState>, method: Method, uri: Uri) -> impl IntoResponse {
+    let seconds = uri
         .query()
         .and_then(|query| query.strip_prefix("seconds=")?.parse().ok());
-    let result = match (request.method(), request.uri().path(), seconds) {
-        (&Method::GET, "/pontoon/subnet", _) => Ok(json!(state.status())),
-        (&Method::GET, "/pontoon/drift", _) => {
+    let result = match (method, uri.path(), seconds) {
+        (Method::GET, "/pontoon/subnet", _) => Ok(json!(state.status())),
+        (Method::GET, "/pontoon/drift", _) => {
             cnm::drift(&state.kernel).await.map(|drift| json!(drift))
         }
-        (&Method::POST, "/pontoon/drift/hold", Some(seconds)) => {
+        (Method::POST, "/pontoon/drift/hold", Some(seconds)) => {
             cnm::hold_healing(&state.kernel, Duration::from_secs(seconds))
                 .await
                 .map(|()| json!({}))
@@ -131,10 +89,10 @@ async fn command(request: Request<()>, state: AgentState) -> Answer {
         )),
     };
     match result {
-        Ok(value) => (StatusCode::OK, value.to_string()),
+        Ok(value) => (StatusCode::OK, Json(value)),
         Err(error) => (
             StatusCode::BAD_REQUEST,
-            json!({"message": error.message}).to_string(),
+            Json(json!({"message": error.message})),
         ),
     }
 }

@@ -7,7 +7,6 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{Limit, Strangers};
 use anyhow::{Context as _, Result};
 use axum::Router;
 use axum::extract::State;
@@ -15,9 +14,7 @@ use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use clap::{Arg, ArgMatches, Command, value_parser};
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
+use http_endpoint::Limit;
 use tokio::net::TcpListener;
 
 use super::client::{ask, host, host_arg};
@@ -28,7 +25,6 @@ const CONNECTIONS: Limit = Limit {
     total: 64,
 };
 const TIMEOUT: Duration = Duration::from_secs(60);
-const MAX_HEAD: usize = 16 << 10;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Path, type and content.
@@ -98,17 +94,8 @@ async fn serve(site: Site, port: u16) -> Result<()> {
     let listener = listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}"))?;
     println!("http://{}/{}/", listener.local_addr()?, site.token);
     eprintln!("Open this address in a browser. Ctrl-C ends the map.");
-    let service = TowerToHyperService::new(
-        Router::new().fallback_service(get(answer).with_state::<()>(Arc::new(site))),
-    );
-    let strangers = Strangers::new(CONNECTIONS);
-    let mut http = http1::Builder::new();
-    http.keep_alive(false).max_buf_size(MAX_HEAD);
-    loop {
-        let (stream, from) = admission::accept(|| listener.accept()).await;
-        let served = http.serve_connection(TokioIo::new(stream), service.clone());
-        tokio::spawn(strangers.run(from.into(), TIMEOUT, served));
-    }
+    let routes = Router::new().fallback_service(get(answer).with_state::<()>(Arc::new(site)));
+    match http_endpoint::serve(listener, CONNECTIONS, TIMEOUT, routes).await {}
 }
 
 /// Any port will do, because `ssh -L` may use another.
