@@ -11,7 +11,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use migrate::{Dockerd, Plan, Request, Selector, Side, StoreKind};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::client::{self, format_arg, wants_json};
+use super::client::{format_arg, wants_json};
 use crate::daemon::engine_config;
 use crate::identity::KERNEL_MARK;
 use crate::instance_lock::find_program;
@@ -198,7 +198,7 @@ impl migrate::Host for ThisHost {
         path: &str,
         timeout: Duration,
     ) -> Result<Vec<u8>> {
-        client::ask(address, method, path, timeout).await
+        api_client::ask(address, method, path, timeout).await
     }
 
     fn claim(&self, data_root: &Path) -> Result<()> {

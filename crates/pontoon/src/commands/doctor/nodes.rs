@@ -17,7 +17,6 @@ use tokio::net::TcpStream;
 
 use super::daemon::check_swarm;
 use super::report::Report;
-use crate::commands::client::ask;
 
 const CHECK: &str = "nodes";
 const PATIENCE: Duration = Duration::from_millis(1200);
@@ -27,7 +26,7 @@ const USUAL_MTU: usize = 1500;
 
 pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
     Ok(serde_json::from_slice(
-        &ask(host, "GET", path, Duration::from_secs(2)).await?,
+        &api_client::ask(host, "GET", path, Duration::from_secs(2)).await?,
     )?)
 }
 

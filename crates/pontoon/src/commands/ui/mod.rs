@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use api_client::ask;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
@@ -17,7 +18,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use http_endpoint::Limit;
 use tokio::net::TcpListener;
 
-use super::client::{ask, host, host_arg};
+use super::client::{host, host_arg};
 
 const CONNECTIONS: Limit = Limit {
     name: "live map",

@@ -1,0 +1,156 @@
+//! Sends one request to the API of a daemon, or to the socket of flannel's agent.
+
+#![forbid(unsafe_code)]
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use http_body_util::BodyExt as _;
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+
+const NO_ANSWER: &str = "no answer from the daemon";
+
+/// Returns the response body, or the daemon's own message as the error. `host` is `unix:///path`
+/// or `tcp://host:port`.
+pub async fn ask(host: &str, method: &str, path: &str, timeout: Duration) -> Result<Vec<u8>> {
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(HOST, "docker")
+        .header(CONTENT_LENGTH, 0)
+        .header(CONNECTION, "close")
+        .body(String::new())?;
+    let unreachable = || format!("cannot connect to the daemon at {host}: is it running?");
+    let response = match host.split_once("://") {
+        Some(("unix", socket)) => {
+            let stream = UnixStream::connect(socket).await;
+            tokio::time::timeout(timeout, send(stream.with_context(unreachable)?, request)).await
+        }
+        Some(("tcp", address)) => {
+            let stream = TcpStream::connect(address).await;
+            tokio::time::timeout(timeout, send(stream.with_context(unreachable)?, request)).await
+        }
+        _ => bail!("unable to parse host \"{host}\": want unix:///path or tcp://host:port"),
+    };
+    let (head, body) = match response.context(NO_ANSWER)? {
+        Ok(response) => response.into_parts(),
+        Err(error) if error.is_parse() || error.is_incomplete_message() => {
+            bail!("the daemon's answer is not HTTP")
+        }
+        Err(error) => return Err(error).context(NO_ANSWER),
+    };
+    if head.status.is_success() || head.status == hyper::StatusCode::NOT_MODIFIED {
+        return Ok(body);
+    }
+    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    match json["message"].as_str() {
+        // Docker's answer for an unknown route; an unknown container is a 404, too.
+        Some("page not found") => {
+            bail!("the daemon has no {path}: it is not a pontoon daemon, or an older one")
+        }
+        Some(message) => bail!("{message}"),
+        None => bail!("the daemon answered with status {}", head.status.as_u16()),
+    }
+}
+
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<String>,
+) -> hyper::Result<Response<Vec<u8>>> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let response = sender.send_request(request);
+    tokio::spawn(connection);
+    let (head, body) = response.await?.into_parts();
+    let body = body.collect().await?.to_bytes();
+    Ok(Response::from_parts(head, body.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::{TcpListener, UnixListener};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    async fn get(host: &str, timeout: Duration) -> Result<String, String> {
+        let body = ask(host, "GET", "/pontoon/drift", timeout).await;
+        body.map(|body| String::from_utf8(body).unwrap())
+            .map_err(|error| error.to_string())
+    }
+
+    /// Reads a request's head, sends the response and closes the connection.
+    async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, response: &str) {
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut head).await.unwrap(), 0, "{head}");
+        }
+        assert!(head.starts_with("GET /pontoon/drift HTTP/1.1\r\nhost: docker\r\n"));
+        stream.write_all(response.as_bytes()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn returns_bodies_and_error_messages() {
+        let dir = tempfile::tempdir().unwrap();
+        let unix = UnixListener::bind(dir.path().join("api")).unwrap();
+        let unix_host = format!("unix://{}/api", dir.path().display());
+        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let tcp_host = format!("tcp://{}", tcp.local_addr().unwrap());
+        for (response, expected) in [
+            ("HTTP/1.0 200 OK\r\nA: b\r\n\r\n{}\n", Ok("{}\n")),
+            ("HTTP/1.1 204 No Content\r\n\r\n", Ok("")),
+            (
+                "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{\r\n1\r\n}\r\n0\r\n\r\n",
+                Ok("{}"),
+            ),
+            (
+                "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{",
+                Err("no answer from the daemon"),
+            ),
+            (
+                "HTTP/1.0 404 Not Found\r\n\r\n{\"message\":\"No such container: x\"}",
+                Err("No such container: x"),
+            ),
+            (
+                "HTTP/1.0 404 Not Found\r\n\r\n{\"message\":\"page not found\"}",
+                Err(
+                    "the daemon has no /pontoon/drift: it is not a pontoon daemon, or an older one",
+                ),
+            ),
+            (
+                "HTTP/1.0 500 Oops\r\n\r\n<html>",
+                Err("the daemon answered with status 500"),
+            ),
+            ("hello", Err("the daemon's answer is not HTTP")),
+            ("", Err("the daemon's answer is not HTTP")),
+        ] {
+            let expected = expected.map(String::from).map_err(String::from);
+            let server = async { respond(unix.accept().await.unwrap().0, response).await };
+            let (result, ()) = tokio::join!(get(&unix_host, TIMEOUT), server);
+            assert_eq!(result, expected, "{response}");
+            let server = async { respond(tcp.accept().await.unwrap().0, response).await };
+            let (result, ()) = tokio::join!(get(&tcp_host, TIMEOUT), server);
+            assert_eq!(result, expected, "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn says_why_there_is_no_response() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = format!("unix://{}/api", dir.path().display());
+        let missing = format!("cannot connect to the daemon at {host}: is it running?");
+        assert_eq!(get(&host, TIMEOUT).await, Err(missing));
+        let _silent = UnixListener::bind(dir.path().join("api")).unwrap();
+        let result = get(&host, Duration::from_millis(10)).await;
+        assert_eq!(result, Err("no answer from the daemon".into()));
+        let invalid = "unable to parse host \"api\": want unix:///path or tcp://host:port";
+        assert_eq!(get("api", TIMEOUT).await, Err(invalid.into()));
+    }
+}
