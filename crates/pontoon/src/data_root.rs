@@ -57,7 +57,7 @@ fn refuse_dockers(root: &Path) -> Result<()> {
         return Ok(());
     };
     let sign = sign.display();
-    if !root.join("engine.redb").exists() {
+    if !engine::offline::database(root).exists() {
         bail!(
             "{shown} is Docker's data root (it has {sign}), and Pontoon cannot share it: set another \
              \"data-root\" in daemon.json or with --data-root. Nothing was changed"

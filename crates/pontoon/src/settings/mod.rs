@@ -297,7 +297,7 @@ fn default_file<'a>([own, dockers]: [&'a str; 2], warnings: &mut Vec<String>) ->
 /// Pontoon's is in the default place.
 fn drop_dockers_root(options: &mut Options, file: &str) -> Option<String> {
     let root = PathBuf::from(ROOT_KEYS.iter().find_map(|key| options.non_empty(key))?);
-    let is_ours = |root: &Path| root.join("engine.redb").exists();
+    let is_ours = |root: &Path| engine::offline::database(root).exists();
     if is_ours(&root) || !(is_ours(Path::new(DATA_ROOT)) || data_root::is_dockers(&root)) {
         return None;
     }

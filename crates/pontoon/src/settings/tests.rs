@@ -64,7 +64,7 @@ fn dockers_data_root_is_left_to_docker() {
     std::fs::create_dir(dir.path().join("overlay2")).unwrap();
     assert_eq!(root(), (super::DATA_ROOT.into(), 1));
     // An earlier release has used it.
-    std::fs::write(dir.path().join("engine.redb"), "").unwrap();
+    std::fs::write(engine::offline::database(dir.path()), "").unwrap();
     assert_eq!(root(), (dir.path().into(), 0));
 }
 

@@ -16,7 +16,7 @@ pub fn check_running(report: &mut Report, root: &Path, is_running: bool) {
     if check_dockerd().is_err() {
         return;
     }
-    if root.join("engine.redb").exists() {
+    if engine::offline::database(root).exists() {
         report.problem("daemon", "it is stopped", advice);
     } else {
         let text = format!("it has not run yet with the data root {}", root.display());

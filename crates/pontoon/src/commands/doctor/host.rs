@@ -116,7 +116,7 @@ fn engines(report: &mut Report, root: &Path) {
             "run pontoon migrate --apply or --undo again",
         );
     }
-    if data_root::is_dockers(root) && !root.join("engine.redb").exists() {
+    if data_root::is_dockers(root) && !engine::offline::database(root).exists() {
         report.problem(
             "engines",
             format!("{} is Docker's data root", root.display()),
@@ -221,7 +221,7 @@ fn files(report: &mut Report, settings: &Result<Settings>) {
 
 fn clock(report: &mut Report, root: &Path) {
     let advice = "set the clock, and keep it right: timedatectl set-ntp true";
-    let files = [root.join("engine.redb"), "/proc/self/exe".into()];
+    let files = [engine::offline::database(root), "/proc/self/exe".into()];
     let newest = files
         .iter()
         .filter_map(|file| file.metadata().ok()?.modified().ok())

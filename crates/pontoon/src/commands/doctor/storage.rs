@@ -30,9 +30,8 @@ const FOR_EXEC_ROOT: Room = Room {
 
 const RESTORE: &str = "stop the daemon, and restore this file from a backup; copy the data root \
                        first, because the daemon removes what the file does not list";
-/// Each database in the data root, and what to do if it is damaged.
-const DATABASES: [(&str, &str); 5] = [
-    ("engine.redb", RESTORE),
+/// Each database in the data root besides the engine's, and what to do if it is damaged.
+const DATABASES: [(&str, &str); 4] = [
     ("network/networks.redb", RESTORE),
     (
         "network/live.redb",
@@ -102,17 +101,19 @@ fn directory(report: &mut Report, dir: &Path, needed: &Room) -> Option<String> {
 }
 
 fn databases(report: &mut Report, root: &Path) {
+    let engine = engine::offline::database(root);
     // Docker's data root has a tasks.db in another format.
-    if !root.join("engine.redb").exists() {
+    if !engine.exists() {
         return;
     }
     let mut verdicts = Vec::new();
-    for (name, advice) in DATABASES {
-        let file = root.join(name);
+    let others = DATABASES.map(|(name, advice)| (root.join(name), advice));
+    for (file, advice) in [(engine, RESTORE)].into_iter().chain(others) {
         if !file.exists() {
             continue;
         }
         let shown = file.display();
+        let name = file.strip_prefix(root).unwrap_or(&file).display();
         match disk::inspect(&file) {
             Ok(true) => verdicts.push(format!("{name} is intact")),
             Ok(false) => verdicts.push(format!("{name} is too large or too busy to check")),
