@@ -11,6 +11,7 @@
 //!
 //! - [`follow_path_mtus`] measures the path MTU to each node. Where packets of full size are lost, senders in containers learn
 //!   which size arrives, even if no router reports it.
+//! - [`estimate_path_mtu`] measures one path once, for `pontoon doctor`.
 //! - [`follow_offloads`] finds NICs whose checksum or segmentation offload (GSO) breaks tunnelled packets, and disables that
 //!   offload on the tunnel devices.
 //!
@@ -20,6 +21,8 @@
 //! link, because only the path to one node may be limited. It does not change the host's own network devices.
 #![forbid(unsafe_code)]
 
+mod echo_socket;
+mod estimate;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod icmp;
@@ -28,6 +31,7 @@ mod path_mtu;
 mod prober;
 mod tunnels;
 
+pub use estimate::estimate_path_mtu;
 pub use offload::follow_offloads;
 pub use path_mtu::follow_path_mtus;
 pub use tunnels::{Ingress, InnerPath, PathChange, Place, Tunnels};

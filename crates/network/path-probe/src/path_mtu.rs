@@ -7,24 +7,21 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
 use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Ns, run_in};
 use rustix::io::Errno;
 use rustix::net::sockopt;
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
+use crate::echo_socket::{self, READ_LENGTH};
 use crate::icmp::{self, Answer};
 use crate::prober::{EchoRequest, Prober};
 use crate::tunnels::{InnerPath, PathChange, Tunnels};
 
 /// Interval at which the list of nodes is read, and the pause after a socket error.
 const TICK: Duration = Duration::from_secs(2);
-/// Number of bytes to read of a received packet: enough for the headers.
-const READ_LENGTH: usize = 128;
 
 /// Measures the paths from the tunnel address `own` to all nodes until it is dropped. Returns only if the socket cannot be
 /// opened.
@@ -172,23 +169,8 @@ struct IcmpSocket {
 }
 
 fn open(own: IpAddr) -> io::Result<(std::net::UdpSocket, std::net::UdpSocket)> {
-    let (domain, protocol) = match own {
-        IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),
-        IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6),
-    };
-    let socket = Socket::new(domain, Type::RAW, Some(protocol))?;
-    let fd = socket.as_fd();
-    // Send requests unfragmented and in any size, whatever path MTU the kernel has cached.
-    match own {
-        IpAddr::V4(_) => {
-            sockopt::set_ip_mtu_discover(fd, sockopt::Ipv4PathMtuDiscovery::PROBE)?;
-        }
-        IpAddr::V6(_) => {
-            sockopt::set_ipv6_mtu_discover(fd, sockopt::Ipv6PathMtuDiscovery::PROBE)?;
-        }
-    }
+    let socket = echo_socket::open(own.is_ipv6())?;
     socket.bind(&SocketAddr::new(own, 0).into())?;
-    socket.set_nonblocking(true)?;
     Ok((socket.into(), std::net::UdpSocket::bind((own, 0))?))
 }
 

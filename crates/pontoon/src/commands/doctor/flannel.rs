@@ -175,9 +175,7 @@ async fn peers(report: &mut Report, status: &Status) {
             .flat_map(|peer| [peer.address, peer.inner_address])
             .flatten(),
     );
-    let answers = tokio::task::spawn_blocking(move || path_mtus(&addresses))
-        .await
-        .unwrap_or_default();
+    let answers = path_mtus(addresses).await;
     let answering: BTreeSet<IpAddr> = answers
         .into_iter()
         .filter_map(|(ip, mtu)| mtu.and(Some(ip)))

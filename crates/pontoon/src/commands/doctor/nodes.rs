@@ -1,18 +1,15 @@
 //! Checks the ports and the path MTU to each other node, all at once.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use engine_types::pontoon::{MeshHost, MeshHostState, Tunnel};
 use futures_util::future::join_all;
-use path_probe::icmp::{self, Answer};
-use rustix::net::sockopt;
+use path_probe::estimate_path_mtu;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpStream;
 
 use super::daemon::check_swarm;
@@ -22,7 +19,7 @@ const CHECK: &str = "nodes";
 const PATIENCE: Duration = Duration::from_millis(1200);
 const GOSSIP: u16 = 7946;
 /// The path MTU that overlay networks assume, unless they have an MTU of their own.
-const USUAL_MTU: usize = 1500;
+const USUAL_MTU: u16 = 1500;
 
 pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
     Ok(serde_json::from_slice(
@@ -116,7 +113,6 @@ pub async fn check(report: &mut Report, host: &str) {
     }
     let addresses: Vec<IpAddr> = ports.keys().copied().collect();
     let count = addresses.len();
-    let mtus = tokio::task::spawn_blocking(move || path_mtus(&addresses));
     let targets = ports
         .iter()
         .flat_map(|(ip, ports)| ports.iter().map(|port| SocketAddr::new(*ip, *port)));
@@ -125,7 +121,8 @@ pub async fn check(report: &mut Report, host: &str) {
             Ok(connected) => Some((to, connected.err()?.to_string())),
             Err(_) => Some((to, "no answer".into())),
         };
-    for (to, why) in join_all(targets.map(connect)).await.into_iter().flatten() {
+    let (failures, mtus) = tokio::join!(join_all(targets.map(connect)), path_mtus(addresses));
+    for (to, why) in failures.into_iter().flatten() {
         let protocols = if to.port() == GOSSIP {
             "TCP and UDP"
         } else {
@@ -137,7 +134,7 @@ pub async fn check(report: &mut Report, host: &str) {
         );
         report.problem(CHECK, format!("cannot connect to {to}: {why}"), &advice);
     }
-    for (address, mtu) in mtus.await.unwrap_or_default() {
+    for (address, mtu) in mtus {
         match mtu {
             None => report.warning(CHECK, format!("{address} does not answer pings: the path MTU is unknown"), "allow ICMP between the nodes"),
             Some(USUAL_MTU) => {}
@@ -156,58 +153,8 @@ pub async fn check(report: &mut Report, host: &str) {
     }
 }
 
-/// Sends pings of many sizes that must not be fragmented. Returns the largest that each address answers.
-pub fn path_mtus(addresses: &[IpAddr]) -> Vec<(IpAddr, Option<usize>)> {
-    let id = std::process::id() as u16;
-    let send = |to: &IpAddr| {
-        let (v6, to) = (to.is_ipv6(), SocketAddr::new(*to, 0));
-        let protocol = if v6 {
-            Protocol::ICMPV6
-        } else {
-            Protocol::ICMPV4
-        };
-        let socket = Socket::new(Domain::for_address(to), Type::RAW, Some(protocol))?;
-        if v6 {
-            sockopt::set_ipv6_mtu_discover(&socket, sockopt::Ipv6PathMtuDiscovery::PROBE)?;
-        } else {
-            sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::PROBE)?;
-        }
-        socket.connect(&to.into())?;
-        socket.set_nonblocking(true)?;
-        for size in (1200..=USUAL_MTU).rev().step_by(10).chain([576]) {
-            // It fails if the link is too narrow, which is an answer too.
-            let _ = socket.send(&icmp::echo_request(
-                v6,
-                id,
-                size as u16,
-                size - if v6 { 40 } else { 20 },
-            ));
-        }
-        io::Result::Ok(socket)
-    };
-    let mut found: Vec<_> = addresses
-        .iter()
-        .map(|to| (*to, send(to).ok(), None))
-        .collect();
-    let (begin, mut packet) = (Instant::now(), [0; 2048]);
-    while begin.elapsed() < PATIENCE && found.iter().any(|(.., mtu)| *mtu != Some(USUAL_MTU)) {
-        std::thread::sleep(PATIENCE / 50);
-        for (address, socket, mtu) in &mut found {
-            let answers = std::iter::from_fn(|| {
-                let length = socket.as_mut()?.read(&mut packet).ok()?;
-                Some(icmp::parse_answer(address.is_ipv6(), &packet[..length]))
-            });
-            for answer in answers.take(64) {
-                if let Some(Answer::Reply { id: of, sequence }) = answer
-                    && of == id
-                {
-                    *mtu = (*mtu).max(Some(sequence.into()));
-                }
-            }
-        }
-    }
-    found
-        .into_iter()
-        .map(|(address, _, mtu)| (address, mtu))
-        .collect()
+/// Returns the path MTU to each address, or `None` for an address that does not answer pings.
+pub async fn path_mtus(addresses: Vec<IpAddr>) -> Vec<(IpAddr, Option<u16>)> {
+    let estimate = async |to| (to, estimate_path_mtu(to, USUAL_MTU, PATIENCE).await);
+    join_all(addresses.into_iter().map(estimate)).await
 }
