@@ -1,19 +1,18 @@
 //! Checks that the daemon runs, and that it takes part in its swarm.
 
-use std::path::Path;
-
 use serde_json::Value;
 
+use super::installation::Installation;
 use super::report::Report;
-use crate::instance_lock::check_dockerd;
 
-pub fn check_running(report: &mut Report, root: &Path, is_running: bool) {
+pub fn check_running(report: &mut Report, installation: &Installation) {
+    let root = &installation.data_root;
     let advice = "systemctl start pontoon; if that fails, journalctl -u pontoon says why";
-    if is_running {
+    if installation.is_daemon_running {
         return report.otherwise_ok("daemon", "it runs");
     }
     // The check of other engines reports that Docker runs, with other advice.
-    if check_dockerd().is_err() {
+    if installation.is_dockerd_running {
         return;
     }
     if engine::offline::database(root).exists() {

@@ -1,4 +1,5 @@
-//! Checks the network of `pontoon subnet`: its leases, this host's forwarding, and the tunnels to the other hosts.
+//! Checks the network of `pontoon subnet`: its leases, this host's forwarding, and the tunnels to
+//! the other hosts.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -69,7 +70,8 @@ pub async fn check(report: &mut Report, agent: &str) {
     peers(report, &status).await;
 }
 
-/// That of the CNI plugin, which starts no pod while the bridge has the address of a former subnet.
+/// Checks the bridge of the CNI plugin, which starts no pod while that bridge has the address of a
+/// former subnet.
 fn bridge(report: &mut Report, status: &Status) {
     let addresses = if_addrs::get_if_addrs().unwrap_or_default();
     let on_bridge = Vec::from_iter(
@@ -84,7 +86,9 @@ fn bridge(report: &mut Report, status: &Status) {
         report.warning("subnet", "the bridge cni0 bypasses the firewall: pods cannot reach a service whose pod is on their node", advice);
     }
     let is_own = |ip: &IpAddr| status.subnets.iter().any(|subnet| subnet.contains(ip));
-    if let Some(ip) = on_bridge.first().filter(|_| !on_bridge.iter().any(is_own)) {
+    if let Some(ip) = on_bridge.first()
+        && !on_bridge.iter().any(is_own)
+    {
         let advice =
             "if it is this network's bridge: ip link delete cni0, then replace this node's pods";
         report.warning(

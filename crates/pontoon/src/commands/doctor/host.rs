@@ -9,31 +9,28 @@ use migrate::Journal;
 use netstate::iptables;
 use rustix::mount::{FsOpenFlags, fsopen};
 
+use super::installation::{Installation, Settings};
 use super::report::Report;
 use super::{daemon, programs, storage};
-use crate::daemon::docker_info::confinement_warnings;
-use crate::data_root;
-use crate::identity::KERNEL_MARK;
-use crate::instance_lock::check_dockerd;
-use crate::settings::{self, DATA_ROOT, Settings};
 
 const OLDEST_KERNEL: [u32; 2] = [5, 18];
 
-pub async fn check(report: &mut Report, settings: &Result<Settings>, is_running: bool) {
-    let known = settings.as_ref().ok();
-    let root = known.map_or(Path::new(DATA_ROOT), |settings| &settings.data_root);
+pub async fn check(report: &mut Report, installation: &Installation) {
+    let known = installation.settings.as_ref().ok();
+    let root = &installation.data_root;
     kernel(report);
     programs::check(report, known).await;
     cgroups(report);
-    for (warning, advice) in confinement_warnings().filter_map(|text| text.rsplit_once(": ")) {
+    let warnings = installation.confinement_warnings.iter();
+    for (warning, advice) in warnings.filter_map(|text| text.rsplit_once(": ")) {
         report.warning("security", warning, advice);
     }
-    engines(report, root);
-    firewall(report, known, is_running);
-    files(report, settings);
+    engines(report, installation);
+    firewall(report, known, installation.is_daemon_running);
+    files(report, &installation.settings);
     clock(report, root);
     storage::check(report, root, known.map(|s| s.exec_root.as_path()));
-    daemon::check_running(report, root, is_running);
+    daemon::check_running(report, installation);
 }
 
 fn kernel(report: &mut Report) {
@@ -105,10 +102,12 @@ fn cgroups(report: &mut Report) {
     );
 }
 
-fn engines(report: &mut Report, root: &Path) {
+fn engines(report: &mut Report, installation: &Installation) {
+    let root = &installation.data_root;
     let migrate = "pontoon migrate shows how to move the host";
     let journal = Journal::load(root).ok().flatten();
-    let docker = settings::dockers_root().unwrap_or("/var/lib/docker".into());
+    let docker = installation.dockers_root.as_deref();
+    let docker = docker.unwrap_or(Path::new("/var/lib/docker"));
     if journal.as_ref().is_some_and(Journal::is_interrupted) {
         report.problem(
             "engines",
@@ -116,21 +115,21 @@ fn engines(report: &mut Report, root: &Path) {
             "run pontoon migrate --apply or --undo again",
         );
     }
-    if data_root::is_dockers(root) && !engine::offline::database(root).exists() {
+    if installation.has_dockers_files && !engine::offline::database(root).exists() {
         report.problem(
             "engines",
             format!("{} is Docker's data root", root.display()),
             "choose another --data-root",
         );
     }
-    if check_dockerd().is_err() {
+    if installation.is_dockerd_running {
         return report.problem(
             "engines",
             "Docker's daemon runs, and Pontoon does not start beside it",
             migrate,
         );
     }
-    let leftovers = netstate::docker_leftovers(KERNEL_MARK).unwrap_or_default();
+    let leftovers = netstate::docker_leftovers(installation.kernel_mark).unwrap_or_default();
     if !leftovers.is_empty() {
         let text = format!(
             "Docker has left what can block containers' packets: {}",
@@ -142,7 +141,7 @@ fn engines(report: &mut Report, root: &Path) {
             "pontoon migrate --apply removes that, and so does a reboot",
         );
     }
-    if journal.is_none() && migrate::has_docker_volumes(&docker) {
+    if journal.is_none() && migrate::has_docker_volumes(docker) {
         report.warning(
             "engines",
             format!(
@@ -167,7 +166,7 @@ fn firewall(report: &mut Report, settings: Option<&Settings>, is_running: bool) 
             advice,
         );
     }
-    let will_accept = !is_running && settings.is_none_or(|s| s.firewall.ipv4 && s.firewall_accept);
+    let will_accept = !is_running && settings.is_none_or(|s| s.accepts_forwarding);
     match iptables::list(false, "filter").map(Option::unwrap_or_default) {
         Ok(rules)
             if iptables::drops_by_default(&rules)

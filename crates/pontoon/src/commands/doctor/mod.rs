@@ -3,6 +3,7 @@
 mod daemon;
 mod flannel;
 mod host;
+mod installation;
 mod nodes;
 mod programs;
 mod report;
@@ -12,11 +13,14 @@ mod storage;
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command};
 
+use self::installation::Installation;
 use self::report::Report;
 use super::client::{self, format_arg, host_arg, wants_json};
+use crate::daemon::docker_info::confinement_warnings;
+use crate::data_root;
 use crate::identity::KERNEL_MARK;
-use crate::instance_lock::is_daemon_running;
-use crate::settings::Settings;
+use crate::instance_lock::{check_dockerd, is_daemon_running};
+use crate::settings::{DATA_ROOT, Settings, dockers_root};
 
 pub fn command() -> Command {
     Command::new("doctor")
@@ -45,30 +49,57 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let flags = matches.get_many::<String>("flags").into_iter().flatten();
     let settings = Settings::with_flags(flags.map(String::as_str));
-    // A request would make systemd start a daemon that is stopped.
-    let is_running = is_daemon_running(KERNEL_MARK);
-    let mut report = Report::default();
     let host = client::host(matches);
-    let is_named = flannel::is_socket_of_agent(&host);
-    let agent = if is_named {
-        Some(host.clone())
-    } else {
-        client::agent(matches)
-    };
-    if agent.is_none() || (is_running && !is_named) {
-        host::check(&mut report, &settings, is_running).await;
-        if is_running {
-            routing::check(&mut report, &host).await;
-            nodes::check(&mut report, &host).await;
-        }
-    }
-    if let Some(agent) = agent {
-        flannel::check(&mut report, &agent).await;
-    }
+    let report = check(&installation(settings), &host, client::agent(matches)).await;
     if wants_json(matches) {
         println!("{}", serde_json::to_string(&report)?);
     } else {
         print!("{report}");
     }
     Ok(report.is_fine())
+}
+
+fn installation(settings: Result<Settings>) -> Installation {
+    let data_root = match &settings {
+        Ok(settings) => settings.data_root.clone(),
+        Err(_) => DATA_ROOT.into(),
+    };
+    Installation {
+        settings: settings.map(|settings| installation::Settings {
+            exec_root: settings.exec_root,
+            runtime: settings.runtimes.get(&settings.default_runtime).cloned(),
+            accepts_forwarding: settings.firewall.ipv4 && settings.firewall_accept,
+            mistakes: settings.mistakes,
+            warnings: settings.warnings,
+        }),
+        has_dockers_files: data_root::is_dockers(&data_root),
+        data_root,
+        dockers_root: dockers_root(),
+        kernel_mark: KERNEL_MARK,
+        is_daemon_running: is_daemon_running(KERNEL_MARK),
+        is_dockerd_running: check_dockerd().is_err(),
+        confinement_warnings: confinement_warnings().collect(),
+    }
+}
+
+/// Runs the checks that apply to this host. `address` is the address of the daemon or of flannel's
+/// agent. `agent` is the address of an agent that was found without being named.
+pub async fn check(installation: &Installation, address: &str, agent: Option<String>) -> Report {
+    let mut report = Report::default();
+    if flannel::is_socket_of_agent(address) {
+        flannel::check(&mut report, address).await;
+        return report;
+    }
+    if installation.is_daemon_running || agent.is_none() {
+        host::check(&mut report, installation).await;
+    }
+    // A request would make systemd start a daemon that is stopped.
+    if installation.is_daemon_running {
+        routing::check(&mut report, address).await;
+        nodes::check(&mut report, address).await;
+    }
+    if let Some(agent) = agent {
+        flannel::check(&mut report, &agent).await;
+    }
+    report
 }

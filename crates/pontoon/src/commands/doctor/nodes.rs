@@ -68,14 +68,9 @@ pub async fn check(report: &mut Report, host: &str) {
     }
     for tunnel in tunnels.iter().flatten() {
         // It may be the address of a separate data path, where nothing else listens.
-        ports.extend(
-            tunnel
-                .address
-                .parse()
-                .ok()
-                .filter(|a| !ports.contains_key(a))
-                .map(|a| (a, Vec::new())),
-        );
+        if let Ok(address) = tunnel.address.parse() {
+            ports.entry(address).or_default();
+        }
         if !tunnel.answers {
             let advice = "open the swarm's data path port, 4789/udp by default, in both directions";
             report.problem(
@@ -90,10 +85,8 @@ pub async fn check(report: &mut Report, host: &str) {
     }
     let mesh = mesh.unwrap_or_default();
     for other in &mesh {
-        let (name, advice) = (
-            &other.name,
-            "open the mesh's port, 6783 by default, for TCP and UDP",
-        );
+        let name = &other.name;
+        let advice = "open the mesh's port, 6783 by default, for TCP and UDP";
         match other.state {
             MeshHostState::Unreachable => {
                 report.problem(CHECK, format!("{name} of the mesh is unreachable"), advice)

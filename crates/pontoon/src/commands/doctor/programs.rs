@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::process::Command;
 
+use super::installation::Settings;
 use super::report::Report;
-use crate::settings::Settings;
 
 const CHECK: &str = "programs";
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub async fn check(report: &mut Report, settings: Option<&Settings>) {
-    let runtime = settings.and_then(|s| s.runtimes.get(&s.default_runtime));
-    let runtime = runtime.map_or("runc", String::as_str);
+    let runtime = settings.and_then(|s| s.runtime.as_deref());
+    let runtime = runtime.unwrap_or("runc");
     for name in [runtime, "conmon"] {
         let Some(program) = engine::find_program(name) else {
             let text = format!("{name} is missing: no container starts");

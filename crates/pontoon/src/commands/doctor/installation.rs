@@ -1,0 +1,31 @@
+//! Describes how Pontoon is set up on this host. The program reads that from its flags and files.
+
+use std::path::PathBuf;
+
+pub struct Installation {
+    /// The daemon's settings, or the reason why they cannot be read.
+    pub settings: anyhow::Result<Settings>,
+    /// The data root in the settings, or else the default one.
+    pub data_root: PathBuf,
+    /// Whether the data root has files that only dockerd creates.
+    pub has_dockers_files: bool,
+    /// The data root in Docker's `daemon.json`.
+    pub dockers_root: Option<PathBuf>,
+    /// Marks the daemon's objects in the kernel.
+    pub kernel_mark: &'static str,
+    pub is_daemon_running: bool,
+    pub is_dockerd_running: bool,
+    /// The warnings of `docker info` about security modules. Advice follows the last colon.
+    pub confinement_warnings: Vec<&'static str>,
+}
+
+/// The settings of the daemon that the checks depend on.
+pub struct Settings {
+    pub exec_root: PathBuf,
+    /// The program of the default runtime.
+    pub runtime: Option<String>,
+    /// Whether the daemon accepts containers' packets in iptables' chain FORWARD.
+    pub accepts_forwarding: bool,
+    pub mistakes: Vec<String>,
+    pub warnings: Vec<String>,
+}
