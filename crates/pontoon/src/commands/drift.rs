@@ -5,6 +5,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use engine_types::pontoon::Drift;
 
 use super::client::{self, format_arg, host_arg, request_to, wants_json};
+use super::table::Table;
 use crate::identity::KERNEL_MARK;
 use crate::instance_lock::is_daemon_running;
 
@@ -59,18 +60,31 @@ fn table(drift: &Drift) -> String {
         held_seconds,
         differences,
     } = drift;
-    let mut text = format!(
-        "WANTED     APPLIED    HEALED     FAILED     DIFFERENT\n{wanted:<10} {applied:<10} {healed:<10} {failed:<10} {}\n",
-        differences.len()
-    );
+    let counts = Table {
+        widths: [10; 5],
+        gap: 1,
+    };
+    let mut text = counts.line(["WANTED", "APPLIED", "HEALED", "FAILED", "DIFFERENT"]);
+    text += &counts.line([
+        *wanted,
+        *applied,
+        *healed,
+        *failed,
+        differences.len() as u64,
+    ]);
     if *held_seconds > 0 {
         text += &format!("\nrepairs are stopped for another {held_seconds} s\n");
     }
+    let table = Table {
+        widths: [14, 0],
+        gap: 1,
+    };
     if !differences.is_empty() {
-        text += &format!("\n{:<14} DIFFERENCE\n", "NAMESPACE");
+        text.push('\n');
+        text += &table.line(["NAMESPACE", "DIFFERENCE"]);
     }
     for difference in differences {
-        text += &format!("{:<14} {}\n", difference.netns, difference.text);
+        text += &table.line([&difference.netns, &difference.text]);
     }
     text
 }

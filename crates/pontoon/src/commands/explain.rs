@@ -6,6 +6,7 @@ use engine_types::pontoon::{Explanation, StepState};
 
 use super::clear;
 use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::table::Table;
 
 pub fn command() -> Command {
     let arg = |name: &'static str, help: &'static str| Arg::new(name).required(true).help(help);
@@ -61,6 +62,10 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
 }
 
 fn as_text(explanation: &Explanation) -> String {
+    let table = Table {
+        widths: [10, 6, 0],
+        gap: 1,
+    };
     let mut text = String::new();
     for step in &explanation.steps {
         let state = match step.state {
@@ -68,12 +73,12 @@ fn as_text(explanation: &Explanation) -> String {
             StepState::Wrong => "wrong",
             StepState::Skipped => "-",
         };
-        text += &format!("{:<10} {state:<6} {}\n", step.name, step.text);
+        text += &table.line([step.name.as_str(), state, &step.text]);
         if !step.advice.is_empty() {
-            text += &format!("{:<17} what to do: {}\n", "", step.advice);
+            text += &table.line(["", "", &format!("what to do: {}", step.advice)]);
         }
     }
-    let (from, to) = (&explanation.from, &explanation.to);
+    let Explanation { from, to, .. } = explanation;
     text += &match (&explanation.wrong, explanation.reached) {
         (None, true) => format!("\n{from} reaches {to}\n"),
         (None, false) => format!("\nNo problem was found between {from} and {to}\n"),

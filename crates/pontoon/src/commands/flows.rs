@@ -9,6 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use engine_types::traffic::{Flow, FlowKey, Party, Totals, Traffic, Verdict};
 
 use super::client::{format_arg, host_arg, request, wants_json};
+use super::table::Table;
 
 const POLL: Duration = Duration::from_secs(1);
 /// The most flows whose totals `--follow` remembers.
@@ -209,18 +210,13 @@ fn print(matches: &ArgMatches, flows: &[Flow], has_header: bool, least: [usize; 
     }
     let header = has_header.then(|| HEADER.map(String::from));
     let rows: Vec<[String; 9]> = header.into_iter().chain(flows.iter().map(row)).collect();
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .fold(least[column], usize::max)
+    let mut table = Table {
+        widths: least,
+        gap: 2,
     };
-    let widths: [usize; 9] = std::array::from_fn(width);
-    for row in &rows {
-        let cells = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:<width$}  "));
-        writeln!(out, "{}", String::from_iter(cells).trim_end())?;
+    table.fit(&rows);
+    for row in rows {
+        write!(out, "{}", table.line(row))?;
     }
     Ok(())
 }

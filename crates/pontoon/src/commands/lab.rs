@@ -7,6 +7,8 @@ use anyhow::{Context as _, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use lab::Lab;
 
+use super::table::Table;
+
 const DEFAULT: &str = "lab";
 
 pub fn command() -> Command {
@@ -212,12 +214,16 @@ fn list(json: bool) -> Result<()> {
         }
         return Ok(());
     }
-    println!(
-        "{:<10} {:<8} {:<15} {:<8} SOCKET",
-        "LAB", "HOST", "ADDRESS", "DAEMON"
+    let table = Table {
+        widths: [10, 8, 15, 8, 0],
+        gap: 1,
+    };
+    print!(
+        "{}",
+        table.line(["LAB", "HOST", "ADDRESS", "DAEMON", "SOCKET"])
     );
-    for [lab, host, address, daemon, socket] in rows {
-        println!("{lab:<10} {host:<8} {address:<15} {daemon:<8} {socket}");
+    for row in rows {
+        print!("{}", table.line(row));
     }
     Ok(())
 }

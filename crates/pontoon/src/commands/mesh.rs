@@ -5,6 +5,7 @@ use clap::{Arg, ArgMatches, Command};
 use engine_types::pontoon::{MeshHost, MeshHostState};
 
 use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::table::Table;
 
 pub fn command() -> Command {
     Command::new("mesh")
@@ -52,10 +53,19 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 }
 
 fn table(hosts: &[MeshHost]) -> String {
-    let mut text = format!(
-        "{:<16}  {:<20}  {:<15}  {:<11}  {:<22}  ROUND TRIP  KEYS\n",
-        "ID", "NAME", "ADDRESS", "STATE", "ENDPOINT"
-    );
+    let table = Table {
+        widths: [16, 20, 15, 11, 22, 10, 0],
+        gap: 2,
+    };
+    let mut text = table.line([
+        "ID",
+        "NAME",
+        "ADDRESS",
+        "STATE",
+        "ENDPOINT",
+        "ROUND TRIP",
+        "KEYS",
+    ]);
     for host in hosts {
         let state = match host.state {
             MeshHostState::Own => "this host",
@@ -67,12 +77,15 @@ fn table(hosts: &[MeshHost]) -> String {
             0 => String::new(),
             us => format!("{:.1} ms", us as f64 / 1000.0),
         };
-        let line = format!(
-            "{:<16}  {:<20}  {:<15}  {state:<11}  {:<22}  {round_trip:<10}  {}",
-            host.id, host.name, host.address, host.endpoint, host.keys
-        );
-        text += line.trim_end();
-        text.push('\n');
+        text += &table.line([
+            host.id.as_str(),
+            &host.name,
+            &host.address,
+            state,
+            &host.endpoint,
+            &round_trip,
+            &host.keys,
+        ]);
     }
     text
 }

@@ -16,5 +16,6 @@ pub mod relay;
 pub mod resolver;
 pub mod subnet;
 pub mod swarm;
+mod table;
 pub mod tunnel;
 pub mod ui;

@@ -8,6 +8,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use engine_types::pontoon::JoinToken;
 
 use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::table::Table;
 
 const PATH: &str = "/pontoon/join-tokens";
 
@@ -124,10 +125,11 @@ fn run_token(matches: &ArgMatches) -> Result<()> {
 }
 
 fn table(tokens: &[JoinToken], now: u64) -> String {
-    let mut text = format!(
-        "{:<10} {:<8} {:<10} EXPIRES IN\n",
-        "ID", "ROLE", "USES LEFT"
-    );
+    let table = Table {
+        widths: [10, 8, 10, 0],
+        gap: 1,
+    };
+    let mut text = table.line(["ID", "ROLE", "USES LEFT", "EXPIRES IN"]);
     for token in tokens {
         let left = token.expires.saturating_sub(now);
         let left = match left {
@@ -136,10 +138,7 @@ fn table(tokens: &[JoinToken], now: u64) -> String {
             7200..=172_799 => format!("{}h", left / 3600),
             _ => format!("{}d", left / 86400),
         };
-        text += &format!(
-            "{:<10} {:<8} {:<10} {left}\n",
-            token.id, token.role, token.uses_left
-        );
+        text += &table.line([&token.id, &token.role, &token.uses_left.to_string(), &left]);
     }
     text
 }

@@ -14,8 +14,9 @@ use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command};
 
 use self::installation::Installation;
-use self::report::Report;
+use self::report::{Report, State};
 use super::client::{self, format_arg, host_arg, wants_json};
+use super::table::Table;
 use crate::daemon::docker_info::confinement_warnings;
 use crate::data_root;
 use crate::identity::KERNEL_MARK;
@@ -54,9 +55,28 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
     if wants_json(matches) {
         println!("{}", serde_json::to_string(&report)?);
     } else {
-        print!("{report}");
+        print(&report);
     }
     Ok(report.is_fine())
+}
+
+fn print(report: &Report) {
+    let table = Table {
+        widths: [9, 8, 0],
+        gap: 1,
+    };
+    for finding in report.findings() {
+        let state = match finding.state {
+            State::Ok => "ok",
+            State::Warning => "warning",
+            State::Problem => "problem",
+        };
+        print!("{}", table.line([finding.check, state, &finding.text]));
+        if !finding.advice.is_empty() {
+            let advice = format!("what to do: {}", finding.advice);
+            print!("{}", table.line(["", "", &advice]));
+        }
+    }
 }
 
 fn installation(settings: Result<Settings>) -> Installation {

@@ -1,12 +1,10 @@
 //! The findings of `pontoon doctor`.
 
-use std::fmt;
-
 use serde::Serialize;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum State {
+pub enum State {
     Ok,
     Warning,
     Problem,
@@ -14,11 +12,11 @@ enum State {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Finding {
-    check: &'static str,
-    state: State,
-    text: String,
-    advice: String,
+pub struct Finding {
+    pub check: &'static str,
+    pub state: State,
+    pub text: String,
+    pub advice: String,
 }
 
 #[derive(Default, Serialize)]
@@ -49,30 +47,11 @@ impl Report {
         self.add(check, State::Problem, text, advice);
     }
 
+    pub fn findings(&self) -> &[Finding] {
+        &self.0
+    }
+
     pub fn is_fine(&self) -> bool {
         self.0.iter().all(|finding| finding.state != State::Problem)
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Finding {
-            check,
-            state,
-            text,
-            advice,
-        } in &self.0
-        {
-            let state = match state {
-                State::Ok => "ok",
-                State::Warning => "warning",
-                State::Problem => "problem",
-            };
-            writeln!(f, "{check:<9} {state:<8} {text}")?;
-            if !advice.is_empty() {
-                writeln!(f, "{:<18} what to do: {advice}", "")?;
-            }
-        }
-        Ok(())
     }
 }
