@@ -1,20 +1,9 @@
 //! `pontoon doctor`: checks the host, and the paths to the other nodes.
 
-mod daemon;
-mod flannel;
-mod host;
-mod installation;
-mod nodes;
-mod programs;
-mod report;
-mod routing;
-mod storage;
-
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command};
+use doctor::{Installation, Report, State};
 
-use self::installation::Installation;
-use self::report::{Report, State};
 use super::client::{self, format_arg, host_arg, wants_json};
 use super::table::Table;
 use crate::daemon::docker_info::confinement_warnings;
@@ -51,7 +40,7 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
     let flags = matches.get_many::<String>("flags").into_iter().flatten();
     let settings = Settings::with_flags(flags.map(String::as_str));
     let host = client::host(matches);
-    let report = check(&installation(settings), &host, client::agent(matches)).await;
+    let report = doctor::check(&installation(settings), &host, client::agent(matches)).await;
     if wants_json(matches) {
         println!("{}", serde_json::to_string(&report)?);
     } else {
@@ -85,7 +74,7 @@ fn installation(settings: Result<Settings>) -> Installation {
         Err(_) => DATA_ROOT.into(),
     };
     Installation {
-        settings: settings.map(|settings| installation::Settings {
+        settings: settings.map(|settings| doctor::Settings {
             exec_root: settings.exec_root,
             runtime: settings.runtimes.get(&settings.default_runtime).cloned(),
             accepts_forwarding: settings.firewall.ipv4 && settings.firewall_accept,
@@ -100,26 +89,4 @@ fn installation(settings: Result<Settings>) -> Installation {
         is_dockerd_running: check_dockerd().is_err(),
         confinement_warnings: confinement_warnings().collect(),
     }
-}
-
-/// Runs the checks that apply to this host. `address` is the address of the daemon or of flannel's
-/// agent. `agent` is the address of an agent that was found without being named.
-pub async fn check(installation: &Installation, address: &str, agent: Option<String>) -> Report {
-    let mut report = Report::default();
-    if flannel::is_socket_of_agent(address) {
-        flannel::check(&mut report, address).await;
-        return report;
-    }
-    if installation.is_daemon_running || agent.is_none() {
-        host::check(&mut report, installation).await;
-    }
-    // A request would make systemd start a daemon that is stopped.
-    if installation.is_daemon_running {
-        routing::check(&mut report, address).await;
-        nodes::check(&mut report, address).await;
-    }
-    if let Some(agent) = agent {
-        flannel::check(&mut report, &agent).await;
-    }
-    report
 }

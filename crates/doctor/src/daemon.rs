@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::installation::Installation;
-use super::report::Report;
+use crate::installation::Installation;
+use crate::report::Report;
 
 pub fn check_running(report: &mut Report, installation: &Installation) {
     let root = &installation.data_root;

@@ -9,9 +9,9 @@ use migrate::Journal;
 use netstate::iptables;
 use rustix::mount::{FsOpenFlags, fsopen};
 
-use super::installation::{Installation, Settings};
-use super::report::Report;
-use super::{daemon, programs, storage};
+use crate::installation::{Installation, Settings};
+use crate::report::Report;
+use crate::{daemon, programs, storage};
 
 const OLDEST_KERNEL: [u32; 2] = [5, 18];
 

@@ -9,8 +9,8 @@ use engine_types::pontoon::Drift;
 use flannel::Status;
 use netstate::iptables;
 
-use super::nodes::{get, path_mtus};
-use super::report::Report;
+use crate::nodes::{get, path_mtus};
+use crate::report::Report;
 
 /// So many other hosts are pinged, and so many findings of one kind are shown.
 const PINGED: usize = 100;

@@ -5,7 +5,7 @@ use std::path::Path;
 use disk::Problem;
 use rustix::fs::{Access, access, statfs};
 
-use super::report::Report;
+use crate::report::Report;
 
 const OVERLAYFS: i128 = 0x794c_7630;
 const NFS: i128 = 0x6969;

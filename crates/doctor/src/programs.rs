@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::process::Command;
 
-use super::installation::Settings;
-use super::report::Report;
+use crate::installation::Settings;
+use crate::report::Report;
 
 const CHECK: &str = "programs";
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use super::daemon::check_swarm;
-use super::report::Report;
+use crate::daemon::check_swarm;
+use crate::report::Report;
 
 const CHECK: &str = "nodes";
 const PATIENCE: Duration = Duration::from_millis(1200);

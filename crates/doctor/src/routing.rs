@@ -7,8 +7,8 @@ use anyhow::Result;
 use ipnet::IpNet;
 use serde_json::Value;
 
-use super::nodes::get;
-use super::report::Report;
+use crate::nodes::get;
+use crate::report::Report;
 
 const CHECK: &str = "routing";
 
