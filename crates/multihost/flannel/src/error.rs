@@ -1,5 +1,6 @@
 //! Why the agent cannot start or go on.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use thiserror::Error;
@@ -38,6 +39,12 @@ pub enum Error {
     DeviceInUse(String),
     #[error("cannot add this host's route to the cloud's network")]
     Cloud(#[from] CloudError),
+    #[error("cannot write {}", .0.display())]
+    Write(PathBuf, #[source] std::io::Error),
+    #[error("cannot serve health checks at {0}")]
+    Listen(SocketAddr, #[source] std::io::Error),
+    #[error("cannot manage the kernel's network state")]
+    KernelStart(#[source] netstate::Error),
     #[error(transparent)]
     Kernel(#[from] netstate::Error),
 }

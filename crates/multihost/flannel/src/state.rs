@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::error::Error;
 use crate::lease::{Found, Subnets};
 use crate::rows::{Site, backend_name};
 
@@ -71,9 +72,13 @@ pub struct PeerStatus {
 }
 
 impl AgentState {
-    pub fn new(kernel: NetState) -> Self {
-        let facts = watch::Sender::default();
-        Self { kernel, facts }
+    /// Starts to manage the kernel's objects that have this mark.
+    pub async fn start(mark: &str) -> Result<Self, Error> {
+        let kernel = NetState::start(netstate::Config::host_only(mark.into())).await;
+        Ok(Self {
+            kernel: kernel.map_err(Error::KernelStart)?,
+            facts: watch::Sender::default(),
+        })
     }
 
     pub fn is_ready(&self) -> bool {

@@ -133,12 +133,8 @@ async fn follow(
     leased: &mpsc::Sender<EngineSettings>,
     file: &Path,
 ) -> Result<Infallible> {
-    let kernel = netstate::NetState::start(netstate::Config::host_only(MARK.into()));
-    let kernel = kernel
-        .await
-        .context("cannot manage the kernel's network state")?;
     let previous = settings.previous.clone();
-    let state = AgentState::new(kernel);
+    let state = AgentState::start(MARK).await?;
     let agent = Agent::start(settings, state.clone()).await?;
     let engine = agent.engine_settings();
     if previous.is_some_and(|previous| previous != engine) {

@@ -7,17 +7,18 @@ mod network;
 pub mod server;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use clap::{ArgMatches, Command};
-use futures_util::future::try_join_all;
+use flannel::{Firewall, InterfaceRules, MARK, PublicAddresses};
 use sd_notify::NotifyState;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use self::network::Network;
+use crate::files::create_root;
+use crate::instance_lock::{InstanceLock, find_program, is_daemon_running};
 use crate::{logging, systemd};
 
 /// The socket of the agent that writes the usual file.
@@ -53,26 +54,15 @@ async fn serve(flags: &flags::Flags<'_>) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let agents = async {
-        let names = flags.networks()?;
-        let networks = try_join_all(names.iter().map(|name| Network::open(flags, name))).await?;
-        if let Some(address) = flags.health_address()? {
-            let listener = TcpListener::bind(address).await;
-            let listener =
-                listener.with_context(|| format!("cannot serve health checks at {address}"))?;
-            let states = networks.iter().map(|network| network.state.clone());
-            tokio::spawn(server::serve_port(
-                listener,
-                names.iter().cloned().zip(states).collect(),
-            ));
+        let mut networks = Vec::new();
+        let mut locks = Vec::new();
+        for name in flags.networks()? {
+            let network = network(flags, name)?;
+            locks.push(lock(&network).await?);
+            networks.push(network);
         }
-        let starting = AtomicUsize::new(networks.len());
-        let started = || {
-            if starting.fetch_sub(1, Ordering::Relaxed) == 1 {
-                systemd::notify(NotifyState::Ready);
-            }
-        };
-        let all = networks.iter().map(|network| network.run(flags, started));
-        try_join_all(all).await.map(drop)
+        let ready = || systemd::notify(NotifyState::Ready);
+        Ok(network::run_networks(networks, flags.health_address()?, ready).await?)
     };
     tokio::select! {
         failed = agents => return failed,
@@ -80,4 +70,68 @@ async fn serve(flags: &flags::Flags<'_>) -> Result<()> {
         _ = interrupt.recv() => info!("SIGINT received: stopping, routes and lease stay"),
     }
     Ok(())
+}
+
+/// Keeps other agents from running the same network.
+async fn lock(network: &Network) -> Result<InstanceLock> {
+    let dir = network.file.parent().unwrap_or(Path::new("/"));
+    create_root(dir)?;
+    if network.mark != MARK {
+        return InstanceLock::of_namespace(&network.mark, dir).await;
+    }
+    if let Some(process) = find_program("flanneld")? {
+        bail!(
+            "flanneld runs on this host (process {process}): stop it first, and its routes will be taken over"
+        );
+    }
+    InstanceLock::acquire(MARK, dir, dir).await
+}
+
+/// Reads the flags of one network. `name` is a name from `--networks`, or empty.
+fn network(flags: &flags::Flags<'_>, name: String) -> Result<Network> {
+    let file = std::path::absolute(match name.as_str() {
+        "" => flags.text("subnet-file"),
+        _ => format!("{}/{name}.env", flags.text("subnet-dir")),
+    })?;
+    let prefix = if flags.bool("kube-subnet-mgr") {
+        "kube-annotation-prefix"
+    } else {
+        "etcd-prefix"
+    };
+    let is_default = flags.is_default("subnet-file") || flags.is_default(prefix);
+    let forward_resync = if flags.bool("iptables-forward-rules") {
+        let seconds = flags.number("iptables-resync")?.unwrap_or(5);
+        Some(Duration::from_secs(seconds.max(1)))
+    } else {
+        None
+    };
+    Ok(Network {
+        mark: network::choose_mark(&name, &file, &flags.text(prefix), is_default),
+        is_running: is_daemon_running,
+        source: flags.source(&name)?,
+        interface: InterfaceRules {
+            names: flags.list("iface"),
+            patterns: flags.patterns("iface-regex")?,
+            can_reach: flags.address("iface-can-reach")?,
+            public: None,
+        },
+        public: PublicAddresses {
+            v4: flags.address("public-ip")?,
+            v6: flags.address("public-ipv6")?,
+            ..PublicAddresses::default()
+        },
+        firewall: Firewall {
+            masquerade: flags.bool("ip-masq"),
+            accept_mark: flags.number("accept-fwmark")?,
+            blackhole: flags.bool("ip-blackhole-route"),
+        },
+        wireguard_key: std::env::var_os("WIREGUARD_KEY_FILE").map(PathBuf::from),
+        tunnel_arguments: logging::process_arguments("tunnel", flags.log_level(), false),
+        docker_options: flags
+            .optional("docker-opts")
+            .map(|file| (file.into(), flags.text("docker-opts-key"))),
+        forward_resync,
+        name,
+        file,
+    })
 }

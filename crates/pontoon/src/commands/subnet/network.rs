@@ -1,145 +1,142 @@
-//! One network of `pontoon subnet`: its files, its mark in the kernel, and its agent.
+//! Runs the networks of `pontoon subnet`. Each has its files, its mark in the kernel and its agent.
 
 use std::convert::Infallible;
+use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use flannel::{Agent, AgentState, EngineSettings, Firewall, InterfaceRules, MARK, PublicAddresses};
-use netstate::NetState;
+use flannel::{
+    Agent, AgentState, EngineSettings, Error, Firewall, InterfaceRules, MARK, PublicAddresses,
+    Settings, Source, further_mark,
+};
+use futures_util::future::try_join_all;
+use tokio::net::TcpListener;
 use tracing::{Instrument as _, Span, info, info_span};
 
-use super::flags::Flags;
 use super::{forward_rules, server};
-use crate::files::create_root;
-use crate::instance_lock::{InstanceLock, find_program, is_daemon_running};
-use crate::logging;
 
 /// Ends the `subnet.env` of each network but the host's first.
 const FURTHER: &str = "PONTOON_FURTHER_NETWORK=true\n";
 
 pub struct Network {
-    /// From `--networks`, or empty.
-    name: String,
-    file: PathBuf,
-    mark: String,
-    pub state: AgentState,
-    _lock: InstanceLock,
+    /// The name in `--networks`, or empty.
+    pub name: String,
+    /// The absolute path of `subnet.env`. The agent's sockets are beside it.
+    pub file: PathBuf,
+    /// The result of [`choose_mark`]. The caller makes sure that no other agent runs with it.
+    pub mark: String,
+    /// Whether an agent with the given mark runs on this host.
+    pub is_running: fn(&str) -> bool,
+    pub source: Source,
+    pub interface: InterfaceRules,
+    pub public: PublicAddresses,
+    pub firewall: Firewall,
+    /// The file for this host's WireGuard key, if it is not beside `subnet.env`.
+    pub wireguard_key: Option<PathBuf>,
+    /// The arguments with which this program runs the tunnel of backend `udp`.
+    pub tunnel_arguments: Vec<OsString>,
+    /// The file for the container engine's options, and the variable that has all of them.
+    pub docker_options: Option<(PathBuf, String)>,
+    /// The time between two checks of the chain FORWARD. `None` leaves that chain alone.
+    pub forward_resync: Option<Duration>,
+}
+
+/// Returns a network's mark in the kernel, which is [`MARK`] for the host's first network.
+/// `is_default` says whether `file` or `prefix`, of the keys or annotations, is flanneld's default.
+pub fn choose_mark(name: &str, file: &Path, prefix: &str, is_default: bool) -> String {
+    // Releases that knew only one network left this directory.
+    let was_first = file.with_file_name("netns").exists()
+        && disk::read_text(file).is_ok_and(|text| !text.contains(FURTHER));
+    if name.is_empty() && (is_default || was_first) {
+        MARK.into()
+    } else {
+        further_mark(&format!("{prefix}/{name}"))
+    }
+}
+
+/// Runs the agents until one fails, and serves their health checks and metrics at `health`. Calls
+/// `ready` once the files of all networks are written.
+pub async fn run_networks(
+    networks: Vec<Network>,
+    health: Option<SocketAddr>,
+    ready: impl Fn(),
+) -> Result<(), Error> {
+    let starting = AtomicUsize::new(networks.len());
+    let started = || {
+        if starting.fetch_sub(1, Ordering::Relaxed) == 1 {
+            ready();
+        }
+    };
+    let mut states = Vec::new();
+    let mut agents = Vec::new();
+    for network in networks {
+        let state = AgentState::start(&network.mark).await?;
+        states.push((network.name.clone(), state.clone()));
+        agents.push(network.run(state, started));
+    }
+    if let Some(address) = health {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.map_err(|error| Error::Listen(address, error))?;
+        tokio::spawn(server::serve_port(listener, states.into()));
+    }
+    try_join_all(agents).await?;
+    Ok(())
 }
 
 impl Network {
-    pub async fn open(flags: &Flags<'_>, name: &str) -> Result<Self> {
-        let file = std::path::absolute(match name {
-            "" => flags.text("subnet-file"),
-            _ => format!("{}/{name}.env", flags.text("subnet-dir")),
-        })?;
-        let dir = file.parent().unwrap_or(Path::new("/"));
-        create_root(dir)?;
-        let prefix = match flags.bool("kube-subnet-mgr") {
-            true => "kube-annotation-prefix",
-            false => "etcd-prefix",
-        };
-        // Releases that knew only one network left this directory.
-        let was_first = dir.join("netns").exists()
-            && disk::read_text(&file).is_ok_and(|text| !text.contains(FURTHER));
-        let is_first = name.is_empty()
-            && (flags.is_default("subnet-file") || flags.is_default(prefix) || was_first);
-        let (mark, lock) = if is_first {
-            if let Some(process) = find_program("flanneld")? {
-                bail!(
-                    "flanneld runs on this host (process {process}): stop it first, and its routes will be taken over"
-                );
-            }
-            (MARK.into(), InstanceLock::acquire(MARK, dir, dir).await?)
-        } else {
-            let mark = flannel::further_mark(&format!("{}/{name}", flags.text(prefix)));
-            let lock = InstanceLock::of_namespace(&mark, dir).await?;
-            (mark, lock)
-        };
-        let kernel = NetState::start(netstate::Config::host_only(mark.clone())).await;
-        let state = AgentState::new(kernel.context("cannot manage the kernel's network state")?);
-        Ok(Self {
-            name: name.into(),
-            file,
-            mark,
-            state,
-            _lock: lock,
-        })
-    }
-
-    /// Calls `started` once the file is written.
-    pub async fn run(&self, flags: &Flags<'_>, started: impl Fn()) -> Result<Infallible> {
+    async fn run(self, state: AgentState, started: impl Fn()) -> Result<Infallible, Error> {
         let span = match self.name.as_str() {
             "" => Span::none(),
             name => info_span!("network", name),
         };
-        let agent = async {
-            let agent = Agent::start(self.settings(flags)?, self.state.clone()).await?;
-            let engine = agent.engine_settings();
-            let end = if self.mark == MARK { "" } else { FURTHER };
-            write(&self.file, &(engine.subnet_env(agent.config()) + end))?;
-            if let Some(file) = flags.optional("docker-opts") {
-                write(
-                    Path::new(&file),
-                    &engine.docker_options(&flags.text("docker-opts-key")),
-                )?;
-            }
-            if flags.bool("iptables-forward-rules") {
-                let pause =
-                    Duration::from_secs(flags.number("iptables-resync")?.unwrap_or(5).max(1));
-                tokio::spawn(forward_rules::keep(
-                    agent.config().networks().collect(),
-                    pause,
-                ));
-            }
-            started();
-            info!(file = %self.file.display(), "subnet is ready");
-            Ok(agent.run().await?)
-        };
+        let socket = server::socket_beside(&self.file);
         tokio::select! {
-            failed = agent.instrument(span) => failed,
-            never = server::serve_socket(server::socket_beside(&self.file), self.state.clone()) => Ok(never),
+            failed = self.run_agent(state.clone(), started).instrument(span) => failed,
+            never = server::serve_socket(socket, state) => Ok(never),
         }
     }
 
-    fn settings(&self, flags: &Flags<'_>) -> Result<flannel::Settings> {
-        let tunnel_socket = match self.mark == MARK {
-            true => self.file.with_file_name("tunnel.sock"),
-            false => self.file.with_extension("tunnel.sock"),
+    /// Calls `started` once the files are written.
+    async fn run_agent(self, state: AgentState, started: impl Fn()) -> Result<Infallible, Error> {
+        let file = self.file;
+        let is_first = self.mark == MARK;
+        let tunnel_socket = if is_first {
+            file.with_file_name("tunnel.sock")
+        } else {
+            file.with_extension("tunnel.sock")
         };
-        Ok(flannel::Settings {
-            source: flags.source(&self.name)?,
-            mark: self.mark.clone(),
-            is_running: is_daemon_running,
-            interface: InterfaceRules {
-                names: flags.list("iface"),
-                patterns: flags.patterns("iface-regex")?,
-                can_reach: flags.address("iface-can-reach")?,
-                public: None,
-            },
-            public: PublicAddresses {
-                v4: flags.address("public-ip")?,
-                v6: flags.address("public-ipv6")?,
-                ..PublicAddresses::default()
-            },
-            firewall: Firewall {
-                masquerade: flags.bool("ip-masq"),
-                accept_mark: flags.number("accept-fwmark")?,
-                blackhole: flags.bool("ip-blackhole-route"),
-            },
-            wireguard_key: std::env::var_os("WIREGUARD_KEY_FILE")
-                .map_or_else(|| self.file.with_file_name("wgkey"), Into::into),
-            previous: EngineSettings::parse(&disk::read_text(&self.file).unwrap_or_default()),
-            tunnel: tunnel::supervise(
-                tunnel_socket,
-                logging::process_arguments("tunnel", flags.log_level(), false),
-            ),
-        })
+        let settings = Settings {
+            source: self.source,
+            mark: self.mark,
+            is_running: self.is_running,
+            interface: self.interface,
+            public: self.public,
+            firewall: self.firewall,
+            wireguard_key: self.wireguard_key.unwrap_or(file.with_file_name("wgkey")),
+            previous: EngineSettings::parse(&disk::read_text(&file).unwrap_or_default()),
+            tunnel: tunnel::supervise(tunnel_socket, self.tunnel_arguments),
+        };
+        let agent = Agent::start(settings, state).await?;
+        let engine = agent.engine_settings();
+        let end = if is_first { "" } else { FURTHER };
+        write(&file, &(engine.subnet_env(agent.config()) + end))?;
+        if let Some((file, variable)) = &self.docker_options {
+            write(file, &engine.docker_options(variable))?;
+        }
+        if let Some(pause) = self.forward_resync {
+            let networks = agent.config().networks().collect();
+            tokio::spawn(forward_rules::keep(networks, pause));
+        }
+        started();
+        info!(file = %file.display(), "subnet is ready");
+        agent.run().await
     }
 }
 
 /// Replaces a file at once, so that nobody reads half of it.
-fn write(path: &Path, text: &str) -> Result<()> {
+fn write(path: &Path, text: &str) -> Result<(), Error> {
     disk::replace_file(path, text.as_bytes(), 0o644, disk::Survives::Crash)
-        .with_context(|| format!("cannot write {}", path.display()))
+        .map_err(|error| Error::Write(path.into(), error))
 }
