@@ -11,6 +11,9 @@
 //! an engine on this host which senders its firewall has to accept. The keys and values in etcd, the annotations of nodes, the
 //! names of devices and the files are flannel's.
 //!
+//! `network` is the whole of `pontoon subnet`: an agent for each network, with its files, its
+//! `forward_rules`, and the `server` of health checks and metrics.
+//!
 //! # What it does not do
 //!
 //! It does not run containers or their bridge: the container engine gets its address range from `env`. It gives no names to
@@ -26,6 +29,7 @@ mod config;
 mod discovery;
 mod env;
 mod error;
+mod forward_rules;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod interfaces;
@@ -33,11 +37,13 @@ mod json;
 mod key;
 mod kubernetes;
 mod lease;
+mod network;
 mod own_lease;
 mod paths;
 mod peers;
 mod pool;
 mod rows;
+mod server;
 mod state;
 mod store;
 mod underlay;
@@ -49,5 +55,7 @@ pub use env::EngineSettings;
 pub use error::Error;
 pub use interfaces::InterfaceRules;
 pub use kubernetes::KubernetesSettings;
-pub use rows::{Firewall, MARK, PublicAddresses, further_mark};
+pub use network::{Network, choose_mark, run_networks};
+pub use rows::{Firewall, MARK, PublicAddresses};
+pub use server::{serve_socket, socket_beside};
 pub use state::{AgentState, PeerStatus, Status};

@@ -18,7 +18,7 @@ use crate::rows::{Site, backend_name};
 /// Exists before its agent, so that it can tell what that is waiting for.
 #[derive(Clone)]
 pub struct AgentState {
-    pub kernel: NetState,
+    pub(crate) kernel: NetState,
     pub(crate) facts: watch::Sender<Facts>,
 }
 

@@ -13,7 +13,6 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
-use crate::commands::subnet::server::serve_socket;
 use crate::instance_lock::{is_daemon_running, lock_namespace};
 use crate::logging;
 use crate::settings::Settings;
@@ -147,6 +146,6 @@ async fn follow(
     let _ = leased.try_send(engine);
     tokio::select! {
         failed = agent.run() => Ok(failed?),
-        never = serve_socket(socket, state) => Ok(never),
+        never = flannel::serve_socket(socket, state) => Ok(never),
     }
 }

@@ -2,28 +2,24 @@
 //! other hosts.
 
 mod flags;
-mod forward_rules;
-mod network;
-pub mod server;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{ArgMatches, Command};
-use flannel::{Firewall, InterfaceRules, MARK, PublicAddresses};
+use flannel::{Firewall, InterfaceRules, MARK, Network, PublicAddresses};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
-use self::network::Network;
 use crate::files::create_root;
 use crate::instance_lock::{InstanceLock, find_program, is_daemon_running};
 use crate::{logging, systemd};
 
 /// The socket of the agent that writes the usual file.
 pub fn default_socket() -> PathBuf {
-    server::socket_beside(Path::new(flags::DEFAULT_FILE))
+    flannel::socket_beside(Path::new(flags::DEFAULT_FILE))
 }
 
 pub fn command() -> Command {
@@ -62,7 +58,7 @@ async fn serve(flags: &flags::Flags<'_>) -> Result<()> {
             networks.push(network);
         }
         let ready = || systemd::notify(NotifyState::Ready);
-        Ok(network::run_networks(networks, flags.health_address()?, ready).await?)
+        Ok(flannel::run_networks(networks, flags.health_address()?, ready).await?)
     };
     tokio::select! {
         failed = agents => return failed,
@@ -106,7 +102,7 @@ fn network(flags: &flags::Flags<'_>, name: String) -> Result<Network> {
         None
     };
     Ok(Network {
-        mark: network::choose_mark(&name, &file, &flags.text(prefix), is_default),
+        mark: flannel::choose_mark(&name, &file, &flags.text(prefix), is_default),
         is_running: is_daemon_running,
         source: flags.source(&name)?,
         interface: InterfaceRules {

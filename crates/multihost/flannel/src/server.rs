@@ -12,12 +12,13 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::IntoResponse;
 use axum::{Json, Router};
-use flannel::{AgentState, Status};
 use http_endpoint::Limit;
 use metrics_page::{Kind, Page};
 use serde_json::json;
 use tokio::net::{TcpListener, UnixListener};
 use tracing::warn;
+
+use crate::state::{AgentState, Status};
 
 /// How long a client may take for its request.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -7,15 +7,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flannel::{
-    Agent, AgentState, EngineSettings, Error, Firewall, InterfaceRules, MARK, PublicAddresses,
-    Settings, Source, further_mark,
-};
 use futures_util::future::try_join_all;
 use tokio::net::TcpListener;
 use tracing::{Instrument as _, Span, info, info_span};
 
-use super::{forward_rules, server};
+use crate::agent::{Agent, Settings, Source};
+use crate::env::EngineSettings;
+use crate::error::Error;
+use crate::interfaces::InterfaceRules;
+use crate::rows::{Firewall, MARK, PublicAddresses, further_mark};
+use crate::state::AgentState;
+use crate::{forward_rules, server};
 
 /// Ends the `subnet.env` of each network but the host's first.
 const FURTHER: &str = "PONTOON_FURTHER_NETWORK=true\n";
