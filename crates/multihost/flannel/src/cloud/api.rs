@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use reqwest::{Client, RequestBuilder, StatusCode};
+use retry::Backoff;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
@@ -61,11 +62,13 @@ pub(super) fn metadata_client() -> reqwest::Result<Client> {
 
 /// Sends a request, and again while the cloud throttles it: all hosts of a cluster may start at once.
 pub(super) async fn send(mut request: RequestBuilder) -> Result<(StatusCode, String), CloudError> {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE);
+    let mut is_last_attempt = false;
     loop {
         let again = request.try_clone();
         let answer = request.send().await?;
-        let (status, text) = (answer.status(), answer.text().await?);
+        let status = answer.status();
+        let text = answer.text().await?;
         // EC2 and Compute Engine have other statuses for it.
         let says_so = ["RequestLimitExceeded", "Throttling", "ateLimitExceeded"]
             .iter()
@@ -73,11 +76,11 @@ pub(super) async fn send(mut request: RequestBuilder) -> Result<(StatusCode, Str
         let is_throttled =
             matches!(status.as_u16(), 429 | 503) || (says_so && !status.is_success());
         match again {
-            Some(again) if is_throttled && pause <= LAST_PAUSE => request = again,
+            Some(again) if is_throttled && !is_last_attempt => request = again,
             _ => return Ok((status, text)),
         }
-        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-        pause *= 2;
+        is_last_attempt = backoff.is_at_longest();
+        tokio::time::sleep(backoff.pause()).await;
     }
 }
 

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use retry::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
@@ -26,9 +27,8 @@ use crate::lease::{Leases, Subnets};
 use crate::rows::{PublicAddresses, Site};
 use crate::state::AgentState;
 
-/// The pause after an error doubles from the first to the second. A random part keeps all nodes from listing at once.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(8);
+/// The pauses after errors. Their jitter keeps all nodes from listing at once.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 /// The least time between two patches, or two watches: another program may keep undoing them.
 const PACE: Duration = Duration::from_secs(1);
 /// Why there is nothing to annotate.
@@ -130,7 +130,7 @@ impl Kubernetes {
             state,
             leases,
             public,
-            pause: FIRST_PAUSE,
+            backoff: BACKOFF,
             condition_set_for: String::new(),
             patched: Instant::now() - PACE,
         };
@@ -145,8 +145,7 @@ impl Kubernetes {
                 End::Fatal(error) => return Err(error),
                 End::Interrupted(reason) => state.set_waiting(Some(reason)),
             }
-            sleep(session.pause.mul_f32(rand::random_range(0.5..1.0))).await;
-            session.pause = LONGEST_PAUSE.min(session.pause * 2);
+            sleep(session.backoff.pause()).await;
         }
     }
 }
@@ -167,7 +166,7 @@ struct Session<'a> {
     state: &'a AgentState,
     leases: watch::Sender<Option<Leases>>,
     public: &'a watch::Sender<PublicAddresses>,
-    pause: Duration,
+    backoff: Backoff,
     /// The uid of the node. The condition is set once, because a cloud's route controller sets it too.
     condition_set_for: String,
     patched: Instant,
@@ -218,7 +217,7 @@ impl Session<'_> {
                         return Err(api::refusal(code, &message).into());
                     }
                 };
-                self.pause = FIRST_PAUSE;
+                self.backoff.reset();
                 let metadata = &node.metadata;
                 version.clone_from(&metadata.resource_version);
                 if metadata.name == *own {
