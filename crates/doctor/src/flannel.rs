@@ -8,6 +8,7 @@ use std::path::Path;
 use engine_types::pontoon::Drift;
 use flannel::Status;
 use netstate::iptables;
+use subprocess::firewall::Iptables;
 
 use crate::nodes::{get, path_mtus};
 use crate::report::Report;
@@ -116,7 +117,8 @@ fn forwarding(report: &mut Report, status: &Status) {
                 "set it to 1, unless the first container's start does that",
             );
         }
-        let rules = iptables::list(v6, "filter")
+        let rules = Iptables::for_family(v6)
+            .list("filter")
             .ok()
             .flatten()
             .unwrap_or_default();

@@ -8,6 +8,8 @@ use anyhow::Result;
 use migrate::Journal;
 use netstate::iptables;
 use rustix::mount::{FsOpenFlags, fsopen};
+use subprocess::Call;
+use subprocess::firewall::Iptables;
 
 use crate::installation::{Installation, Settings};
 use crate::report::Report;
@@ -167,7 +169,7 @@ fn firewall(report: &mut Report, settings: Option<&Settings>, is_running: bool) 
         );
     }
     let will_accept = !is_running && settings.is_none_or(|s| s.accepts_forwarding);
-    match iptables::list(false, "filter").map(Option::unwrap_or_default) {
+    match Iptables::V4.list("filter").map(Option::unwrap_or_default) {
         Ok(rules)
             if iptables::drops_by_default(&rules)
                 && !iptables::accepts_our_bridges(&rules)
@@ -233,15 +235,12 @@ fn clock(report: &mut Report, root: &Path) {
         );
         return report.problem("clock", text, advice);
     }
-    let mut ask = Command::new("timeout");
-    ask.args([
-        "1",
-        "timedatectl",
-        "show",
-        "--value",
-        "--property=NTPSynchronized",
-    ]);
-    if engine::has_systemd() && ask.output().is_ok_and(|answer| answer.stdout == b"no\n") {
+    let mut ask = Command::new("timedatectl");
+    ask.args(["show", "--value", "--property=NTPSynchronized"]);
+    if engine::has_systemd()
+        && let Ok(answer) = Call::new(ask, Duration::from_secs(1)).blocking_output()
+        && answer.stdout == b"no\n"
+    {
         report.warning("clock", "it is not synchronised with a time server", advice);
     }
     report.otherwise_ok("clock", "it is not behind Pontoon's own files");

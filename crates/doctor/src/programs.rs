@@ -1,11 +1,12 @@
 //! Checks that the programs which the daemon runs are installed, and that they start.
 
+use std::io::ErrorKind;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use tokio::process::Command;
+use anyhow::{Result, bail, ensure};
+use subprocess::Call;
 
 use crate::installation::Settings;
 use crate::report::Report;
@@ -42,9 +43,11 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
 
 async fn ask_version(program: &Path) -> Result<()> {
     let mut command = Command::new(program);
-    command.arg("--version").stdin(Stdio::null());
-    let output = tokio::time::timeout(PATIENCE, command.kill_on_drop(true).output()).await;
-    let output = output.context("it does not end")??;
+    command.arg("--version");
+    let output = match Call::new(command, PATIENCE).output().await {
+        Err(error) if error.kind() == ErrorKind::TimedOut => bail!("it does not end"),
+        output => output?,
+    };
     let errors = String::from_utf8_lossy(&output.stderr);
     let status = output.status.to_string();
     let why = errors.lines().next().unwrap_or(&status);

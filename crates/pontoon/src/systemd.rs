@@ -1,6 +1,9 @@
 //! Tells systemd about the daemon's state: the `sd_notify` protocol. Does nothing without a service manager.
 
+use std::time::Duration;
+
 use sd_notify::NotifyState;
+use subprocess::Call;
 use tracing::warn;
 
 pub fn notify(state: NotifyState<'_>) {
@@ -13,7 +16,7 @@ pub fn notify(state: NotifyState<'_>) {
 /// package's unit restarts it after two seconds, and gives up after ten starts in a minute.
 pub fn avoid_start_limit() {
     if std::env::var_os("NOTIFY_SOCKET").is_some() {
-        std::thread::sleep(std::time::Duration::from_secs(5));
+        std::thread::sleep(Duration::from_secs(5));
     }
 }
 
@@ -23,7 +26,8 @@ pub async fn is_host_stopping() -> bool {
         return false;
     }
     let mut ask = tokio::process::Command::new("systemctl");
-    let answer = ask.arg("is-system-running").output().await;
+    ask.arg("is-system-running");
+    let answer = Call::new(ask, Duration::from_secs(30)).output().await;
     answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping")
 }
 

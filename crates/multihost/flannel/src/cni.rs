@@ -2,18 +2,22 @@
 //!
 //! What was handed over is kept for `CHECK` and `DEL`, in the files of flannel's own plugin, so each removes the other's pods.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use disk::Survives;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use subprocess::Call;
 
 use crate::env::{EngineSettings, variable};
 
 const VERSIONS: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0"];
+/// The kubelet gives up on a pod sooner, after four minutes by default.
+const DELEGATE_DEADLINE: Duration = Duration::from_secs(600);
 const MAX_INPUT: u64 = 1 << 20;
 
 /// The numbers of errors in the CNI specification.
@@ -276,21 +280,13 @@ fn hand_over(config: Map<String, Value>) -> Result<bool> {
             ),
         )
     })?;
-    let run = || {
-        let mut child = Command::new(&program).stdin(Stdio::piped()).spawn()?;
-        if let Some(mut input) = child.stdin.take() {
-            // If it does not read, its answer says why.
-            let _ = input.write_all(Value::from(config).to_string().as_bytes());
-        }
-        child.wait()
-    };
-    let status = run().map_err(|error| {
-        (
-            Code::Io,
-            format!("cannot run {}: {error}", program.display()),
-        )
-    })?;
-    Ok(status.success())
+    let input = Value::from(config).to_string();
+    let output = Call::new(Command::new(program), DELEGATE_DEADLINE)
+        .input(input.as_bytes())
+        .inherit_output()
+        .blocking_output()
+        .map_err(|error| (Code::Io, format!("cannot run {error}")))?;
+    Ok(output.status.success())
 }
 
 #[cfg(test)]

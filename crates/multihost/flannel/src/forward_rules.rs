@@ -1,23 +1,25 @@
-//! Accepts the cluster's packets in the host's FORWARD chain, whose policy may be DROP: Docker sets that, and so do firewalls.
+//! Accepts the cluster's packets in the host's FORWARD chain, whose policy may be DROP: Docker sets
+//! that, and so do firewalls.
 //!
-//! That chain belongs to iptables, and no rule of another table can overrule it. So its own program adds the rules.
+//! That chain belongs to iptables, and no rule of another table can overrule it. So the program
+//! `iptables` adds the rules.
 
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tokio::process::Command;
-use tokio::time::sleep;
+use subprocess::firewall::Iptables;
 use tracing::{info, warn};
 
 /// Adds missing rules, again and again.
-pub async fn keep(networks: Vec<IpNet>, pause: Duration) {
+pub fn keep(networks: Vec<IpNet>, pause: Duration) {
     let mut last = String::new();
     loop {
         for network in &networks {
             for direction in ["-s", "-d"] {
-                match ensure(*network, direction).await {
+                match ensure(*network, direction) {
                     Ok(()) => {}
-                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
                         return info!(
                             "iptables is not installed: no rules for the FORWARD chain are needed"
                         );
@@ -30,31 +32,23 @@ pub async fn keep(networks: Vec<IpNet>, pause: Duration) {
                 }
             }
         }
-        sleep(pause).await;
+        std::thread::sleep(pause);
     }
 }
 
-async fn ensure(network: IpNet, direction: &str) -> std::io::Result<()> {
-    let program = if network.addr().is_ipv6() {
-        "ip6tables"
-    } else {
-        "iptables"
-    };
+fn ensure(network: IpNet, direction: &str) -> io::Result<()> {
+    let iptables = Iptables::for_family(network.addr().is_ipv6());
     let network = network.to_string();
-    let run = async |action| {
-        let mut command = Command::new(program);
-        command.args(["-w", action, "FORWARD", direction, &network, "-j", "ACCEPT"]);
-        command.args(["-m", "comment", "--comment", "flanneld forward"]);
-        command.output().await
+    let run = |action| -> io::Result<()> {
+        let mut arguments = vec![action, "FORWARD", direction, &network, "-j", "ACCEPT"];
+        arguments.extend(["-m", "comment", "--comment", "flanneld forward"]);
+        iptables.run(&arguments)?.ok_or(ErrorKind::NotFound)?;
+        Ok(())
     };
-    if run("-C").await?.status.success() {
-        return Ok(());
+    let Err(error) = run("-C") else { return Ok(()) };
+    // If the check has timed out or did not get the lock, the rule may exist.
+    if error.kind() != ErrorKind::Other || error.to_string().contains("xtables lock") {
+        return Err(error);
     }
-    let added = run("-A").await?;
-    match added.status.success() {
-        true => Ok(()),
-        false => Err(std::io::Error::other(
-            String::from_utf8_lossy(&added.stderr).trim().to_owned(),
-        )),
-    }
+    run("-A")
 }

@@ -129,7 +129,8 @@ impl Network {
         }
         if let Some(pause) = self.forward_resync {
             let networks = agent.config().networks().collect();
-            tokio::spawn(forward_rules::keep(networks, pause));
+            // The runtime would wait for a blocking task when the agent stops.
+            std::thread::spawn(move || forward_rules::keep(networks, pause));
         }
         started();
         info!(file = %file.display(), "subnet is ready");

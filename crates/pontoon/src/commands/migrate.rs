@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use migrate::{Dockerd, Plan, Request, Selector, Side, StoreKind};
+use subprocess::Call;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::client::{format_arg, wants_json};
@@ -211,8 +212,9 @@ impl migrate::Host for ThisHost {
         command
             .arg0("pontoon")
             .args(["network", "clear", "--exec-root"])
-            .arg(exec_root);
-        let output = command.process_group(0).output()?;
+            .arg(exec_root)
+            .process_group(0);
+        let output = Call::new(command, Duration::from_secs(600)).blocking_output()?;
         if !output.status.success() {
             bail!(
                 "pontoon network clear: {}",
