@@ -24,6 +24,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The server sends a bookmark each minute. A watch that is silent for longer has lost its connection.
 const SILENCE: Duration = Duration::from_secs(75);
+/// Tests shorten the silence with this environment variable.
+const SILENCE_SECONDS: &str = "PONTOON_WATCH_SILENCE_SECONDS";
 
 /// Errors are only shown.
 pub type Result<T> = std::result::Result<T, String>;
@@ -147,13 +149,19 @@ impl Api {
 impl Watch {
     /// Returns `None` when the server has ended the watch, as it does every few minutes.
     pub async fn next(&mut self) -> Result<Option<Event>> {
-        let (mut rest, mut line) = ((&mut self.0).take(MAX_ANSWER), Vec::new());
-        match timeout(SILENCE, rest.read_until(b'\n', &mut line)).await {
+        let mut rest = (&mut self.0).take(MAX_ANSWER);
+        let mut line = Vec::new();
+        match timeout(silence(), rest.read_until(b'\n', &mut line)).await {
             Ok(Ok(0)) | Err(_) => Ok(None),
             Ok(Ok(_)) => decode(&line).map(Some),
             Ok(Err(error)) => Err(unreachable(error)),
         }
     }
+}
+
+fn silence() -> Duration {
+    let seconds = std::env::var(SILENCE_SECONDS).unwrap_or_default();
+    seconds.parse().map_or(SILENCE, Duration::from_secs)
 }
 
 type Built = std::result::Result<Request<Vec<u8>>, kube::core::request::Error>;

@@ -14,6 +14,10 @@ use crate::common::background::PingMonitor;
 use crate::common::swarm::change_address;
 use crate::common::{Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, wait_until};
 
+/// The API server is away until the agents' pauses have grown to their longest, and for as long as
+/// h3 lets its watch be silent.
+const OUTAGE: Duration = Duration::from_secs(15);
+
 fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
 }
@@ -59,6 +63,7 @@ fn pods_reach_each_other_while_the_cluster_changes() {
         .host
         .ok(&format!("sed -i s/6443/1/ {}/flannel.conf", nodes[1].dir));
     nodes[1].flags += &format!(" --kube-api-url={}", cluster.url());
+    nodes[2].wrapper += &format!(" PONTOON_WATCH_SILENCE_SECONDS={}", OUTAGE.as_secs());
 
     // Agents wait for their nodes and for subnets, and a pod for its agent.
     let mut config = json!({"Network": "10.244.0.0/16", "Backend": {"Type": "vxlan"}});
@@ -150,9 +155,16 @@ fn pods_reach_each_other_while_the_cluster_changes() {
         wait_for_pings(10, &pods);
     }
 
-    // The API server is away for a minute, and h1's token is replaced. h3 notices nothing: its watch is silent, then too old.
+    // The API server is away, and h1's token is replaced. h3 notices nothing: the connection of its
+    // watch stays silent for good, and its next watch is too old.
     nodes[2].signal("STOP");
-    hosts[2].ok("nft 'add table ip deaf; add chain ip deaf in { type filter hook input priority 0; }; add rule ip deaf in tcp sport 6443 drop'");
+    let ports =
+        hosts[2].ok("ss -Htn state established dport = :6443 | awk -F '[ :]+' '{print $4}'");
+    let ports = ports.replace('\n', ", ");
+    hosts[2].ok(&format!(
+        "nft 'add table ip deaf; add chain ip deaf in {{ type filter hook input priority 0; }}; \
+         add rule ip deaf in tcp sport 6443 tcp dport {{ {ports} }} drop'"
+    ));
     let stopped = Instant::now();
     std::fs::write(hosts[0].dir().join("token"), cluster.token("")).unwrap();
     cluster.kubectl("-n kube-flannel delete secret first");
@@ -163,13 +175,11 @@ fn pods_reach_each_other_while_the_cluster_changes() {
             .stdout
             .contains("no answer from the API server")
     });
-    std::thread::sleep(Duration::from_secs(60));
+    std::thread::sleep(OUTAGE.saturating_sub(stopped.elapsed()));
     assert_eq!(pings.lost(), [""; 0]);
     hosts[0].ok("ip route flush dev flannel.1");
     wait_for_pings(5, &pods);
     cluster.start_api_server();
-    std::thread::sleep(Duration::from_secs(76).saturating_sub(stopped.elapsed()));
-    hosts[2].ok("nft delete table ip deaf");
 
     let subnets = cluster.node("h2")["spec"].clone();
     cluster.kubectl("delete node h2");
