@@ -17,11 +17,13 @@ use tokio::net::UdpSocket;
 
 use crate::echo_socket::{self, READ_LENGTH};
 use crate::icmp::{self, Answer};
-use crate::prober::{EchoRequest, Prober};
+use crate::prober::{EchoRequest, PERIOD, Prober};
 use crate::tunnels::{InnerPath, PathChange, Tunnels};
 
 /// Interval at which the list of nodes is read, and the pause after a socket error.
 const TICK: Duration = Duration::from_secs(2);
+/// Tests shorten the time between two measurements of a path with this environment variable.
+const PERIOD_SECONDS: &str = "PONTOON_PATH_MTU_SECONDS";
 
 /// Measures the paths from the tunnel address `own` to all nodes until it is dropped. Returns only if the socket cannot be
 /// opened.
@@ -44,7 +46,7 @@ pub async fn follow_path_mtus(
         })
         .map_err(|e| Error::system(format!("cannot open an ICMP socket at {own}: {e}")))?;
     let mut buffer = [0; READ_LENGTH];
-    let mut prober = Prober::new(RandomState::new().hash_one(own));
+    let mut prober = Prober::new(RandomState::new().hash_one(own), period());
     let mut tick = tokio::time::interval(TICK);
     loop {
         while let Some(request) = prober.poll_transmit() {
@@ -113,6 +115,13 @@ pub async fn follow_path_mtus(
             }
             () = timeout => prober.handle_timeout(Instant::now()),
         }
+    }
+}
+
+fn period() -> Duration {
+    match std::env::var(PERIOD_SECONDS).unwrap_or_default().parse() {
+        Ok(seconds @ 1..) => PERIOD.min(Duration::from_secs(seconds)),
+        _ => PERIOD,
     }
 }
 

@@ -19,10 +19,10 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 const MIN_MTU: u32 = 576;
 const MIN_MTU_V6: u32 = 1280;
 /// Time between two measurements of a path that carries traffic or is limited, and between those of any two such paths.
-const PERIOD: Duration = Duration::from_secs(15);
+pub(crate) const PERIOD: Duration = Duration::from_secs(15);
 const BUSY_GAP: Duration = Duration::from_millis(50);
-/// Time between the measurements of two other paths, on average.
-const QUIET_GAP: Duration = Duration::from_secs(5);
+/// The number of other paths that are measured in one period, on average.
+const QUIET_PER_PERIOD: u32 = 3;
 /// With up to `FEW_PATHS`, a new node is measured within this time.
 const FIRST_PERIOD: Duration = Duration::from_secs(1);
 const FEW_PATHS: usize = 8;
@@ -39,6 +39,7 @@ pub(crate) struct EchoRequest {
 pub(crate) struct Prober {
     /// Spreads the measurements of different hosts over time.
     seed: u64,
+    period: Duration,
     paths: BTreeMap<IpAddr, Path>,
     /// The paths in the order of their deadlines.
     deadlines: Deadlines,
@@ -87,9 +88,10 @@ struct Search {
 }
 
 impl Prober {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, period: Duration) -> Self {
         Self {
             seed,
+            period,
             paths: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             last_busy: None,
@@ -110,7 +112,7 @@ impl Prober {
         let period = if nodes.len() <= FEW_PATHS {
             FIRST_PERIOD
         } else {
-            quiet_period(nodes.len())
+            quiet_period(self.period, nodes.len())
         };
         for (node, full) in nodes {
             if self.paths.get(node).is_some_and(|path| path.full == *full) {
@@ -133,7 +135,8 @@ impl Prober {
     pub fn set_busy(&mut self, now: Instant, is_busy: impl Fn(&IpAddr) -> bool) {
         for (node, path) in &mut self.paths {
             let is_limited = path.mtu.is_some_and(|mtu| mtu < path.full);
-            let is_due = path.search.is_none() && path.measured.is_none_or(|at| at + PERIOD <= now);
+            let is_due =
+                path.search.is_none() && path.measured.is_none_or(|at| at + self.period <= now);
             let start = self.last_busy.map_or(now, |last| now.max(last + BUSY_GAP));
             if is_due && start < path.deadline && (is_limited || is_busy(node)) {
                 path.set_deadline(&mut self.deadlines, *node, start);
@@ -301,7 +304,7 @@ impl Prober {
 
     /// Ends a measurement and schedules the next one, after 90 to 110 % of the period.
     fn schedule_next(&mut self, now: Instant, node: IpAddr) {
-        let period = quiet_period(self.paths.len());
+        let period = quiet_period(self.period, self.paths.len());
         let jitter = self.random_part(period.mul_f64(0.2), &(node, self.last_sequence));
         if let Some(path) = self.paths.get_mut(&node) {
             (path.search, path.measured) = (None, Some(now));
@@ -321,8 +324,8 @@ impl Prober {
     }
 }
 
-fn quiet_period(paths: usize) -> Duration {
-    PERIOD.max(QUIET_GAP * paths as u32)
+fn quiet_period(period: Duration, paths: usize) -> Duration {
+    period.max(period / QUIET_PER_PERIOD * paths as u32)
 }
 
 fn min_mtu(node: IpAddr) -> u32 {
@@ -353,7 +356,8 @@ mod tests {
 
     impl Simulation {
         fn new(mtu: u32, routers_report: bool) -> Self {
-            let (mut prober, now) = (Prober::new(1), Instant::now());
+            let mut prober = Prober::new(1, PERIOD);
+            let now = Instant::now();
             prober.set_nodes(now, &[(NODE, 1500)].into());
             Self {
                 prober,
@@ -467,7 +471,8 @@ mod tests {
         let address = |n: u32| IpAddr::from(std::net::Ipv4Addr::from(0x0a00_0000 + n));
         // The measurements in each second of ten minutes, if so many of a thousand paths carry traffic.
         let run = |busy: u32| {
-            let (mut prober, start) = (Prober::new(7), Instant::now());
+            let mut prober = Prober::new(7, PERIOD);
+            let start = Instant::now();
             prober.set_nodes(start, &(0..1000).map(|n| (address(n), 1500)).collect());
             let mut per_second = vec![0; 600];
             for (second, count) in (0..).zip(&mut per_second) {

@@ -25,6 +25,7 @@ pub mod proxy_header;
 pub mod random;
 pub mod registry;
 pub mod swarm;
+pub mod timers;
 
 use std::fmt::Debug;
 use std::path::PathBuf;

@@ -10,6 +10,7 @@ use crate::common::container::{
     address, address_v6, can_ping, can_ping_v6, can_ping_with_size, pid, run, unclaimed_datagrams,
 };
 use crate::common::etcd::Etcd;
+use crate::common::timers::measure_paths_often;
 use crate::common::{
     Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, start_daemon, wait_until,
 };
@@ -704,6 +705,7 @@ fn a_host_joins_several_networks_with_options_of_their_own() {
 /// Pings work in each of these faults, and little else does.
 #[test]
 fn broken_offloads_and_narrow_paths_are_mended_and_doctor_tells() {
+    measure_paths_often();
     let mut lab = TestLab::without_daemons(&[1, 1]);
     let [h1, h2] = lab.hosts();
     let etcd = Etcd::start(&lab.outside());

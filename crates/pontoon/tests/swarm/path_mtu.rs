@@ -2,6 +2,7 @@
 
 use crate::common::container::{address, address_v6, pid, run};
 use crate::common::swarm::{CREATE_SERVICE, wait_for_replicas};
+use crate::common::timers::measure_paths_often;
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
 
@@ -33,6 +34,7 @@ fn large_packets_between_containers_are_not_lost() {
     if skip_on_docker("Docker does not probe the path MTU") {
         return;
     }
+    measure_paths_often();
     let mut lab = TestLab::swarm(&[2, 1]);
     let [h1, h2, h3] = lab.hosts();
     h1.ok("docker network create -d overlay --attachable --ipv6 wide");
@@ -128,6 +130,7 @@ fn senders_on_encrypted_networks_learn_the_path_mtu() {
     if skip_on_docker("Docker does not probe the path MTU") {
         return;
     }
+    measure_paths_often();
     let mut lab = TestLab::swarm(&[1, 1]);
     let [h1, h2] = lab.hosts();
     h1.ok("docker network create -d overlay --attachable --opt encrypted secret");
