@@ -32,6 +32,7 @@
 //!   `docker logs`, and `log/forward/forwarder.rs` the drivers that send them elsewhere.
 
 mod archive;
+#[path = "../../builder/src/classic/mod.rs"]
 mod build;
 mod config;
 mod container;

@@ -13,15 +13,21 @@
 //! ```
 
 mod buildah;
+#[path = "../buildkit/mod.rs"]
 mod buildkit;
+#[path = "../cache.rs"]
 mod cache;
+#[path = "../confinement.rs"]
 mod confinement;
 mod context;
 mod dockerfile;
 mod images;
+#[path = "../isolated.rs"]
 mod isolated;
+#[path = "../options.rs"]
 mod options;
 mod output;
+#[path = "../../../engine/src/toolkit/sandbox.rs"]
 mod sandbox;
 
 use std::sync::Arc;
