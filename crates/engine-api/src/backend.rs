@@ -11,6 +11,7 @@ use crate::system::SystemInfo;
 #[derive(Clone)]
 pub struct Backend {
     pub engine: engine::Engine,
+    pub builder: builder::Builder,
     pub networks: cnm::Controller,
     pub cluster: swarm_node::Cluster,
     /// `None` if the daemon was started without `--mesh`.

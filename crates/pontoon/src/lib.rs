@@ -19,7 +19,7 @@
 //!   pontoon relay             internal: the daemon starts it to forward published ports               commands::relay
 //!   pontoon resolver          internal: the daemon starts it to answer containers' DNS queries        commands::resolver
 //!   pontoon tunnel            internal: the daemon starts it to carry packets between hosts           commands::tunnel
-//!   pontoon --build-step=…    internal: buildah's OCI runtime, which confines the steps of a build    engine
+//!   pontoon --build-step=…    internal: buildah's OCI runtime, which confines the steps of a build    builder
 //! ```
 //!
 //! Called as `pontoond` or `dockerd`, it runs the daemon; as `flanneld`, `pontoon subnet`; as `flannel`, the CNI plugin.
@@ -51,8 +51,8 @@ use clap::Command;
 /// Runs the command that the process was started with.
 pub fn run() -> ExitCode {
     let mut args: Vec<String> = std::env::args().collect();
-    if let Some((file, rest)) = engine::build_step(&args) {
-        let Err(error) = engine::run_build_step(&file, rest);
+    if let Some((file, rest)) = builder::build_step(&args) {
+        let Err(error) = builder::run_build_step(&file, rest);
         eprintln!("pontoon: {error}");
         return ExitCode::FAILURE;
     }

@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
-use engine::{BuildOptions, BuildkitOptions};
+use builder::{BuildOptions, BuildkitOptions};
 use engine_types::container::{HostConfig, Resources};
 use engine_types::{Error, Result};
 use serde::Deserialize;
@@ -43,7 +43,8 @@ async fn build(State(api): State<Api>, params: Params, request: Request) -> Repl
     if let Some(config) = request.headers().get("x-registry-config") {
         options.logins = logins(config.as_bytes())?;
     }
-    let (engine, context) = (&api.backend.engine, body::chunks(request.into_body()));
+    let builder = &api.backend.builder;
+    let context = body::chunks(request.into_body());
     let outputs: Vec<Output> = json_parameter(&params, "outputs")?;
     let more = BuildkitOptions {
         session: params.text("session").to_owned(),
@@ -54,7 +55,7 @@ async fn build(State(api): State<Api>, params: Params, request: Request) -> Repl
             .collect(),
     };
     if params.text("version") == "2" {
-        return body::progress(engine.build_with_buildkit(context, options, more).await?).await;
+        return body::progress(builder.build_with_buildkit(context, options, more).await?).await;
     }
     if !matches!(more.remote.as_str(), "" | "client-session") {
         return Err(not_supported(
@@ -70,7 +71,7 @@ async fn build(State(api): State<Api>, params: Params, request: Request) -> Repl
         )
         .into());
     }
-    body::progress(engine.build(context, options).await?).await
+    body::progress(builder.build(context, options)?).await
 }
 
 fn not_supported(parameter: &str, instead: &str) -> Error {
@@ -169,11 +170,7 @@ async fn prune(State(api): State<Api>, params: Params) -> Reply {
         .number("reserved-space")?
         .or(params.number("keep-storage")?)
         .unwrap_or(0);
-    let reclaimed = api
-        .backend
-        .engine
-        .build_prune(&params.filters()?, keep)
-        .await?;
+    let reclaimed = api.backend.builder.prune(&params.filters()?, keep).await?;
     ok(&json!({"CachesDeleted": null, "SpaceReclaimed": reclaimed}))
 }
 

@@ -20,10 +20,10 @@ pub fn routes() -> Router<Api> {
 
 /// This succeeds even without BuildKit. Otherwise buildx would build in a container, and leave the image there.
 async fn grpc(State(api): State<Api>, request: Request) -> Reply {
-    let engine = api.backend.engine.clone();
+    let builder = api.backend.builder.clone();
     let start = move || {
-        let engine = engine.clone();
-        async move { engine.buildkit().await }
+        let builder = builder.clone();
+        async move { builder.buildkit().await }
     };
     upgrade(request, |io| buildkit::serve_control(io, start))
 }
@@ -31,7 +31,7 @@ async fn grpc(State(api): State<Api>, request: Request) -> Reply {
 async fn session(State(api): State<Api>, request: Request) -> Reply {
     let headers = request.headers().clone();
     upgrade(request, async move |mut io| {
-        match api.backend.engine.buildkit().await {
+        match api.backend.builder.buildkit().await {
             Ok(daemon) => buildkit::serve_session(daemon, headers, io).await,
             // The build itself reports the error, or goes to the classic builder.
             Err(_) => drop(tokio::io::copy(&mut io, &mut tokio::io::sink()).await),

@@ -3,12 +3,15 @@
 use axum::Router;
 use axum::extract::{Extension, State};
 use axum::routing::get;
+use engine_types::{Error, Filters, Result};
 use serde_json::{Value, json};
 
-use crate::backend::Api;
+use crate::backend::{Api, Backend};
 use crate::params::Params;
 use crate::reply::{Reply, ok};
 use crate::version::ApiVersion;
+
+const KINDS: [&str; 4] = ["build-cache", "container", "image", "volume"];
 
 pub fn routes() -> Router<Api> {
     Router::new().route("/system/df", get(disk_usage))
@@ -21,7 +24,7 @@ async fn disk_usage(
     params: Params,
 ) -> Reply {
     let kinds: Vec<String> = params.all("type").map(Into::into).collect();
-    let mut usage = api.backend.engine.disk_usage(&kinds).await?;
+    let mut usage = measure(&api.backend, &kinds).await?;
     if !version.at_least(52) {
         return ok(&usage);
     }
@@ -44,6 +47,33 @@ async fn disk_usage(
         usage[name] = summary;
     }
     ok(&usage)
+}
+
+/// Measures objects of the given kinds, or of all kinds if none is given.
+async fn measure(backend: &Backend, kinds: &[String]) -> Result<Value> {
+    if let Some(unknown) = kinds.iter().find(|kind| !KINDS.contains(&kind.as_str())) {
+        return Err(Error::invalid(format!("unknown object type: {unknown}")));
+    }
+    let engine = &backend.engine;
+    let wants = |kind: &str| kinds.is_empty() || kinds.iter().any(|k| k == kind);
+    let mut usage = json!({
+        "LayersSize": 0, "Images": null, "Containers": null, "Volumes": null, "BuildCache": null,
+    });
+    if wants("image") {
+        let (total, images) = engine.image_usage().await?;
+        usage["LayersSize"] = json!(total);
+        usage["Images"] = images;
+    }
+    if wants("container") {
+        usage["Containers"] = json!(engine.list(true, None, true, &Filters::default()).await?);
+    }
+    if wants("volume") {
+        usage["Volumes"] = engine.volume_usage().await?;
+    }
+    if wants("build-cache") {
+        usage["BuildCache"] = backend.builder.disk_usage().await.into();
+    }
+    Ok(usage)
 }
 
 fn summary(list: &str, items: &[Value]) -> Value {

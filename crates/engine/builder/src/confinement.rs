@@ -8,43 +8,31 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 
 use disk::Survives;
+use engine::Engine;
+use engine::toolkit::{Doing, Restrictions, Sandbox, blocking};
 use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::config::Defaults;
-use crate::error::Doing;
-use crate::runtime::{apparmor, cgroup};
-use crate::spec::security::{hidden_paths, no_new_privileges};
-use crate::spec::{capabilities, resources, seccomp};
-
 /// Begins the program's first argument when buildah calls it. The path of a `Confinement` follows.
 const BUILD_STEP_FLAG: &str = "--build-step=";
-/// Has that path when BuildKit calls it, which passes no flags of ours.
+/// Holds the path of a `Confinement` when BuildKit calls the program: BuildKit passes no flags.
 pub(super) const BUILD_STEP_VARIABLE: &str = "PONTOON_BUILD_STEP";
 
 /// The restrictions of all steps of one build.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Confinement {
     runtime: PathBuf,
-    /// `None`: the host's network.
+    /// The build's network namespace, or `None` for the host's network.
     netns: Option<PathBuf>,
-    private_cgroupns: bool,
-    capabilities: Vec<String>,
-    no_new_privileges: bool,
-    rlimits: Vec<Value>,
-    seccomp: Option<Value>,
-    device_rules: Value,
-    masked_paths: Option<Vec<String>>,
-    readonly_paths: Option<Vec<String>>,
+    #[serde(flatten)]
+    restrictions: Restrictions,
     #[serde(default)]
     is_buildkit: bool,
-    /// Replaces the builder's own, for steps in `netns`.
+    /// Replaces the builder's own `resolv.conf`, for steps in `netns`.
     #[serde(default)]
     resolv_conf: Option<PathBuf>,
-    #[serde(default)]
-    apparmor: Option<String>,
 }
 
 /// After an upgrade in the middle of a build, the new program reads the old daemon's file.
@@ -53,31 +41,14 @@ impl disk::json::Record for Confinement {
 }
 
 impl Confinement {
-    pub fn new(
-        runtime: PathBuf,
-        netns: Option<PathBuf>,
-        host: &HostConfig,
-        defaults: &Defaults,
-    ) -> Result<Self> {
-        let capabilities = capabilities::effective(host)?;
-        let (masked_paths, readonly_paths) = hidden_paths(host);
+    pub async fn new(engine: &Engine, sandbox: &Sandbox, host: HostConfig) -> Result<Self> {
+        let config = engine.config();
         Ok(Self {
-            runtime,
-            netns,
-            private_cgroupns: match defaults.cgroupns_mode.as_str() {
-                "" => cgroup::is_v2(),
-                mode => mode == "private",
-            },
-            no_new_privileges: no_new_privileges(host, defaults),
-            rlimits: resources::rlimits(&host.resources, &defaults.ulimits),
-            seccomp: seccomp::filter(host, &capabilities, &defaults.seccomp)?,
-            device_rules: resources::limits(&host.resources, false, &[])?["devices"].take(),
-            capabilities,
-            masked_paths,
-            readonly_paths,
+            runtime: engine.default_runtime()?,
+            netns: sandbox.netns().map(Path::to_owned),
+            restrictions: blocking(move || Restrictions::new(&host, &config.defaults)).await?,
             is_buildkit: false,
             resolv_conf: None,
-            apparmor: apparmor::prepare(host)?,
         })
     }
 
@@ -107,67 +78,44 @@ impl Confinement {
 
     /// Corrects the OCI configuration that the builder wrote. `None` if it lacks a part.
     fn apply(&self, spec: &mut Value, bundle: &Path) -> Option<()> {
-        let uid = u32::try_from(spec.pointer("/process/user/uid")?.as_u64()?).ok()?;
-        let process = &mut spec["process"];
-        process["capabilities"] = capabilities::sets(&self.capabilities, uid);
-        process["noNewPrivileges"] = json!(self.no_new_privileges);
-        if let Some(profile) = &self.apparmor {
-            process["apparmorProfile"] = json!(profile);
-        }
-        // BuildKit sets only those of `--ulimit`.
-        let own = process["rlimits"].as_array().filter(|_| self.is_buildkit);
-        let mut rlimits = own.cloned().unwrap_or_default();
-        let is_unset = |limit: &&Value| {
-            own.into_iter()
-                .flatten()
-                .all(|set| set["type"] != limit["type"])
-        };
-        rlimits.extend(self.rlimits.iter().filter(is_unset).cloned());
-        process["rlimits"] = json!(rlimits);
-
-        // BuildKit has checked the right to the host's network. Its file for it is the only sign of that here.
-        let mut in_host = false;
-        for mount in spec["mounts"].as_array_mut()? {
-            if self.is_buildkit && mount["destination"] == "/etc/resolv.conf" {
+        let mut netns = self.netns.as_deref();
+        if self.is_buildkit {
+            for mount in spec.get_mut("mounts")?.as_array_mut()? {
+                if mount["destination"] != "/etc/resolv.conf" {
+                    continue;
+                }
+                // Only BuildKit's own files are beside the bundle; a Dockerfile's mounts are not.
                 let source = Path::new(mount["source"].as_str()?);
-                // A step's own mount there comes from another folder than its bundle's.
                 if source == bundle.with_file_name("resolv-host.conf") {
-                    in_host = true;
+                    // This file is the only sign that BuildKit has granted the host's network.
+                    netns = None;
                 } else if source == bundle.with_file_name("resolv.conf")
                     && self.resolv_conf.is_some()
                 {
                     mount["source"] = json!(self.resolv_conf);
                 }
             }
-            if matches!(mount["type"].as_str(), Some("sysfs" | "cgroup" | "cgroup2")) {
-                mount["options"] = json!(["nosuid", "noexec", "nodev", "ro"]);
-            }
+        } else {
+            // buildah's rlimits are its own defaults. BuildKit sets only those of `--ulimit`.
+            spec.get_mut("process")?.as_object_mut()?.remove("rlimits");
         }
-
-        let linux = &mut spec["linux"];
-        let namespaces = linux.get_mut("namespaces")?.as_array_mut()?;
-        // `RUN --network=none` asks for a new, empty namespace. A step may have less than its build.
-        let is_offline = namespaces.contains(&json!({"type": "network"}));
-        namespaces.retain(|ns| ns["type"] != "cgroup" && (is_offline || ns["type"] != "network"));
-        if !is_offline
-            && !in_host
-            && let Some(path) = &self.netns
-        {
-            namespaces.push(json!({"type": "network", "path": path}));
-        }
-        if self.private_cgroupns {
-            namespaces.push(json!({"type": "cgroup"}));
-        }
-        linux["seccomp"] = json!(self.seccomp);
-        linux["devices"] = json!([]);
-        linux["resources"]["devices"] = self.device_rules.clone();
-        linux["maskedPaths"] = json!(self.masked_paths);
-        linux["readonlyPaths"] = json!(self.readonly_paths);
-        if self.seccomp.is_none() {
-            linux.as_object_mut()?.remove("seccomp");
-        }
-        Some(())
+        set_network(spec, netns)?;
+        self.restrictions.apply(spec)
     }
+}
+
+/// Puts a step into the network namespace `netns`, or into the host's network.
+fn set_network(spec: &mut Value, netns: Option<&Path>) -> Option<()> {
+    let namespaces = spec.pointer_mut("/linux/namespaces")?.as_array_mut()?;
+    // `RUN --network=none` asks for a new, empty namespace, which every step may have.
+    if namespaces.contains(&json!({"type": "network"})) {
+        return Some(());
+    }
+    namespaces.retain(|namespace| namespace["type"] != "network");
+    if let Some(path) = netns {
+        namespaces.push(json!({"type": "network", "path": path}));
+    }
+    Some(())
 }
 
 pub(super) fn own_program() -> Result<PathBuf> {
@@ -179,7 +127,8 @@ pub(super) fn own_program() -> Result<PathBuf> {
         .into())
 }
 
-/// If a builder has started this process as its OCI runtime: the file with the restrictions, and the runtime's arguments.
+/// Returns the file with the restrictions and the runtime's arguments, if a builder has started
+/// this process as its OCI runtime.
 pub fn build_step(args: &[String]) -> Option<(PathBuf, &[String])> {
     match args.get(1)?.strip_prefix(BUILD_STEP_FLAG) {
         Some(file) => Some((file.into(), &args[2..])),
@@ -187,8 +136,8 @@ pub fn build_step(args: &[String]) -> Option<(PathBuf, &[String])> {
     }
 }
 
-/// Does a builder's call of its OCI runtime, within the restrictions in `file`. Returns only if that
-/// fails.
+/// Does a builder's call of its OCI runtime, within the restrictions in `file`. Returns only if
+/// that fails.
 pub fn run_build_step(file: &Path, arguments: &[String]) -> Result<std::convert::Infallible> {
     let what = format!("read {}", file.display());
     let confinement: Confinement =
@@ -220,23 +169,51 @@ pub fn run_build_step(file: &Path, arguments: &[String]) -> Result<std::convert:
 mod tests {
     use super::*;
 
+    /// Reads a file in the format that released daemons write.
+    fn stored(netns: Option<&str>) -> Confinement {
+        let file = json!({
+            "runtime": "runc", "netns": netns, "private_cgroupns": true,
+            "capabilities": ["CAP_CHOWN"], "no_new_privileges": false,
+            "rlimits": [{"type": "RLIMIT_NOFILE", "soft": 1, "hard": u64::MAX}],
+            "seccomp": {"defaultAction": "SCMP_ACT_ERRNO"}, "device_rules": [],
+            "masked_paths": ["/proc/kcore"], "readonly_paths": null,
+        });
+        disk::json::decode(file.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn steps_are_restricted_and_only_buildkits_keep_their_rlimits() {
+        let buildah = stored(None);
+        let buildkit = stored(None).for_buildkit(None);
+        for (confinement, soft) in [(buildah, 1), (buildkit, 2)] {
+            let rlimits = |soft| json!([{"type": "RLIMIT_NOFILE", "soft": soft, "hard": u64::MAX}]);
+            let process = json!({"user": {"uid": 0}, "rlimits": rlimits(2)});
+            let mut spec = json!({"process": process, "mounts": [], "linux": {"namespaces": []}});
+            confinement.apply(&mut spec, Path::new("/bundle")).unwrap();
+            assert_eq!(spec["process"]["rlimits"], rlimits(soft));
+            assert_eq!(
+                spec["process"]["capabilities"]["bounding"],
+                json!(["CAP_CHOWN"])
+            );
+            assert_eq!(spec["linux"]["seccomp"]["defaultAction"], "SCMP_ACT_ERRNO");
+            assert_eq!(spec["linux"]["maskedPaths"], json!(["/proc/kcore"]));
+            assert_eq!(spec["linux"]["namespaces"], json!([{"type": "cgroup"}]));
+        }
+    }
+
     #[test]
     fn a_step_has_the_builds_network_or_none() {
         let networks = |build: Option<&str>, step: Value| {
-            let (host, defaults) = (HostConfig::default(), Defaults::default());
-            let confinement =
-                Confinement::new("runc".into(), build.map(Into::into), &host, &defaults);
+            let confinement = stored(build);
             let mut spec = json!({"process": {"user": {"uid": 0}}, "mounts": [], "linux": {"namespaces": step}});
-            confinement
-                .unwrap()
-                .apply(&mut spec, Path::new("/bundle"))
-                .unwrap();
+            confinement.apply(&mut spec, Path::new("/bundle")).unwrap();
             let mut namespaces = spec["linux"]["namespaces"].as_array().unwrap().clone();
             namespaces.retain(|ns| ns["type"] == "network");
             json!(namespaces)
         };
         let joined = |path: &str| json!([{"type": "network", "path": path}]);
-        let (host, none) = (json!([]), json!([{"type": "network"}]));
+        let host = json!([]);
+        let none = json!([{"type": "network"}]);
         assert_eq!(networks(Some("/build"), host.clone()), joined("/build"));
         assert_eq!(networks(Some("/build"), joined("/other")), joined("/build"));
         assert_eq!(networks(Some("/build"), none.clone()), none);
@@ -246,10 +223,7 @@ mod tests {
     #[test]
     fn only_buildkits_own_file_gives_a_step_the_hosts_network() {
         let confined = |source: &str| {
-            let (host, defaults) = (HostConfig::default(), Defaults::default());
-            let confinement =
-                Confinement::new("runc".into(), Some("/net".into()), &host, &defaults);
-            let confinement = confinement.unwrap().for_buildkit(Some("/ours".into()));
+            let confinement = stored(Some("/net")).for_buildkit(Some("/ours".into()));
             let mounts = json!([{"destination": "/etc/resolv.conf", "source": source}]);
             let mut spec = json!({"process": {"user": {"uid": 0}}, "mounts": mounts, "linux": {"namespaces": []}});
             confinement

@@ -5,8 +5,8 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
-/// A command with mounts and processes of its own. They end with it, and it ends with the daemon, or when its `Child` is
-/// dropped.
+/// Returns a command with its own mount and PID namespaces, so that its mounts and processes end
+/// with it. The command ends with the daemon, or when its `Child` is dropped.
 pub(super) fn isolated(program: &Path) -> Command {
     let mut command = Command::new("setpriv");
     command

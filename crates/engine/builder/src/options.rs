@@ -15,7 +15,7 @@ pub struct BuildOptions {
     pub labels: BTreeMap<String, String>,
     /// The stage to build; empty for the last one.
     pub target: String,
-    /// Empty for this host's.
+    /// The platform to build for; empty for this host's.
     pub platform: String,
     pub no_cache: bool,
     /// Pull images even if they are here.
@@ -30,4 +30,15 @@ pub struct BuildOptions {
     pub logins: BTreeMap<String, String>,
     /// Network, extra hosts, ulimits and limits of `RUN` steps.
     pub host: HostConfig,
+}
+
+/// The parameters that only BuildKit has.
+#[derive(Debug, Default)]
+pub struct BuildkitOptions {
+    /// The id of the client's session, or empty.
+    pub session: String,
+    /// The URL of the context, `client-session`, or empty if the request has the context.
+    pub remote: String,
+    /// The type and attributes of each exporter. Without any, the result is an image.
+    pub outputs: Vec<(String, BTreeMap<String, String>)>,
 }

@@ -1,42 +1,16 @@
-//! `docker system df`.
+//! Measures images and volumes for `docker system df`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine_types::{Error, Filters, Result};
+use engine_types::{Filters, Result};
 use serde_json::{Value, json};
 
 use crate::engine::Engine;
 use crate::files::tree;
 
-const KINDS: [&str; 4] = ["build-cache", "container", "image", "volume"];
-
 impl Engine {
-    /// Measures objects of the given kinds; all of them if none is given.
-    pub async fn disk_usage(&self, kinds: &[String]) -> Result<Value> {
-        if let Some(unknown) = kinds.iter().find(|kind| !KINDS.contains(&kind.as_str())) {
-            return Err(Error::invalid(format!("unknown object type: {unknown}")));
-        }
-        let wants = |kind: &str| kinds.is_empty() || kinds.iter().any(|k| k == kind);
-        let mut usage = json!({"LayersSize": 0, "Images": null, "Containers": null, "Volumes": null, "BuildCache": null});
-        if wants("image") {
-            let (total, images) = self.image_usage().await?;
-            usage["LayersSize"] = json!(total);
-            usage["Images"] = images;
-        }
-        if wants("container") {
-            usage["Containers"] = json!(self.list(true, None, true, &Filters::default()).await?);
-        }
-        if wants("volume") {
-            usage["Volumes"] = self.volume_usage().await?;
-        }
-        if wants("build-cache") {
-            usage["BuildCache"] = self.build_cache_usage().await.into();
-        }
-        Ok(usage)
-    }
-
     /// The size of all layers, and the images with the size that each shares with others.
-    async fn image_usage(&self) -> Result<(u64, Value)> {
+    pub async fn image_usage(&self) -> Result<(u64, Value)> {
         let store = &self.inner.images;
         let mut users: BTreeMap<String, usize> = BTreeMap::new();
         for image in store.all() {
@@ -58,7 +32,8 @@ impl Engine {
         ))
     }
 
-    async fn volume_usage(&self) -> Result<Value> {
+    /// The volumes, each with its size and the number of its users.
+    pub async fn volume_usage(&self) -> Result<Value> {
         let volumes = self.volumes(&Filters::default()).await?;
         let mut rows = Vec::new();
         for volume in volumes {

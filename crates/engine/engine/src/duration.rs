@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Parses `1m30s`; returns nanoseconds.
-pub(crate) fn parse(text: &str) -> Option<i64> {
+pub fn parse(text: &str) -> Option<i64> {
     let mut total = 0.0;
     let mut rest = text;
     while !rest.is_empty() {

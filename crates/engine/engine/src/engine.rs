@@ -1,7 +1,8 @@
 //! The engine's handle, and the state that all operations share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -20,7 +21,6 @@ use crate::metrics::Metrics;
 use crate::model::record::Record;
 use crate::runtime::oci::Runtimes;
 use crate::spec::cdi;
-use crate::state::builder::Buildkitd;
 use crate::state::container::Container;
 use crate::state::containers::Containers;
 use crate::state::exec::Exec;
@@ -53,9 +53,6 @@ pub(crate) struct Inner {
     pub execs: Mutex<BTreeMap<String, Arc<Exec>>>,
     /// Held for reading while a container's cgroup is being created: the empty parent group must not be removed then.
     pub cgroups: tokio::sync::RwLock<()>,
-    /// Held for reading while an image is built, and for writing while the build cache is cleaned up.
-    pub builds: tokio::sync::RwLock<()>,
-    pub buildkit: tokio::sync::Mutex<Option<Buildkitd>>,
     /// True after `shutdown`: the next daemon deals with exits and restarts.
     pub closing: watch::Sender<bool>,
     /// The host shuts down: no container starts any more.
@@ -144,6 +141,26 @@ impl Engine {
 
     pub fn events(&self) -> &Events {
         &self.inner.events
+    }
+
+    /// The configuration as of the last [`reload`](Self::reload).
+    pub fn config(&self) -> Arc<Config> {
+        self.inner.runtimes.config.load_full()
+    }
+
+    /// The program of the default OCI runtime.
+    pub fn default_runtime(&self) -> Result<PathBuf> {
+        self.inner.runtimes.binary("")
+    }
+
+    /// The addresses that `host-gateway` stands for.
+    pub fn host_gateway(&self) -> Vec<IpAddr> {
+        self.inner.networks.host_gateway()
+    }
+
+    /// The folder for temporary files, which each start empties.
+    pub fn temp_dir(&self) -> &Path {
+        &self.inner.tmp
     }
 
     /// Uses other runtimes, defaults and registries from now on. Other changes have no effect.

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use engine_types::{Error, Result};
 
 /// Turns the error of another library into a system error that says what was being done: `.doing("create the bundle")`.
-pub(crate) trait Doing<T> {
+pub trait Doing<T> {
     fn doing(self, what: impl Display) -> Result<T>;
 }
 
@@ -16,7 +16,7 @@ impl<T, E: Display> Doing<T> for std::result::Result<T, E> {
 }
 
 /// Runs blocking work on a thread of its own.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     tokio::task::spawn_blocking(work)

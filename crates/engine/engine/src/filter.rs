@@ -32,7 +32,7 @@ pub(crate) fn seconds(time: &Time) -> i64 {
 }
 
 /// The `until` filter in seconds since 1970.
-pub(crate) fn until(filters: &Filters) -> Result<Option<i64>> {
+pub fn until(filters: &Filters) -> Result<Option<i64>> {
     let [text] = filters.get("until") else {
         return match filters.get("until").len() {
             0 => Ok(None),

@@ -25,15 +25,11 @@
 //!   volumes. At each start, `volume/mounting.rs` mounts them and `spec/mounts.rs` passes them on.
 //! * **`docker pull`**: `image/pull.rs` gets the manifest. For each layer, `image/download.rs` writes
 //!   a file that `archive/unpack.rs` reads while it grows.
-//! * **`docker build`**: `build/mod.rs` runs buildah in a sandbox (`build/sandbox.rs`). Each step
-//!   passes `build/confinement.rs`, which is buildah's OCI runtime. `build/buildkit/` runs BuildKit
-//!   with the same two.
+//! * **`docker build`** is in the crate `builder`, which uses [`toolkit`].
 //! * **Logs**: conmon writes them (`log/files.rs`, `log/rotation.rs`). `log/reader.rs` serves
 //!   `docker logs`, and `log/forward/forwarder.rs` the drivers that send them elsewhere.
 
 mod archive;
-#[path = "../../builder/src/classic/mod.rs"]
-mod build;
 mod config;
 mod container;
 mod database;
@@ -61,10 +57,10 @@ mod spec;
 mod startup;
 mod state;
 mod streams;
+pub mod toolkit;
 mod volume;
 
 pub use archive::chunks::Chunks;
-pub use build::{BuildOptions, BuildkitOptions, build_step, run_build_step};
 pub use config::{Config, Defaults, Transfers};
 pub use container::commit::{Change, CommitOptions};
 pub use container::exec::ClaimedExec;

@@ -80,8 +80,6 @@ impl Engine {
                 logs: Watches::default(),
                 execs: Mutex::default(),
                 cgroups: tokio::sync::RwLock::new(()),
-                builds: tokio::sync::RwLock::new(()),
-                buildkit: tokio::sync::Mutex::default(),
                 closing: watch::Sender::new(false),
                 host_stopping: Default::default(),
             }),
@@ -89,24 +87,12 @@ impl Engine {
         let restart = engine.recover(loaded.containers).await?;
         engine.sweep_layers().await?;
         engine.start_at_boot(restart);
-        let cleaned = engine.clone();
-        tokio::spawn(async move { cleaned.tidy_build_cache(true).await });
         Ok(engine)
     }
 
     /// Leaves every container running.
     pub async fn shutdown(&self) {
         self.inner.closing.send_replace(true);
-        // It is locked while BuildKit starts. The next daemon cleans up after that one.
-        let buildkit = self
-            .inner
-            .buildkit
-            .try_lock()
-            .ok()
-            .and_then(|mut slot| slot.take());
-        if let Some(buildkit) = buildkit {
-            buildkit.stop(self).await;
-        }
         if let Err(error) = self.inner.store.close().await {
             tracing::error!(%error, "failed to close the engine's database");
         }

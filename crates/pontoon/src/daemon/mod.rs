@@ -147,10 +147,12 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     };
     let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
     let engine = engine.context("cannot restore the containers")?;
+    let builder = builder::Builder::start(&engine);
     let swarm_labels = Arc::new(ArcSwap::from_pointee(settings.labels.clone()));
     let cluster = start_cluster(settings, swarm_labels.clone(), &engine, &networks).await?;
     let backend = Backend {
         engine: engine.clone(),
+        builder: builder.clone(),
         networks,
         cluster: cluster.clone(),
         mesh,
@@ -203,6 +205,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     if let Some(member) = reload.cluster_store {
         member.shutdown().await;
     }
+    builder.shutdown().await;
     engine.shutdown().await;
     listen::remove_files(&settings.hosts, exec_root);
     Ok(())

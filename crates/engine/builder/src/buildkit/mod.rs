@@ -1,4 +1,4 @@
-//! Builds with BuildKit. `buildkitd` is started when a client needs it, and stopped when none has for a while.
+//! Starts `buildkitd` when a client needs it, and stops it when no client has for a while.
 //!
 //! The crate `buildkit` speaks its protocol.
 
@@ -7,56 +7,100 @@ mod process;
 mod request;
 mod settings;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use buildkit::Daemon;
+use engine::Engine;
+use engine::toolkit::Doing;
 use engine_types::Result;
+use tokio::sync::Mutex;
 
-pub use self::request::BuildkitOptions;
-use crate::engine::Engine;
-use crate::error::Doing;
-use crate::state::builder::Buildkitd;
+use self::process::Buildkitd;
+pub(crate) use self::request::request;
+use crate::cache::Cache;
 
 /// Seconds without a client after which `buildkitd` is stopped. It starts again within a second.
 const IDLE_SECONDS: u32 = 20;
 
-impl Engine {
-    /// Starts `buildkitd` unless it runs. It keeps running while the result is held.
-    pub async fn buildkit(&self) -> Result<Arc<Daemon>> {
-        let engine = self.clone();
-        // A task, so that a client that gives up does not interrupt the pull of BuildKit's image.
-        let start = tokio::spawn(async move {
-            let mut slot = engine.inner.buildkit.lock().await;
-            if let Some(ended) = slot.take_if(Buildkitd::has_ended) {
-                ended.stop(&engine).await;
-            }
-            if let Some(process) = &*slot {
-                return Ok(process.daemon.clone());
-            }
-            let daemon = slot.insert(Buildkitd::start(&engine).await?).daemon.clone();
-            tokio::spawn(
-                engine
-                    .clone()
-                    .stop_buildkit_when_idle(Arc::downgrade(&daemon)),
-            );
-            Ok(daemon)
-        });
-        start.await.doing("start BuildKit")?
+pub(crate) struct Supervisor {
+    engine: Engine,
+    pub cache: Cache,
+    /// Locked while the process starts or stops, and while its cache is removed.
+    process: Mutex<Option<Buildkitd>>,
+}
+
+impl Supervisor {
+    pub fn new(engine: &Engine) -> Self {
+        Self {
+            engine: engine.clone(),
+            cache: Cache::new(&engine.config(), "buildkitd", "BuildKit's cache"),
+            process: Mutex::default(),
+        }
     }
 
-    async fn stop_buildkit_when_idle(self, daemon: std::sync::Weak<Daemon>) {
-        let mut idle = 0;
+    /// Starts `buildkitd` unless it runs. It keeps running while the result is held.
+    pub async fn daemon(self: Arc<Self>) -> Result<Arc<Daemon>> {
+        // A client that gives up must not interrupt the pull of BuildKit's image.
+        let task = tokio::spawn(self.find_or_start());
+        task.await.doing("start BuildKit")?
+    }
+
+    async fn find_or_start(self: Arc<Self>) -> Result<Arc<Daemon>> {
+        let mut slot = self.process.lock().await;
+        if let Some(ended) = slot.take_if(Buildkitd::has_ended) {
+            ended.stop().await;
+        }
+        if let Some(process) = &*slot {
+            return Ok(process.daemon.clone());
+        }
+        let process = Buildkitd::start(&self.engine, &self.cache).await?;
+        let daemon = process.daemon.clone();
+        *slot = Some(process);
+        tokio::spawn(self.clone().stop_when_idle(Arc::downgrade(&daemon)));
+        Ok(daemon)
+    }
+
+    /// The process holds one reference to `daemon`, and each client holds another.
+    async fn stop_when_idle(self: Arc<Self>, daemon: Weak<Daemon>) {
+        let mut idle_seconds = 0;
         while daemon.strong_count() > 0 {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            idle = if daemon.strong_count() == 1 {
-                idle + 1
+            if daemon.strong_count() == 1 {
+                idle_seconds += 1;
             } else {
-                0
-            };
-            if idle >= IDLE_SECONDS {
-                Buildkitd::stop_if_idle(&mut *self.inner.buildkit.lock().await, &self).await;
+                idle_seconds = 0;
+            }
+            if idle_seconds >= IDLE_SECONDS {
+                stop_if_idle(&mut *self.process.lock().await).await;
             }
         }
+    }
+
+    /// Stops `buildkitd` and prunes its cache, unless it has a client.
+    pub async fn prune(&self, until: Option<i64>, keep: u64) -> Result<u64> {
+        let Ok(mut slot) = self.process.try_lock() else {
+            return Ok(0);
+        };
+        stop_if_idle(&mut slot).await;
+        if slot.is_some() {
+            return Ok(0);
+        }
+        self.cache.prune(until, keep).await
+    }
+
+    /// Stops `buildkitd`. If the process is just starting, the next daemon cleans up after it.
+    pub async fn shutdown(&self) {
+        if let Ok(mut slot) = self.process.try_lock()
+            && let Some(process) = slot.take()
+        {
+            process.stop().await;
+        }
+    }
+}
+
+async fn stop_if_idle(slot: &mut Option<Buildkitd>) {
+    if let Some(idle) = slot.take_if(|process| Arc::strong_count(&process.daemon) == 1) {
+        idle.stop().await;
     }
 }

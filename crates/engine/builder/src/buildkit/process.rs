@@ -1,4 +1,5 @@
-//! The process `buildkitd`. It runs on the host; its steps are confined, and share one sandbox in the default network.
+//! The process `buildkitd`. It runs on the host; its steps are confined, and share one sandbox in
+//! the default network.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -6,48 +7,49 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use buildkit::Daemon;
+use engine::toolkit::files::{Root, remove_dir, set_mode};
+use engine::toolkit::{Doing, ImageStore, Sandbox};
+use engine::{Engine, find_program};
 use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
-use tokio::process::{Child, ChildStderr};
+use tokio::process::{Child, ChildStderr, Command};
 
+use super::images::ImageSource;
 use super::settings;
-use crate::build::confinement::{BUILD_STEP_VARIABLE, Confinement, own_program};
-use crate::build::isolated::isolated;
-use crate::engine::Engine;
-use crate::error::Doing;
-use crate::files::directory::{remove_dir, set_mode};
-use crate::files::root::Root;
-use crate::image::reference::repository;
-use crate::runtime::programs::find_program;
-use crate::state::builder::{Buildkitd, Sandbox};
+use crate::cache::Cache;
+use crate::confinement::{BUILD_STEP_VARIABLE, Confinement, own_program};
+use crate::isolated::isolated;
 
 /// The official image. Its `buildkitd` is linked statically, and so runs on any host.
 const IMAGE: &str = "moby/buildkit:v0.32.2";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const LINE_LIMIT: u64 = 4 << 10;
 
-impl Buildkitd {
-    /// The name of its folder in the data root and in the exec root.
-    pub const FOLDER: &str = "buildkitd";
+pub(super) struct Buildkitd {
+    pub daemon: Arc<Daemon>,
+    child: Child,
+    sandbox: Sandbox,
+}
 
-    pub async fn start(engine: &Engine) -> Result<Self> {
+impl Buildkitd {
+    pub async fn start(engine: &Engine, cache: &Cache) -> Result<Self> {
         let program = find(engine).await.map_err(|error| {
             Error::unavailable(format!(
                 "this build needs BuildKit, and the engine cannot get it ({error}): install the program buildkitd on the \
                  engine's host, let it pull {IMAGE}, or use the classic builder with DOCKER_BUILDKIT=0"
             ))
         })?;
-        let sandbox = Sandbox::create(engine, &HostConfig::default()).await?;
-        match spawn(engine, &program, &sandbox).await {
+        let sandbox = Sandbox::create(engine, "build-", &HostConfig::default()).await?;
+        match spawn(engine, cache, &program, &sandbox).await {
             Ok((child, daemon)) => Ok(Self {
                 daemon,
                 child,
                 sandbox,
             }),
             Err(error) => {
-                sandbox.remove(engine).await;
+                sandbox.remove().await;
                 Err(error)
             }
         }
@@ -57,48 +59,37 @@ impl Buildkitd {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    pub async fn stop_if_idle(slot: &mut Option<Self>, engine: &Engine) {
-        if let Some(idle) = slot.take_if(|process| Arc::strong_count(&process.daemon) == 1) {
-            idle.stop(engine).await;
-        }
-    }
-
-    /// Its databases need no orderly end, and its mounts and steps end with it.
-    pub async fn stop(mut self, engine: &Engine) {
+    /// Kills the process. Its databases need no orderly end, and its mounts and steps end with it.
+    pub async fn stop(mut self) {
         if !self.has_ended()
             && let Err(error) = self.child.kill().await
         {
             tracing::warn!(%error, "failed to stop buildkitd");
         }
-        self.sandbox.remove(engine).await;
+        self.sandbox.remove().await;
     }
 }
 
-/// The host's program, or else the one in the official image.
+/// Finds the host's program, or else the one in the official image.
 async fn find(engine: &Engine) -> Result<PathBuf> {
     if let Some(program) = find_program("buildkitd") {
         return Ok(program);
     }
-    let images = &engine.inner.images;
-    // The program runs as root, so an image that was only loaded or tagged with this name will not do.
-    let pulled = || {
-        let image = images.find(IMAGE).ok()?;
-        let digests = images.digests(&image.id);
-        digests
-            .iter()
-            .any(|name| repository(name) == repository(IMAGE))
-            .then_some(image)
-    };
-    if pulled().is_none() {
+    let images = ImageStore::new(engine);
+    // The program runs as root, so an image that was only loaded or tagged with this name will not
+    // do.
+    if images.find_pulled(IMAGE).is_none() {
         tracing::info!(image = IMAGE, "pulling BuildKit");
         let mut lines = engine.image_pull(IMAGE, "", "").await?;
         while let Some(line) = lines.recv().await {
             line?;
         }
     }
-    let image = pulled().ok_or_else(|| Error::not_found(format!("{IMAGE} was removed")))?;
+    let id = images
+        .find_pulled(IMAGE)
+        .ok_or_else(|| Error::not_found(format!("{IMAGE} was removed")))?;
     let path = Path::new("usr/bin/buildkitd");
-    let layers = images.layers.stack(&image.parsed()?.rootfs.diff_ids);
+    let layers = images.layer_folders(&id)?;
     let find = |layer: &PathBuf| {
         let real = Root::open(layer).ok()?.real_path(path).ok()?;
         Some(layer.join(real.strip_prefix("/").ok()?))
@@ -107,39 +98,38 @@ async fn find(engine: &Engine) -> Result<PathBuf> {
     found.ok_or_else(|| Error::not_found(format!("{IMAGE} has no /{}", path.display())))
 }
 
-async fn spawn(engine: &Engine, program: &Path, sandbox: &Sandbox) -> Result<(Child, Arc<Daemon>)> {
-    let (inner, what) = (&engine.inner, "start buildkitd");
-    let config = inner.runtimes.config.load_full();
-    let [root, run] =
-        [&inner.config.data_root, &inner.config.exec_root].map(|dir| dir.join(Buildkitd::FOLDER));
-    remove_dir(&run);
-    for dir in [&root, &run] {
+/// Writes the settings of `buildkitd`, and returns the command that uses them.
+async fn prepare(
+    engine: &Engine,
+    cache: &Cache,
+    program: &Path,
+    sandbox: &Sandbox,
+) -> Result<Command> {
+    let config = engine.config();
+    remove_dir(&cache.state);
+    for dir in [&cache.store, &cache.state] {
         std::fs::create_dir_all(dir).doing(format!("create {}", dir.display()))?;
         set_mode(dir, 0o700)?;
     }
-    let runtime = inner.runtimes.binary("")?;
-    let confinement = Confinement::new(
-        runtime,
-        sandbox.netns.clone(),
-        &HostConfig::default(),
-        &config.defaults,
-    )?;
-    let confinement = confinement
+    let confinement = Confinement::new(engine, sandbox, HostConfig::default())
+        .await?
         .for_buildkit(sandbox.file("resolv.conf"))
-        .save(&run)?;
-    let (file, socket) = (run.join("buildkitd.toml"), run.join("api.sock"));
-    let gateway = inner.networks.host_gateway().into_iter().next();
+        .save(&cache.state)?;
+    let file = cache.state.join("buildkitd.toml");
+    let gateway = engine.host_gateway().first().copied();
     let text = settings::text(
         &config.registries,
         &own_program()?,
-        &sandbox.cgroup,
+        sandbox.cgroup(),
         gateway,
     );
-    std::fs::write(&file, text).doing(what)?;
+    std::fs::write(&file, text).doing("start buildkitd")?;
     let mut command = isolated(program);
-    command.arg("--config").arg(&file).arg("--root").arg(&root);
-    command.arg(format!("--addr=unix://{}", socket.display()));
-    command.arg("--otel-socket-path").arg(run.join("otel.sock"));
+    command.arg("--config").arg(&file);
+    command.arg("--root").arg(&cache.store);
+    command
+        .arg("--otel-socket-path")
+        .arg(cache.state.join("otel.sock"));
     command
         .env(BUILD_STEP_VARIABLE, confinement)
         .env_remove("NOTIFY_SOCKET");
@@ -149,6 +139,20 @@ async fn spawn(engine: &Engine, program: &Path, sandbox: &Sandbox) -> Result<(Ch
         ("HTTPS_PROXY", &proxies.https),
         ("NO_PROXY", &proxies.no_proxy),
     ]);
+    Ok(command)
+}
+
+/// Starts `buildkitd`, and connects to it.
+async fn spawn(
+    engine: &Engine,
+    cache: &Cache,
+    program: &Path,
+    sandbox: &Sandbox,
+) -> Result<(Child, Arc<Daemon>)> {
+    let what = "start buildkitd";
+    let socket = cache.state.join("api.sock");
+    let mut command = prepare(engine, cache, program, sandbox).await?;
+    command.arg(format!("--addr=unix://{}", socket.display()));
     let mut child = command.stdout(Stdio::null()).spawn().doing(what)?;
     let mut log = tokio::spawn(log(child.stderr.take()));
     let connect = async {
@@ -167,13 +171,15 @@ async fn spawn(engine: &Engine, program: &Path, sandbox: &Sandbox) -> Result<(Ch
         }
     };
     tracing::info!(program = %program.display(), "started BuildKit");
-    Ok((child, Daemon::new(stream, Box::new(engine.clone())).await?))
+    let daemon = Daemon::new(stream, Box::new(ImageSource(engine.clone()))).await?;
+    Ok((child, daemon))
 }
 
 /// Logs the output until it ends. Returns its last line.
 async fn log(output: Option<ChildStderr>) -> String {
-    let (Some(mut output), mut last) = (output.map(BufReader::new), String::new()) else {
-        return String::new();
+    let mut last = String::new();
+    let Some(mut output) = output.map(BufReader::new) else {
+        return last;
     };
     loop {
         let mut line = Vec::new();

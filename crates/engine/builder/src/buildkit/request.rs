@@ -1,150 +1,111 @@
-//! `POST /build?version=2`.
+//! Translates `POST /build?version=2` into a request for BuildKit.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
+use engine::Chunks;
+use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
 use registry::Credentials;
 
-use crate::archive::chunks::Chunks;
-use crate::build::options::BuildOptions;
-use crate::build::output::stream;
-use crate::engine::Engine;
-use crate::image::reference::Reference;
-use crate::image::transfer::{Progress, progress};
+use crate::options::{BuildOptions, BuildkitOptions};
 
-/// The parameters that only BuildKit has.
-#[derive(Debug, Default)]
-pub struct BuildkitOptions {
-    /// The id of the client's session, or empty.
-    pub session: String,
-    /// The URL of the context, `client-session`, or empty if the request has the context.
-    pub remote: String,
-    /// The type and attributes of each exporter. Without any, the result is an image.
-    pub outputs: Vec<(String, BTreeMap<String, String>)>,
-}
-
-impl Engine {
-    /// Builds with BuildKit. Without one, a context in the request goes to the classic builder.
-    pub async fn build_with_buildkit(
-        &self,
-        context: Chunks,
-        options: BuildOptions,
-        more: BuildkitOptions,
-    ) -> Result<Progress> {
-        if more.remote == "upload-request" {
-            return Err(Error::not_implemented(
-                "a context in a second request is not supported: build from a directory, or use buildx",
-            ));
-        }
-        for tag in &options.tags {
-            Reference::parse(tag)?;
-        }
-        let daemon = match self.buildkit().await {
-            Ok(daemon) => daemon,
-            Err(error) if !more.remote.is_empty() || !more.outputs.is_empty() => return Err(error),
-            Err(error) => {
-                tracing::info!(%error, "using the classic builder in place of BuildKit");
-                let mut lines = self.build(context, options).await?;
-                return Ok(progress(async move |send| {
-                    let _ = send
-                        .send(Ok(stream(
-                            "BuildKit is not available: using the classic builder\n",
-                        )))
-                        .await;
-                    while let Some(line) =
-                        tokio::select! { line = lines.recv() => line, () = send.closed() => None }
-                    {
-                        let _ = send.send(line).await;
-                    }
-                    Ok(())
-                }));
-            }
-        };
-        let mut attributes = self.frontend_attributes(&options)?;
-        if !matches!(more.remote.as_str(), "" | "client-session") {
-            attributes.insert("context".into(), more.remote.clone());
-        }
-        let mut outputs = more.outputs;
-        if outputs.is_empty() {
-            outputs.push(("moby".into(), BTreeMap::new()));
-        }
-        outputs.retain(|(kind, _)| kind != "cacheonly");
-        for (_, attributes) in outputs.iter_mut().filter(|_| !options.tags.is_empty()) {
+/// `gateways` are the addresses of `host-gateway`.
+pub(crate) fn request(
+    context: Chunks,
+    options: BuildOptions,
+    more: BuildkitOptions,
+    gateways: &[IpAddr],
+) -> Result<buildkit::Request> {
+    let mut attributes = frontend_attributes(&options, gateways)?;
+    if !matches!(more.remote.as_str(), "" | "client-session") {
+        attributes.insert("context".into(), more.remote.clone());
+    }
+    let mut outputs = more.outputs;
+    if outputs.is_empty() {
+        outputs.push(("moby".into(), BTreeMap::new()));
+    }
+    outputs.retain(|(kind, _)| kind != "cacheonly");
+    if !options.tags.is_empty() {
+        for (_, attributes) in &mut outputs {
             attributes.insert("name".into(), options.tags.join(","));
         }
-        let login =
-            |(host, header): (String, String)| Ok((host, Credentials::from_header(&header)?));
-        let request = buildkit::Request {
-            attributes,
-            outputs,
-            session: more.session,
-            logins: options
-                .logins
-                .into_iter()
-                .map(login)
-                .collect::<Result<_>>()?,
-            context: more.remote.is_empty().then_some(context),
-        };
-        Ok(progress(async move |send| request.run(daemon, &send).await))
     }
+    let mut logins = BTreeMap::new();
+    for (registry, header) in options.logins {
+        logins.insert(registry, Credentials::from_header(&header)?);
+    }
+    Ok(buildkit::Request {
+        attributes,
+        outputs,
+        session: more.session,
+        logins,
+        context: more.remote.is_empty().then_some(context),
+    })
+}
 
-    fn frontend_attributes(&self, options: &BuildOptions) -> Result<BTreeMap<String, String>> {
-        let host = &options.host;
-        let network = match host.network_mode.as_str() {
-            "" | "default" => "",
-            mode @ ("host" | "none") => mode,
-            other => {
-                return Err(Error::invalid(format!(
-                    "network mode {other:?} not supported by buildkit"
-                )));
-            }
-        };
-        let mut hosts = Vec::new();
-        for entry in host.extra_hosts.iter().flatten() {
-            match entry.split_once(':') {
-                Some((name, "host-gateway")) => {
-                    hosts.extend(
-                        self.inner
-                            .networks
-                            .host_gateway()
-                            .iter()
-                            .map(|ip| format!("{name}={ip}")),
-                    );
-                }
-                _ => hosts.push(entry.replacen(':', "=", 1)),
-            }
+fn frontend_attributes(
+    options: &BuildOptions,
+    gateways: &[IpAddr],
+) -> Result<BTreeMap<String, String>> {
+    let host = &options.host;
+    let mut attributes = BTreeMap::new();
+    for (key, value) in [
+        ("filename", options.dockerfile.clone()),
+        ("target", options.target.clone()),
+        ("platform", options.platform.clone()),
+        ("cache-from", options.cache_from.join(",")),
+        ("force-network-mode", network_mode(host)?.to_owned()),
+        ("add-hosts", extra_hosts(host, gateways)),
+        ("ulimit", ulimits(host)),
+    ] {
+        if !value.is_empty() {
+            attributes.insert(key.to_owned(), value);
         }
-        let ulimits = host.resources.ulimits.iter().flatten();
-        let ulimits: Vec<_> = ulimits
-            .map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard))
-            .collect();
-        let all = [
-            ("filename", options.dockerfile.clone()),
-            ("target", options.target.clone()),
-            ("platform", options.platform.clone()),
-            ("cache-from", options.cache_from.join(",")),
-            ("force-network-mode", network.to_owned()),
-            ("add-hosts", hosts.join(",")),
-            ("ulimit", ulimits.join(",")),
-        ];
-        let given = all.into_iter().filter(|(_, value)| !value.is_empty());
-        let switches = [
-            options.no_cache.then(|| ("no-cache", String::new())),
-            options
-                .pull
-                .then(|| ("image-resolve-mode", "pull".to_owned())),
-            (host.shm_size > 0).then(|| ("shm-size", host.shm_size.to_string())),
-        ];
-        let all = given.chain(switches.into_iter().flatten());
-        let mut attributes: BTreeMap<_, _> =
-            all.map(|(key, value)| (key.to_owned(), value)).collect();
-        for (prefix, values) in [("build-arg", &options.args), ("label", &options.labels)] {
-            attributes.extend(
-                values
-                    .iter()
-                    .map(|(key, value)| (format!("{prefix}:{key}"), value.clone())),
-            );
-        }
-        Ok(attributes)
     }
+    if options.no_cache {
+        attributes.insert("no-cache".into(), String::new());
+    }
+    if options.pull {
+        attributes.insert("image-resolve-mode".into(), "pull".into());
+    }
+    if host.shm_size > 0 {
+        attributes.insert("shm-size".into(), host.shm_size.to_string());
+    }
+    for (prefix, values) in [("build-arg", &options.args), ("label", &options.labels)] {
+        for (key, value) in values {
+            attributes.insert(format!("{prefix}:{key}"), value.clone());
+        }
+    }
+    Ok(attributes)
+}
+
+fn network_mode(host: &HostConfig) -> Result<&str> {
+    match host.network_mode.as_str() {
+        "" | "default" => Ok(""),
+        mode @ ("host" | "none") => Ok(mode),
+        other => Err(Error::invalid(format!(
+            "network mode {other:?} not supported by buildkit"
+        ))),
+    }
+}
+
+fn extra_hosts(host: &HostConfig, gateways: &[IpAddr]) -> String {
+    let mut hosts = Vec::new();
+    for entry in host.extra_hosts.iter().flatten() {
+        if let Some((name, "host-gateway")) = entry.split_once(':') {
+            hosts.extend(gateways.iter().map(|ip| format!("{name}={ip}")));
+        } else {
+            hosts.push(entry.replacen(':', "=", 1));
+        }
+    }
+    hosts.join(",")
+}
+
+fn ulimits(host: &HostConfig) -> String {
+    let mut ulimits = Vec::new();
+    for limit in host.resources.ulimits.iter().flatten() {
+        ulimits.push(format!("{}={}:{}", limit.name, limit.soft, limit.hard));
+    }
+    ulimits.join(",")
 }

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use serde_json::json;
 
-/// `runtime` is the OCI runtime of steps, `cgroup` their parent, and `gateway` the address of `host-gateway`.
+/// `runtime` is the OCI runtime of steps, `cgroup` their parent, and `gateway` the address of
+/// `host-gateway`.
 pub(super) fn text(
     registries: &registry::Settings,
     runtime: &Path,
@@ -37,8 +38,9 @@ fn by_registry(
     registries: &registry::Settings,
 ) -> BTreeMap<String, BTreeMap<&'static str, serde_json::Value>> {
     let mut all = BTreeMap::<String, BTreeMap<_, _>>::new();
-    let mut set =
-        |host: &str, key, value| drop(all.entry(host.to_owned()).or_default().insert(key, value));
+    let mut set = |host: &str, key, value| {
+        all.entry(host.to_owned()).or_default().insert(key, value);
+    };
     for entry in std::fs::read_dir(&registries.certificates)
         .into_iter()
         .flatten()
@@ -47,7 +49,7 @@ fn by_registry(
         let dirs = json!([entry.path().to_string_lossy()]);
         set(&entry.file_name().to_string_lossy(), "tlsconfigdir", dirs);
     }
-    // BuildKit knows no networks of registries.
+    // BuildKit takes no subnets as insecure registries.
     for host in registries
         .insecure
         .iter()
@@ -57,7 +59,7 @@ fn by_registry(
         set(host, "http", json!(true));
     }
     let mut mirrors = Vec::new();
-    // Nor passwords of mirrors.
+    // BuildKit takes no passwords for mirrors.
     for url in registries.mirrors.iter().filter(|url| !url.contains('@')) {
         let (scheme, rest) = url.split_once("://").unwrap_or(("https", url));
         mirrors.push(rest.trim_end_matches('/'));

@@ -4,31 +4,26 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
+use engine::toolkit::Doing;
+use engine::{StdStream, find_program};
 use engine_types::{Error, Result};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, ChildStderr, ChildStdout};
 
-use super::isolated::isolated;
-use crate::config::Config;
-use crate::error::Doing;
-use crate::runtime::programs::find_program;
-use crate::streams::StdStream;
+use crate::cache::Cache;
+use crate::isolated::isolated;
 
 /// Longest output that is kept of a command that is not shown to the user.
 const OUTPUT_LIMIT: usize = 1 << 20;
 const PIECE: usize = 16 << 10;
 
-#[derive(Clone)]
 pub(super) struct Buildah {
     program: PathBuf,
-    /// `<data-root>/build`
-    pub store: PathBuf,
-    /// `<exec-root>/build`: what the store needs until the next reboot.
-    state: PathBuf,
+    cache: Cache,
 }
 
 impl Buildah {
-    pub fn find(config: &Config) -> Result<Self> {
+    pub fn find(cache: &Cache) -> Result<Self> {
         let program = find_program("buildah").ok_or_else(|| {
             Error::unavailable(
                 "docker build needs the program buildah on the engine's host: install the package buildah",
@@ -36,8 +31,7 @@ impl Buildah {
         })?;
         Ok(Self {
             program,
-            store: config.data_root.join("build"),
-            state: config.exec_root.join("build"),
+            cache: cache.clone(),
         })
     }
 
@@ -50,10 +44,10 @@ impl Buildah {
             output.extend_from_slice(&piece[..piece.len().min(room)]);
         }
         let output = String::from_utf8_lossy(&output).trim().to_owned();
-        match running.succeeded().await? {
-            true => Ok(output),
-            false => Err(Error::system(format!("buildah {}: {output}", arguments[0]))),
+        if !running.succeeded().await? {
+            return Err(Error::system(format!("buildah {}: {output}", arguments[0])));
         }
+        Ok(output)
     }
 
     /// Starts a command.
@@ -62,9 +56,9 @@ impl Buildah {
         let mut command = isolated(&self.program);
         command
             .arg("--root")
-            .arg(&self.store)
+            .arg(&self.cache.store)
             .arg("--runroot")
-            .arg(&self.state)
+            .arg(&self.cache.state)
             .args(["--storage-driver", "overlay"])
             .args(arguments)
             // Settings of the host's own buildah and podman do not matter here.
@@ -81,7 +75,8 @@ impl Buildah {
             child,
             stdout,
             stderr,
-            open: (true, true),
+            stdout_open: true,
+            stderr_open: true,
         })
     }
 }
@@ -91,8 +86,8 @@ pub(super) struct Running {
     child: Child,
     stdout: ChildStdout,
     stderr: ChildStderr,
-    /// Whether stdout and stderr have not ended yet.
-    open: (bool, bool),
+    stdout_open: bool,
+    stderr_open: bool,
 }
 
 impl Running {
@@ -100,16 +95,14 @@ impl Running {
     pub async fn read(&mut self) -> Result<Option<(StdStream, BytesMut)>> {
         let what = "read buildah's output";
         loop {
-            let (mut out, mut err) = (
-                BytesMut::with_capacity(PIECE),
-                BytesMut::with_capacity(PIECE),
-            );
+            let mut out = BytesMut::with_capacity(PIECE);
+            let mut err = BytesMut::with_capacity(PIECE);
             tokio::select! {
-                length = self.stdout.read_buf(&mut out), if self.open.0 => {
-                    self.open.0 = length.doing(what)? > 0;
+                length = self.stdout.read_buf(&mut out), if self.stdout_open => {
+                    self.stdout_open = length.doing(what)? > 0;
                 }
-                length = self.stderr.read_buf(&mut err), if self.open.1 => {
-                    self.open.1 = length.doing(what)? > 0;
+                length = self.stderr.read_buf(&mut err), if self.stderr_open => {
+                    self.stderr_open = length.doing(what)? > 0;
                 }
                 else => return Ok(None),
             }

@@ -2,12 +2,10 @@
 
 use std::path::Path;
 
+use engine::Chunks;
+use engine::toolkit::Doing;
+use engine::toolkit::files::{Root, unpack_tar};
 use engine_types::{Error, Result};
-
-use crate::archive::chunks::{ChunkReader, Chunks};
-use crate::archive::{compression, unpack};
-use crate::error::Doing;
-use crate::files::root::Root;
 
 const DOCKERFILE_LIMIT: u64 = 4 << 20;
 
@@ -16,19 +14,7 @@ pub(super) fn read_context(dir: &Path, context: Chunks, dockerfile: &str) -> Res
     let target = dir.join("context");
     std::fs::create_dir(&target).doing("create a directory for the context")?;
     let root = Root::open(&target).doing("open the context")?;
-    let options = unpack::Options {
-        prefix: Path::new(""),
-        whiteouts: false,
-        split: None,
-        owner: None,
-        keep_folders: false,
-    };
-    unpack::unpack(
-        compression::reader(ChunkReader::new(context))?,
-        &root,
-        options,
-    )
-    .map_err(|error| Error::invalid(format!("failed to read the build context: {error}")))?;
+    unpack_tar(context, &root, "the build context")?;
     // buildah takes a pattern with spaces around it literally.
     let ignored = root
         .read_text(".dockerignore", DOCKERFILE_LIMIT)

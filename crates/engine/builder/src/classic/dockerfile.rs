@@ -1,15 +1,14 @@
-//! Finds the images that a Dockerfile needs. The parser is a library; the builder gets the Dockerfile with ids in place of names, so
-//! that it never looks a name up itself.
+//! Finds the images that a Dockerfile needs. The parser is a library; the builder gets the
+//! Dockerfile with ids in place of names, so that it never looks a name up itself.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use engine::toolkit::syntax::{EXPANSION_LIMIT, expand, parse_duration};
 use engine_types::{Error, Result};
 use parse_dockerfile::{Command, Dockerfile, Flag, Instruction};
 
 use super::output::needs_buildkit;
-use crate::duration;
-use crate::image::variables::{EXPANSION_LIMIT, expand};
 
 /// Limit for the instructions of a Dockerfile.
 const MAX_INSTRUCTIONS: usize = 10_000;
@@ -99,7 +98,7 @@ pub(super) fn outline(
             {
                 let value = flag.value.as_ref();
                 let value =
-                    value.and_then(|value| Some((duration::parse(&value.value)?, value.span.end)));
+                    value.and_then(|value| Some((parse_duration(&value.value)?, value.span.end)));
                 let (interval, end) = value.ok_or_else(|| {
                     Error::invalid("HEALTHCHECK --start-interval needs a duration, such as 5s")
                 })?;
@@ -126,7 +125,8 @@ pub(super) fn outline(
     Ok(outline)
 }
 
-/// Replaces the names by `ids`, which are in the order of [`Outline::images`], and removes `--start-interval`.
+/// Replaces the names by `ids`, which are in the order of [`Outline::images`], and removes
+/// `--start-interval`.
 pub(super) fn for_buildah(text: &str, outline: &Outline, ids: &[String]) -> String {
     let names = outline
         .images
@@ -167,7 +167,8 @@ fn source_image(text: &str, flag: &Flag<'_>) -> Option<ImageName> {
     None
 }
 
-/// Like Docker's own classic builder. Old versions of buildah would take the document's lines for instructions.
+/// Refuses here-documents, as Docker's classic builder does. Old versions of buildah would take the
+/// document's lines for instructions.
 fn refuse_here_documents(parsed: &Dockerfile<'_>) -> Result<()> {
     let has_one = parsed.instructions.iter().any(|instruction| {
         let copies = |sources: &[parse_dockerfile::Source<'_>]| {
@@ -185,10 +186,10 @@ fn refuse_here_documents(parsed: &Dockerfile<'_>) -> Result<()> {
             _ => false,
         }
     });
-    match has_one {
-        true => Err(Error::invalid(needs_buildkit("a here-document (<<EOF)"))),
-        false => Ok(()),
+    if has_one {
+        return Err(Error::invalid(needs_buildkit("a here-document (<<EOF)")));
     }
+    Ok(())
 }
 
 /// Values of the arguments before the first `FROM`, which names of images may use.

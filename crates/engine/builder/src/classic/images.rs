@@ -1,29 +1,32 @@
 //! Gives the engine's images to buildah, and takes the new one from it.
 
+use std::fs::File;
+
+use engine::toolkit::syntax::{Reference, canonical};
+use engine::toolkit::{Doing, blocking};
 use engine_types::Result;
 use serde_json::{Value, json};
 
 use super::Build;
 use super::output::stream;
-use crate::error::{Doing, blocking};
-use crate::image::reference::{self, Reference};
-use crate::image::{load, save};
+
+/// The file in the build's folder through which an image goes to buildah.
+const ARCHIVE: &str = "image.tar";
 
 impl Build {
     /// The id of an image that the Dockerfile names. It is pulled if it is not here.
     pub(super) async fn image_id(&self, name: &str) -> Result<String> {
-        let images = &self.engine.inner.images;
-        if let Ok(image) = images.find(name)
+        if let Ok(id) = self.images.find(name)
             && !self.options.pull
         {
-            return Ok(image.id.clone());
+            return Ok(id);
         }
         let reference = Reference::parse(name)?;
         let full = match reference.digest {
             Some(_) => name.to_owned(),
             None => reference.tagged(),
         };
-        let registry = reference::canonical(&reference.repository);
+        let registry = canonical(&reference.repository);
         let registry = registry.split('/').next().unwrap_or_default();
         let login = self.options.logins.get(registry);
         let login = login.map_or("", String::as_str);
@@ -34,7 +37,7 @@ impl Build {
                 let _ = self.messages.send(Ok(message)).await;
             }
         }
-        Ok(images.find(name)?.id.clone())
+        self.images.find(name)
     }
 
     /// Copies images into the build cache, unless they are there already.
@@ -48,16 +51,14 @@ impl Build {
             if known.contains(&id) {
                 continue;
             }
-            let archive = dir.join("image.tar");
-            let (engine, guard, path) = (self.engine.clone(), self.dir.clone(), archive.clone());
+            let archive = dir.join(ARCHIVE);
             known.push_str(&id);
+            let images = self.images.clone();
+            // The thread keeps the folder, even if the build is cancelled meanwhile.
+            let folder = self.dir.clone();
             blocking(move || {
-                let images = &engine.inner.images;
-                let selected = save::select(images, &[id])?;
-                let mut file = std::fs::File::create(&path).doing("copy an image")?;
-                save::write(images, &selected, &mut file)?;
-                drop(guard);
-                Ok(())
+                let mut file = File::create(folder.path().join(ARCHIVE)).doing("copy an image")?;
+                images.save(&id, &mut file)
             })
             .await?;
             let source = format!("docker-archive:{}", archive.display());
@@ -69,7 +70,8 @@ impl Build {
         Ok(())
     }
 
-    /// Writes the policy by which buildah accepts this engine's images, whatever the host's own policy for registries is.
+    /// Writes the policy by which buildah accepts this engine's images, whatever the host's own
+    /// policy for registries is.
     fn policy(&self) -> Result<String> {
         let path = self.dir.path().join("policy.json");
         let text = r#"{"default":[{"type":"insecureAcceptAnything"}]}"#;
@@ -77,8 +79,8 @@ impl Build {
         Ok(path.display().to_string())
     }
 
-    /// Stores the built image and gives it its names. Returns the messages that say so. `start_interval` is that of its
-    /// health check, which older versions of buildah drop.
+    /// Stores the built image and gives it its names. Returns the messages that say so.
+    /// `start_interval` is that of its health check, which older versions of buildah drop.
     pub(super) async fn take_image(&self, start_interval: i64) -> Result<Vec<Value>> {
         let dir = self.dir.path();
         let id = std::fs::read_to_string(dir.join("id")).doing("read the id of the built image")?;
@@ -94,13 +96,11 @@ impl Build {
             &target,
         ];
         self.buildah.run(dir, &push).await?;
-        let images = &self.engine.inner.images;
-        let _images = images.removals.read().await;
-        let (engine, guard) = (self.engine.clone(), self.dir.clone());
-        let found = blocking(move || {
-            load::directory(&engine.inner.images.layers, &guard.path().join("image"))
-        });
-        let mut file = found.await?.file;
+        let _kept_layers = self.images.keep_layers().await;
+        let images = self.images.clone();
+        let folder = self.dir.clone();
+        let mut file =
+            blocking(move || images.add_layers_from(&folder.path().join("image"))).await?;
         if start_interval != 0 {
             let mut parsed: Value = serde_json::from_str(&file).doing("read the built image")?;
             if let Some(Value::Object(check)) = parsed.pointer_mut("/config/Healthcheck") {
@@ -108,12 +108,10 @@ impl Build {
                 file = parsed.to_string();
             }
         }
-        let id = images.add(file).await?;
+        let id = self.images.add(file, &self.tags).await?;
         let mut tagged = String::new();
         for tag in &self.tags {
-            let name = images.tag(&id, tag).await?;
-            tagged.push_str(&format!("Successfully tagged {name}\n"));
-            self.engine.image_event("tag", &id, Some(name));
+            tagged.push_str(&format!("Successfully tagged {}\n", tag.name()));
         }
         if self.options.quiet {
             return Ok(vec![stream(&format!("{id}\n"))]);

@@ -1,61 +1,56 @@
-//! `docker build`. BuildKit has the module `buildkit`; the others are the classic builder.
-//!
-//! There, the program buildah runs the Dockerfile, in a network of this engine and with this engine's images.
+//! The classic builder: buildah runs the Dockerfile, with the engine's networks and images.
 //!
 //! ```text
 //!  context (tar) ─► unpack ─► which images does the Dockerfile need?        dockerfile
 //!                                │ those that the build cache lacks: docker save ─► buildah pull
 //!                                ▼
-//!                             buildah build ─► RUN in a sandbox             buildah, sandbox, confinement
+//!                             buildah build ─► RUN in a sandbox             buildah, arguments
 //!                                │         └─► messages for the client      output
 //!                                ▼
 //!                             buildah push ─► docker load, docker tag
 //! ```
 
+mod arguments;
 mod buildah;
-#[path = "../buildkit/mod.rs"]
-mod buildkit;
-#[path = "../cache.rs"]
-mod cache;
-#[path = "../confinement.rs"]
-mod confinement;
 mod context;
 mod dockerfile;
 mod images;
-#[path = "../isolated.rs"]
-mod isolated;
-#[path = "../options.rs"]
-mod options;
 mod output;
-#[path = "../../../engine/src/toolkit/sandbox.rs"]
-mod sandbox;
 
 use std::sync::Arc;
 
+use engine::toolkit::files::{self, TempFolder};
+use engine::toolkit::syntax::Reference;
+use engine::toolkit::{Doing, ImageStore, Sandbox, blocking};
+use engine::{Chunks, Engine, Progress, StdStream};
 use engine_types::{Error, Result};
 use registry::Platform;
 use serde_json::Value;
-use tokio::sync::mpsc;
+use tokio::sync::{RwLock, mpsc};
 
+use self::arguments::arguments;
 use self::buildah::Buildah;
-pub use self::buildkit::BuildkitOptions;
-use self::confinement::Confinement;
-pub use self::confinement::{build_step, run_build_step};
 use self::context::read_context;
 use self::dockerfile::{Health, Outline, for_buildah, outline};
-pub use self::options::BuildOptions;
-use self::output::{Steps, keep_end, stream};
-use crate::archive::chunks::Chunks;
-use crate::engine::Engine;
-use crate::error::{Doing, blocking};
-use crate::files::directory::TempFolder;
-use crate::image::reference::Reference;
-use crate::image::transfer::Progress;
-use crate::state::builder::Sandbox;
-use crate::streams::StdStream;
+pub(crate) use self::output::stream;
+use self::output::{Steps, keep_end};
+use crate::cache::Cache;
+use crate::confinement::Confinement;
+use crate::options::BuildOptions;
+
+/// The whole cache is removed after the build that made it larger than this many bytes.
+const CACHE_LIMIT: u64 = 20 << 30;
+
+pub(crate) struct Classic {
+    engine: Engine,
+    pub cache: Cache,
+    /// Held for reading while an image is built, and for writing while the cache is cleaned up.
+    cache_lock: RwLock<()>,
+}
 
 struct Build {
     engine: Engine,
+    images: ImageStore,
     options: BuildOptions,
     tags: Vec<Reference>,
     buildah: Buildah,
@@ -64,56 +59,95 @@ struct Build {
     messages: mpsc::Sender<Result<Value>>,
 }
 
-impl Engine {
-    /// Builds an image from a context, which is a tar. The build ends when the returned messages are dropped.
-    pub async fn build(&self, context: Chunks, options: BuildOptions) -> Result<Progress> {
+impl Classic {
+    pub fn new(engine: &Engine) -> Self {
+        Self {
+            engine: engine.clone(),
+            cache: Cache::new(&engine.config(), "build", "the classic builder's cache"),
+            cache_lock: RwLock::default(),
+        }
+    }
+
+    /// Starts a build in the background.
+    pub fn build(self: Arc<Self>, context: Chunks, options: BuildOptions) -> Result<Progress> {
         check_platform(&options.platform)?;
-        let buildah = Buildah::find(&self.inner.config)?;
+        let buildah = Buildah::find(&self.cache)?;
         let tags = options.tags.iter();
         let tags = tags
             .map(|tag| Reference::parse(tag))
             .collect::<Result<Vec<_>>>()?;
-        let dir =
-            TempFolder::new(&self.inner.tmp, "build-").doing("create a directory for the build")?;
+        let dir = TempFolder::new(self.engine.temp_dir(), "build-")
+            .doing("create a directory for the build")?;
         let (messages, progress) = mpsc::channel(16);
         let build = Build {
-            engine: self.clone(),
+            engine: self.engine.clone(),
+            images: ImageStore::new(&self.engine),
             options,
             tags,
             buildah,
             dir: Arc::new(dir),
             messages,
         };
-        tokio::spawn(async move {
-            let engine = build.engine.clone();
-            let running = engine.inner.builds.read().await;
-            let result = build.run(context).await;
-            let messages = build.messages.clone();
-            let killed = messages.is_closed();
-            // The context may be large.
-            let removed = blocking(move || {
-                drop(build);
-                Ok(())
-            });
-            if let Err(error) = removed.await {
-                tracing::warn!(%error, "failed to remove a build's directory");
-            }
-            drop(running);
-            // The client sees the end only now: nothing of the build is left. If it has gone, this fails.
-            let last = match result {
-                Ok(last) => {
-                    let last = last.into_iter().filter(|message| message["stream"] != "");
-                    last.map(Ok).collect()
-                }
-                Err(error) => vec![Err(error)],
-            };
-            for message in last {
-                let _ = messages.send(message).await;
-            }
-            drop(messages);
-            engine.tidy_build_cache(killed).await;
-        });
+        tokio::spawn(self.run_and_clean_up(build, context));
         Ok(progress)
+    }
+
+    async fn run_and_clean_up(self: Arc<Self>, build: Build, context: Chunks) {
+        let cache_in_use = self.cache_lock.read().await;
+        let result = build.run(context).await;
+        let messages = build.messages.clone();
+        let killed = messages.is_closed();
+        // Dropping the build removes its context, which may be large.
+        if let Err(error) = tokio::task::spawn_blocking(move || drop(build)).await {
+            tracing::warn!(%error, "failed to remove a build's directory");
+        }
+        drop(cache_in_use);
+        // The client sees the end only now, when nothing of the build is left.
+        let last = match result {
+            Ok(mut last) => {
+                last.retain(|message| message["stream"] != "");
+                last.into_iter().map(Ok).collect()
+            }
+            Err(error) => vec![Err(error)],
+        };
+        for message in last {
+            // Sending fails if the client has gone.
+            let _ = messages.send(message).await;
+        }
+        drop(messages);
+        self.tidy_cache(killed).await;
+    }
+
+    /// Prunes the cache, unless a build runs.
+    pub async fn prune(&self, until: Option<i64>, keep: u64) -> Result<u64> {
+        let Ok(_no_builds) = self.cache_lock.try_write() else {
+            return Ok(0);
+        };
+        self.cache.prune(until, keep).await
+    }
+
+    /// Removes the remains of a build that was `killed`, and the whole cache if it is too large.
+    /// Does neither while another build runs.
+    pub async fn tidy_cache(&self, killed: bool) {
+        let Ok(buildah) = Buildah::find(&self.cache) else {
+            return;
+        };
+        let store = self.cache.store.clone();
+        if !store.exists() {
+            return;
+        }
+        if killed && let Ok(_no_builds) = self.cache_lock.try_write() {
+            let removed = buildah.run(self.engine.temp_dir(), &["rm", "--all"]).await;
+            if let Err(error) = removed {
+                tracing::warn!(%error, "failed to clean up after a killed build");
+            }
+        }
+        let size = blocking(move || Ok(files::size(&store))).await;
+        if size.is_ok_and(|size| size > CACHE_LIMIT)
+            && let Err(error) = self.prune(None, 0).await
+        {
+            tracing::warn!(%error, "failed to remove the build cache");
+        }
     }
 }
 
@@ -127,12 +161,12 @@ impl Build {
         };
         let text = blocking(move || read_context(dir.path(), context, &dockerfile)).await?;
         let outline = outline(&text, &self.options.args, &self.options.target)?;
-        let sandbox = Sandbox::create(&self.engine, &self.options.host).await?;
+        let sandbox = Sandbox::create(&self.engine, "build-", &self.options.host).await?;
         let result = tokio::select! {
             result = self.build(&text, outline, &sandbox) => result,
             () = self.messages.closed() => Err(Error::system("the client has ended the build")),
         };
-        sandbox.remove(&self.engine).await;
+        sandbox.remove().await;
         result
     }
 
@@ -142,10 +176,12 @@ impl Build {
             ids.push(self.image_id(&image.name).await?);
         }
         // As in Docker, images that are not here are no error.
-        let images = &self.engine.inner.images;
-        let cached = self.options.cache_from.iter();
-        let cached = cached.filter_map(|name| Some(images.find(name).ok()?.id.clone()));
-        let cached: Vec<String> = cached.collect();
+        let cached: Vec<String> = self
+            .options
+            .cache_from
+            .iter()
+            .filter_map(|name| self.images.find(name).ok())
+            .collect();
         let no_cache = cached.is_empty() && !self.options.cache_from.is_empty();
         let needed = ids.iter().cloned().chain(cached).collect();
         self.give_images(needed).await?;
@@ -157,10 +193,8 @@ impl Build {
         let start_interval = match outline.health {
             Health::Own(interval) => interval,
             Health::OfImage(number) => {
-                let config = images.find(&ids[number])?.parsed()?.config;
-                config
-                    .and_then(|config| config.healthcheck)
-                    .map_or(0, |check| check.start_interval)
+                let check = self.images.health_check(&ids[number])?;
+                check.map_or(0, |check| check.start_interval)
             }
         };
 
@@ -170,17 +204,20 @@ impl Build {
         names.push((context, "the build context".to_owned()));
         let mut steps = Steps::new(outline.steps, names);
         let mut hidden = String::new();
-        let mut running = self
-            .buildah
-            .start(self.dir.path(), &self.arguments(sandbox, no_cache)?)?;
+        let dir = self.dir.path();
+        let confinement =
+            Confinement::new(&self.engine, sandbox, self.options.host.clone()).await?;
+        let arguments = arguments(&self.options, no_cache, dir, sandbox, &confinement)?;
+        let mut running = self.buildah.start(dir, &arguments)?;
         while let Some((stream, piece)) = running.read().await? {
             let text = match stream {
                 StdStream::Stderr => steps.push_error(&piece),
                 _ => steps.push(&piece),
             };
-            match self.options.quiet {
-                true => keep_end(&mut hidden, &text),
-                false => self.say(&text).await,
+            if self.options.quiet {
+                keep_end(&mut hidden, &text);
+            } else {
+                self.say(&text).await;
             }
         }
         let rest = steps.finish();
@@ -191,59 +228,6 @@ impl Build {
             self.say(&rest).await;
         }
         self.take_image(start_interval).await
-    }
-
-    fn arguments(&self, sandbox: &Sandbox, no_cache: bool) -> Result<Vec<String>> {
-        let (options, host) = (&self.options, &self.options.host);
-        let mut arguments: Vec<String> = [
-            "build",
-            "--format=docker",
-            "--isolation=oci",
-            "--pull=never",
-            "--force-rm",
-            "--identity-label=false",
-            "--http-proxy=false",
-        ]
-        .map(str::to_owned)
-        .into();
-        let path = |name: &str| self.dir.path().join(name).display().to_string();
-        let limits = &host.resources;
-        let number = |number: i64| match number {
-            0 => String::new(),
-            number => number.to_string(),
-        };
-        for (option, value) in [
-            ("file", path("Dockerfile")),
-            ("ignorefile", path("ignored")),
-            ("iidfile", path("id")),
-            ("layers", (!options.squash).to_string()),
-            ("no-cache", (options.no_cache || no_cache).to_string()),
-            ("squash", options.squash.to_string()),
-            ("target", options.target.clone()),
-            ("shm-size", number(host.shm_size)),
-            ("memory", number(limits.memory)),
-            ("memory-swap", number(limits.memory_swap)),
-            ("cpu-shares", number(limits.cpu_shares)),
-            ("cpu-period", number(limits.cpu_period)),
-            ("cpu-quota", number(limits.cpu_quota)),
-            ("cpuset-cpus", limits.cpuset_cpus.clone()),
-            ("cpuset-mems", limits.cpuset_mems.clone()),
-        ] {
-            if !value.is_empty() {
-                arguments.push(format!("--{option}={value}"));
-            }
-        }
-        for (option, values) in [("build-arg", &options.args), ("label", &options.labels)] {
-            arguments.extend(values.iter().map(|(k, v)| format!("--{option}={k}={v}")));
-        }
-        let runtimes = &self.engine.inner.runtimes;
-        let defaults = &runtimes.config.load().defaults;
-        let confinement =
-            Confinement::new(runtimes.binary("")?, sandbox.netns.clone(), host, defaults)?;
-        arguments.extend(confinement.options(self.dir.path())?);
-        arguments.extend(sandbox.options());
-        arguments.push(path("context"));
-        Ok(arguments)
     }
 
     /// Sends text to the client. If the client has gone, the build ends anyway.

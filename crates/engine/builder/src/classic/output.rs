@@ -116,7 +116,8 @@ impl Steps {
         json!({"errorDetail": {"code": code, "message": message}, "error": message})
     }
 
-    /// The feature of the current instruction that `error` is about. Which flags buildah has depends on its version.
+    /// The feature of the current instruction that `error` is about. Which flags buildah has
+    /// depends on its version.
     fn missing_feature(&self, error: &str) -> Option<String> {
         let (instruction, rest) = self.current.split_once(char::is_whitespace)?;
         let instruction = instruction.to_uppercase();
@@ -182,7 +183,7 @@ impl Steps {
 }
 
 /// A message with output.
-pub(super) fn stream(text: &str) -> Value {
+pub(crate) fn stream(text: &str) -> Value {
     json!({"stream": text})
 }
 
@@ -241,7 +242,8 @@ mod tests {
 
     #[test]
     fn output_that_is_held_back_is_bounded() {
-        let (mut steps, mut hidden) = (steps(), String::new());
+        let mut steps = steps();
+        let mut hidden = String::new();
         let piece = "ä".repeat(50_000);
         steps.push_error(b"Error: ");
         for _ in 0..40 {

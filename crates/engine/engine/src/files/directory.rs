@@ -7,7 +7,7 @@ use engine_types::Result;
 use super::remove::remove_tree;
 use crate::error::Doing;
 
-pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<()> {
+pub fn set_mode(path: &Path, mode: u32) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
         .doing(format!("set the mode of {}", path.display()))
@@ -23,7 +23,7 @@ pub fn remove_dir(path: &Path) {
 }
 
 /// A temporary folder, which is removed when it is dropped, however deep its contents are.
-pub(crate) struct TempFolder(PathBuf);
+pub struct TempFolder(PathBuf);
 
 impl TempFolder {
     /// Creates a folder in `dir` whose name starts with `prefix`.

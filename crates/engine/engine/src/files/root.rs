@@ -16,7 +16,7 @@ use super::node::Node;
 /// Limit for missing folders and links to missing files in one path.
 const MAX_STEPS: usize = 255;
 
-pub(crate) struct Root {
+pub struct Root {
     fd: OwnedFd,
 }
 
@@ -37,12 +37,12 @@ impl Root {
     }
 
     /// Opens `path`, following links inside the root.
-    pub fn open_at(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+    pub(crate) fn open_at(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         self.open_with(path, flags, ResolveFlags::IN_ROOT)
     }
 
     /// Opens `path` (with `O_PATH`). It is an error (`EXDEV`) if a link leads out of the root, or is absolute.
-    pub fn open_beneath(&self, path: &Path) -> io::Result<OwnedFd> {
+    pub(crate) fn open_beneath(&self, path: &Path) -> io::Result<OwnedFd> {
         self.open_with(path, OFlags::PATH, ResolveFlags::BENEATH)
     }
 
@@ -70,7 +70,7 @@ impl Root {
     }
 
     /// Finds the file at `path`, following links inside the root.
-    pub fn node(&self, path: &Path) -> io::Result<Node> {
+    pub(crate) fn node(&self, path: &Path) -> io::Result<Node> {
         Node::new(self.open_at(path, OFlags::PATH)?)
     }
 
@@ -97,7 +97,7 @@ impl Root {
     }
 
     /// Opens the folder of `path`. With `create`, missing folders are created (mode 0755).
-    pub fn place(&self, path: &Path, create: bool) -> io::Result<Place> {
+    pub(crate) fn place(&self, path: &Path, create: bool) -> io::Result<Place> {
         let name = path.file_name().ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -120,7 +120,7 @@ impl Root {
     }
 
     /// `mkdir -p` inside the root.
-    pub fn make_dirs(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn make_dirs(&self, path: &Path) -> io::Result<()> {
         let mut done = PathBuf::new();
         for component in path.components() {
             let Component::Normal(name) = component else {
@@ -145,7 +145,7 @@ impl Root {
     }
 
     /// Resolves all links in `path`, which need not exist. The result is absolute and relative to the root.
-    pub fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         let mut path = Path::new("/").join(path);
         let mut missing = PathBuf::new();
         for _ in 0..MAX_STEPS {

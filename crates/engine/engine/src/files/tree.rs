@@ -122,7 +122,7 @@ impl Walk {
 
 /// Size of all files below a folder, each hard link counted once. Leaves out files that cannot be
 /// reached, and those whose path is too long.
-pub(crate) fn size(folder: &Path) -> u64 {
+pub fn size(folder: &Path) -> u64 {
     let (mut total, mut links) = (0_u64, HardLinks::default());
     let mut count = |&Entry { node, .. }: &Entry<'_>| {
         if !node.kind().is_dir() && links.earlier(node, Path::new("")).is_none() {
@@ -145,7 +145,7 @@ pub(crate) fn size(folder: &Path) -> u64 {
 }
 
 /// [`size`] on a thread of its own. Folders are measured one at a time, so that many requests do not overload the disk.
-pub(crate) async fn measure(folder: PathBuf) -> u64 {
+pub async fn measure(folder: PathBuf) -> u64 {
     static ONE: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
     let _one = ONE.acquire().await;
     blocking(move || Ok(size(&folder))).await.unwrap_or(0)

@@ -4,7 +4,7 @@ use engine_types::{Error, Result};
 
 /// A parsed name, in Docker's familiar form (`docker.io/library/busybox` is `busybox`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Reference {
+pub struct Reference {
     pub repository: String,
     pub tag: Option<String>,
     pub digest: Option<String>,
@@ -94,7 +94,7 @@ fn familiar(path: &str) -> String {
 }
 
 /// The full name of a `repository`, with its registry.
-pub(crate) fn canonical(repository: &str) -> String {
+pub fn canonical(repository: &str) -> String {
     match repository.split_once('/') {
         Some((first, _)) if is_registry(first) => repository.to_owned(),
         Some(_) => format!("docker.io/{repository}"),

@@ -140,7 +140,7 @@ fn parse_platforms(texts: &[&str]) -> Result<Vec<Platform>> {
 }
 
 /// Runs `work` in the background. Its error becomes the last item of the stream.
-pub(crate) fn progress<F>(work: impl FnOnce(mpsc::Sender<Result<Value>>) -> F) -> Progress
+pub fn progress<F>(work: impl FnOnce(mpsc::Sender<Result<Value>>) -> F) -> Progress
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {

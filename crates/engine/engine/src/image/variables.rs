@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use engine_types::{Error, Result};
 
 /// Limit for the bytes that are read and written to replace variables. Each `ARG` or `ENV` can double a text.
-pub(crate) const EXPANSION_LIMIT: usize = 16 << 20;
+pub const EXPANSION_LIMIT: usize = 16 << 20;
 
 pub(crate) type Variables = BTreeMap<String, String>;
 
 /// Replaces `$name`, `${name}`, `${name:-default}` and `${name:+other}`. Takes its cost from `room`.
-pub(crate) fn expand(text: &str, variables: &Variables, room: &mut usize) -> Result<String> {
+pub fn expand(text: &str, variables: &Variables, room: &mut usize) -> Result<String> {
     let mut expanded = String::new();
     let mut rest = text.trim_matches(['"', '\'']);
     while let Some((before, after)) = rest.split_once('$') {

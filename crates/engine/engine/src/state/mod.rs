@@ -1,6 +1,5 @@
-//! State that lives as long as the daemon: containers with their processes, execs, and BuildKit.
+//! State that lives as long as the daemon: containers with their processes, and execs.
 
-pub(crate) mod builder;
 pub(crate) mod container;
 pub(crate) mod containers;
 pub(crate) mod exec;

@@ -1,6 +1,6 @@
-//! The network of a build's `RUN` steps: a sandbox like that of a container.
+//! A network namespace and a cgroup like a container's, for processes that the engine does not run.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use engine_types::container::HostConfig;
 use engine_types::{Result, id};
@@ -10,13 +10,20 @@ use crate::error::{Doing, blocking};
 use crate::files::directory::remove_dir;
 use crate::model::record::Record;
 use crate::runtime::cgroup;
-use crate::state::builder::Sandbox;
 use crate::state::container::Container;
 
+/// The caller must [`remove`](Self::remove) a sandbox. If the daemon is killed first, its next
+/// start removes the sandbox like the remains of a container without a record.
+pub struct Sandbox {
+    engine: Engine,
+    id: String,
+    netns: Option<PathBuf>,
+    cgroup: String,
+}
+
 impl Sandbox {
-    /// Creates a sandbox in the network of `host.network_mode`. What a killed daemon leaves of it, the next start removes like the
-    /// remains of a container without a record.
-    pub async fn create(engine: &Engine, host: &HostConfig) -> Result<Self> {
+    /// Creates a sandbox in the network of `host.network_mode`. Its name starts with `prefix`.
+    pub async fn create(engine: &Engine, prefix: &str, host: &HostConfig) -> Result<Self> {
         let inner = &engine.inner;
         let mut record = Record {
             host_config: host.clone(),
@@ -30,10 +37,10 @@ impl Sandbox {
         }
         record.networks = engine.connections(&record, Default::default()).await?;
         let id = id::random()?;
-        record.name = format!("build-{}", id::short(&id));
+        record.name = format!("{prefix}{}", id::short(&id));
         id::short(&id).clone_into(&mut record.config.hostname);
         let mut sandbox = Self {
-            dir: inner.data_dir(&id),
+            engine: engine.clone(),
             cgroup: cgroup::path(host, &inner.config.cgroup_parent, &id),
             id: id.clone(),
             netns: None,
@@ -49,46 +56,41 @@ impl Sandbox {
         match created.await {
             Ok(info) => sandbox.netns = info.netns,
             Err(error) => {
-                sandbox.remove(engine).await;
+                sandbox.remove().await;
                 return Err(error);
             }
         }
         Ok(sandbox)
     }
 
-    /// Options that make buildah run its commands here.
-    pub fn options(&self) -> Vec<String> {
-        let mut options = vec![format!("--cgroup-parent={}", self.cgroup)];
-        options.push(match &self.netns {
-            Some(netns) => format!("--network=ns:{}", netns.display()),
-            None => "--network=host".to_owned(),
-        });
-        // The sandbox's own files, in place of those that buildah would write.
-        for (name, without) in [("hosts", "--no-hosts"), ("resolv.conf", "--dns=none")] {
-            if let Some(file) = self.file(name) {
-                options.push(without.to_owned());
-                options.push(format!("--volume={}:/etc/{name}:ro", file.display()));
-            }
-        }
-        options
+    /// The path of the network namespace, or `None` for the host's network.
+    pub fn netns(&self) -> Option<&Path> {
+        self.netns.as_deref()
+    }
+
+    /// The parent of the processes' cgroups.
+    pub fn cgroup(&self) -> &str {
+        &self.cgroup
     }
 
     /// The sandbox's `hosts` or `resolv.conf`.
     pub fn file(&self, name: &str) -> Option<PathBuf> {
-        Some(self.dir.join(name)).filter(|file| file.exists())
+        let file = self.engine.inner.data_dir(&self.id).join(name);
+        file.exists().then_some(file)
     }
 
-    pub async fn remove(self, engine: &Engine) {
-        let inner = engine.inner.clone();
+    /// Removes the sandbox, and kills the processes in its cgroup.
+    pub async fn remove(self) {
+        let inner = self.engine.inner.clone();
         inner.remove_sandbox(&self.id).await;
         let removed = blocking(move || {
             cgroup::clear(&self.cgroup);
-            remove_dir(&self.dir);
+            remove_dir(&inner.data_dir(&self.id));
             remove_dir(&inner.bundle(&self.id));
             Ok(())
         });
         if let Err(error) = removed.await {
-            tracing::warn!(%error, "failed to remove a build's sandbox completely");
+            tracing::warn!(%error, "failed to remove a sandbox completely");
         }
     }
 }

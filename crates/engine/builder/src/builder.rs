@@ -1,0 +1,121 @@
+//! Passes each request to the classic builder, to BuildKit, or to both.
+
+use std::sync::Arc;
+
+use buildkit::Daemon;
+use engine::toolkit::progress;
+use engine::toolkit::syntax::{Reference, until};
+use engine::{Chunks, Engine, Progress};
+use engine_types::{Error, Filters, Result};
+use serde_json::Value;
+
+use crate::buildkit::{Supervisor, request};
+use crate::classic::{Classic, stream};
+use crate::options::{BuildOptions, BuildkitOptions};
+
+/// A handle on both builders. Clones share them.
+#[derive(Clone)]
+pub struct Builder {
+    engine: Engine,
+    classic: Arc<Classic>,
+    buildkit: Arc<Supervisor>,
+}
+
+impl Builder {
+    /// Starts to remove, in the background, what the last daemon's builds have left.
+    pub fn start(engine: &Engine) -> Self {
+        let builder = Self {
+            engine: engine.clone(),
+            classic: Arc::new(Classic::new(engine)),
+            buildkit: Arc::new(Supervisor::new(engine)),
+        };
+        let classic = builder.classic.clone();
+        tokio::spawn(async move { classic.tidy_cache(true).await });
+        builder
+    }
+
+    /// Stops `buildkitd`. Call this before the engine shuts down and removes its parent cgroup.
+    pub async fn shutdown(&self) {
+        self.buildkit.shutdown().await;
+    }
+
+    /// Builds an image with the classic builder. `context` is a tar. Dropping the returned messages
+    /// cancels the build.
+    pub fn build(&self, context: Chunks, options: BuildOptions) -> Result<Progress> {
+        self.classic.clone().build(context, options)
+    }
+
+    /// Builds with BuildKit. If BuildKit is unavailable, the classic builder takes the requests
+    /// that it can serve.
+    pub async fn build_with_buildkit(
+        &self,
+        context: Chunks,
+        options: BuildOptions,
+        more: BuildkitOptions,
+    ) -> Result<Progress> {
+        if more.remote == "upload-request" {
+            return Err(Error::not_implemented(
+                "a context in a second request is not supported: build from a directory, or use buildx",
+            ));
+        }
+        for tag in &options.tags {
+            Reference::parse(tag)?;
+        }
+        let needs_buildkit = !more.remote.is_empty() || !more.outputs.is_empty();
+        match self.buildkit().await {
+            Ok(daemon) => {
+                let request = request(context, options, more, &self.engine.host_gateway())?;
+                Ok(progress(async move |send| request.run(daemon, &send).await))
+            }
+            Err(error) if needs_buildkit => Err(error),
+            Err(error) => {
+                tracing::info!(%error, "using the classic builder in place of BuildKit");
+                Ok(with_fallback_notice(self.build(context, options)?))
+            }
+        }
+    }
+
+    /// Starts `buildkitd` unless it runs. It keeps running while the result is held.
+    pub async fn buildkit(&self) -> Result<Arc<Daemon>> {
+        self.buildkit.clone().daemon().await
+    }
+
+    /// Removes each cache that has more than `keep` bytes and is not in use. Returns the bytes
+    /// freed.
+    pub async fn prune(&self, filters: &Filters, keep: u64) -> Result<u64> {
+        filters.validate(&["until", "label", "label!"])?;
+        let until = until(filters)?;
+        // `docker system prune` sends its filters here, too. The caches have no labels.
+        if !filters.get("label").is_empty() {
+            return Ok(0);
+        }
+        let classic = self.classic.prune(until, keep).await?;
+        let buildkit = self.buildkit.prune(until, keep).await?;
+        Ok(classic + buildkit)
+    }
+
+    /// Returns one record for each cache, for `docker system df`.
+    pub async fn disk_usage(&self) -> Vec<Value> {
+        let mut records = Vec::new();
+        for cache in [&self.classic.cache, &self.buildkit.cache] {
+            records.extend(cache.usage().await);
+        }
+        records
+    }
+}
+
+/// Tells the client that it gets the classic builder, and then passes on the build's messages.
+fn with_fallback_notice(mut messages: Progress) -> Progress {
+    progress(async move |send| {
+        let notice = stream("BuildKit is not available: using the classic builder\n");
+        let mut next = Some(Ok(notice));
+        while let Some(message) = next {
+            let _ = send.send(message).await;
+            next = tokio::select! {
+                message = messages.recv() => message,
+                () = send.closed() => None,
+            };
+        }
+        Ok(())
+    })
+}

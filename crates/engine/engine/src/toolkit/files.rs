@@ -1,0 +1,26 @@
+//! Unpacks, reads, measures and removes file trees that may be hostile.
+
+use std::path::Path;
+
+use engine_types::{Error, Result};
+
+use crate::archive::chunks::{ChunkReader, Chunks};
+use crate::archive::{compression, unpack};
+pub use crate::files::directory::{TempFolder, remove_dir, set_mode};
+pub use crate::files::root::Root;
+pub use crate::files::tree::{measure, size};
+
+/// Unpacks a tar, compressed or not. `name` names the tar in an error. This function blocks.
+pub fn unpack_tar(tar: Chunks, root: &Root, name: &str) -> Result<()> {
+    let options = unpack::Options {
+        prefix: Path::new(""),
+        whiteouts: false,
+        split: None,
+        owner: None,
+        keep_folders: false,
+    };
+    let reader = compression::reader(ChunkReader::new(tar))?;
+    unpack::unpack(reader, root, options)
+        .map_err(|error| Error::invalid(format!("failed to read {name}: {error}")))?;
+    Ok(())
+}

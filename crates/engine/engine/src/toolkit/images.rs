@@ -1,0 +1,155 @@
+//! Reads and adds images, layer by layer.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use engine_types::container::HealthConfig;
+use engine_types::{Error, Result};
+use registry::Platform;
+use tokio::sync::OwnedRwLockReadGuard;
+
+use crate::archive::chunks::{ChunkReader, Chunks};
+use crate::engine::Engine;
+use crate::image::file::ImageFile;
+use crate::image::reference::{Reference, canonical, repository};
+use crate::image::store::Images;
+use crate::image::{load, save};
+
+/// A handle on the engine's images. The methods that read or write layers block.
+#[derive(Clone)]
+pub struct ImageStore {
+    engine: Engine,
+}
+
+pub struct NamedImage {
+    /// Full names, each with a tag or a digest: `docker.io/library/busybox:1`.
+    pub names: Vec<String>,
+    /// An OCI manifest with uncompressed layers.
+    pub manifest: String,
+}
+
+impl ImageStore {
+    pub fn new(engine: &Engine) -> Self {
+        Self {
+            engine: engine.clone(),
+        }
+    }
+
+    fn images(&self) -> &Images {
+        &self.engine.inner.images
+    }
+
+    /// Returns the id of the image with this name, id or unique id prefix.
+    pub fn find(&self, name: &str) -> Result<String> {
+        Ok(self.images().find(name)?.id.clone())
+    }
+
+    /// Returns the id of `repository:tag`, unless the image was only loaded or tagged with this
+    /// name.
+    pub fn find_pulled(&self, name: &str) -> Option<String> {
+        let id = self.find(name).ok()?;
+        let digests = self.images().digests(&id);
+        let is_pulled = digests
+            .iter()
+            .any(|digest| repository(digest) == repository(name));
+        is_pulled.then_some(id)
+    }
+
+    /// Lists the images that run on `platform` and have a name.
+    pub fn named(&self, platform: &Platform) -> Result<Vec<NamedImage>> {
+        let images = self.images();
+        let mut found = Vec::new();
+        for image in images.all() {
+            let file = image.parsed()?;
+            let names = [images.references(&image.id), images.digests(&image.id)].concat();
+            if names.is_empty() || !file.fits(platform) {
+                continue;
+            }
+            let (_, manifest) = save::oci_manifest(images, &image, &file.rootfs.diff_ids)?;
+            let names = names.iter().map(|name| full_name(name)).collect();
+            found.push(NamedImage { names, manifest });
+        }
+        Ok(found)
+    }
+
+    /// Returns the configuration file of the image with exactly this id.
+    pub fn config(&self, id: &str) -> Option<String> {
+        let image = self.images().find(id).ok()?;
+        (image.id == id).then(|| image.file.clone())
+    }
+
+    pub fn health_check(&self, id: &str) -> Result<Option<HealthConfig>> {
+        let file = self.images().find(id)?.parsed()?;
+        Ok(file.config.and_then(|config| config.healthcheck))
+    }
+
+    /// Returns the folders of an image's layers, the top layer first.
+    pub fn layer_folders(&self, id: &str) -> Result<Vec<PathBuf>> {
+        let file = self.images().find(id)?.parsed()?;
+        Ok(self.images().layers.stack(&file.rootfs.diff_ids))
+    }
+
+    /// Writes an image as `docker save` does.
+    pub fn save(&self, id: &str, out: &mut impl Write) -> Result<()> {
+        let selected = save::select(self.images(), &[id.to_owned()])?;
+        save::write(self.images(), &selected, out)
+    }
+
+    /// Returns the length of a layer's tar, if the engine has the layer.
+    pub fn layer_size(&self, diff_id: &str) -> Option<u64> {
+        Some(self.images().layers.meta(diff_id).ok()?.tar_size)
+    }
+
+    /// Writes a layer's tar.
+    pub fn write_layer(&self, diff_id: &str, out: &mut impl Write) -> Result<()> {
+        self.images().layers.write_tar(diff_id, out)
+    }
+
+    /// Keeps all layers while the guard lives. Hold it from adding a layer until its image is
+    /// added.
+    pub async fn keep_layers(&self) -> OwnedRwLockReadGuard<()> {
+        self.images().removals.clone().read_owned().await
+    }
+
+    /// Removes the layers that no image or container uses. Does nothing while layers are kept.
+    pub async fn remove_unused_layers(&self) -> Result<()> {
+        self.engine.sweep_layers().await?;
+        Ok(())
+    }
+
+    /// Stores a layer. Its tar must have the digest `diff_id`.
+    pub fn add_layer(&self, diff_id: &str, tar: Chunks) -> Result<()> {
+        self.images()
+            .layers
+            .add(ChunkReader::new(tar), Some(diff_id))?;
+        Ok(())
+    }
+
+    /// Stores the layers of an image in the `dir:` format. Returns the image's configuration file.
+    pub fn add_layers_from(&self, dir: &Path) -> Result<String> {
+        Ok(load::directory(&self.images().layers, dir)?.file)
+    }
+
+    /// Checks an image's configuration file. Returns the first of its layers that the engine lacks.
+    pub fn missing_layer(&self, config: &str) -> Result<Option<String>> {
+        let file = ImageFile::parse_new(config).map_err(Error::invalid)?;
+        let is_missing = |id: &String| !registry::is_digest(id) || !self.images().layers.has(id);
+        Ok(file.rootfs.diff_ids.into_iter().find(is_missing))
+    }
+
+    /// Stores and tags an image whose layers are stored already. Returns its id.
+    pub async fn add(&self, config: String, tags: &[Reference]) -> Result<String> {
+        let id = self.images().add(config).await?;
+        for tag in tags {
+            let name = self.images().tag(&id, tag).await?;
+            self.engine.image_event("tag", &id, Some(name));
+        }
+        Ok(id)
+    }
+}
+
+/// Adds the registry to `repository:tag` or `repository@digest`.
+fn full_name(name: &str) -> String {
+    let repository = repository(name);
+    canonical(repository) + &name[repository.len()..]
+}

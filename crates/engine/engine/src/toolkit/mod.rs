@@ -1,0 +1,29 @@
+//! The parts of the engine for a program that creates images and runs processes by itself, such as
+//! an image builder.
+//!
+//! | need | part |
+//! |---|---|
+//! | read and add images, layer by layer | [`ImageStore`] |
+//! | a network and a cgroup like a container's | [`Sandbox`] |
+//! | a container's capabilities, seccomp filter and AppArmor profile | [`Restrictions`] |
+//! | file trees that may be hostile | [`files`] |
+//! | Docker's syntax of names, times and variables | [`syntax`] |
+
+pub mod files;
+mod images;
+mod restrictions;
+mod sandbox;
+
+pub use self::images::{ImageStore, NamedImage};
+pub use self::restrictions::Restrictions;
+pub use self::sandbox::Sandbox;
+pub use crate::error::{Doing, blocking};
+pub use crate::image::transfer::progress;
+
+/// Parsers that the engine's own commands use too.
+pub mod syntax {
+    pub use crate::duration::parse as parse_duration;
+    pub use crate::filter::until;
+    pub use crate::image::reference::{Reference, canonical};
+    pub use crate::image::variables::{EXPANSION_LIMIT, expand};
+}
