@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use reqwest::{Client, Method, Request, RequestBuilder, Response, StatusCode, Url};
+use retry::Backoff;
 
 use crate::auth::{Credentials, challenge, lacks_scope};
 use crate::endpoint::{Endpoint, Settings};
@@ -14,8 +15,9 @@ use crate::{Error, Result};
 pub(crate) const ANSWER_LIMIT: usize = 4 << 20;
 
 const REDIRECTS: usize = 10;
-/// Seconds before each new attempt at a busy registry, unless it names a time.
-const PAUSES: [u64; 3] = [1, 2, 4];
+const BUSY_RETRIES: u32 = 3;
+/// The pauses between attempts at a busy registry that names no time.
+const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
 /// A registry that asks for a longer pause is not waited for: rate limits last hours.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
@@ -80,13 +82,17 @@ impl Http {
 
     /// [`Self::send_once`], repeated while the registry is busy. A mirror is not waited for.
     pub async fn send(&self, mut request: RequestBuilder) -> Result<Response> {
-        for pause in PAUSES.iter().filter(|_| !self.endpoint.is_mirror) {
+        if self.endpoint.is_mirror {
+            return self.send_once(request, None).await;
+        }
+        let mut backoff = BUSY_BACKOFF;
+        for _ in 0..BUSY_RETRIES {
             let Some(again) = request.try_clone() else {
                 break;
             };
             match self.send_once(request, None).await {
                 Err(Error::Busy { pause: asked, .. }) => {
-                    tokio::time::sleep(asked.unwrap_or(Duration::from_secs(*pause))).await;
+                    tokio::time::sleep(asked.unwrap_or(backoff.pause())).await;
                 }
                 done => return done,
             }

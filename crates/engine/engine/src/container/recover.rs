@@ -9,6 +9,7 @@ use cnm::ConnectRequest;
 use engine_types::container::HostConfig;
 use engine_types::reference::is_exact;
 use engine_types::{ErrorKind, Result};
+use retry::Backoff;
 
 use crate::container::exit::record_exit;
 use crate::container::health;
@@ -26,7 +27,7 @@ use crate::state::container::{Container, Process};
 
 /// Attempts to restart a container at boot. There is no limit while something that it needs is missing or unavailable.
 const BOOT_ATTEMPTS: u32 = 10;
-const LONGEST_BOOT_PAUSE: Duration = Duration::from_secs(10);
+const BOOT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 impl Engine {
     /// Compares the stored records with the containers that are really running, and corrects the differences. Returns the
@@ -305,7 +306,7 @@ impl Engine {
                         return;
                     }
                     last = error.message;
-                    let wait = Duration::from_millis(200 << attempt.min(8)).min(LONGEST_BOOT_PAUSE);
+                    let wait = BOOT_BACKOFF.after(attempt).pause();
                     tokio::select! {
                         () = tokio::time::sleep(wait) => {}
                         () = engine.inner.closed() => return,

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use engine_types::{Result, id};
+use retry::Backoff;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -11,6 +12,7 @@ use crate::error::lock;
 
 /// At most one progress bar in this time.
 const INTERVAL: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 
 /// Reports on one layer.
 #[derive(Clone)]
@@ -44,7 +46,10 @@ impl Report {
             registry::Error::Busy {
                 pause: Some(pause), ..
             } => pause.as_secs(),
-            _ => 1 << failed.saturating_sub(1).min(5),
+            _ => BACKOFF
+                .after(failed.saturating_sub(1))
+                .exact_pause()
+                .as_secs(),
         };
         for left in (1..=seconds).rev() {
             let s = if left == 1 { "" } else { "s" };

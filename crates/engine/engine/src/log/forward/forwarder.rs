@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use engine_types::Result;
+use retry::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -114,8 +115,9 @@ impl Forwarder {
                         self.messages.clear();
                         attempts = 0;
                     }
-                    let wait = self.driver.retries.wait * 2_u32.pow(attempts.clamp(1, 10) - 1);
-                    tokio::time::sleep(wait.min(LONGEST_WAIT)).await;
+                    let backoff = Backoff::new(self.driver.retries.wait, LONGEST_WAIT);
+                    let doublings = attempts.clamp(1, 10) - 1;
+                    tokio::time::sleep(backoff.after(doublings).exact_pause()).await;
                 }
             }
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use retry::Backoff;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -148,11 +149,11 @@ impl Connection {
                 if let Some(answer) = &packets.answer {
                     return expect(stream, answer).await;
                 }
-                let mut pause = Duration::from_millis(1);
+                let mut backoff =
+                    Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
                 while unread(&*socket)? > 0 {
                     check_open(stream)?;
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(Duration::from_millis(200));
+                    tokio::time::sleep(backoff.pause()).await;
                 }
                 Ok(())
             }
