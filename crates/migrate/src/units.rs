@@ -4,24 +4,26 @@ use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use subprocess::Call;
 
 use crate::planner::inventory::Side;
 
 const LOCAL: &str = "/etc/systemd/system";
 const DROP_IN: &str = "/etc/systemd/system/pontoon.socket.d/docker.conf";
 /// The limit for one call of `systemctl`. Both engines' units may wait for ever.
-const DEADLINE: &str = "15m";
+/// At the deadline, only `systemctl` is killed: systemd goes on starting or stopping the unit.
+const DEADLINE: Duration = Duration::from_secs(15 * 60);
 
 fn systemctl(arguments: &[&str]) -> Result<String> {
-    let output = Command::new("timeout")
-        .args([DEADLINE, "systemctl"])
-        .args(arguments)
-        // The end of the user's terminal must not end the call.
-        .process_group(0)
-        .output()
-        .context("cannot run systemctl")?;
+    let mut command = Command::new("systemctl");
+    // The end of the user's terminal must not end the call.
+    command.args(arguments).process_group(0);
+    let output = Call::new(command, DEADLINE)
+        .blocking_output()
+        .with_context(|| format!("cannot run systemctl {}", arguments.join(" ")))?;
     if !output.status.success() {
         bail!(
             "systemctl {}: {}: {}",

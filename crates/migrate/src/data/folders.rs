@@ -85,7 +85,8 @@ fn lock(dir: &Path) -> Result<File> {
     locked.with_context(|| format!("cannot lock {}", dir.display()))
 }
 
-/// Copies a tree with owners, times, hard links and extended attributes.
+/// Copies a tree with owners, times, hard links and extended attributes. There is no deadline: a
+/// large volume takes hours.
 fn copy(from: &Path, to: &Path, how: &str) -> Result<()> {
     let mut command = Command::new("cp");
     // `-a` alone ignores attributes that cannot be set, such as that of an opaque folder.

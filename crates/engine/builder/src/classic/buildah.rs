@@ -2,19 +2,24 @@
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use engine::toolkit::Doing;
 use engine::{StdStream, find_program};
 use engine_types::{Error, Result};
+use subprocess::Call;
 use tokio::io::AsyncReadExt;
-use tokio::process::{Child, ChildStderr, ChildStdout};
+use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::cache::Cache;
 use crate::isolated::isolated;
 
 /// Longest output that is kept of a command that is not shown to the user.
 const OUTPUT_LIMIT: usize = 1 << 20;
+/// The deadline of a short command. Even such a command may wait for the store's lock while
+/// another build writes a large layer. The lock ends with a killed command.
+const DEADLINE: Duration = Duration::from_secs(60 * 60);
 const PIECE: usize = 16 << 10;
 
 pub(super) struct Buildah {
@@ -35,8 +40,20 @@ impl Buildah {
         })
     }
 
-    /// Runs a command and returns its output. `tmp` is for its temporary files.
+    /// Runs a short command and returns its output. `tmp` is for its temporary files.
     pub async fn run(&self, tmp: &Path, arguments: &[&str]) -> Result<String> {
+        let what = format!("buildah {}", arguments[0]);
+        let call = Call::new(self.command(tmp, arguments), DEADLINE);
+        let output = call.output().await.doing(&what)?;
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).trim()).doing(what);
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// Runs `pull` or `push`. There is no deadline: an image may have any size, and the client can
+    /// cancel the build.
+    pub async fn copy_image(&self, tmp: &Path, arguments: &[&str]) -> Result<()> {
         let mut running = self.start(tmp, arguments)?;
         let mut output = Vec::new();
         while let Some((_, piece)) = running.read().await? {
@@ -47,12 +64,10 @@ impl Buildah {
         if !running.succeeded().await? {
             return Err(Error::system(format!("buildah {}: {output}", arguments[0])));
         }
-        Ok(output)
+        Ok(())
     }
 
-    /// Starts a command.
-    pub fn start(&self, tmp: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<Running> {
-        let what = "run buildah";
+    fn command(&self, tmp: &Path, arguments: &[impl AsRef<OsStr>]) -> Command {
         let mut command = isolated(&self.program);
         command
             .arg("--root")
@@ -68,7 +83,12 @@ impl Buildah {
             // A file with logins that does not exist would be an error.
             .env_remove("DOCKER_CONFIG")
             .env_remove("REGISTRY_AUTH_FILE");
-        let mut child = command.spawn().doing(what)?;
+        command
+    }
+
+    /// Starts a command, which runs until it ends or the result is dropped.
+    pub fn start(&self, tmp: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<Running> {
+        let mut child = self.command(tmp, arguments).spawn().doing("run buildah")?;
         let streams = child.stdout.take().zip(child.stderr.take());
         let (stdout, stderr) = streams.ok_or_else(|| Error::system("buildah has no output"))?;
         Ok(Running {

@@ -64,7 +64,7 @@ impl Build {
             let source = format!("docker-archive:{}", archive.display());
             let policy = self.policy()?;
             let pull = ["pull", "--quiet", "--signature-policy", &policy, &source];
-            self.buildah.run(dir, &pull).await?;
+            self.buildah.copy_image(dir, &pull).await?;
             std::fs::remove_file(&archive).doing("remove a copied image")?;
         }
         Ok(())
@@ -95,7 +95,7 @@ impl Build {
             &id,
             &target,
         ];
-        self.buildah.run(dir, &push).await?;
+        self.buildah.copy_image(dir, &push).await?;
         let _kept_layers = self.images.keep_layers().await;
         let images = self.images.clone();
         let folder = self.dir.clone();

@@ -1,18 +1,17 @@
 //! `docker top`: runs `ps` on the host and shows the container's processes.
 
 use std::collections::BTreeSet;
-use std::process::Stdio;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
-use tokio::io::AsyncReadExt;
+use subprocess::Call;
 use tokio::process::Command;
 
 use crate::engine::Engine;
 use crate::error::Doing;
 
 /// Limits for `ps`. A container chooses its command lines, and can keep `ps` waiting for them.
-const OUTPUT_LIMIT: u64 = 32 << 20;
+const OUTPUT_LIMIT_MIB: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Output of `ps`: column titles, and a row for each process.
@@ -48,29 +47,15 @@ impl Engine {
 }
 
 async fn ps(args: &[&str]) -> Result<String> {
-    let mut child = Command::new("ps")
-        .args(args)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .doing("ps")?;
-    let mut table = Vec::new();
-    let run = async {
-        if let Some(stdout) = child.stdout.take() {
-            stdout.take(OUTPUT_LIMIT).read_to_end(&mut table).await?;
-        }
-        if table.len() as u64 == OUTPUT_LIMIT {
-            let text = format!("its output is larger than {} MiB", OUTPUT_LIMIT >> 20);
-            return Err(std::io::Error::other(text));
-        }
-        child.wait_with_output().await
-    };
-    let output = tokio::time::timeout(TIMEOUT, run).await;
-    let output = output.doing("ps")?.doing("ps")?;
+    let mut command = Command::new("ps");
+    command.args(args);
+    let call = Call::new(command, TIMEOUT).max_output_mib(OUTPUT_LIMIT_MIB);
+    let output = call
+        .output()
+        .await
+        .map_err(|error| Error::system(error.to_string()))?;
     if output.status.success() {
-        return Ok(String::from_utf8_lossy(&table).into_owned());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let text = String::from_utf8_lossy(&output.stderr);
     match text.lines().next().filter(|line| !line.is_empty()) {

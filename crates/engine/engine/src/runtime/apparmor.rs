@@ -3,9 +3,11 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
+use subprocess::Call;
 
 use super::programs::find_program;
 use crate::error::Doing;
@@ -13,6 +15,8 @@ use crate::error::Doing;
 const DEFAULT: &str = "docker-default";
 const UNCONFINED: &str = "unconfined";
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
+/// The kernel loads a profile in one write, so a parser that is killed leaves nothing behind.
+const PARSER_DEADLINE: Duration = Duration::from_secs(5 * 60);
 
 /// Whether the kernel enforces profiles. Inside a container, they are the outer host's matter.
 pub fn is_enabled() -> bool {
@@ -82,8 +86,9 @@ fn load_default(parser: &Path) -> Result<()> {
     file.write_all(include_bytes!("docker-default.apparmor"))
         .doing(&what)?;
     let mut command = Command::new(parser);
-    let output = command.args(["--replace", "--skip-cache"]).arg(file.path());
-    let output = output.output().doing(&what)?;
+    command.args(["--replace", "--skip-cache"]).arg(file.path());
+    let call = Call::new(command, PARSER_DEADLINE);
+    let output = call.blocking_output().doing(&what)?;
     if output.status.success() {
         return Ok(());
     }

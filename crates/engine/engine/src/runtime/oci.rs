@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use engine_types::{Error, Result};
-use tokio::io::AsyncWriteExt;
+use subprocess::Call;
 use tokio::process::Command;
 
 use super::programs::find_program;
@@ -95,30 +94,13 @@ impl Runtimes {
             .args(["--root".as_ref(), self.root.as_os_str()])
             .args(["--log", "/dev/null"])
             .args(args)
-            .env_remove("NOTIFY_SOCKET") // See `conmon`.
-            .stdin(if input.is_some() {
-                Stdio::piped()
-            } else {
-                Stdio::null()
-            })
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
+            .env_remove("NOTIFY_SOCKET"); // See `conmon`.
+        let mut call = Call::new(command, LIMIT);
+        if let Some(input) = input {
+            call = call.input(input);
+        }
         let what = format!("run the OCI runtime's {}", args[0]);
-        let mut child = command.spawn().doing(&what)?;
-        let output = async {
-            if let (Some(input), Some(mut stdin)) = (input, child.stdin.take()) {
-                stdin.write_all(input).await?;
-            }
-            child.wait_with_output().await
-        };
-        let output = tokio::time::timeout(LIMIT, output).await.map_err(|_| {
-            Error::system(format!(
-                "{what}: it did not end within {} s",
-                LIMIT.as_secs()
-            ))
-        })?;
-        let output = output.doing(&what)?;
+        let output = call.output().await.doing(what)?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
