@@ -325,6 +325,11 @@ impl Inner {
     /// Removes what a killed runtime leaves behind: its state, and a cgroup that may have processes.
     async fn remove_leftovers(&self, id: &str, host: &HostConfig) {
         self.runtimes.forget(id);
+        self.clear_cgroup(id, host).await;
+    }
+
+    /// Kills the processes in a container's cgroup, and removes the cgroup.
+    pub(super) async fn clear_cgroup(&self, id: &str, host: &HostConfig) {
         let group = cgroup::path(host, &self.config.cgroup_parent, id);
         let cleared = blocking(move || {
             cgroup::clear(&group);

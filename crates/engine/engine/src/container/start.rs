@@ -184,7 +184,14 @@ impl Engine {
                 held: &api_socket::hand_over(&inner.config.api_sockets, &record.mounts, &bundle)?,
             },
         )?;
-        let pid = conmon.pid().await.map_err(Failure::create)?;
+        let pid = match conmon.pid().await {
+            Ok(pid) => pid,
+            Err(error) => {
+                // A runtime that was killed before it saved its state cannot delete its processes.
+                inner.clear_cgroup(&container.id, host).await;
+                return Err(Failure::create(error));
+            }
+        };
         let process = Process {
             pid,
             handle: pidfd(pid)?,

@@ -113,7 +113,7 @@ pub(crate) fn remove_parent(parent: &str, keep: Option<&Path>) {
 }
 
 /// Removes a container's group from every hierarchy and kills the processes in it, which a killed runtime left behind.
-/// This may block for a while: only for clean-up when the daemon starts, and after builds.
+/// This may block for a while.
 pub(crate) fn clear(path: &str) {
     for hierarchy in hierarchies() {
         clear_group(&hierarchy.join(path.trim_matches('/')), CLEAR_DEPTH);

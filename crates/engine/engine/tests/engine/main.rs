@@ -4,6 +4,7 @@
 mod copy;
 mod daemon_restart;
 mod errors;
+mod hanging_runtime;
 mod images;
 mod lifecycle;
 mod limits;
