@@ -85,8 +85,9 @@ struct place {
 	__u32 flags;
 };
 #define ROUTER 1u
-// Packets to the container have to pass its guard (`guard.bpf.c`). A port's number can carry this flag.
-#define GUARDED (1u << 31)
+// Packets to the container have to pass its policy filter (`policy_filter.bpf.c`). A port's number
+// can carry this flag.
+#define FILTERED (1u << 31)
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);

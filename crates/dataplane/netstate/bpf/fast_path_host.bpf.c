@@ -53,7 +53,7 @@ static __always_inline int take(struct __sk_buff *skb, __u32 link_len)
 	__u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO;
 	if (frame.type == bpf_htons(ETH_P_IPV6))
 		flags |= ADJ_ROOM_DECAP_L3_IPV6;
-	__u32 port = to->port | (to->flags & GUARDED), is_router = to->flags & ROUTER, crossing = network->crossing;
+	__u32 port = to->port | (to->flags & FILTERED), is_router = to->flags & ROUTER, crossing = network->crossing;
 	// Kernels that do not know the second flag leave long packets marked as tunnelled. That only matters to who sends them on:
 	// a network card might cut them wrongly.
 	if (bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags | ADJ_ROOM_DECAP_L4_UDP) &&

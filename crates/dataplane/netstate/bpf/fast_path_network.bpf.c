@@ -26,7 +26,7 @@ static __always_inline int to_container(struct __sk_buff *skb, __u32 port)
 	// Its MAC is not that of the link where the packet came from.
 	if (skb->pkt_type != PACKET_HOST)
 		bpf_skb_change_type(skb, PACKET_HOST);
-	return port & GUARDED ? bpf_redirect(port & ~GUARDED, 0) : bpf_redirect_peer(port, 0);
+	return port & FILTERED ? bpf_redirect(port & ~FILTERED, 0) : bpf_redirect_peer(port, 0);
 }
 
 // Returns the checksum of the IP header, where `check` is 0.
@@ -69,7 +69,7 @@ SEC("classifier") int send(struct __sk_buff *skb)
 	if (!to)
 		return NEXT;
 	if (to->port)
-		return to_container(skb, to->port | (to->flags & GUARDED));
+		return to_container(skb, to->port | (to->flags & FILTERED));
 
 	__u32 vni = network->vni;
 	struct network *host = bpf_map_lookup_elem(&networks, &vni);

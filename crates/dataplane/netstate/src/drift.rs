@@ -82,7 +82,7 @@ pub fn diff(
             | Item::Nft(..)
             | Item::ServiceClients(_)
             | Item::Service(..)
-            | Item::Guard(_)
+            | Item::PolicyFilter(_)
             | Item::FastPath(_) => continue,
             Item::Link(name) => {
                 let Row::Link(link) = row else { continue };

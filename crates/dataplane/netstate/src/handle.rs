@@ -185,8 +185,8 @@ impl NetState {
     /// Gives rows for IPv4 and IPv6 that restrict what the host forwards. Those of a family are
     /// declared just before a [`Row::host_forwarding`] finds forwarding off, or at once if one of our
     /// programs has enabled it since the boot. A host that forwarded before never gets them.
-    pub async fn guard_forwarding(&self, guards: [Vec<Row>; 2]) -> Result<(), Error> {
-        self.call(move |reconciler| reconciler.guard_forwarding(guards))
+    pub async fn restrict_forwarding(&self, rows: [Vec<Row>; 2]) -> Result<(), Error> {
+        self.call(move |reconciler| reconciler.restrict_forwarding(rows))
             .await?
     }
 
@@ -273,7 +273,7 @@ impl NetState {
             .await?
     }
 
-    /// Returns what the [guards](crate::Guard) have counted since the last call.
+    /// Returns what the [policy filters](crate::PolicyFilter) have counted since the last call.
     pub async fn take_flows(&self) -> Result<SeenFlows, Error> {
         self.call(Reconciler::take_flows).await?
     }

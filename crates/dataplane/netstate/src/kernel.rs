@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rustix::io::Errno;
 
-use crate::bpf::guard::Guards;
+use crate::bpf::policy_filter::PolicyFilters;
 use crate::bpf::{Balancer, FastPath, NetnsCookie};
 use crate::error::Error;
 use crate::namespaces::Namespaces;
@@ -21,10 +21,11 @@ pub struct Kernel {
     pub balancer: Option<Balancer>,
     /// One for each namespace with VXLAN sockets: the host's, and that of encrypted networks.
     pub fast_paths: BTreeMap<Ns, FastPath>,
-    /// `None` while no guard is declared.
-    pub guards: Option<Guards>,
-    /// The links that have guards, as the programs know them: by the namespace's cookie and the index.
-    pub guarded: BTreeMap<(Ns, String), (NetnsCookie, u32)>,
+    /// `None` while no policy filter is declared.
+    pub policy_filters: Option<PolicyFilters>,
+    /// The links that have policy filters, as the programs know them: by the namespace's cookie and
+    /// the index.
+    pub filtered: BTreeMap<(Ns, String), (NetnsCookie, u32)>,
     /// Whether the kernel has refused a filter of traffic control as unknown.
     pub lacks_link_filters: bool,
     /// Names of the links that were seen so far, by index. Notifications about entries only have the index.

@@ -119,8 +119,8 @@ pub use report::{
 };
 pub use route_lookup::{ChosenRoute, route_to};
 pub use row::{
-    BalancePolicy, BridgePort, EspKey, EspPolicy, Guard, GuardMode, GuardedEndpoint, IpvlanFlag,
-    IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, Ports, Proof,
-    Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
+    BalancePolicy, BridgePort, EspKey, EspPolicy, FilterMode, FilteredEndpoint, IpvlanFlag,
+    IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, PolicyFilter,
+    Ports, Proof, Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
 pub use xfrm::{EspCounters, esp_counters, has_esp};

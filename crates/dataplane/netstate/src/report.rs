@@ -76,7 +76,7 @@ pub struct RecentTraffic {
     pub sent_packets: Vec<u64>,
 }
 
-/// What the guards have counted in some time.
+/// What the policy filters have counted in some time.
 #[derive(Clone, Debug, Default)]
 pub struct SeenFlows {
     pub flows: Vec<SeenFlow>,
@@ -84,7 +84,7 @@ pub struct SeenFlows {
     pub lost: u64,
 }
 
-/// The connections between a guarded endpoint and a peer to one port.
+/// The connections between a filtered endpoint and a peer to one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenFlow {
     pub endpoint: u64,

@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::process::Running;
 use crate::sharing::NETWORK;
 use crate::world::World;
-use crate::{api, guarded, traffic};
+use crate::{api, filtered, traffic};
 
 /// Port of the tasks, and published port.
 const PORT: u16 = 5201;
@@ -32,7 +32,7 @@ pub enum Route {
     /// From the container c1 to c2.
     Overlay,
     /// The same between two containers with policies.
-    Guarded,
+    Filtered,
     /// From the container c1: by the task's address on the overlay, or by the service's.
     Task,
     Service,
@@ -91,13 +91,13 @@ fn behind(
 ) -> Result<f64> {
     let server = match route {
         Route::Overlay => "c2".to_owned(),
-        Route::Guarded => guarded::SERVER.to_owned(),
+        Route::Filtered => filtered::SERVER.to_owned(),
         Route::Published => publisher(world)?,
         _ => task(world)?,
     };
     let (to, port) = match route {
         Route::Overlay | Route::Task => (world.address(&world.h2, &server)?, PORT),
-        Route::Guarded => (guarded::address(world)?, PORT),
+        Route::Filtered => (filtered::address(world)?, PORT),
         Route::Service => (virtual_ip(world)?, PORT),
         Route::Published => (world.h2.addr.to_string(), PUBLISHED),
         Route::Ingress => (world.h2.addr.to_string(), INGRESS),
@@ -105,7 +105,7 @@ fn behind(
     };
     let client = || match route {
         Route::Overlay => world.inside(&world.h1, "c1"),
-        Route::Guarded => world.inside(&world.h1, guarded::CLIENT),
+        Route::Filtered => world.inside(&world.h1, filtered::CLIENT),
         Route::Task | Route::Service => world.among(&world.h1, "c1"),
         Route::Published | Route::Ingress => Ok(world.h1.command("env")),
         Route::IngressElsewhere => Ok(world.h2.command("env")),

@@ -250,9 +250,9 @@ pub const MEASURES: &[Measure] = &[
     measure("service on Docker, first ping from Pontoon", "ms", AtMost(1.0), 7, mixed::first_ping).mixed(&[Docker, Pontoon]),
     measure("row of a Pontoon node on a Docker node", "ms", AtMost(1.0), 7, mixed::row).mixed(&[Pontoon, Docker]),
     measure("row of a Docker node on a Pontoon node", "ms", AtMost(1.0), 7, mixed::row).mixed(&[Docker, Pontoon]),
-    // Last: a policy also puts guards on the other containers of `docker_gwbridge`.
-    measure("1,000 rules and flows, TCP", "Gbit/s", AtLeast(0.95), 9, |w| balance::throughput(w, Route::Guarded))
+    // Last: a policy also puts policy filters on the other containers of `docker_gwbridge`.
+    measure("1,000 rules and flows, TCP", "Gbit/s", AtLeast(0.95), 9, |w| balance::throughput(w, Route::Filtered))
         .against(&[Other::Ours("no policy", |w| balance::throughput(w, Route::Overlay))]),
-    measure("1,000 rules and flows, new connections", "1/s", AtLeast(0.9), 9, |w| balance::connections(w, Route::Guarded, 1))
+    measure("1,000 rules and flows, new connections", "1/s", AtLeast(0.9), 9, |w| balance::connections(w, Route::Filtered, 1))
         .against(&[Other::Ours("no policy", |w| balance::connections(w, Route::Overlay, 1))]),
 ];

@@ -19,7 +19,7 @@ use crate::resolv_conf::Overrides;
 use crate::state::State;
 use crate::store::{Records, SANDBOXES};
 use crate::userland_proxy::RelayedPort;
-use crate::watching::{Guards, Watching};
+use crate::watching::{AppliedFilters, Watching};
 
 /// The networks of this host. Clones are handles to the same ones.
 #[derive(Clone)]
@@ -66,9 +66,9 @@ pub(crate) struct Context {
     /// How many packets the tunnel devices without a fast path had sent when they were last looked at.
     pub sent_packets: Mutex<BTreeMap<(Ns, String), u64>>,
     /// Locked while they change.
-    pub guards: tokio::sync::Mutex<Guards>,
-    /// There are guards now, or somebody asks for flows.
-    pub guards_needed: Arc<Notify>,
+    pub filters: tokio::sync::Mutex<AppliedFilters>,
+    /// There are policy filters now, or somebody asks for flows.
+    pub filters_needed: Arc<Notify>,
     pub watching: Mutex<Watching>,
     state: Arc<Mutex<State>>,
 }
@@ -79,7 +79,7 @@ impl Drop for Context {
         self.names_changed.notify_one();
         self.nodes_changed.notify_one();
         self.rows_refused.notify_one();
-        self.guards_needed.notify_one();
+        self.filters_needed.notify_one();
     }
 }
 
@@ -117,8 +117,8 @@ impl Context {
             waiting: Mutex::default(),
             telling_resolvers: tokio::sync::Mutex::default(),
             sent_packets: Mutex::default(),
-            guards: tokio::sync::Mutex::default(),
-            guards_needed: Arc::default(),
+            filters: tokio::sync::Mutex::default(),
+            filters_needed: Arc::default(),
             watching: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
         }

@@ -55,8 +55,9 @@ pub trait Driver: Send + Sync + 'static {
     /// Rows of an endpoint: its interface in the namespace `sandbox`, and the other end. The default route is not among them.
     fn endpoint_rows(&self, network: &Network, endpoint: &Endpoint, sandbox: &Ns) -> Vec<Row>;
 
-    /// The namespace with the outer ends of the endpoints' veth pairs, where guards enforce policies. `None` if there are no such ends.
-    fn guarded_ns(&self, _network: &Network) -> Option<Ns> {
+    /// The namespace with the outer ends of the endpoints' veth pairs, where policy filters enforce
+    /// policies. `None` if there are no such ends.
+    fn filtered_ns(&self, _network: &Network) -> Option<Ns> {
         None
     }
 

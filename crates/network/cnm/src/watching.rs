@@ -1,4 +1,4 @@
-//! What this host keeps about guards and flows.
+//! What this host keeps about policy filters and flows.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,12 +9,12 @@ use flows::Recorder;
 use netstate::{Fault, SeenFlow};
 use tokio::time::Instant;
 
-use crate::desired::{Known, NetworkGuards};
+use crate::desired::{Known, NetworkFilters};
 use crate::state::party;
 
-/// The guards that the kernel has.
+/// The policy filters that the kernel has.
 #[derive(Default)]
-pub(crate) struct Guards {
+pub(crate) struct AppliedFilters {
     pub networks: BTreeMap<String, Applied>,
     /// Endpoints that have left since the flows were last read, and in the period before. The kernel may still report them.
     pub departed: [BTreeMap<u64, Known>; 2],
@@ -22,7 +22,7 @@ pub(crate) struct Guards {
 
 #[derive(Default)]
 pub(crate) struct Applied {
-    pub guards: NetworkGuards,
+    pub filters: NetworkFilters,
     /// When a policy was last seen on the network.
     pub needed: Option<Instant>,
     /// The kernel has refused the last change.
@@ -58,9 +58,9 @@ pub(crate) fn totals(connections: u64, sent_bytes: u64, received_bytes: u64) -> 
     }
 }
 
-impl Guards {
+impl AppliedFilters {
     fn known(&self, id: u64) -> Option<&Known> {
-        let present = self.networks.values().map(|applied| &applied.guards.known);
+        let present = self.networks.values().map(|applied| &applied.filters.known);
         present
             .chain(&self.departed)
             .find_map(|known| known.get(&id))

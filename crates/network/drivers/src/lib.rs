@@ -40,7 +40,7 @@ mod rows;
 
 use std::sync::Arc;
 
-pub use bridge::{Bridge, Engine, flannel_rows, forwarding_guards, host_firewall};
+pub use bridge::{Bridge, Engine, flannel_rows, forwarding_restrictions, host_firewall};
 pub use host::HostDriver;
 pub use ipvlan::Ipvlan;
 pub use macvlan::Macvlan;

@@ -113,7 +113,7 @@ fn rank(row: &Row) -> u8 {
         Row::Fdb { .. }
         | Row::ServiceClients { .. }
         | Row::Service { .. }
-        | Row::Guard(_)
+        | Row::PolicyFilter(_)
         | Row::FastPath { .. } => 6,
         Row::NftTable(_) => 7,
         Row::NftChain(_) | Row::NftSet(_) | Row::NftElement(_) | Row::NftRule(_) => 8,

@@ -1,8 +1,8 @@
 //! Flows: who has talked to whom.
 //!
 //! ```text
-//!   guards, resolvers ──► Recorder ──► one node's Traffic ── merge ──► a swarm's ── suggest ──► labels of a policy
-//!                             └──────► totals between services, for Prometheus
+//!   policy filters, resolvers ──► Recorder ──► one node's Traffic ── merge ──► a swarm's ── suggest ──► labels of a policy
+//!                                     └──────► totals between services, for Prometheus
 //! ```
 //!
 //! This crate does no I/O. `cnm` reads the kernel's counters and names their addresses; `swarm-node` asks the other nodes.

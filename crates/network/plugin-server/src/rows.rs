@@ -35,9 +35,9 @@ pub(super) fn host_rows() -> OwnerRows {
 }
 
 /// Returns the rules that take the place of that policy.
-pub(super) fn forwarding_guards() -> [Vec<Row>; 2] {
-    let guards = drivers::forwarding_guards(&host().firewall, Engine::Other);
-    guards.map(|rows| rows.into_iter().map(in_own_table).collect())
+pub(super) fn forwarding_restrictions() -> [Vec<Row>; 2] {
+    let restrictions = drivers::forwarding_restrictions(&host().firewall, Engine::Other);
+    restrictions.map(|rows| rows.into_iter().map(in_own_table).collect())
 }
 
 pub(super) fn network_rows(network: &Network) -> OwnerRows {

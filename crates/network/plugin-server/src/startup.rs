@@ -20,8 +20,10 @@ impl Server {
     /// Restores the networks and endpoints of the previous run. Traffic continues meanwhile.
     pub async fn start(config: Config, kernel: NetState) -> Result<Arc<Self>> {
         if !config.forward_no_drop {
-            let guarded = kernel.guard_forwarding(rows::forwarding_guards()).await;
-            guarded.map_err(Error::system)?;
+            let restricted = kernel
+                .restrict_forwarding(rows::forwarding_restrictions())
+                .await;
+            restricted.map_err(Error::system)?;
         }
         let server = Self {
             ports: Ports::new(Arc::new(kernel.clone())),

@@ -1,4 +1,4 @@
-//! Turns rules into the tables in which a guard looks up a connection.
+//! Turns rules into the tables in which a policy filter looks up a connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,7 +1,7 @@
 //! Policies: who may connect to an endpoint, and where it may connect to.
 //!
 //! ```text
-//!   labels ──► Policy ── from, to ──► Rules ── compile ──► rules for a guard (`netstate::Guard`)
+//!   labels ──► Policy ── from, to ──► Rules ── compile ──► rules for the policy filter
 //!      │                                └───── decide ───► the rule that allows a connection
 //!      └─────► Identity, which rules are about
 //! ```

@@ -223,9 +223,10 @@ async fn start_kernel(
     };
     let kernel = netstate::NetState::start(config).await;
     let kernel = kernel.context("cannot manage the kernel's network state")?;
-    let guards = drivers::forwarding_guards(&settings.firewall, drivers::Engine::Pontoon);
-    let guarded = kernel.guard_forwarding(guards).await;
-    guarded.context("cannot restrict IP forwarding to containers")?;
+    let restrictions =
+        drivers::forwarding_restrictions(&settings.firewall, drivers::Engine::Pontoon);
+    let restricted = kernel.restrict_forwarding(restrictions).await;
+    restricted.context("cannot restrict IP forwarding to containers")?;
     let host_firewall = drivers::host_firewall(&settings.firewall, settings.firewall_accept);
     kernel.keep_host_firewall(host_firewall).await?;
     Ok(kernel)

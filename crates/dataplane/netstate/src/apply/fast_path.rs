@@ -39,7 +39,7 @@ struct Container<'a> {
     /// Its veth in the network's namespace.
     link: &'a str,
     is_router: bool,
-    is_guarded: bool,
+    is_filtered: bool,
 }
 
 /// Sysctls of containers that route packets, in both spellings.
@@ -118,7 +118,9 @@ impl<'a> Path<'a> {
             mac,
             link: &link.name,
             is_router: FORWARDING.iter().any(forwards),
-            is_guarded: desired.get(&Key::guard(&link.ns, &link.name)).is_some(),
+            is_filtered: desired
+                .get(&Key::policy_filter(&link.ns, &link.name))
+                .is_some(),
         })
     }
 
@@ -156,7 +158,7 @@ impl<'a> Path<'a> {
                 host: *host,
                 port: None,
                 is_router: false,
-                is_guarded: false,
+                is_filtered: false,
             }),
             _ => None,
         }
@@ -354,7 +356,7 @@ impl Kernel {
         detached.map_err(|e| Error::new("cannot detach an eBPF program from a link", e))
     }
 
-    /// Tells the fast path that the container behind a link has got a guard, or lost it.
+    /// Tells the fast path that the container behind a link has got a policy filter, or lost it.
     pub(super) fn place_again(
         &mut self,
         ns: &Ns,
@@ -396,7 +398,7 @@ impl Kernel {
             host: path.host,
             port: Some(link.index),
             is_router: container.is_router,
-            is_guarded: container.is_guarded,
+            is_filtered: container.is_filtered,
         };
         let placed = fast_path.set_place(path.vni, container.mac, Some(place));
         placed.map_err(failed)
@@ -507,7 +509,7 @@ impl Kernel {
                 host: path.host,
                 port,
                 is_router: container.is_router,
-                is_guarded: container.is_guarded,
+                is_filtered: container.is_filtered,
             };
             expected.push((container.mac, Some(place)));
         }

@@ -309,9 +309,10 @@ impl Batch<'_> {
         }
     }
 
-    /// Completes new links and their peers: attaches their guards, marks them as ours, sets bridge port options, and sets them up.
+    /// Completes new links and their peers: attaches their policy filters, marks them as ours, sets
+    /// bridge port options, and sets them up.
     pub(super) fn configure(&mut self, links: &[&Link]) -> Result<(), Error> {
-        self.guard_new_links(links)?;
+        self.filter_new_links(links)?;
         let mut by_ns: BTreeMap<&Ns, Vec<End>> = BTreeMap::new();
         for link in links {
             let port = link.master.as_ref().map(|_| link.port);

@@ -3,9 +3,9 @@
 //! 1. Entries (addresses, routes, neighbours …) and links are removed.
 //! 2. Namespaces are created.
 //! 3. nftables change, in one transaction per namespace. So rules are in place before the traffic that they are for.
-//! 4. Sysctls of namespaces and guards are set, and links are created and changed.
+//! 4. Sysctls of namespaces and policy filters are set, and links are created and changed.
 //! 5. Chains bound to a link and sysctls of links follow, then WireGuard's settings, entries, ESP, services and fast paths.
-//! 6. Guards and namespaces are removed.
+//! 6. Policy filters and namespaces are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +99,7 @@ impl Batch<'_> {
             .filter(|c| matches!(c.key.item, Item::Sysctl(_)))
             .partition(|c| matches!(&c.key.item, Item::Sysctl(key) if sysctl::is_of_link(key)));
         self.write_sysctls(&other_sysctls)?;
-        self.change_guards(&wanted)?;
+        self.change_filters(&wanted)?;
         self.create_links(&wanted)?;
         for (ns, mut work) in bound_to_links {
             self.change_nftables(ns, &mut work)?;
@@ -111,7 +111,7 @@ impl Batch<'_> {
         self.change_esp(&esp)?;
         self.change_services(&wanted)?;
         self.change_fast_paths(&wanted);
-        self.change_guards(&removed)?;
+        self.change_filters(&removed)?;
         for change in removed {
             if change.key.item == Item::Netns {
                 self.remove_netns(change)?;

@@ -41,7 +41,7 @@ const SENT: u8 = 0;
 const RECEIVED: u8 = 1;
 /// Flags of `struct place`.
 const ROUTER: u32 = 1;
-const GUARDED: u32 = 1 << 31;
+const FILTERED: u32 = 1 << 31;
 
 /// The host where a container is. `port` is the index of its veth in the network's namespace if that is this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +50,8 @@ pub struct Place {
     pub port: Option<u32>,
     /// It sends packets of others on.
     pub is_router: bool,
-    /// Packets to it have to pass its guard.
-    pub is_guarded: bool,
+    /// Packets to it have to pass its policy filter.
+    pub is_filtered: bool,
 }
 
 /// The properties of a network's tunnels, and the links that packets cross between its namespace and that of its socket.
@@ -182,7 +182,7 @@ impl FastPath {
                 host: Ipv4Addr::from(*host),
                 port: Some(port).filter(|port| *port != 0),
                 is_router: flags & ROUTER != 0,
-                is_guarded: flags & GUARDED != 0,
+                is_filtered: flags & FILTERED != 0,
             })
         }))
     }
@@ -194,7 +194,7 @@ impl FastPath {
             return self.places.remove(&key);
         };
         let host = u32::from_ne_bytes(place.host.octets());
-        let flags = u32::from(place.is_router) * ROUTER + u32::from(place.is_guarded) * GUARDED;
+        let flags = u32::from(place.is_router) * ROUTER + u32::from(place.is_filtered) * FILTERED;
         let value = [host, place.port.unwrap_or_default(), flags];
         self.places.set(&key, &words(value))
     }

@@ -32,7 +32,8 @@ fn hook(direction: Direction) -> Hook {
     }
 }
 
-/// The slot of one of our programs follows from its name in the kernel.
+/// The slot of one of our programs follows from its name in the kernel. The names of the policy
+/// filter begin with `guard_`.
 fn slot_of(name: &str) -> Slot {
     if ["ip_", "guard_"]
         .iter()

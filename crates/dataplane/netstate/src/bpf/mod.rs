@@ -3,7 +3,7 @@
 //! * `balance`: load balancing in sockets
 //! * `connected_udp`: moves connected UDP sockets off backends that are gone
 //! * `fast_path`: packets between hosts, past bridge and VXLAN device
-//! * `guard`: which packets a container sends and receives
+//! * `policy_filter`: which packets a container sends and receives
 //! * `link`: attaches programs to links
 //! * `object`: loads the compiled programs and their maps
 //! * `service_maps`: the maps of services and their backends
@@ -13,9 +13,9 @@
 mod balance;
 mod connected_udp;
 mod fast_path;
-pub mod guard;
 mod link;
 mod object;
+pub mod policy_filter;
 mod service_maps;
 mod sys;
 mod tun_offload;

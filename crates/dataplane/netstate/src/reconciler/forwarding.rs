@@ -21,7 +21,7 @@ const FAMILIES: [(&str, i32); 2] = [
 ];
 
 impl Row {
-    /// Enables IP forwarding on the host. See [`crate::NetState::guard_forwarding`].
+    /// Enables IP forwarding on the host. See [`crate::NetState::restrict_forwarding`].
     pub fn host_forwarding(v6: bool) -> Row {
         Row::Sysctl {
             ns: Ns::Host,
@@ -36,14 +36,14 @@ fn read_tag() -> io::Result<i32> {
 }
 
 impl Reconciler {
-    pub fn guard_forwarding(&mut self, guards: [Vec<Row>; 2]) -> Result<(), Error> {
-        self.forwarding_guards = guards;
+    pub fn restrict_forwarding(&mut self, restrictions: [Vec<Row>; 2]) -> Result<(), Error> {
+        self.forwarding_restrictions = restrictions;
         let tag = self.on_host(read_tag)?;
-        self.declare_guards(tag)
+        self.declare_restrictions(tag)
     }
 
     /// Must be called before `rows` are applied. If they will enable forwarding, records that and
-    /// declares the guard.
+    /// declares the restriction.
     pub(super) fn prepare_forwarding<'a>(
         &mut self,
         rows: impl Iterator<Item = &'a Row>,
@@ -64,17 +64,17 @@ impl Reconciler {
                 }
                 read_tag()
             })?;
-            self.declare_guards(tag)?;
+            self.declare_restrictions(tag)?;
         }
         Ok(())
     }
 
-    fn declare_guards(&mut self, tag: i32) -> Result<(), Error> {
+    fn declare_restrictions(&mut self, tag: i32) -> Result<(), Error> {
         for (family, (key, bit)) in FAMILIES.into_iter().enumerate() {
-            let rows = &self.forwarding_guards[family];
+            let rows = &self.forwarding_restrictions[family];
             if tag & bit != 0 && !rows.is_empty() {
                 self.apply_owners(vec![(format!("guard/{key}"), rows.clone())])?;
-                self.forwarding_guards[family].clear();
+                self.forwarding_restrictions[family].clear();
                 tracing::info!(
                     sysctl = key,
                     "Pontoon enabled IP forwarding, so only containers' packets are forwarded; \

@@ -80,14 +80,14 @@ impl Reconciler {
         count(&self.counters.healed, repaired.len());
         texts.extend(repaired);
         if *ns == Ns::Host {
-            let guards = self.guard_drifts();
-            texts.extend(self.repair(guards, BTreeMap::new(), Vec::new()));
+            let filters = self.filter_drifts();
+            texts.extend(self.repair(filters, BTreeMap::new(), Vec::new()));
         }
         texts
     }
 
-    fn guard_drifts(&mut self) -> Vec<Drift> {
-        let rows = self.kernel.compare_guards(&self.desired).into_iter();
+    fn filter_drifts(&mut self) -> Vec<Drift> {
+        let rows = self.kernel.compare_filters(&self.desired).into_iter();
         rows.map(|row| (format!("{row} was incomplete"), Change::update(None, row)))
             .collect()
     }
@@ -120,7 +120,7 @@ impl Reconciler {
             .iter()
             .filter_map(|ns| self.missing_namespace(ns));
         differences.extend(drifts.filter_map(difference));
-        differences.extend(self.guard_drifts().into_iter().filter_map(difference));
+        differences.extend(self.filter_drifts().into_iter().filter_map(difference));
         differences.extend(self.detached_balancer().map(|_| Difference {
             row: Row::Netns(Ns::Host),
             text: PROGRAMS_MISSING.into(),
@@ -189,10 +189,11 @@ impl Reconciler {
             let text = format!("{row} was not wanted");
             leftovers.push((text, Change::removal(row)));
         }
-        let guards = self.kernel.remove_undeclared_guards(&self.desired);
-        let guards = guards
-            .inspect_err(|error| tracing::warn!(%error, "cannot remove guards of a previous run"));
-        let mut removed = fast_paths + guards.unwrap_or_default();
+        let filters = self.kernel.remove_undeclared_filters(&self.desired);
+        let filters = filters.inspect_err(
+            |error| tracing::warn!(%error, "cannot remove policy filters of a previous run"),
+        );
+        let mut removed = fast_paths + filters.unwrap_or_default();
         for ns in namespaces {
             removed += self.heal(&ns, Dirty::everything()).len();
         }
@@ -313,7 +314,7 @@ impl Reconciler {
         if texts.is_empty() {
             return texts;
         }
-        let guarded = self.prepare_forwarding(changes.iter().filter_map(|c| c.new.as_ref()));
+        let restricted = self.prepare_forwarding(changes.iter().filter_map(|c| c.new.as_ref()));
         let mode = Mode::Continue;
         let outcome = self
             .kernel
@@ -324,7 +325,7 @@ impl Reconciler {
         let (restored, mut errors) = self.restore_entries(&outcome);
         texts.extend(restored);
         errors.extend(outcome.errors);
-        errors.extend(guarded.err());
+        errors.extend(restricted.err());
         for error in &errors {
             tracing::warn!(%error, "cannot repair a difference in the kernel's network state");
         }

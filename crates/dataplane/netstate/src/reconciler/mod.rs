@@ -124,7 +124,7 @@ pub struct Reconciler {
     /// declared their rows again.
     remove_undeclared: bool,
     /// For IPv4 and IPv6: rows that wait until we enable the host's forwarding.
-    forwarding_guards: [Vec<Row>; 2],
+    forwarding_restrictions: [Vec<Row>; 2],
     host_firewall: Option<Keeper>,
     host_routes_changed: watch::Sender<()>,
     rtnetlink_monitor: Monitor,
@@ -174,8 +174,8 @@ impl Reconciler {
                 mark,
                 balancer: cgroup.and_then(start_balancer),
                 fast_paths: BTreeMap::new(),
-                guards: None,
-                guarded: BTreeMap::new(),
+                policy_filters: None,
+                filtered: BTreeMap::new(),
                 lacks_link_filters: false,
                 link_names: BTreeMap::new(),
                 own_routes_to: Vec::new(),
@@ -183,7 +183,7 @@ impl Reconciler {
             desired: Desired::default(),
             counters,
             remove_undeclared: false,
-            forwarding_guards: Default::default(),
+            forwarding_restrictions: Default::default(),
             host_firewall: None,
             host_routes_changed: watch::Sender::new(()),
             rtnetlink_monitor: listen(Protocol::Route, ROUTE_GROUPS)?,

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use super::nft::{Family, Rule, Table, Value};
 use super::nft_text::Body;
-use super::{GuardKey, Mac, Ns, Row};
+use super::{FilterKey, Mac, Ns, Row};
 
 /// The main routing table.
 pub const MAIN_TABLE: u32 = 254;
@@ -37,7 +37,7 @@ pub enum Item {
     /// The VXLAN device.
     FastPath(String),
     /// All are in the host's namespace, because that of a link may not exist yet.
-    Guard(GuardKey),
+    PolicyFilter(FilterKey),
     /// The VTEP counts only for [`Mac::ANY`], which can have several.
     Fdb(String, Mac, Option<IpAddr>),
     WireGuard(String),
@@ -73,11 +73,11 @@ impl Key {
         }
     }
 
-    /// The guard of a link.
-    pub fn guard(ns: &Ns, link: &str) -> Key {
+    /// The policy filter of a link.
+    pub fn policy_filter(ns: &Ns, link: &str) -> Key {
         Key {
             ns: Ns::Host,
-            item: Item::Guard(GuardKey::Endpoint(ns.clone(), link.to_owned())),
+            item: Item::PolicyFilter(FilterKey::Endpoint(ns.clone(), link.to_owned())),
         }
     }
 
@@ -133,7 +133,7 @@ impl Row {
                 network, address, ..
             } => (&Ns::Host, Item::Service(*network, *address)),
             Row::FastPath { ns, vxlan, .. } => (ns, Item::FastPath(vxlan.clone())),
-            Row::Guard(guard) => (&Ns::Host, Item::Guard(guard.key())),
+            Row::PolicyFilter(filter) => (&Ns::Host, Item::PolicyFilter(filter.key())),
             Row::Neighbour { ns, link, ip, .. } => (ns, Item::Neighbour(link.clone(), *ip)),
             Row::Fdb { ns, link, mac, dst } => {
                 let vtep = Some(*dst).filter(|_| *mac == Mac::ANY);

@@ -4,13 +4,13 @@
 //! would.
 
 mod esp;
-mod guard;
 mod identifiers;
 pub mod key;
 mod link;
 mod macvlan_ipvlan;
 pub mod nft;
 pub mod nft_text;
+mod policy_filter;
 mod route;
 pub mod text;
 mod wireguard;
@@ -21,10 +21,10 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 pub use esp::{EspKey, EspPolicy};
-pub use guard::{Guard, GuardKey, GuardMode, GuardedEndpoint, Ports, Proof};
 pub use identifiers::{Mac, Ns};
 pub use link::{BridgePort, Link, LinkKind, VethPeer, VxlanMode};
 pub use macvlan_ipvlan::{IpvlanFlag, IpvlanMode, MacvlanMode, Parent};
+pub use policy_filter::{FilterKey, FilterMode, FilteredEndpoint, PolicyFilter, Ports, Proof};
 pub use route::{Nexthop, NexthopGroup, Route};
 pub use wireguard::{SecretKey, WireGuard, WireGuardPeer};
 
@@ -118,7 +118,7 @@ pub enum Row {
         /// host's, the local address has to be on a TUN device.
         crossing: String,
     },
-    Guard(Box<Guard>),
+    PolicyFilter(Box<PolicyFilter>),
     Neighbour {
         ns: Ns,
         link: String,
@@ -156,8 +156,8 @@ pub enum Row {
     NftRule(nft::Rule),
 }
 
-impl From<Guard> for Row {
-    fn from(guard: Guard) -> Self {
-        Self::Guard(Box::new(guard))
+impl From<PolicyFilter> for Row {
+    fn from(filter: PolicyFilter) -> Self {
+        Self::PolicyFilter(Box::new(filter))
     }
 }

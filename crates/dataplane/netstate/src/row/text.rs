@@ -124,7 +124,7 @@ impl Display for Row {
                 crossing,
                 ..
             } => write!(f, "fast path of dev {vxlan} through {crossing}{}", In(ns)),
-            Row::Guard(guard) => write!(f, "{guard}"),
+            Row::PolicyFilter(filter) => write!(f, "{filter}"),
             Row::Neighbour { ns, link, ip, mac } => {
                 write!(f, "neighbour {ip} lladdr {mac} dev {link}{}", In(ns))
             }

@@ -28,7 +28,8 @@ const ALL_PROTOCOLS: u16 = 3;
 /// The place of a program among ours on the same link. The number is its filter's priority: any would do that others do not use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
-    /// For guards, which have to see packets before the fast path; and for the fast path on a TUN device, before `tun_offload`.
+    /// For policy filters, which have to see packets before the fast path; and for the fast path on
+    /// a TUN device, before `tun_offload`.
     First = 4788,
     Usual = 4789,
 }

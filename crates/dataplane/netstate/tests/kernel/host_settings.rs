@@ -7,14 +7,17 @@ use netstate::{Ns, Row};
 #[test]
 fn repairing_forwarding_counts_as_enabling_it() {
     isolated(|| async {
-        let guard = Row::NftTable(Table {
+        let restriction = Row::NftTable(Table {
             ns: Ns::Host,
             family: Family::Ip,
-            name: "guard".into(),
+            name: "restriction".into(),
         });
         run("sysctl -w net.ipv4.ip_forward=1 net.ipv4.conf.lo.tag=5");
         let state = start().await;
-        state.guard_forwarding([vec![guard], vec![]]).await.unwrap();
+        state
+            .restrict_forwarding([vec![restriction], vec![]])
+            .await
+            .unwrap();
         let rows = vec![Row::host_forwarding(false)];
         state.set("network", rows).await.unwrap();
         assert_eq!(run("nft list tables"), "");
@@ -22,7 +25,7 @@ fn repairing_forwarding_counts_as_enabling_it() {
 
         run("sysctl -w net.ipv4.ip_forward=0");
         state.audit().await.unwrap();
-        assert_eq!(run("nft list tables").trim(), "table ip guard");
+        assert_eq!(run("nft list tables").trim(), "table ip restriction");
         let values = || run("sysctl -n net.ipv4.ip_forward net.ipv4.conf.lo.tag | xargs");
         assert_eq!(values().trim(), "1 16777221");
         assert!(state.undo_forwarding().await.unwrap());

@@ -46,7 +46,7 @@ pub(super) fn load_state(
             .nodename()
             .to_string_lossy()
             .into_owned(),
-        guarding: BTreeMap::new(),
+        filtering: BTreeMap::new(),
         service_labels: BTreeMap::new(),
         networks: Networks::default(),
         sandboxes: BTreeMap::new(),

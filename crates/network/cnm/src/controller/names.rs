@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 use super::Controller;
-use super::guards::keep_guards;
+use super::policy_filter::keep_filters;
 use crate::context::Context;
 use crate::locks::lock;
 use crate::sandbox::resolver::tell_resolvers;
@@ -29,7 +29,7 @@ pub(super) fn update_names_soon(context: &Context, network: &str) {
 /// See [`Controller::apply_names`].
 pub(super) async fn update_names(context: &Context, networks: &[String]) -> bool {
     // Before names lead to a service.
-    keep_guards(context, networks, None).await;
+    keep_filters(context, networks, None).await;
     let updated = update_services(context, networks).await;
     networks
         .iter()

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
-use super::guards::keep_guards;
 use super::names::update_names_soon;
 use super::peers::Changes;
+use super::policy_filter::keep_filters;
 use crate::context::Context;
 use crate::model::Sandbox;
 
@@ -220,7 +220,7 @@ impl Controller {
             }
         };
         tokio::join!(biased; peers, names);
-        keep_guards(&self.0, &changed, None).await;
+        keep_filters(&self.0, &changed, None).await;
     }
 
     /// Confirms withdrawn endpoints once the kernel opens no new connections to them.

@@ -11,8 +11,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
-use super::guards::keep_guards;
 use super::names::update_names_soon;
+use super::policy_filter::keep_filters;
 use crate::context::Context;
 use crate::desired::peer_rows;
 use crate::service::ingress::end_connections_to;
@@ -56,8 +56,8 @@ impl Controller {
         if peers.is_empty() {
             return;
         }
-        // Before the way to a new peer, whose policy may need guards here.
-        keep_guards(context, [&network.to_owned()], None).await;
+        // Before the way to a new peer, whose policy may need policy filters here.
+        keep_filters(context, [&network.to_owned()], None).await;
         update_encrypted_tunnel(context);
         let changed = Vec::from_iter(changed.into_iter().flatten());
         let stored = async { store(context, PEERS, network, &peers) };
@@ -83,7 +83,7 @@ impl Controller {
         !names.is_empty()
     }
 
-    /// Returns whether any has changed. The caller has the guards updated.
+    /// Returns whether any has changed. The caller has the policy filters updated.
     pub(super) fn note_identities(
         &self,
         network: &str,

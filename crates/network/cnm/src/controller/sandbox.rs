@@ -5,8 +5,8 @@ use policy::{Labels, Policy};
 
 use super::Controller;
 use super::connect::detach;
-use super::guards::keep_guards;
 use super::peer_exchange::announce_endpoints;
+use super::policy_filter::keep_filters;
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
 use crate::model::{Endpoint, Mode, Network, Sandbox, SandboxSpec};
@@ -254,7 +254,7 @@ async fn amend(
         state.set_sandbox(container, Some(sandbox));
         networks
     };
-    keep_guards(context, &networks, None).await;
+    keep_filters(context, &networks, None).await;
     update_services(context, &networks).await;
     for network in &networks {
         context.state().refresh_zone(network);

@@ -8,9 +8,9 @@ use tokio::sync::mpsc;
 
 use super::Controller;
 use super::create_network::create_new;
-use super::guards::{follow_guards, update_guards};
 use super::load::load_state;
 use super::names::follow_names;
+use super::policy_filter::{follow_filters, update_filters};
 use super::remove_network::remove_local;
 use super::retry::retry_refused;
 use super::tunnels::{kernel_esp, tunnel_source};
@@ -70,18 +70,19 @@ impl Controller {
         let refused = context.rows_refused.clone();
         tokio::spawn(retry_refused(Arc::downgrade(&context), refused));
         tokio::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
-        tokio::spawn(follow_guards(
+        tokio::spawn(follow_filters(
             Arc::downgrade(&context),
-            context.guards_needed.clone(),
+            context.filters_needed.clone(),
         ));
         if context.config.flows {
             let now = tokio::time::Instant::now();
             lock(&context.watching).period = Some((now, now));
-            context.guards_needed.notify_one();
+            context.filters_needed.notify_one();
         }
-        // First, and not at all without them: guards that nobody has declared are removed as leftovers.
+        // First, and not at all without them: policy filters that nobody has declared are removed
+        // as leftovers.
         let networks = Vec::from_iter(context.state().networks.keys().cloned());
-        update_guards(&context, &networks, None).await?;
+        update_filters(&context, &networks, None).await?;
         add_networks_to_kernel(&context).await;
         create_predefined(&context).await?;
         Ok(Self(context))

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Controller;
-use super::guards::{collect, is_watched, keep_guards};
+use super::policy_filter::{collect, is_watched, keep_filters};
 use crate::context::Context;
 use crate::locks::lock;
 use crate::model::Sandbox;
@@ -30,7 +30,7 @@ impl Controller {
     pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
         let context = &self.0;
         let since = watch(context).await?;
-        collect(context, &*context.guards.lock().await).await;
+        collect(context, &*context.filters.lock().await).await;
         let paths = self.paths();
         let state = context.state();
         let node = Node {
@@ -115,9 +115,9 @@ async fn watch(context: &Context) -> Result<Instant> {
     }
     if !was_watched {
         let networks: Vec<String> = context.state().networks.keys().cloned().collect();
-        keep_guards(context, &networks, None).await;
+        keep_filters(context, &networks, None).await;
         tell_resolvers(context).await;
-        context.guards_needed.notify_one();
+        context.filters_needed.notify_one();
     }
     let period = lock(&context.watching).period;
     period.map(|(since, _)| since).ok_or_else(|| {
@@ -143,7 +143,7 @@ fn endpoint(state: &State, sandbox: &Sandbox) -> Option<Endpoint> {
         .iter()
         .filter_map(|endpoint| state.network(&endpoint.network).ok());
     let networks: Vec<_> = networks
-        .filter(|network| state.guarded_ns(network).is_some())
+        .filter(|network| state.filtered_ns(network).is_some())
         .collect();
     let protection = networks
         .iter()

@@ -5,7 +5,7 @@
 //!   state     replace the sandbox; new endpoints take their addresses
 //!   plugins   create and join endpoints
 //!   host      reserve ports, start the resolver, write files
-//!   guards    declare those of the new endpoints
+//!   filters   declare those of the new endpoints
 //!   kernel    apply the difference between the rows of both sandboxes in one batch
 //!   store     write the new sandbox
 //!   state     release what only the former sandbox had; tell resolvers and other hosts
@@ -19,8 +19,8 @@ use engine_types::Result;
 use netstate::{Ns, OwnerRows};
 
 use super::gateway_bridge::ensure_gateway_bridge;
-use super::guards::{keep_guards, update_guards};
 use super::peer_exchange::announce_endpoints;
+use super::policy_filter::{keep_filters, update_filters};
 use crate::context::Context;
 use crate::desired::{
     ChangedServices, Rows, changed_peer_rows, difference, ended_connections, sandbox_rows,
@@ -92,10 +92,10 @@ async fn apply(
     let container = scope.container;
     join_plugins(context, container, before).await?;
     prepare_host(context, container).await?;
-    // Before the links, so that no packet passes without its guard.
+    // Before the links, so that no packet passes without its policy filter.
     if context.state().sandboxes.contains_key(container) {
         let networks = touched_networks(&context.state(), scope);
-        update_guards(context, &networks, None).await?;
+        update_filters(context, &networks, None).await?;
     }
     let (changes, services) = {
         let mut state = context.state();
@@ -194,7 +194,7 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
             end_connections_to(context, network, &gone).await;
         }
     }
-    settle_guards(context, scope).await;
+    settle_filters(context, scope).await;
     plugin::leave_removed(context, before, after, false).await;
     {
         let mut state = context.state();
@@ -246,7 +246,7 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
     if let Err(error) = context.set_rows(changes).await {
         tracing::error!(container, %error, "cannot undo a failed change of a sandbox in the kernel");
     }
-    settle_guards(context, scope).await;
+    settle_filters(context, scope).await;
     if let Err(error) = plugin::change_gateway(context, container, failed.as_ref()).await {
         tracing::warn!(container, %error, "cannot restore the former default route at its plugin");
     }
@@ -267,10 +267,10 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
     }
 }
 
-/// Removes the guards of the links that are gone.
-async fn settle_guards(context: &Context, scope: &TransitionScope<'_>) {
+/// Removes the policy filters of the links that are gone.
+async fn settle_filters(context: &Context, scope: &TransitionScope<'_>) {
     let networks = touched_networks(&context.state(), scope);
-    keep_guards(context, &networks, Some(scope.container)).await;
+    keep_filters(context, &networks, Some(scope.container)).await;
 }
 
 fn rows(state: &State, sandbox: Option<&Sandbox>) -> Rows {

@@ -3,11 +3,11 @@
 mod attached;
 mod decisions;
 mod ended_connections;
-mod guards;
 mod ingress;
 mod interface;
 mod legacy_links;
 mod peers;
+mod policy_filter;
 mod relayed_ports;
 mod resolver;
 mod route;
@@ -17,9 +17,9 @@ mod services;
 
 pub(crate) use decisions::decisions;
 pub(crate) use ended_connections::ended_connections;
-pub(crate) use guards::{Known, NetworkGuards, endpoint_owner, network_guards};
 pub(crate) use legacy_links::{LINKS_OWNER, link_rows};
 pub(crate) use peers::{changed_peer_rows, peer_rows};
+pub(crate) use policy_filter::{Known, NetworkFilters, endpoint_owner, network_filters};
 pub(crate) use relayed_ports::relayed_ports;
 pub(crate) use route::route;
 pub(crate) use rows::{Rows, difference, network_owner, network_rows};

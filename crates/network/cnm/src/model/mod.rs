@@ -3,7 +3,7 @@
 mod announcements;
 mod attached;
 mod endpoint;
-mod guarding;
+mod filtering;
 pub(crate) mod interface_options;
 mod mac;
 mod network;
@@ -15,7 +15,7 @@ pub(crate) use announcements::Announcements;
 pub use attached::{AttachedInterface, HostLink};
 pub(crate) use endpoint::GivenAddresses;
 pub use endpoint::{Endpoint, Joined, StaticRoute};
-pub(crate) use guarding::Guarding;
+pub(crate) use filtering::Filtering;
 pub use mac::{SHORT_V6, endpoint_mac, short_address};
 pub use network::{GATEWAY_BRIDGE, Network, Pool, Scope, is_predefined, option};
 pub use port::{Mapping, Publish};

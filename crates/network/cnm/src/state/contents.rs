@@ -9,7 +9,7 @@ use super::ingress_ports::IngressPorts;
 use super::networks::Networks;
 use super::remote_endpoints::RemoteEndpoints;
 use crate::driver::Host;
-use crate::model::{Guarding, Sandbox};
+use crate::model::{Filtering, Sandbox};
 use crate::ports::Ports;
 use crate::resolvers::Resolver;
 
@@ -20,8 +20,8 @@ pub(crate) struct State {
     /// The engine label `zone`; empty for none.
     pub zone: String,
     pub hostname: String,
-    /// What the kernel's guards do, by network. The others have none.
-    pub guarding: BTreeMap<String, Guarding>,
+    /// What the kernel's policy filters do, by network. The others have none.
+    pub filtering: BTreeMap<String, Filtering>,
     /// The labels of services, by the names of their tasks' containers. They are known before the sandboxes.
     pub service_labels: BTreeMap<String, policy::Labels>,
     pub networks: Networks,

@@ -9,7 +9,7 @@ use peers::{Identity, Protection};
 use policy::{Labels, Policy, has_policy};
 
 use super::State;
-use crate::model::{Guarding, Network, Sandbox};
+use crate::model::{Filtering, Network, Sandbox};
 
 /// Longer rules are not announced, so that an identity fits into a packet of gossip.
 const MAX_ANNOUNCED_RULES: usize = 400;
@@ -46,15 +46,15 @@ pub(crate) fn party(identity: &Identity) -> Party {
 }
 
 impl State {
-    pub fn guarded_ns(&self, network: &Network) -> Option<Ns> {
-        self.driver(network).ok()?.guarded_ns(network)
+    pub fn filtered_ns(&self, network: &Network) -> Option<Ns> {
+        self.driver(network).ok()?.filtered_ns(network)
     }
 
     /// Checks a network's options, and that the policy in them and in a container's labels can be enforced on it.
     pub fn check_policy(&self, network: &Network, is_protected: bool) -> Result<()> {
         Policy::of_network(&network.options, &network.labels)?;
         let is_needed = has_policy(&network.options) || (is_protected && network.driver != "null");
-        if is_needed && self.guarded_ns(network).is_none() {
+        if is_needed && self.filtered_ns(network).is_none() {
             return Err(Error::invalid(format!(
                 "a policy cannot be enforced on network {}: its driver is {}, and only bridge and overlay support policies",
                 network.name, network.driver
@@ -64,7 +64,7 @@ impl State {
     }
 
     /// What the policies on a network need; `None` if there are none.
-    pub fn needed_guarding(&self, network: &Network) -> Option<Guarding> {
+    pub fn needed_filtering(&self, network: &Network) -> Option<Filtering> {
         let own = self
             .endpoints_on(&network.id)
             .filter(|(sandbox, _)| sandbox.spec.has_policy());
@@ -82,7 +82,7 @@ impl State {
                 break;
             }
         }
-        Guarding::of(strictest)
+        Filtering::of(strictest)
     }
 
     pub fn identity(&self, sandbox: &Sandbox) -> Identity {
@@ -99,11 +99,11 @@ impl State {
         sandbox: &Sandbox,
         network: &Network,
     ) -> Option<Box<Identity>> {
-        let guarding = *self.guarding.get(&network.id)?;
+        let filtering = *self.filtering.get(&network.id)?;
         let own = own_policy(sandbox);
         let rules = own.from.as_ref().map(ToString::to_string);
         let identity = Identity {
-            stamps: guarding > Guarding::Watch,
+            stamps: filtering > Filtering::Watch,
             protection: own.on(&network_policy(network)).protection(),
             rules: rules.map(|text| {
                 if text.len() > MAX_ANNOUNCED_RULES {

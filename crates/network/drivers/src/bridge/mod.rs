@@ -15,7 +15,7 @@ use netstate::{Ns, Row};
 
 use crate::options::MIN_IPV6_MTU;
 pub(crate) use firewall::transit::plugin_network_rows;
-pub use firewall::transit::{Engine, forwarding_guards};
+pub use firewall::transit::{Engine, forwarding_restrictions};
 pub use firewall::{flannel_rows, host_firewall};
 use settings::{GatewayMode, Settings, pools};
 
@@ -91,7 +91,7 @@ impl Driver for Bridge {
         settings.mode(v6) != GatewayMode::Isolated && !inhibited
     }
 
-    fn guarded_ns(&self, _network: &Network) -> Option<Ns> {
+    fn filtered_ns(&self, _network: &Network) -> Option<Ns> {
         Some(Ns::Host)
     }
 

@@ -86,7 +86,7 @@ impl Driver for Overlay {
         links::endpoint_rows(network, endpoint, sandbox)
     }
 
-    fn guarded_ns(&self, network: &Network) -> Option<Ns> {
+    fn filtered_ns(&self, network: &Network) -> Option<Ns> {
         Some(segments::namespace(network))
     }
 

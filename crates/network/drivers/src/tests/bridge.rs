@@ -201,14 +201,14 @@ fn no_rules_without_firewall() {
 }
 
 #[test]
-fn forwarding_guards_and_a_plugins_network() {
-    use crate::{Engine, Remote, forwarding_guards};
+fn forwarding_restrictions_and_a_plugins_network() {
+    use crate::{Engine, Remote, forwarding_restrictions};
     let firewall = Firewall {
         ipv6: false,
         accept_mark: Some((7, 0xff)),
         ..Firewall::default()
     };
-    let [mut rows, v6] = forwarding_guards(&firewall, Engine::Pontoon);
+    let [mut rows, v6] = forwarding_restrictions(&firewall, Engine::Pontoon);
     assert_eq!(v6, []);
     let mut net = network("weave", &[]);
     net.pools = vec![

@@ -13,7 +13,7 @@ use crate::errors;
 use crate::node::Cluster;
 use crate::tasks::Question;
 
-/// How long nodes may take. The first question makes them attach a guard to each container.
+/// How long nodes may take. The first question makes them attach a policy filter to each container.
 const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(5);
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(30);
 

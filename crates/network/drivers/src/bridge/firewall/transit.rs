@@ -32,18 +32,18 @@ pub enum Engine {
     Other,
 }
 
-/// Returns the rows for [`netstate::NetState::guard_forwarding`].
-pub fn forwarding_guards(firewall: &Firewall, engine: Engine) -> [Vec<Row>; 2] {
+/// Returns the rows for [`netstate::NetState::restrict_forwarding`].
+pub fn forwarding_restrictions(firewall: &Firewall, engine: Engine) -> [Vec<Row>; 2] {
     [false, true].map(|v6| {
-        if is_guarded(firewall, v6) {
-            guard(firewall, engine, v6)
+        if is_restricted(firewall, v6) {
+            restriction(firewall, engine, v6)
         } else {
             Vec::new()
         }
     })
 }
 
-fn is_guarded(firewall: &Firewall, v6: bool) -> bool {
+fn is_restricted(firewall: &Firewall, v6: bool) -> bool {
     firewall.is_on(v6) && !firewall.forward_no_drop
 }
 
@@ -51,7 +51,7 @@ fn is_bridge(kind: Field) -> Statement {
     equals(kind, Value::Ifname("bridge".into()))
 }
 
-fn guard(firewall: &Firewall, engine: Engine, v6: bool) -> Vec<Row> {
+fn restriction(firewall: &Firewall, engine: Engine, v6: bool) -> Vec<Row> {
     let table = host_table(v6);
     let mut rows = vec![Row::NftTable(table.table.clone())];
     let (from_bridge, to_bridge) = (|| is_bridge(Field::IifKind), || is_bridge(Field::OifKind));
@@ -92,7 +92,7 @@ pub(crate) fn plugin_network_rows(network: &Network, firewall: &Firewall) -> Vec
     for subnet in network.pools.iter().map(|pool| pool.subnet) {
         let table = host_table(subnet.addr().is_ipv6());
         // IPAM drivers that leave addresses to the network's driver answer with 0.0.0.0/0.
-        if is_guarded(firewall, table.v6) && subnet.prefix_len() > 0 {
+        if is_restricted(firewall, table.v6) && subnet.prefix_len() > 0 {
             let ends = [(Field::IifKind, table.saddr), (Field::OifKind, table.daddr)];
             let rules = ends.map(|(kind, ip)| vec![is_bridge(kind), in_subnet(ip, subnet), ACCEPT]);
             rows.push(Row::NftTable(table.table.clone()));

@@ -1,10 +1,11 @@
-use netstate::GuardMode;
+use netstate::FilterMode;
 use peers::Protection;
 
-/// What the guards of a network's endpoints do, besides applying each endpoint's own rules. It follows from the strictest policy on
-/// the network, on whichever host: a policy is only worth something if nobody can borrow an address.
+/// What the policy filters of a network's endpoints do, besides applying each endpoint's own rules.
+/// It follows from the strictest policy on the network, on whichever host: a policy is only worth
+/// something if nobody can borrow an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Guarding {
+pub(crate) enum Filtering {
     /// They count flows.
     Watch,
     /// They also stamp packets, and report those from others' addresses.
@@ -13,7 +14,7 @@ pub(crate) enum Guarding {
     Enforce,
 }
 
-impl Guarding {
+impl Filtering {
     pub fn of(protection: Protection) -> Option<Self> {
         match protection {
             Protection::None => None,
@@ -22,11 +23,11 @@ impl Guarding {
         }
     }
 
-    pub fn mode(self) -> GuardMode {
+    pub fn mode(self) -> FilterMode {
         match self {
-            Self::Watch => GuardMode::Off,
-            Self::Audit => GuardMode::Audit,
-            Self::Enforce => GuardMode::Enforce,
+            Self::Watch => FilterMode::Off,
+            Self::Audit => FilterMode::Audit,
+            Self::Enforce => FilterMode::Enforce,
         }
     }
 }

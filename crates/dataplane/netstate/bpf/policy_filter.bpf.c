@@ -1,4 +1,4 @@
-// Guards: decide which packets a container sends and receives, and count them by flow.
+// The policy filter decides which packets a container sends and receives, and counts them by flow.
 //
 //   container ─► veth ▶guard_out ─► fast path or bridge
 //   container ◄─ veth ◀guard_in ◄── fast path or bridge
@@ -18,7 +18,8 @@
 //
 // `members` may be out of date, because the daemon is stopped or cut off, while the address has a new owner. So a member has its
 // group's rights only if the packet proves that it is the sender. On a bridge, the proof is its MAC. On an overlay, where MACs
-// follow from addresses, the sender's guard writes a stamp into a field of the IP header that has no meaning to the receiver.
+// follow from addresses, the sender's filter writes a stamp into a field of the IP header that has
+// no meaning to the receiver.
 #include "packet.h"
 
 #include <linux/pkt_cls.h>
@@ -197,7 +198,8 @@ static __always_inline bool owns(const struct endpoint *endpoint, const struct a
 		return !address->words[2] || address->words[2] == bpf_htonl(0xffff);
 	__u64 *subnet = subnet_of(endpoint->id, address);
 	struct member *member = member_at(endpoint, address);
-	// A service's address is a member without an id of its own: see `Guard::Member` in Rust.
+	// A service's address is a member without an id of its own: see `PolicyFilter::Member` in
+	// Rust.
 	return subnet && (!member || member->id == member->group);
 }
 
@@ -298,8 +300,8 @@ static __always_inline bool is_spoofed(struct __sk_buff *skb, const struct endpo
 static __always_inline void open(const struct endpoint *endpoint, const struct member *member, bool is_proved, const struct packet *packet,
 				 enum direction direction, const struct address *peer, bool is_under_way, struct connection *connection)
 {
-	// TCP that began before the guard, or was forgotten: its server is the side without an ephemeral port. Such a packet opens
-	// no socket, but could carry data to a stranger.
+	// TCP that began before the filter, or was forgotten: its server is the side without an
+	// ephemeral port. Such a packet opens no socket, but could carry data to a stranger.
 	bool is_reply = is_under_way && bpf_ntohs(packet->from_port) < FIRST_EPHEMERAL_PORT &&
 			bpf_ntohs(packet->to_port) >= FIRST_EPHEMERAL_PORT && (direction == IN || member || !endpoint->rules[OUT]);
 	bool is_in = (direction == IN) != is_reply;
@@ -390,7 +392,7 @@ static __always_inline int track(struct __sk_buff *skb, const struct endpoint *e
 	return finish(skb, direction, flow, endpoint->mode, is_new);
 }
 
-static __always_inline int guard(struct __sk_buff *skb, enum direction direction)
+static __always_inline int filter(struct __sk_buff *skb, enum direction direction)
 {
 	__u32 first = 0;
 	__u64 *netns = bpf_map_lookup_elem(&own, &first);
@@ -427,15 +429,16 @@ static __always_inline int guard(struct __sk_buff *skb, enum direction direction
 	return track(skb, endpoint, &frame, &packet, v6, direction, &flow);
 }
 
-// On packets that the outer end sends. `slot_of` in Rust relies on the prefix `guard_`.
+// Runs on packets that the outer end sends. Both programs must keep the prefix `guard_`: daemons of
+// all releases find them by it (`slot_of` in Rust).
 SEC("classifier") int guard_in(struct __sk_buff *skb)
 {
-	return guard(skb, IN);
+	return filter(skb, IN);
 }
 
 SEC("classifier") int guard_out(struct __sk_buff *skb)
 {
-	return guard(skb, OUT);
+	return filter(skb, OUT);
 }
 
 char _license[] SEC("license") = "Apache-2.0";

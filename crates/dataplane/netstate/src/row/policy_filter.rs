@@ -1,4 +1,5 @@
-//! Guards: programs on a container's link that decide which packets pass, and count them.
+//! The policy filter: programs on a container's link that decide which packets pass, and count
+//! them.
 //!
 //! The caller chooses all ids. None is 0, and no two things have the same one.
 
@@ -11,7 +12,7 @@ use ipnet::IpNet;
 use super::identifiers::{Mac, Ns};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Guard {
+pub enum PolicyFilter {
     /// Rules that an endpoint refers to by their id.
     ///
     /// Under an endpoint's id, the subnets are further addresses that it may send from. Under a network's id, they are on its link.
@@ -31,12 +32,13 @@ pub enum Guard {
         group: u64,
         proof: Proof,
     },
-    /// The guard of a link. It may be declared before the link, and is then attached before the link goes up.
-    Endpoint(GuardedEndpoint),
+    /// The filter of a link. It may be declared before the link, and is then attached before the
+    /// link goes up.
+    Endpoint(FilteredEndpoint),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GuardedEndpoint {
+pub struct FilteredEndpoint {
     /// The outer end of the container's veth pair.
     pub ns: Ns,
     pub link: String,
@@ -51,9 +53,9 @@ pub struct GuardedEndpoint {
     pub incoming: Option<u64>,
     pub outgoing: Option<u64>,
     /// For packets that its rules do not allow.
-    pub mode: GuardMode,
+    pub mode: FilterMode,
     /// For packets that it sends from others' addresses.
-    pub source_mode: GuardMode,
+    pub source_mode: FilterMode,
 }
 
 /// What a packet needs besides its source address to get the rights of a member's group.
@@ -67,7 +69,7 @@ pub enum Proof {
 
 /// What becomes of a packet that fails a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum GuardMode {
+pub enum FilterMode {
     /// There is no check.
     #[default]
     Off = 0,
@@ -95,27 +97,28 @@ impl Ports {
 
 /// The variants are in the order in which they are added.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum GuardKey {
+pub enum FilterKey {
     Rules(u64),
     Member(u64, IpAddr),
     Endpoint(Ns, String),
 }
 
-impl Guard {
-    pub(super) fn key(&self) -> GuardKey {
+impl PolicyFilter {
+    pub(super) fn key(&self) -> FilterKey {
         match self {
-            Self::Rules { id, .. } => GuardKey::Rules(*id),
+            Self::Rules { id, .. } => FilterKey::Rules(*id),
             Self::Member {
                 network, address, ..
-            } => GuardKey::Member(*network, *address),
+            } => FilterKey::Member(*network, *address),
             Self::Endpoint(endpoint) => {
-                GuardKey::Endpoint(endpoint.ns.clone(), endpoint.link.clone())
+                FilterKey::Endpoint(endpoint.ns.clone(), endpoint.link.clone())
             }
         }
     }
 }
 
-impl fmt::Display for Guard {
+/// Drift reports show this text to users and their scripts, so it keeps the word "guard".
+impl fmt::Display for PolicyFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Rules { id, .. } => write!(f, "guard rules {id:016x}"),

@@ -1,6 +1,7 @@
-//! Keeps the kernel's guards in step with endpoints and policies, and reads what they have counted.
+//! Keeps the kernel's policy filters in step with endpoints and policies, and reads what they have
+//! counted.
 //!
-//! A network without a policy has no guards, unless flows are being recorded.
+//! A network without a policy has no policy filters, unless flows are being recorded.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -11,15 +12,16 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::desired::{difference, endpoint_owner, network_guards};
+use crate::desired::{difference, endpoint_owner, network_filters};
 use crate::locks::lock;
-use crate::model::Guarding;
+use crate::model::Filtering;
 use crate::sandbox::resolver::tell_resolvers;
 use crate::state::State;
-use crate::watching::{Applied, Guards};
+use crate::watching::{Applied, AppliedFilters};
 
 const TICK: Duration = Duration::from_secs(1);
-/// Guards and identities stay this long after a network's last policy, whose task may just be being replaced.
+/// Policy filters and identities stay this long after a network's last policy, whose task may just
+/// be being replaced.
 const LINGER: Duration = Duration::from_secs(60);
 /// All flows are recorded this long after somebody has asked for them.
 const WATCH: Duration = Duration::from_secs(15 * 60);
@@ -29,73 +31,75 @@ pub(super) fn is_watched(context: &Context) -> bool {
     period.is_some_and(|(_, asked)| context.config.flows || asked.elapsed() < WATCH)
 }
 
-/// Brings the guards of these networks up to date. A new endpoint's guard has to come before its link.
+/// Brings the filters of these networks up to date. A new endpoint's filter has to come before its
+/// link.
 ///
-/// The guard of an endpoint that is gone stays as long as its link may: until its container is named as `settled`.
-pub(super) async fn update_guards<'a>(
+/// The filter of an endpoint that is gone stays as long as its link may: until its container is
+/// named as `settled`.
+pub(super) async fn update_filters<'a>(
     context: &Context,
     networks: impl IntoIterator<Item = &'a String>,
     settled: Option<&str>,
 ) -> Result<()> {
-    let mut guards = context.guards.lock().await;
+    let mut filters = context.filters.lock().await;
     let mut result = Ok(());
     for network in networks {
-        result = result.and(update(context, &mut guards, network, settled).await);
+        result = result.and(update(context, &mut filters, network, settled).await);
     }
     result
 }
 
-/// [`update_guards`] for callers that cannot fail. It is tried again every second.
-pub(super) async fn keep_guards<'a>(
+/// [`update_filters`] for callers that cannot fail. It is tried again every second.
+pub(super) async fn keep_filters<'a>(
     context: &Context,
     networks: impl IntoIterator<Item = &'a String>,
     settled: Option<&str>,
 ) {
-    if let Err(error) = update_guards(context, networks, settled).await {
+    if let Err(error) = update_filters(context, networks, settled).await {
         tracing::error!(%error, "policies are out of date in the kernel: trying again");
     }
 }
 
-/// Returns what a network's guards should do now.
+/// Returns what a network's filters should do now.
 fn wanted(
     state: &State,
     id: &str,
     needed: &mut Option<Instant>,
     is_watched: bool,
-) -> Option<Guarding> {
+) -> Option<Filtering> {
     let network = state
         .network(id)
         .ok()
-        .filter(|network| state.guarded_ns(network).is_some())?;
-    let guarding = state.needed_guarding(network);
-    if guarding.is_some() {
+        .filter(|network| state.filtered_ns(network).is_some())?;
+    let filtering = state.needed_filtering(network);
+    if filtering.is_some() {
         *needed = Some(Instant::now());
     }
     let lingers = needed.is_some_and(|needed| needed.elapsed() < LINGER);
-    let guarding = guarding
-        .or(lingers.then_some(Guarding::Audit))
-        .or(is_watched.then_some(Guarding::Watch));
-    guarding.filter(|_| state.is_in_use(id))
+    let filtering = filtering
+        .or(lingers.then_some(Filtering::Audit))
+        .or(is_watched.then_some(Filtering::Watch));
+    filtering.filter(|_| state.is_in_use(id))
 }
 
 async fn update(
     context: &Context,
-    guards: &mut Guards,
+    filters: &mut AppliedFilters,
     id: &str,
     settled: Option<&str>,
 ) -> Result<()> {
     let (nothing, is_watched) = (Applied::default(), is_watched(context));
-    let former = guards.networks.get(id).unwrap_or(&nothing);
+    let former = filters.networks.get(id).unwrap_or(&nothing);
     let mut needed = former.needed;
-    let (guarding, next) = {
+    let (filtering, next) = {
         let state = context.state();
-        let guarding = wanted(&state, id, &mut needed, is_watched);
-        if guarding.is_none() && !guards.networks.contains_key(id) {
+        let filtering = wanted(&state, id, &mut needed, is_watched);
+        if filtering.is_none() && !filters.networks.contains_key(id) {
             return Ok(());
         }
-        let network = state.network(id).ok().zip(guarding);
-        let next = network.map(|(network, guarding)| {
-            network_guards(&state, network, guarding, &former.guards.known)
+        let network = state.network(id).ok().zip(filtering);
+        let next = network.map(|(network, filtering)| {
+            network_filters(&state, network, filtering, &former.filters.known)
         });
         let mut next = next.unwrap_or_default();
         let is_leaving = |(container, endpoint): (&str, &str)| {
@@ -106,7 +110,7 @@ async fn update(
             settled != Some(container) && present.is_none_or(|present| present.id != endpoint)
         };
         let leaving = former
-            .guards
+            .filters
             .rows
             .iter()
             .filter(|(owner, _)| endpoint_owner(owner).is_some_and(is_leaving));
@@ -116,7 +120,7 @@ async fn update(
         if !leaving.is_empty() {
             // So do its rules: without them, its last packets would be reported as dropped.
             for (owner, rows) in former
-                .guards
+                .filters
                 .rows
                 .iter()
                 .filter(|(owner, _)| owner.starts_with("guard/rules/"))
@@ -127,16 +131,16 @@ async fn update(
             }
         }
         next.rows.extend(leaving);
-        (guarding, next)
+        (filtering, next)
     };
-    let changes = difference(former.guards.rows.clone(), next.rows.clone());
+    let changes = difference(former.filters.rows.clone(), next.rows.clone());
     if next.rows.is_empty() {
-        // The kernel's counters go with the last guard.
-        collect(context, guards).await;
+        // The kernel's counters go with the last filter.
+        collect(context, filters).await;
     }
-    context.guards_needed.notify_one();
+    context.filters_needed.notify_one();
     let result = context.set_rows(changes).await;
-    let applied = guards.networks.entry(id.to_owned()).or_default();
+    let applied = filters.networks.entry(id.to_owned()).or_default();
     let is_protected = needed.is_some();
     (applied.needed, applied.is_stale) = (needed, result.is_err());
     match result {
@@ -148,27 +152,27 @@ async fn update(
             return Ok(());
         }
     }
-    let former = std::mem::replace(&mut applied.guards, next);
+    let former = std::mem::replace(&mut applied.filters, next);
     let departed = former
         .known
         .into_iter()
-        .filter(|(id, _)| !applied.guards.known.contains_key(id));
-    guards.departed[0].extend(departed);
-    if applied.guards.rows.is_empty() {
-        guards.networks.remove(id);
+        .filter(|(id, _)| !applied.filters.known.contains_key(id));
+    filters.departed[0].extend(departed);
+    if applied.filters.rows.is_empty() {
+        filters.networks.remove(id);
     }
-    set_guarding(context, id, guarding);
+    set_filtering(context, id, filtering);
     Ok(())
 }
 
-/// Notes what the guards of a network do, and announces the identities that follow from it.
-fn set_guarding(context: &Context, id: &str, guarding: Option<Guarding>) {
+/// Notes what the filters of a network do, and announces the identities that follow from it.
+fn set_filtering(context: &Context, id: &str, filtering: Option<Filtering>) {
     let mut state = context.state();
-    let former = match guarding {
-        Some(guarding) => state.guarding.insert(id.to_owned(), guarding),
-        None => state.guarding.remove(id),
+    let former = match filtering {
+        Some(filtering) => state.filtering.insert(id.to_owned(), filtering),
+        None => state.filtering.remove(id),
     };
-    let (true, Ok(network)) = (former != guarding, state.network(id)) else {
+    let (true, Ok(network)) = (former != filtering, state.network(id)) else {
         return;
     };
     context.local_endpoints.send_if_modified(|all| {
@@ -188,14 +192,14 @@ fn set_guarding(context: &Context, id: &str, guarding: Option<Guarding>) {
     });
 }
 
-/// Records what the guards have counted.
-pub(super) async fn collect(context: &Context, guards: &Guards) {
+/// Records what the filters have counted.
+pub(super) async fn collect(context: &Context, filters: &AppliedFilters) {
     match context.kernel.take_flows().await {
         Ok(seen) => {
             let recorder = &mut lock(&context.watching).recorder;
             recorder.lost_packets += seen.lost;
             for flow in &seen.flows {
-                match guards.name(flow) {
+                match filters.name(flow) {
                     Some(flow) => recorder.add(flow),
                     None => recorder.lost_records += 1,
                 }
@@ -205,8 +209,9 @@ pub(super) async fn collect(context: &Context, guards: &Guards) {
     }
 }
 
-/// Reads flows, ends what has expired and repeats what has failed, until the context is dropped. Sleeps while there are no guards.
-pub(super) async fn follow_guards(context: Weak<Context>, needed: Arc<Notify>) {
+/// Reads flows, ends what has expired and repeats what has failed, until the context is dropped.
+/// Sleeps while there are no filters.
+pub(super) async fn follow_filters(context: Weak<Context>, needed: Arc<Notify>) {
     let mut is_idle = true;
     loop {
         if is_idle {
@@ -218,18 +223,18 @@ pub(super) async fn follow_guards(context: Weak<Context>, needed: Arc<Notify>) {
         };
         let is_watched = is_watched(&context);
         let outdated: BTreeSet<String> = {
-            let mut guards = context.guards.lock().await;
-            collect(&context, &guards).await;
-            guards.departed = [Default::default(), std::mem::take(&mut guards.departed[0])];
-            is_idle = guards.networks.is_empty() && !is_watched;
+            let mut filters = context.filters.lock().await;
+            collect(&context, &filters).await;
+            filters.departed = [Default::default(), std::mem::take(&mut filters.departed[0])];
+            is_idle = filters.networks.is_empty() && !is_watched;
             let state = context.state();
-            let networks = guards.networks.iter_mut().filter_map(|(id, applied)| {
+            let networks = filters.networks.iter_mut().filter_map(|(id, applied)| {
                 let wanted = wanted(&state, id, &mut applied.needed, is_watched);
-                (applied.is_stale || wanted != state.guarding.get(id).copied()).then(|| id.clone())
+                (applied.is_stale || wanted != state.filtering.get(id).copied()).then(|| id.clone())
             });
             networks.collect()
         };
-        keep_guards(&context, &outdated, None).await;
+        keep_filters(&context, &outdated, None).await;
         if is_watched {
             // Their answer has the failed lookups.
             tell_resolvers(&context).await;

@@ -9,7 +9,7 @@ use crate::world::World;
 
 pub const CLIENT: &str = "g1";
 pub const SERVER: &str = "g2";
-const NETWORK: &str = "guarded";
+const NETWORK: &str = "filtered";
 const RULES: usize = 1000;
 
 /// Returns the server's address. The first call creates the network, which stays for other figures.

@@ -1,25 +1,28 @@
-//! The guards of a network: one for each endpoint on this host, their rules, and the owners of all addresses.
+//! The policy filters of a network: one for each endpoint on this host, their rules, and the owners
+//! of all addresses.
+//!
+//! The owners of these rows begin with `guard/`. Drift reports show them, so the prefix stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use netstate::{Guard, GuardedEndpoint, Mac, Ns, Ports, Proof};
+use netstate::{FilteredEndpoint, Mac, Ns, PolicyFilter, Ports, Proof};
 use peers::{Identity, ServicePort};
 use policy::{Border, Rules, group, id};
 
 use super::Rows;
-use crate::model::{Endpoint, Guarding, Network, Sandbox};
+use crate::model::{Endpoint, Filtering, Network, Sandbox};
 use crate::state::{State, policy_of};
 
 const PROTOCOLS: [(&str, u8); 3] = [("tcp", 6), ("udp", 17), ("sctp", 132)];
 const ICMP: u8 = 1;
 
 #[derive(Default)]
-pub(crate) struct NetworkGuards {
+pub(crate) struct NetworkFilters {
     pub rows: Rows,
-    /// By the ids that guards report.
+    /// By the ids that filters report.
     pub known: BTreeMap<u64, Known>,
 }
 
@@ -49,7 +52,7 @@ fn number(port: &ServicePort) -> u8 {
     found.map_or(0, |(_, number)| *number)
 }
 
-/// Returns the container and the endpoint whose guard this owner of rows is.
+/// Returns the container and the endpoint whose filter this owner of rows is.
 pub(crate) fn endpoint_owner(owner: &str) -> Option<(&str, &str)> {
     owner.strip_prefix("guard/endpoint/")?.split_once('/')
 }
@@ -59,23 +62,23 @@ fn stamp(endpoint: &str) -> u16 {
 }
 
 /// `former`: who was known until now. A task on one of Docker's nodes withdraws its names before it stops, and keeps its rights.
-pub(crate) fn network_guards(
+pub(crate) fn network_filters(
     state: &State,
     network: &Network,
-    guarding: Guarding,
+    filtering: Filtering,
     former: &BTreeMap<u64, Known>,
-) -> NetworkGuards {
-    let Some(ns) = state.guarded_ns(network) else {
-        return NetworkGuards::default();
+) -> NetworkFilters {
+    let Some(ns) = state.filtered_ns(network) else {
+        return NetworkFilters::default();
     };
     let shared = Arc::new(network.clone());
     let mut builder = Builder {
         state,
         network: &shared,
-        guarding,
+        filtering,
         ns,
         border: network.border(),
-        guards: NetworkGuards::default(),
+        filters: NetworkFilters::default(),
     };
     if !network.is_transit() {
         builder.add_remote(former);
@@ -90,7 +93,7 @@ pub(crate) fn network_guards(
         .iter()
         .for_each(|(sandbox, endpoint)| builder.add_local(sandbox, endpoint));
     let identities: Vec<_> = builder
-        .guards
+        .filters
         .known
         .values()
         .map(|known| known.identity.clone())
@@ -102,24 +105,24 @@ pub(crate) fn network_guards(
         .collect();
     local
         .iter()
-        .for_each(|(sandbox, endpoint)| builder.add_guard(sandbox, endpoint, &groups));
+        .for_each(|(sandbox, endpoint)| builder.add_filter(sandbox, endpoint, &groups));
     let on_link = addresses(
         id(&[&network.id]),
         network.pools.iter().map(|pool| pool.subnet),
     );
-    builder.guards.rows.insert(
+    builder.filters.rows.insert(
         format!("guard/network/{}", network.id),
         vec![on_link.into()],
     );
-    builder.guards
+    builder.filters
 }
 
 /// Rules that only list subnets.
-fn addresses(id: u64, subnets: impl Iterator<Item = IpNet>) -> Guard {
+fn addresses(id: u64, subnets: impl Iterator<Item = IpNet>) -> PolicyFilter {
     let subnets = subnets
         .map(|subnet| (subnet.trunc(), BTreeSet::new()))
         .collect();
-    Guard::Rules {
+    PolicyFilter::Rules {
         id,
         subnets,
         groups: BTreeMap::new(),
@@ -129,10 +132,10 @@ fn addresses(id: u64, subnets: impl Iterator<Item = IpNet>) -> Guard {
 struct Builder<'a> {
     state: &'a State,
     network: &'a Arc<Network>,
-    guarding: Guarding,
+    filtering: Filtering,
     ns: Ns,
     border: Border,
-    guards: NetworkGuards,
+    filters: NetworkFilters,
 }
 
 impl Builder<'_> {
@@ -144,19 +147,19 @@ impl Builder<'_> {
             .copied()
             .filter(|_| !self.network.is_transit())
         {
-            let member = Guard::Member {
+            let member = PolicyFilter::Member {
                 network: policy::id(&[network]),
                 address,
                 id,
                 group: group(&known.identity),
                 proof: known.proof,
             };
-            self.guards.rows.insert(
+            self.filters.rows.insert(
                 format!("guard/member/{network}/{address}"),
                 vec![member.into()],
             );
         }
-        self.guards.known.insert(id, known);
+        self.filters.known.insert(id, known);
     }
 
     fn known(
@@ -237,7 +240,7 @@ impl Builder<'_> {
     }
 
     fn stamp(&self, endpoint: &Endpoint) -> Option<u16> {
-        let stamps = self.guarding > Guarding::Watch
+        let stamps = self.filtering > Filtering::Watch
             && self.state.is_on_demand(self.network)
             && !self.network.is_transit();
         stamps.then(|| stamp(&endpoint.id))
@@ -262,7 +265,7 @@ impl Builder<'_> {
         self.add(id(&[&endpoint.id]), known);
     }
 
-    fn add_guard(
+    fn add_filter(
         &mut self,
         sandbox: &Sandbox,
         endpoint: &Endpoint,
@@ -270,7 +273,7 @@ impl Builder<'_> {
     ) {
         let (own, policy) = (id(&[&endpoint.id]), policy_of(sandbox, self.network));
         let stack = self
-            .guards
+            .filters
             .known
             .get(&own)
             .map(|known| known.identity.stack.clone())
@@ -280,7 +283,7 @@ impl Builder<'_> {
             .as_ref()
             .filter(|_| self.network.ingress)
             .map(|service| &service.ingress_ports[..]);
-        let guard = GuardedEndpoint {
+        let filter = FilteredEndpoint {
             ns: self.ns.clone(),
             link: endpoint.veth(),
             id: own,
@@ -296,10 +299,10 @@ impl Builder<'_> {
                 .to
                 .as_ref()
                 .map(|rules| self.add_rules(rules, &stack, None, groups)),
-            mode: Guarding::of(policy.protection())
-                .map(Guarding::mode)
+            mode: Filtering::of(policy.protection())
+                .map(Filtering::mode)
                 .unwrap_or_default(),
-            source_mode: self.guarding.mode(),
+            source_mode: self.filtering.mode(),
         };
         let further = endpoint
             .virtual_ips()
@@ -309,11 +312,11 @@ impl Builder<'_> {
             "guard/endpoint/{}/{}",
             sandbox.spec.container_id, endpoint.id
         );
-        self.guards.rows.insert(
+        self.filters.rows.insert(
             owner,
             vec![
                 addresses(own, further).into(),
-                Guard::Endpoint(guard).into(),
+                PolicyFilter::Endpoint(filter).into(),
             ],
         );
     }
@@ -332,7 +335,7 @@ impl Builder<'_> {
             stack,
             &format!("{published:?}"),
         ]);
-        self.guards
+        self.filters
             .rows
             .entry(format!("guard/rules/{id}"))
             .or_insert_with(|| {
@@ -343,7 +346,7 @@ impl Builder<'_> {
                         .for_each(|ports| *ports = as_published(ports, published));
                 }
                 vec![
-                    Guard::Rules {
+                    PolicyFilter::Rules {
                         id,
                         subnets,
                         groups: rules.by_group(groups),

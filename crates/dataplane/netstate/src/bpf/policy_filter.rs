@@ -1,6 +1,8 @@
-//! Guards: their programs and the entries of their maps (`bpf/guard.bpf.c` says how they work).
+//! The policy filter: its programs and the entries of its maps (`bpf/policy_filter.bpf.c` says how
+//! it works).
 //!
-//! Programs and maps stay with the links while the daemon restarts. Any guarded link leads to the maps.
+//! Programs and maps stay with the links while the daemon restarts. Any filtered link leads to the
+//! maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,9 +16,12 @@ use super::object::{File, Loaded, Source, kernel_name};
 use super::service_maps::{parse_address, sixteen_bytes};
 use super::sys::{self, Map};
 use crate::report::{Fault, SeenFlow, SeenFlows};
-use crate::row::{Guard, GuardedEndpoint, Ports, Proof};
+use crate::row::{FilteredEndpoint, PolicyFilter, Ports, Proof};
 
-static OBJECT: &File = &File(*include_bytes!(concat!(env!("OUT_DIR"), "/guard.o")));
+static OBJECT: &File = &File(*include_bytes!(concat!(
+    env!("OUT_DIR"),
+    "/policy_filter.o"
+)));
 
 /// The maps that rows fill, in the order in which entries are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,15 +43,15 @@ impl Table {
 /// Values by map and key.
 pub type Entries = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
-/// The maps of this host's guards, and the programs of each namespace.
-pub struct Guards {
+/// The maps of this host's filters, and the programs of each namespace.
+pub struct PolicyFilters {
     maps: BTreeMap<String, Map>,
     programs: BTreeMap<NetnsCookie, [LinkProgram; 2]>,
     /// The count in the map `unseen` when it was last read.
     unseen: u64,
 }
 
-impl Guards {
+impl PolicyFilters {
     /// Creates the maps, or takes over those of a program of a previous run.
     pub fn start(former: Option<&LinkProgram>) -> io::Result<Self> {
         let found = former.map(|program| sys::maps(&program.fd)).transpose()?;
@@ -94,7 +99,7 @@ impl Guards {
         Ok(self.programs.get(&netns).ok_or(io::ErrorKind::NotFound)?)
     }
 
-    /// Closes the programs of a namespace that has no guarded link any more.
+    /// Closes the programs of a namespace that has no filtered link any more.
     pub fn close_programs(&mut self, netns: NetnsCookie) {
         self.programs.remove(&netns);
     }
@@ -180,10 +185,10 @@ fn seen_flow(key: &[u8], totals: &[u8]) -> Option<SeenFlow> {
 }
 
 /// Returns the entries of a row. An endpoint's depends on its link: see [`endpoint_entry`].
-pub fn entries(guard: &Guard) -> Entries {
+pub fn entries(filter: &PolicyFilter) -> Entries {
     let mut entries = Entries::new();
-    match guard {
-        Guard::Rules {
+    match filter {
+        PolicyFilter::Rules {
             id,
             subnets,
             groups,
@@ -197,7 +202,7 @@ pub fn entries(guard: &Guard) -> Entries {
                 add_grants(&mut entries, *id, *group, ports);
             }
         }
-        Guard::Member {
+        PolicyFilter::Member {
             network,
             address,
             id,
@@ -213,7 +218,7 @@ pub fn entries(guard: &Guard) -> Entries {
             let value = [&words([*id, *group])[..], &mac, &stamp.to_be_bytes()].concat();
             entries.insert((Table::Members, key), value);
         }
-        Guard::Endpoint(_) => {}
+        PolicyFilter::Endpoint(_) => {}
     }
     entries
 }
@@ -223,7 +228,7 @@ pub fn link_key(netns: NetnsCookie, index: u32) -> (Table, Vec<u8>) {
     (Table::Endpoints, words([netns, index.into()]))
 }
 
-pub fn endpoint_entry(endpoint: &GuardedEndpoint, netns: NetnsCookie, index: u32) -> Entries {
+pub fn endpoint_entry(endpoint: &FilteredEndpoint, netns: NetnsCookie, index: u32) -> Entries {
     let [incoming, outgoing] =
         [endpoint.incoming, endpoint.outgoing].map(Option::unwrap_or_default);
     let address = |i: usize| {
