@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use netstate::Mac;
+use packet_types::Mac;
 
 use crate::{Identity, NameRecord};
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netstate::Mac;
+use packet_types::Mac;
 use serde::{Deserialize, Serialize};
 
 /// The tunnel endpoint and MAC address through which addresses on another host are reached.
@@ -60,7 +60,7 @@ impl RemoteEndpoint {
 
 /// Writes a MAC address as text, `02:42:0a:00:00:03` (for serde's `with`).
 pub mod mac_text {
-    use netstate::Mac;
+    use packet_types::Mac;
     use serde::{Deserialize, Deserializer, Serializer};
 
     pub fn serialize<S: Serializer>(mac: &Mac, s: S) -> Result<S::Ok, S::Error> {

@@ -100,7 +100,7 @@ impl PeerTable {
 
 #[cfg(test)]
 mod tests {
-    use netstate::Mac;
+    use packet_types::Mac;
 
     use super::*;
 

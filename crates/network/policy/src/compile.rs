@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use netstate::Ports;
+use packet_types::Ports;
 use peers::Identity;
 
 use crate::rules::{Rules, Who};

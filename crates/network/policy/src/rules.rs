@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netstate::Ports;
+use packet_types::Ports;
 use peers::Identity;
 
 use crate::identity::{id, is_selectable};

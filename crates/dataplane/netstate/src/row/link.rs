@@ -2,8 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::identifiers::{Mac, Ns};
+use packet_types::Mac;
+
 use super::macvlan_ipvlan::{IpvlanFlag, IpvlanMode, MacvlanMode, Parent};
+use super::ns::Ns;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Link {

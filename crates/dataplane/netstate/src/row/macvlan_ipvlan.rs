@@ -1,6 +1,6 @@
 //! Modes of macvlan and ipvlan links, with the kernel's names and numbers.
 
-use super::identifiers::Ns;
+use super::ns::Ns;
 
 /// The link that a macvlan or ipvlan link is stacked on. The kernel deletes such links with their parent. A link cannot
 /// change its parent.

@@ -4,12 +4,12 @@
 //! would.
 
 mod esp;
-mod identifiers;
 pub mod key;
 mod link;
 mod macvlan_ipvlan;
 pub mod nft;
 pub mod nft_text;
+mod ns;
 mod policy_filter;
 mod route;
 pub mod text;
@@ -21,10 +21,11 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 pub use esp::{EspKey, EspPolicy};
-pub use identifiers::{Mac, Ns};
 pub use link::{BridgePort, Link, LinkKind, VethPeer, VxlanMode};
 pub use macvlan_ipvlan::{IpvlanFlag, IpvlanMode, MacvlanMode, Parent};
-pub use policy_filter::{FilterKey, FilterMode, FilteredEndpoint, PolicyFilter, Ports, Proof};
+pub use ns::Ns;
+pub use packet_types::{Mac, Ports};
+pub use policy_filter::{FilterKey, FilterMode, FilteredEndpoint, PolicyFilter, Proof};
 pub use route::{Nexthop, NexthopGroup, Route};
 pub use wireguard::{SecretKey, WireGuard, WireGuardPeer};
 

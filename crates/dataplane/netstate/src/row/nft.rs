@@ -1,6 +1,8 @@
 //! nftables objects as rows. A declared table belongs to this crate entirely: whatever others add to it is removed.
 
-use super::identifiers::{Mac, Ns};
+use packet_types::Mac;
+
+use super::ns::Ns;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {

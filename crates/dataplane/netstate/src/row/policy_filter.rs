@@ -8,8 +8,9 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use packet_types::{Mac, Ports};
 
-use super::identifiers::{Mac, Ns};
+use super::ns::Ns;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PolicyFilter {
@@ -76,23 +77,6 @@ pub enum FilterMode {
     /// It is reported, and passes.
     Audit = 1,
     Enforce = 2,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Ports {
-    /// All protocols.
-    All,
-    /// An IP protocol, and its first and last port. ICMPv6 counts as ICMP, whose only port is 0.
-    Range(u8, u16, u16),
-}
-
-impl Ports {
-    pub fn contains(self, protocol: u8, port: u16) -> bool {
-        match self {
-            Self::All => true,
-            Self::Range(own, first, last) => own == protocol && (first..=last).contains(&port),
-        }
-    }
 }
 
 /// The variants are in the order in which they are added.

@@ -4,20 +4,7 @@ use std::fmt::{self, Display, Formatter};
 
 use ipnet::IpNet;
 
-use super::{BalancePolicy, Link, LinkKind, Mac, Ns, Route, Row};
-
-impl fmt::Debug for Mac {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        Display::fmt(self, f)
-    }
-}
-
-impl Display for Mac {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d, e, g] = self.0;
-        write!(f, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{g:02x}")
-    }
-}
+use super::{BalancePolicy, Link, LinkKind, Ns, Route, Row};
 
 impl Display for Ns {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {

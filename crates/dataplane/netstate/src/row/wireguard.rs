@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use ipnet::IpNet;
 
-use super::identifiers::Ns;
+use super::ns::Ns;
 
 /// A private or shared key. It is never shown.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

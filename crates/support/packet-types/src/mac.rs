@@ -1,17 +1,11 @@
-//! Names of network namespaces, and MAC addresses.
+use std::fmt::{self, Display, Formatter};
 
-/// A network namespace: the daemon's own, or one that this crate created under a name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Ns {
-    Host,
-    Named(String),
-}
-
+/// An Ethernet address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
-    /// Stands for all addresses that have no entry of their own ([`Row::Fdb`](crate::Row::Fdb)).
+    /// Stands for all addresses that have no FDB entry of their own.
     pub const ANY: Self = Self([0; 6]);
 
     /// Parses six pairs of hexadecimal digits, separated by colons or dashes.
@@ -23,5 +17,18 @@ impl Mac {
             *byte = u8::from_str_radix(part, 16).ok()?;
         }
         parts.next().is_none().then_some(Mac(bytes))
+    }
+}
+
+impl fmt::Debug for Mac {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        Display::fmt(self, f)
+    }
+}
+
+impl Display for Mac {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let [a, b, c, d, e, g] = self.0;
+        write!(f, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{g:02x}")
     }
 }
