@@ -1,4 +1,6 @@
 //! What all operations share: the state, the kernel, the store, and locks.
+//!
+//! `locks.rs` lists the order of all locks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,17 +11,19 @@ use netstate::{KernelNetwork, Ns, OwnerRows, Row};
 use peers::LocalEndpoints;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
+use crate::backlog::Backlog;
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
 use crate::encrypted_tunnel::EncryptedTunnel;
 use crate::events::Events;
+use crate::ingress::Ingress;
 use crate::locks::{NetworkLock, NetworkLocks, PerId, lock};
 use crate::model::{Network, Scope};
-use crate::resolv_conf::Overrides;
+use crate::policies::Policies;
+use crate::resolver_client::ResolverClient;
 use crate::state::State;
 use crate::store::{Records, SANDBOXES};
 use crate::userland_proxy::RelayedPort;
-use crate::watching::{AppliedFilters, Watching};
 
 /// The networks of this host. Clones are handles to the same ones.
 #[derive(Clone)]
@@ -27,11 +31,12 @@ pub struct Controller(pub(crate) Arc<Context>);
 
 pub(crate) struct Context {
     pub config: Config,
-    /// The daemon's own settings for `resolv.conf`.
-    pub dns: Overrides,
     pub kernel: Arc<dyn KernelNetwork>,
     pub store: Arc<Records>,
     pub events: Events,
+    pub policies: Policies,
+    pub resolvers: ResolverClient,
+    pub ingress: Ingress,
     /// By the scope of the networks that they manage.
     pub control_planes: Mutex<BTreeMap<Scope, Arc<dyn ControlPlane>>>,
     /// This host's endpoints, as announced to other hosts.
@@ -45,14 +50,10 @@ pub(crate) struct Context {
     pub creating_gateway_bridge: tokio::sync::Mutex<()>,
     /// Held from the check of a new network against the others until it is one of them.
     pub installing: tokio::sync::Mutex<()>,
-    /// Held while this node joins or leaves the routing mesh.
-    pub changing_ingress: Arc<tokio::sync::Mutex<()>>,
     /// Networks for which the kernel has refused rows, with the destinations of refused peers.
-    pub refused: Mutex<BTreeMap<String, BTreeSet<IpNet>>>,
-    pub rows_refused: Arc<Notify>,
+    pub refused: Backlog<BTreeMap<String, BTreeSet<IpNet>>>,
     /// Networks whose names have changed. Their services and zones are updated together.
-    pub changed_names: Mutex<BTreeSet<String>>,
-    pub names_changed: Arc<Notify>,
+    pub changed_names: Backlog<BTreeSet<String>>,
     /// The swarm's nodes, or plugins that have to know them, have changed.
     pub nodes_changed: Arc<Notify>,
     /// The rows of legacy links that the kernel has. Locked while they change.
@@ -61,32 +62,25 @@ pub(crate) struct Context {
     pub relayed_ports: tokio::sync::Mutex<Option<BTreeMap<String, BTreeSet<RelayedPort>>>>,
     /// Reasons why `--cluster-store` or `--subnet-lease` does not work yet, by flag.
     pub waiting: Mutex<BTreeMap<&'static str, String>>,
-    /// Held while the resolvers get their names, so that older ones never follow newer ones.
-    pub telling_resolvers: tokio::sync::Mutex<()>,
     /// How many packets the tunnel devices without a fast path had sent when they were last looked at.
     pub sent_packets: Mutex<BTreeMap<(Ns, String), u64>>,
-    /// Locked while they change.
-    pub filters: tokio::sync::Mutex<AppliedFilters>,
-    /// There are policy filters now, or somebody asks for flows.
-    pub filters_needed: Arc<Notify>,
-    pub watching: Mutex<Watching>,
     state: Arc<Mutex<State>>,
 }
 
 impl Drop for Context {
     /// Wakes the background tasks, so that they notice that the context is gone and end.
     fn drop(&mut self) {
-        self.names_changed.notify_one();
+        self.changed_names.added.notify_one();
         self.nodes_changed.notify_one();
-        self.rows_refused.notify_one();
-        self.filters_needed.notify_one();
+        self.refused.added.notify_one();
+        self.policies.needed.notify_one();
     }
 }
 
 impl Context {
     pub fn new(
         config: Config,
-        dns: Overrides,
+        resolvers: ResolverClient,
         kernel: Arc<dyn KernelNetwork>,
         store: Arc<Records>,
         events: Events,
@@ -94,8 +88,10 @@ impl Context {
     ) -> Self {
         let (local_endpoints, _) = watch::channel(Arc::new(state.local_endpoints()));
         Self {
+            policies: Policies::new(config.flows),
+            resolvers,
+            ingress: Ingress::new(config.proxy_relay.clone()),
             config,
-            dns,
             kernel,
             store,
             events,
@@ -106,20 +102,13 @@ impl Context {
             network_locks: NetworkLocks::default(),
             creating_gateway_bridge: tokio::sync::Mutex::default(),
             installing: tokio::sync::Mutex::default(),
-            changing_ingress: Arc::default(),
-            refused: Mutex::default(),
-            rows_refused: Arc::default(),
-            changed_names: Mutex::default(),
-            names_changed: Arc::default(),
+            refused: Backlog::default(),
+            changed_names: Backlog::default(),
             nodes_changed: Arc::default(),
             link_rows: tokio::sync::Mutex::default(),
             relayed_ports: tokio::sync::Mutex::default(),
             waiting: Mutex::default(),
-            telling_resolvers: tokio::sync::Mutex::default(),
             sent_packets: Mutex::default(),
-            filters: tokio::sync::Mutex::default(),
-            filters_needed: Arc::default(),
-            watching: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -136,8 +125,10 @@ impl Context {
 
     /// The control plane that a network belongs to.
     pub fn control_plane_of(&self, network: &Network) -> Option<Arc<dyn ControlPlane>> {
-        let is_shared = self.state().is_shared(network);
-        self.control_plane(network.scope).filter(|_| is_shared)
+        if !self.state().is_shared(network) {
+            return None;
+        }
+        self.control_plane(network.scope)
     }
 
     pub fn control_planes(&self) -> Vec<(Scope, Arc<dyn ControlPlane>)> {
@@ -170,18 +161,18 @@ impl Context {
 
     /// Replaces the rows of these owners in the kernel, all or none.
     pub async fn set_rows(&self, rows: Vec<OwnerRows>) -> Result<()> {
-        match rows.is_empty() {
-            true => Ok(()),
-            false => self.kernel.set_many(rows).await.map_err(Error::system),
+        if rows.is_empty() {
+            return Ok(());
         }
+        self.kernel.set_many(rows).await.map_err(Error::system)
     }
 
     /// Has the rows of a network's services, and of the peers with these destinations, tried again.
     pub fn retry_later(&self, network: &str, destinations: &[IpNet]) {
-        let mut refused = lock(&self.refused);
-        let waiting = refused.entry(network.to_owned()).or_default();
-        waiting.extend(destinations);
-        self.rows_refused.notify_one();
+        self.refused.add(|refused| {
+            let waiting = refused.entry(network.to_owned()).or_default();
+            waiting.extend(destinations);
+        });
     }
 
     /// Adds, replaces or removes a network on the disk and in memory, or in neither.
@@ -193,7 +184,8 @@ impl Context {
         network_lock: &NetworkLock,
         network: Option<Network>,
     ) -> Result<()> {
-        let (store, state) = (self.store.clone(), self.state.clone());
+        let store = self.store.clone();
+        let state = self.state.clone();
         let network_lock = network_lock.clone();
         let commit = tokio::task::spawn_blocking(move || {
             let stored = store.set_network(&network_lock, network)?;

@@ -32,6 +32,7 @@
 //!
 //! # Invariants
 //!
+//! * Locks are taken in the order that `locks.rs` lists.
 //! * The lock of the state is held only for look-ups and allocation, never while something waits.
 //! * Changes of one sandbox run one at a time; those of different sandboxes run in parallel.
 //! * A network changes on the disk and in memory in one step, under its lock (`Context::commit_network`). The compiler checks
@@ -44,6 +45,7 @@
 //! It does not use netlink, run containers, or know the protocols between hosts.
 #![forbid(unsafe_code)]
 
+mod backlog;
 mod config;
 mod context;
 mod control_plane;
@@ -56,12 +58,15 @@ mod events;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod import;
+mod ingress;
 mod locks;
 pub mod model;
 mod network;
 pub mod plugin;
+mod policies;
 pub mod ports;
 mod resolv_conf;
+mod resolver_client;
 pub mod resolvers;
 mod sandbox;
 mod service;

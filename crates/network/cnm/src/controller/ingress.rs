@@ -1,8 +1,8 @@
 //! This node's sandbox in the routing mesh. It is like a container's, but without a container: it has an endpoint with the node's
 //! address on the ingress network, and one on `docker_gwbridge`, to which the host forwards published ports.
 
+use engine_types::Result;
 use engine_types::network::EndpointSettings;
-use engine_types::{Error, Result};
 use ipnet::IpNet;
 
 use super::Controller;
@@ -14,15 +14,9 @@ use crate::model::{INGRESS_SANDBOX, SandboxSpec};
 impl Controller {
     /// Joins the routing mesh with the addresses that the managers gave this node on the ingress network. `None` leaves it.
     pub async fn set_ingress(&self, ingress: Option<(SharedNetwork, Vec<IpNet>)>) -> Result<()> {
-        // The caller is dropped when its session with a manager ends, which must not leave half a
-        // sandbox.
-        let lock = self.0.changing_ingress.clone().lock_owned().await;
         let controller = self.clone();
-        let change = tokio::spawn(async move {
-            let _lock = lock;
-            controller.change_ingress(ingress).await
-        });
-        change.await.map_err(Error::system)?
+        let change = async move { controller.change_ingress(ingress).await };
+        self.0.ingress.change(change).await
     }
 
     async fn change_ingress(&self, ingress: Option<(SharedNetwork, Vec<IpNet>)>) -> Result<()> {

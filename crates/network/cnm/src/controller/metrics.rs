@@ -9,7 +9,6 @@ use path_probe::Tunnels as _;
 
 use super::Controller;
 use super::paths::tunnel_devices;
-use crate::locks::lock;
 use crate::network::inspect;
 use crate::sandbox::resolver::tell_resolvers;
 
@@ -46,7 +45,7 @@ impl Controller {
             ..Metrics::default()
         };
         {
-            let recorder = &lock(&self.0.watching).recorder;
+            let recorder = &self.0.policies.watching().recorder;
             metrics.flows = recorder.pairs().clone();
             (metrics.lost_flow_records, metrics.lost_flow_packets) =
                 (recorder.lost_records, recorder.lost_packets);

@@ -7,7 +7,6 @@ use tokio::sync::Notify;
 use super::Controller;
 use super::policy_filter::keep_filters;
 use crate::context::Context;
-use crate::locks::lock;
 use crate::sandbox::resolver::tell_resolvers;
 use crate::service::update::update_services;
 
@@ -22,8 +21,9 @@ impl Controller {
 /// Schedules an update of resolvers and services after names on other hosts have changed. Names often change by the thousand, so
 /// one update covers many changes.
 pub(super) fn update_names_soon(context: &Context, network: &str) {
-    lock(&context.changed_names).insert(network.to_owned());
-    context.names_changed.notify_one();
+    context.changed_names.add(|networks| {
+        networks.insert(network.to_owned());
+    });
 }
 
 /// See [`Controller::apply_names`].
@@ -45,8 +45,7 @@ pub(super) async fn follow_names(context: Weak<Context>, changed: Arc<Notify>) {
         let Some(context) = context.upgrade() else {
             return;
         };
-        let networks = std::mem::take(&mut *lock(&context.changed_names));
-        let networks: Vec<String> = networks.into_iter().collect();
+        let networks = Vec::from_iter(context.changed_names.take());
         update_names(&context, &networks).await;
     }
 }

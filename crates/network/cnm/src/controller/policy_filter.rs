@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::desired::{difference, endpoint_owner, network_filters};
-use crate::locks::lock;
 use crate::model::Filtering;
 use crate::sandbox::resolver::tell_resolvers;
 use crate::state::State;
@@ -23,13 +22,6 @@ const TICK: Duration = Duration::from_secs(1);
 /// Policy filters and identities stay this long after a network's last policy, whose task may just
 /// be being replaced.
 const LINGER: Duration = Duration::from_secs(60);
-/// All flows are recorded this long after somebody has asked for them.
-const WATCH: Duration = Duration::from_secs(15 * 60);
-
-pub(super) fn is_watched(context: &Context) -> bool {
-    let period = lock(&context.watching).period;
-    period.is_some_and(|(_, asked)| context.config.flows || asked.elapsed() < WATCH)
-}
 
 /// Brings the filters of these networks up to date. A new endpoint's filter has to come before its
 /// link.
@@ -41,7 +33,7 @@ pub(super) async fn update_filters<'a>(
     networks: impl IntoIterator<Item = &'a String>,
     settled: Option<&str>,
 ) -> Result<()> {
-    let mut filters = context.filters.lock().await;
+    let mut filters = context.policies.lock_filters().await;
     let mut result = Ok(());
     for network in networks {
         result = result.and(update(context, &mut filters, network, settled).await);
@@ -88,7 +80,8 @@ async fn update(
     id: &str,
     settled: Option<&str>,
 ) -> Result<()> {
-    let (nothing, is_watched) = (Applied::default(), is_watched(context));
+    let nothing = Applied::default();
+    let is_watched = context.policies.is_watched();
     let former = filters.networks.get(id).unwrap_or(&nothing);
     let mut needed = former.needed;
     let (filtering, next) = {
@@ -138,7 +131,7 @@ async fn update(
         // The kernel's counters go with the last filter.
         collect(context, filters).await;
     }
-    context.filters_needed.notify_one();
+    context.policies.needed.notify_one();
     let result = context.set_rows(changes).await;
     let applied = filters.networks.entry(id.to_owned()).or_default();
     let is_protected = needed.is_some();
@@ -148,7 +141,7 @@ async fn update(
         Err(error) if is_protected => return Err(error.context("cannot enforce the policies")),
         Err(error) => {
             tracing::warn!(network = id, %error, "cannot record flows");
-            lock(&context.watching).period = None;
+            context.policies.watching().period = None;
             return Ok(());
         }
     }
@@ -196,7 +189,7 @@ fn set_filtering(context: &Context, id: &str, filtering: Option<Filtering>) {
 pub(super) async fn collect(context: &Context, filters: &AppliedFilters) {
     match context.kernel.take_flows().await {
         Ok(seen) => {
-            let recorder = &mut lock(&context.watching).recorder;
+            let recorder = &mut context.policies.watching().recorder;
             recorder.lost_packets += seen.lost;
             for flow in &seen.flows {
                 match filters.name(flow) {
@@ -221,9 +214,9 @@ pub(super) async fn follow_filters(context: Weak<Context>, needed: Arc<Notify>) 
         let Some(context) = context.upgrade() else {
             return;
         };
-        let is_watched = is_watched(&context);
+        let is_watched = context.policies.is_watched();
         let outdated: BTreeSet<String> = {
-            let mut filters = context.filters.lock().await;
+            let mut filters = context.policies.lock_filters().await;
             collect(&context, &filters).await;
             filters.departed = [Default::default(), std::mem::take(&mut filters.departed[0])];
             is_idle = filters.networks.is_empty() && !is_watched;

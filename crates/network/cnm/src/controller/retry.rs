@@ -8,7 +8,6 @@ use tokio::sync::Notify;
 
 use super::peers::apply_peers;
 use crate::context::Context;
-use crate::locks::lock;
 use crate::service::update::update_services;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -23,15 +22,14 @@ pub(super) async fn retry_refused(context: Weak<Context>, refused: Arc<Notify>) 
         let Some(context) = context.upgrade() else {
             return;
         };
-        let networks = std::mem::take(&mut *lock(&context.refused));
-        for (network, destinations) in networks {
+        for (network, destinations) in context.refused.take() {
             let network = [network];
             let locks = context.lock_network_rows(&network).await;
             apply_peers(&context, &network[0], &Vec::from_iter(destinations)).await;
             drop(locks);
             update_services(&context, &network).await;
         }
-        pause = if lock(&context.refused).is_empty() {
+        pause = if context.refused.is_empty() {
             FIRST_PAUSE
         } else {
             LONGEST_PAUSE.min(pause * 2)

@@ -19,12 +19,11 @@ use crate::context::Context;
 use crate::desired::network_rows;
 use crate::driver::Driver;
 use crate::events::{Events, NetworkEvent};
-use crate::locks::lock;
 use crate::model::Pool;
 use crate::network::default_bridge::{default_bridge, has_options};
 use crate::plugin::{self, Plugins};
 use crate::ports::Ports;
-use crate::resolv_conf::{Overrides, parse_servers};
+use crate::resolver_client::ResolverClient;
 use crate::sandbox::resolver::{follow_host_resolv_conf, update_resolver};
 use crate::state::Drivers;
 use crate::store::Records;
@@ -50,37 +49,29 @@ impl Controller {
         events: mpsc::UnboundedSender<NetworkEvent>,
     ) -> Result<Self> {
         let store = Arc::new(Records::open(&config.dir)?);
-        let dns = Overrides {
-            nameservers: parse_servers(&config.dns)?,
-            search: config.dns_search.clone(),
-            options: config.dns_options.clone(),
-        };
+        let resolvers = ResolverClient::new(&config)?;
         let ports = Arc::new(Ports::new(kernel.clone()));
         let mut state = load_state(&config, &store, drivers, ports, kernel.as_ref())?;
         state.host.tunnel_source = tunnel_source(kernel.as_ref(), state.host.vtep).await?;
         state.host.kernel_esp = kernel_esp(kernel.as_ref(), state.host.vtep).await?;
-        let context = Context::new(config, dns, kernel, store, Events(events), state);
+        let context = Context::new(config, resolvers, kernel, store, Events(events), state);
         let context = Arc::new(context);
         // Running resolvers that their process is not told of would stop.
         let containers = Vec::from_iter(context.state().sandboxes.keys().cloned());
         containers.iter().for_each(|c| update_resolver(&context, c));
-        let (names, nodes) = (context.names_changed.clone(), context.nodes_changed.clone());
+        let names = context.changed_names.added.clone();
+        let nodes = context.nodes_changed.clone();
         tokio::spawn(follow_names(Arc::downgrade(&context), names));
         tokio::spawn(plugin::follow_nodes(Arc::downgrade(&context), nodes));
-        let refused = context.rows_refused.clone();
+        let refused = context.refused.added.clone();
         tokio::spawn(retry_refused(Arc::downgrade(&context), refused));
         tokio::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
         tokio::spawn(follow_filters(
             Arc::downgrade(&context),
-            context.filters_needed.clone(),
+            context.policies.needed.clone(),
         ));
-        if context.config.flows {
-            let now = tokio::time::Instant::now();
-            lock(&context.watching).period = Some((now, now));
-            context.filters_needed.notify_one();
-        }
-        // First, and not at all without them: policy filters that nobody has declared are removed
-        // as leftovers.
+        // The policy filters come first, and the daemon does not start without them: filters that
+        // nobody has declared are removed as leftovers.
         let networks = Vec::from_iter(context.state().networks.keys().cloned());
         update_filters(&context, &networks, None).await?;
         add_networks_to_kernel(&context).await;

@@ -13,9 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Controller;
-use super::policy_filter::{collect, is_watched, keep_filters};
+use super::policy_filter::{collect, keep_filters};
 use crate::context::Context;
-use crate::locks::lock;
 use crate::model::Sandbox;
 use crate::sandbox::resolver::tell_resolvers;
 use crate::state::{State, party, policy_of};
@@ -30,7 +29,7 @@ impl Controller {
     pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
         let context = &self.0;
         let since = watch(context).await?;
-        collect(context, &*context.filters.lock().await).await;
+        collect(context, &*context.policies.lock_filters().await).await;
         let paths = self.paths();
         let state = context.state();
         let node = Node {
@@ -49,7 +48,7 @@ impl Controller {
             .filter_map(|sandbox| endpoint(&state, sandbox))
             .collect();
         drop(state);
-        let recorder = &lock(&context.watching).recorder;
+        let recorder = &context.policies.watching().recorder;
         Ok(Traffic {
             nodes: vec![node],
             endpoints,
@@ -66,7 +65,7 @@ impl Controller {
         let nodes = vtep.map(|vtep| self.nodes(vtep)).unwrap_or_default();
         let nodes: Vec<_> = nodes.into_iter().take(MAX_PATHS).collect();
         let round_trips = {
-            let (times, measured) = &mut lock(&self.0.watching).round_trips;
+            let (times, measured) = &mut self.0.policies.watching().round_trips;
             if !nodes.is_empty()
                 && measured.is_none_or(|measured| measured.elapsed() > PING_INTERVAL)
             {
@@ -103,23 +102,14 @@ impl Controller {
 
 /// Has all flows recorded. Returns since when they are.
 async fn watch(context: &Context) -> Result<Instant> {
-    let (was_watched, now) = (is_watched(context), Instant::now());
-    {
-        let period = &mut lock(&context.watching).period;
-        *period = Some((
-            period
-                .filter(|_| was_watched)
-                .map_or(now, |(since, _)| since),
-            now,
-        ));
-    }
+    let was_watched = context.policies.extend_watch();
     if !was_watched {
         let networks: Vec<String> = context.state().networks.keys().cloned().collect();
         keep_filters(context, &networks, None).await;
         tell_resolvers(context).await;
-        context.filters_needed.notify_one();
+        context.policies.needed.notify_one();
     }
-    let period = lock(&context.watching).period;
+    let period = context.policies.watching().period;
     period.map(|(since, _)| since).ok_or_else(|| {
         Error::system(
             "cannot record flows: the daemon's log says why the kernel refuses the eBPF programs",
@@ -133,7 +123,7 @@ async fn measure(context: Arc<Context>, nodes: Vec<IpAddr>) {
         pings.spawn_blocking(move || Some((node, explain::round_trip(node)?)));
     }
     let times: BTreeMap<_, _> = pings.join_all().await.into_iter().flatten().collect();
-    lock(&context.watching).round_trips.0 = times;
+    context.policies.watching().round_trips.0 = times;
 }
 
 /// `None` for a sandbox that has no flows.

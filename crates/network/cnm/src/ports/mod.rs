@@ -47,7 +47,6 @@ impl Ports {
         }
     }
 
-    /// The guard must not be held across an await.
     /// Runs `f` in the host's network namespace.
     async fn on_host<T: Send + 'static>(
         &self,
@@ -57,6 +56,7 @@ impl Ports {
         result.map_err(Error::system)
     }
 
+    /// The guard must not be held across an await.
     fn table(&self) -> MutexGuard<'_, PortTable> {
         self.table.lock().unwrap_or_else(|e| e.into_inner())
     }

@@ -32,7 +32,7 @@ pub(crate) fn write_files(context: &Context, sandbox: &Sandbox) -> Result<()> {
     }
     let (hosts, conf) = {
         let state = context.state();
-        let conf = resolv_conf(&state, sandbox, &context.dns)?;
+        let conf = resolv_conf(&state, sandbox, &context.resolvers.overrides)?;
         (hosts(&state, sandbox), conf)
     };
     write(&sandbox.spec.dir, &sandbox.spec.mode, &hosts, &conf.text)

@@ -11,7 +11,6 @@ use engine_types::{Error, Result};
 
 use super::files::resolv_conf;
 use crate::context::Context;
-use crate::locks::lock;
 use crate::model::{Sandbox, Scope};
 use crate::resolv_conf::{RESOLVER, ResolvConf};
 use crate::resolvers::{Names, Resolver, Served};
@@ -68,10 +67,9 @@ pub(crate) async fn tell_resolvers(context: &Context) -> dns::Stats {
 }
 
 async fn serve(context: &Context) -> Result<Served> {
-    let Some(resolvers) = &context.config.resolvers else {
+    let Some(resolvers) = context.resolvers.lock().await else {
         return Ok(Served::default());
     };
-    let _in_order = context.telling_resolvers.lock().await;
     let names = names(&context.state());
     let served = resolvers.serve(names).await?;
     let mut state = context.state();
@@ -80,7 +78,7 @@ async fn serve(context: &Context) -> Result<Served> {
             Arc::make_mut(resolver).ports = Some(*ports);
         }
     }
-    let watching = &mut *lock(&context.watching);
+    let mut watching = context.policies.watching();
     if watching.period.is_some() {
         watching.recorder.lost_packets += served.failures.lost;
         for (lookup, count) in &served.failures.lookups {
@@ -154,7 +152,7 @@ pub(crate) async fn follow_host_resolv_conf(context: Weak<Context>) {
 /// The zones and servers that a sandbox's resolver uses. Shared networks come first, then those with the highest gateway
 /// priority, then by name.
 fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resolver> {
-    let conf = resolv_conf(state, sandbox, &context.dns).ok()?;
+    let conf = resolv_conf(state, sandbox, &context.resolvers.overrides).ok()?;
     let endpoints = sandbox.endpoints.iter().filter_map(|endpoint| {
         let entry = state.networks.get(&endpoint.network)?;
         let network = &entry.network;

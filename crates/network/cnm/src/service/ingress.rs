@@ -95,12 +95,7 @@ async fn end_connections(context: &Context, ns: Ns, filters: Vec<ConntrackFilter
 
 /// Starts or stops the process that adds PROXY headers to connections through the routing mesh.
 pub(crate) async fn keep_proxy(context: &Context, needed: bool) {
-    let Some(proxy) = &context.config.proxy_relay else {
-        return;
-    };
     let ns = context.state().ingress_sandbox().and_then(Sandbox::ns);
     let sandbox = ns.map(|ns| context.kernel.netns_path(&ns));
-    if let Err(error) = proxy.keep(sandbox, needed).await {
-        tracing::error!(%error, "cannot start the proxy for PROXY headers: trying again every second");
-    }
+    context.ingress.keep_proxy(sandbox, needed).await;
 }
