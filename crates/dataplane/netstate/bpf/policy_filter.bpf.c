@@ -31,10 +31,10 @@
 
 #define SECOND 1000000000ull
 #define RECHECK (SECOND / 10)
-// How long a connection lives without packets. Those of TCP live until the map needs room.
+// How long a connection lives without packets. TCP connections live until the map needs room.
 #define IDLE (180 * SECOND)
-// How long later fragments follow the first one, and packets without a proof one with it. GSO changes the stamp of all segments but
-// the first.
+// How long a first fragment's verdict applies to later fragments, and how long a proof of identity
+// covers packets that have none. GSO changes the stamp of all segments but the first.
 #define FOLLOW (2 * SECOND)
 #define FIRST_EPHEMERAL_PORT 32768
 
@@ -69,7 +69,9 @@ struct link {
 struct endpoint {
 	__u64 id, network;
 	__u64 rules[2];		      // by direction; 0 allows all
-	struct address addresses[2];  // IPv4 and IPv6. `subnets` has others under its id
+	// IPv4 and IPv6. Further source addresses are in the map `subnets`, under the endpoint's
+	// id.
+	struct address addresses[2];
 	struct mac mac;
 	__be16 stamp;		      // 0 for none
 	__u8 mode, source_mode;	      // for its rules, and for the check of its source addresses
@@ -158,7 +160,7 @@ static __always_inline int finish(struct __sk_buff *skb, enum direction directio
 	return flow->is_dropped ? DROP : NEXT;
 }
 
-// For a packet that belongs to no connection.
+// Counts a faulty packet that belongs to no connection.
 static __always_inline int refuse(struct __sk_buff *skb, enum direction direction, struct flow *flow, __u8 mode, enum fault fault)
 {
 	flow->fault = fault;
@@ -266,7 +268,8 @@ static __always_inline bool is_related(struct __sk_buff *skb, const struct endpo
 	return connection && (!connection->fault || endpoint->mode != ENFORCE) && (direction == IN || is_same(&packet->to, &tuple.peer));
 }
 
-// Whether this is neighbour discovery, MLD or IGMP that stays on the link. `subnets` has those of the network under its id.
+// Whether this is neighbour discovery, MLD or IGMP that stays on the link. The map `subnets` has
+// the network's subnets under the network's id.
 static __always_inline bool is_link_control(const struct endpoint *endpoint, const struct packet *packet, bool v6)
 {
 	__u8 type = packet->kind;
@@ -317,7 +320,8 @@ static __always_inline void open(const struct endpoint *endpoint, const struct m
 static __always_inline bool recheck(const struct endpoint *endpoint, const struct member *member, bool is_proved, const struct packet *packet,
 				    enum direction direction, const struct address *peer, __u64 now, struct connection *connection)
 {
-	// The last packets to a container that has ended are no news.
+	// Late packets to a container that has ended keep their verdict, so that they are not
+	// reported as a new flow.
 	if (connection->member && (!member || member->id != connection->member))
 		return !member && direction == OUT;
 	bool is_in = connection->opener == IN;

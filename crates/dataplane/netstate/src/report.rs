@@ -76,7 +76,7 @@ pub struct RecentTraffic {
     pub sent_packets: Vec<u64>,
 }
 
-/// What the policy filters have counted in some time.
+/// The flows that the policy filters have counted since they were last read.
 #[derive(Clone, Debug, Default)]
 pub struct SeenFlows {
     pub flows: Vec<SeenFlow>,

@@ -1,4 +1,4 @@
-//! What this host keeps about policy filters and flows.
+//! This host's records of policy filters and flows.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -15,7 +15,7 @@ pub const FROM: &str = "pontoon.allow.from";
 pub const TO: &str = "pontoon.allow.to";
 const ADDRESSES: &str = "pontoon.allow.addresses";
 pub const MODE: &str = "pontoon.policy";
-/// All other keys that begin so are mistakes.
+/// An unknown key with one of these prefixes is refused as a mistake.
 const PREFIXES: [&str; 2] = ["pontoon.allow", MODE];
 /// The most pairs of a subnet and a range of ports, for each direction.
 const MAX_ENTRIES: usize = 32_768;

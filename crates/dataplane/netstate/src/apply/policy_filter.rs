@@ -40,7 +40,7 @@ fn declared(desired: &Desired) -> impl Iterator<Item = (&Row, &PolicyFilter)> {
 }
 
 impl Batch<'_> {
-    /// Adds and replaces, or removes.
+    /// Adds and replaces policy filters, or removes them.
     pub(super) fn change_filters(&mut self, changes: &[Change]) -> Result<(), Error> {
         let is_filter = |change: &&Change| matches!(change.key.item, Item::PolicyFilter(_));
         let mut changes: Vec<&Change> = changes.iter().filter(is_filter).collect();
@@ -59,11 +59,9 @@ impl Batch<'_> {
             }
         });
         for change in changes {
-            let (old, new) = (
-                filter_of(change.old.as_ref()),
-                filter_of(change.new.as_ref()),
-            );
-            // One that fails halfway is undone, too.
+            let old = filter_of(change.old.as_ref());
+            let new = filter_of(change.new.as_ref());
+            // A change that fails halfway is undone, too.
             self.outcome.done.push(change.clone());
             if let Err(error) = self.kernel.change_filter(old, new, self.desired) {
                 self.note(error)?;
@@ -82,7 +80,7 @@ impl Batch<'_> {
             if let Some(PolicyFilter::Endpoint(endpoint)) =
                 filter_of(desired.get(&Key::policy_filter(&link.ns, &link.name)))
             {
-                // The link must stay down without it, whatever the mode of the batch.
+                // The link must stay down without its filter, whatever the mode of the batch.
                 self.kernel.attach_filter(endpoint, desired)?;
             }
         }

@@ -278,7 +278,8 @@ fn prefixes(ports: Ports) -> Vec<(u32, u32)> {
     let Ports::Range(protocol, first, last) = ports else {
         return vec![(0, 0)];
     };
-    let (mut next, end) = (u32::from(first), u32::from(last) + 1);
+    let mut next = u32::from(first);
+    let end = u32::from(last) + 1;
     let mut prefixes = Vec::new();
     while next < end {
         let free = next.trailing_zeros().min((end - next).ilog2());

@@ -28,7 +28,7 @@ pub(super) fn update_names_soon(context: &Context, network: &str) {
 
 /// See [`Controller::apply_names`].
 pub(super) async fn update_names(context: &Context, networks: &[String]) -> bool {
-    // Before names lead to a service.
+    // The policy filters have to know a service before its name resolves.
     keep_filters(context, networks, None).await;
     let updated = update_services(context, networks).await;
     networks

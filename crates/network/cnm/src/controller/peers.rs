@@ -56,7 +56,8 @@ impl Controller {
         if peers.is_empty() {
             return;
         }
-        // Before the way to a new peer, whose policy may need policy filters here.
+        // A new peer's policy may need filters on this host. They come before its forwarding
+        // entries.
         keep_filters(context, [&network.to_owned()], None).await;
         update_encrypted_tunnel(context);
         let changed = Vec::from_iter(changed.into_iter().flatten());

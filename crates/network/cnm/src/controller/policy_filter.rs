@@ -26,8 +26,8 @@ const LINGER: Duration = Duration::from_secs(60);
 /// Brings the filters of these networks up to date. A new endpoint's filter has to come before its
 /// link.
 ///
-/// The filter of an endpoint that is gone stays as long as its link may: until its container is
-/// named as `settled`.
+/// A removed endpoint keeps its filter while its link may still exist. Once the links are gone, the
+/// caller passes the endpoint's container as `settled`.
 pub(super) async fn update_filters<'a>(
     context: &Context,
     networks: impl IntoIterator<Item = &'a String>,
@@ -71,7 +71,7 @@ fn wanted(
     let filtering = filtering
         .or(lingers.then_some(Filtering::Audit))
         .or(is_watched.then_some(Filtering::Watch));
-    filtering.filter(|_| state.is_in_use(id))
+    if state.is_in_use(id) { filtering } else { None }
 }
 
 async fn update(
@@ -111,7 +111,8 @@ async fn update(
             .map(|(owner, rows)| (owner.clone(), rows.clone()))
             .collect();
         if !leaving.is_empty() {
-            // So do its rules: without them, its last packets would be reported as dropped.
+            // Keep the rules of an endpoint that is leaving: without them, its last packets would
+            // be reported as dropped.
             for (owner, rows) in former
                 .filters
                 .rows
@@ -135,7 +136,8 @@ async fn update(
     let result = context.set_rows(changes).await;
     let applied = filters.networks.entry(id.to_owned()).or_default();
     let is_protected = needed.is_some();
-    (applied.needed, applied.is_stale) = (needed, result.is_err());
+    applied.needed = needed;
+    applied.is_stale = result.is_err();
     match result {
         Ok(()) => {}
         Err(error) if is_protected => return Err(error.context("cannot enforce the policies")),
@@ -165,7 +167,10 @@ fn set_filtering(context: &Context, id: &str, filtering: Option<Filtering>) {
         Some(filtering) => state.filtering.insert(id.to_owned(), filtering),
         None => state.filtering.remove(id),
     };
-    let (true, Ok(network)) = (former != filtering, state.network(id)) else {
+    if former == filtering {
+        return;
+    }
+    let Ok(network) = state.network(id) else {
         return;
     };
     context.local_endpoints.send_if_modified(|all| {
@@ -229,7 +234,7 @@ pub(super) async fn follow_filters(context: Weak<Context>, needed: Arc<Notify>) 
         };
         keep_filters(&context, &outdated, None).await;
         if is_watched {
-            // Their answer has the failed lookups.
+            // The resolvers' answer has the failed lookups.
             tell_resolvers(&context).await;
         }
     }

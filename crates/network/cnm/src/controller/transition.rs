@@ -5,7 +5,7 @@
 //!   state     replace the sandbox; new endpoints take their addresses
 //!   plugins   create and join endpoints
 //!   host      reserve ports, start the resolver, write files
-//!   filters   declare those of the new endpoints
+//!   filters   declare the policy filters of the new endpoints
 //!   kernel    apply the difference between the rows of both sandboxes in one batch
 //!   store     write the new sandbox
 //!   state     release what only the former sandbox had; tell resolvers and other hosts
@@ -92,7 +92,7 @@ async fn apply(
     let container = scope.container;
     join_plugins(context, container, before).await?;
     prepare_host(context, container).await?;
-    // Before the links, so that no packet passes without its policy filter.
+    // The policy filters come before the links, so that no packet passes unfiltered.
     if context.state().sandboxes.contains_key(container) {
         let networks = touched_networks(&context.state(), scope);
         update_filters(context, &networks, None).await?;

@@ -22,7 +22,7 @@ const ICMP: u8 = 1;
 #[derive(Default)]
 pub(crate) struct NetworkFilters {
     pub rows: Rows,
-    /// By the ids that filters report.
+    /// Endpoints and services, by the ids that filters report.
     pub known: BTreeMap<u64, Known>,
 }
 
@@ -61,7 +61,8 @@ fn stamp(endpoint: &str) -> u16 {
     (id(&[endpoint]) as u16).max(1)
 }
 
-/// `former`: who was known until now. A task on one of Docker's nodes withdraws its names before it stops, and keeps its rights.
+/// Returns the filters of a network. `former` has the endpoints that were known until now: a task
+/// on one of Docker's nodes withdraws its names before it stops, and keeps its rights.
 pub(crate) fn network_filters(
     state: &State,
     network: &Network,
@@ -84,7 +85,8 @@ pub(crate) fn network_filters(
         builder.add_remote(former);
         builder.add_services();
     }
-    // Last, because an address that is in use on this host belongs to nobody else.
+    // Local endpoints come last, because an address that is in use on this host belongs to nobody
+    // else.
     let local = state
         .endpoints_on(&network.id)
         .filter(|(sandbox, _)| !sandbox.is_ingress());
@@ -98,14 +100,15 @@ pub(crate) fn network_filters(
         .values()
         .map(|known| known.identity.clone())
         .collect();
-    let groups = identities
-        .iter()
-        .filter(|_| !network.is_transit())
-        .map(|identity| (group(identity), &**identity))
-        .collect();
-    local
-        .iter()
-        .for_each(|(sandbox, endpoint)| builder.add_filter(sandbox, endpoint, &groups));
+    let mut groups = BTreeMap::new();
+    if !network.is_transit() {
+        for identity in &identities {
+            groups.insert(group(identity), &**identity);
+        }
+    }
+    for (sandbox, endpoint) in &local {
+        builder.add_filter(sandbox, endpoint, &groups);
+    }
     let on_link = addresses(
         id(&[&network.id]),
         network.pools.iter().map(|pool| pool.subnet),
@@ -141,23 +144,20 @@ struct Builder<'a> {
 impl Builder<'_> {
     fn add(&mut self, id: u64, known: Known) {
         let network = &self.network.id;
-        for address in known
-            .addresses
-            .iter()
-            .copied()
-            .filter(|_| !self.network.is_transit())
-        {
-            let member = PolicyFilter::Member {
-                network: policy::id(&[network]),
-                address,
-                id,
-                group: group(&known.identity),
-                proof: known.proof,
-            };
-            self.filters.rows.insert(
-                format!("guard/member/{network}/{address}"),
-                vec![member.into()],
-            );
+        if !self.network.is_transit() {
+            for &address in &known.addresses {
+                let member = PolicyFilter::Member {
+                    network: policy::id(&[network]),
+                    address,
+                    id,
+                    group: group(&known.identity),
+                    proof: known.proof,
+                };
+                self.filters.rows.insert(
+                    format!("guard/member/{network}/{address}"),
+                    vec![member.into()],
+                );
+            }
         }
         self.filters.known.insert(id, known);
     }
@@ -178,7 +178,8 @@ impl Builder<'_> {
     }
 
     fn add_remote(&mut self, former: &BTreeMap<u64, Known>) {
-        let (state, network) = (self.state, &self.network.id);
+        let state = self.state;
+        let network = &self.network.id;
         let Some(remote) = state.remote.get(network) else {
             return;
         };
@@ -207,7 +208,8 @@ impl Builder<'_> {
 
     /// Rules for outgoing connections also apply to packets that keep a service's address until they reach a task.
     fn add_services(&mut self) {
-        let (state, network) = (self.state, &self.network.id);
+        let state = self.state;
+        let network = &self.network.id;
         let remote = state
             .remote
             .get(network)
@@ -271,18 +273,18 @@ impl Builder<'_> {
         endpoint: &Endpoint,
         groups: &BTreeMap<u64, &Identity>,
     ) {
-        let (own, policy) = (id(&[&endpoint.id]), policy_of(sandbox, self.network));
+        let own = id(&[&endpoint.id]);
+        let policy = policy_of(sandbox, self.network);
         let stack = self
             .filters
             .known
             .get(&own)
             .map(|known| known.identity.stack.clone())
             .unwrap_or_default();
-        let published = endpoint
-            .service
-            .as_ref()
-            .filter(|_| self.network.ingress)
-            .map(|service| &service.ingress_ports[..]);
+        let published = match &endpoint.service {
+            Some(service) if self.network.ingress => Some(&service.ingress_ports[..]),
+            _ => None,
+        };
         let filter = FilteredEndpoint {
             ns: self.ns.clone(),
             link: endpoint.veth(),
@@ -321,7 +323,7 @@ impl Builder<'_> {
         );
     }
 
-    /// Returns their id. Endpoints with the same rules share them.
+    /// Adds rules and returns their id. Endpoints with the same rules share them.
     fn add_rules(
         &mut self,
         rules: &Rules,

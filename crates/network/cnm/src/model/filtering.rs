@@ -1,16 +1,16 @@
 use netstate::FilterMode;
 use peers::Protection;
 
-/// What the policy filters of a network's endpoints do, besides applying each endpoint's own rules.
+/// The job of a network's policy filters, besides applying each endpoint's own rules.
 /// It follows from the strictest policy on the network, on whichever host: a policy is only worth
 /// something if nobody can borrow an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Filtering {
-    /// They count flows.
+    /// The filters count flows.
     Watch,
-    /// They also stamp packets, and report those from others' addresses.
+    /// The filters also stamp packets, and report packets from others' addresses.
     Audit,
-    /// They drop those.
+    /// The filters drop packets from others' addresses.
     Enforce,
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct State {
     /// The engine label `zone`; empty for none.
     pub zone: String,
     pub hostname: String,
-    /// What the kernel's policy filters do, by network. The others have none.
+    /// The job of the kernel's policy filters, for each network that has them.
     pub filtering: BTreeMap<String, Filtering>,
     /// The labels of services, by the names of their tasks' containers. They are known before the sandboxes.
     pub service_labels: BTreeMap<String, policy::Labels>,
