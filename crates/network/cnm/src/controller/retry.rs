@@ -4,21 +4,21 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use retry::Backoff;
 use tokio::sync::Notify;
 
 use super::peers::apply_peers;
 use crate::context::Context;
 use crate::service::update::update_services;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 
 /// Runs until the context is dropped. The pause doubles as long as the kernel refuses something.
 pub(super) async fn retry_refused(context: Weak<Context>, refused: Arc<Notify>) {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = RETRY;
     loop {
         refused.notified().await;
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff.pause()).await;
         let Some(context) = context.upgrade() else {
             return;
         };
@@ -29,10 +29,8 @@ pub(super) async fn retry_refused(context: Weak<Context>, refused: Arc<Notify>) 
             drop(locks);
             update_services(&context, &network).await;
         }
-        pause = if context.refused.is_empty() {
-            FIRST_PAUSE
-        } else {
-            LONGEST_PAUSE.min(pause * 2)
-        };
+        if context.refused.is_empty() {
+            backoff.reset();
+        }
     }
 }
