@@ -29,7 +29,7 @@ use super::sys::{self, Map, Target};
 use crate::rendezvous::assign_slots;
 use crate::row::BalancePolicy;
 
-static BALANCE: &File = &File(*include_bytes!(concat!(env!("OUT_DIR"), "/balance.o")));
+pub(super) static BALANCE: &File = &File(*include_bytes!(concat!(env!("OUT_DIR"), "/balance.o")));
 
 /// The programs on the containers' cgroup, and their maps.
 pub struct Balancer {
@@ -146,8 +146,7 @@ impl Balancer {
         // A full channel means that the thread has yet to look.
         let _ = self.changed.try_send(());
         for backend in counted.difference(backends) {
-            let key = [&network.to_ne_bytes()[..], &sixteen_bytes(*backend)].concat();
-            self.load.remove(&key)?;
+            self.load.remove(&load_key(network, *backend))?;
         }
         Ok(())
     }
@@ -195,13 +194,17 @@ fn attached_programs(
 }
 
 /// Prefix length (of namespace and subnet together), namespace, address.
-fn subnet_key(netns: NetnsCookie, subnet: IpNet) -> [u8; 28] {
+pub(super) fn subnet_key(netns: NetnsCookie, subnet: IpNet) -> [u8; 28] {
     let mapped = 128 - u32::from(subnet.max_prefix_len());
     let mut key = [0; 28];
     key[..4].copy_from_slice(&(64 + mapped + u32::from(subnet.prefix_len())).to_ne_bytes());
     key[4..12].copy_from_slice(&netns.to_ne_bytes());
     key[12..].copy_from_slice(&sixteen_bytes(subnet.network()));
     key
+}
+
+pub(super) fn load_key(network: u32, backend: IpAddr) -> Vec<u8> {
+    [&network.to_ne_bytes()[..], &sixteen_bytes(backend)].concat()
 }
 
 #[cfg(test)]

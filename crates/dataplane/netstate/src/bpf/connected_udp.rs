@@ -27,11 +27,11 @@ const MAX_FILES: usize = 1 << 18;
 const MAX_CGROUPS: usize = 1 << 16;
 
 /// An entry of the map `flows`.
-struct Flow {
-    cgroup: u64,
-    network: u32,
-    address: IpAddr,
-    backend: IpAddr,
+pub(super) struct Flow {
+    pub cgroup: u64,
+    pub network: u32,
+    pub address: IpAddr,
+    pub backend: IpAddr,
 }
 
 /// Starts the thread. It searches after each message, and ends with the sender.
@@ -89,7 +89,10 @@ fn stale_sockets(flows: &Map, services: &Services) -> io::Result<BTreeMap<u64, B
 }
 
 fn flow(flows: &Map, cookie: u64) -> Option<Flow> {
-    let value = flows.get(&cookie.to_ne_bytes()).ok()??;
+    parse_flow(&flows.get(&cookie.to_ne_bytes()).ok()??)
+}
+
+pub(super) fn parse_flow(value: &[u8]) -> Option<Flow> {
     Some(Flow {
         cgroup: u64::from_ne_bytes(value.get(..8)?.try_into().ok()?),
         network: u32::from_ne_bytes(value.get(8..12)?.try_into().ok()?),

@@ -15,11 +15,11 @@ use crate::report::{FastPathUse, Traffic};
 use crate::row::Mac;
 use crate::rtnetlink::link::LOOPBACK;
 
-static NETWORK: &File = &File(*include_bytes!(concat!(
+pub(super) static NETWORK: &File = &File(*include_bytes!(concat!(
     env!("OUT_DIR"),
     "/fast_path_network.o"
 )));
-static HOST: &File = &File(*include_bytes!(concat!(
+pub(super) static HOST: &File = &File(*include_bytes!(concat!(
     env!("OUT_DIR"),
     "/fast_path_host.o"
 )));
@@ -35,7 +35,7 @@ const RECENT: Duration = Duration::from_secs(1);
 /// Sizes of `struct flow`, `struct slot` and `struct traffic`.
 const FLOW: usize = 60;
 const SLOT: usize = 64;
-const TRAFFIC: usize = 32 * SLOT;
+pub(super) const TRAFFIC: usize = 32 * SLOT;
 /// `enum direction`
 const SENT: u8 = 0;
 const RECEIVED: u8 = 1;
@@ -146,7 +146,7 @@ impl FastPath {
         let shared = maps_of(&self.uplink)?;
         let Loaded { mut programs, maps } = Source::read(NETWORK)?.load(shared)?;
         let own = maps.get("own").ok_or(io::ErrorKind::NotFound)?;
-        own.set(&[0; 4], &words([tunnel.vni, tunnel.inside]))?;
+        own.set(&[0; 4], &own_value(tunnel))?;
         let mut program = |name| LinkProgram::take(&mut programs, name, Direction::Ingress);
         Ok(NetworkPrograms {
             container: program("send")?,
@@ -173,18 +173,7 @@ impl FastPath {
 
     pub fn place(&self, vni: u32, mac: Mac) -> io::Result<Option<Place>> {
         let value = self.places.get(&place_key(vni, mac))?;
-        Ok(value.and_then(|value| {
-            let [host, port, flags] = value.as_chunks::<4>().0 else {
-                return None;
-            };
-            let (port, flags) = (u32::from_ne_bytes(*port), u32::from_ne_bytes(*flags));
-            Some(Place {
-                host: Ipv4Addr::from(*host),
-                port: Some(port).filter(|port| *port != 0),
-                is_router: flags & ROUTER != 0,
-                is_filtered: flags & FILTERED != 0,
-            })
-        }))
+        Ok(value.as_deref().and_then(parse_place))
     }
 
     /// Sets the place of a container. `None` removes it.
@@ -193,10 +182,7 @@ impl FastPath {
         let Some(place) = place else {
             return self.places.remove(&key);
         };
-        let host = u32::from_ne_bytes(place.host.octets());
-        let flags = u32::from(place.is_router) * ROUTER + u32::from(place.is_filtered) * FILTERED;
-        let value = [host, place.port.unwrap_or_default(), flags];
-        self.places.set(&key, &words(value))
+        self.places.set(&key, &place_value(place))
     }
 
     /// Whether the kernel has just sent a VXLAN packet to this host, and accepted one from it, so that others may pass by it.
@@ -205,10 +191,7 @@ impl FastPath {
             return Ok(FastPathUse::Suspended(reason.clone()));
         }
         let is_recent = |direction| {
-            let mut any_flow = [0; FLOW];
-            any_flow[..4].copy_from_slice(&host.octets());
-            any_flow[4] = direction;
-            let value = self.flows.get(&any_flow)?;
+            let value = self.flows.get(&any_flow_key(host, direction))?;
             let time = value.as_deref().and_then(|v| v.first_chunk::<8>());
             let time = time.map(|t| Duration::from_nanos(u64::from_ne_bytes(*t)));
             io::Result::Ok(time.is_some_and(|time| sys::now().saturating_sub(time) < RECENT))
@@ -245,13 +228,7 @@ impl FastPath {
     /// Adds the frames that a network has exchanged with other hosts to `sum`.
     pub fn add_traffic(&self, vni: u32, sum: &mut Traffic) -> io::Result<()> {
         let slots = self.traffic.get(&vni.to_ne_bytes())?.unwrap_or_default();
-        for slot in slots.as_chunks::<SLOT>().0 {
-            let counter = |index: usize| u64::from_ne_bytes(slot.as_chunks().0[index]);
-            sum.sent_packets += counter(0);
-            sum.received_packets += counter(1);
-            sum.sent_bytes += counter(2);
-            sum.received_bytes += counter(3);
-        }
+        add_slots(&slots, sum);
         Ok(())
     }
 
@@ -292,14 +269,57 @@ fn words<const N: usize>(words: [u32; N]) -> Vec<u8> {
     words.iter().flat_map(|word| word.to_ne_bytes()).collect()
 }
 
-fn network_value(tunnel: Tunnel) -> Vec<u8> {
+pub(super) fn own_value(tunnel: Tunnel) -> Vec<u8> {
+    words([tunnel.vni, tunnel.inside])
+}
+
+pub(super) fn network_value(tunnel: Tunnel) -> Vec<u8> {
     let host = u32::from_ne_bytes(tunnel.host.octets());
     words([host, tunnel.udp_port.into(), tunnel.outside])
 }
 
-fn place_key(vni: u32, mac: Mac) -> [u8; 12] {
+pub(super) fn place_key(vni: u32, mac: Mac) -> [u8; 12] {
     let mut key = [0; 12];
     key[..4].copy_from_slice(&vni.to_ne_bytes());
     key[4..10].copy_from_slice(&mac.0);
     key
+}
+
+pub(super) fn place_value(place: Place) -> Vec<u8> {
+    let host = u32::from_ne_bytes(place.host.octets());
+    let flags = u32::from(place.is_router) * ROUTER + u32::from(place.is_filtered) * FILTERED;
+    words([host, place.port.unwrap_or_default(), flags])
+}
+
+pub(super) fn parse_place(value: &[u8]) -> Option<Place> {
+    let [host, port, flags] = value.as_chunks::<4>().0 else {
+        return None;
+    };
+    let port = u32::from_ne_bytes(*port);
+    let flags = u32::from_ne_bytes(*flags);
+    Some(Place {
+        host: Ipv4Addr::from(*host),
+        port: (port != 0).then_some(port),
+        is_router: flags & ROUTER != 0,
+        is_filtered: flags & FILTERED != 0,
+    })
+}
+
+/// Returns the key that stands for the latest flow to or from a host.
+pub(super) fn any_flow_key(host: Ipv4Addr, direction: u8) -> [u8; FLOW] {
+    let mut key = [0; FLOW];
+    key[..4].copy_from_slice(&host.octets());
+    key[4] = direction;
+    key
+}
+
+/// Adds the counters of a `struct traffic` to `sum`.
+pub(super) fn add_slots(slots: &[u8], sum: &mut Traffic) {
+    for slot in slots.as_chunks::<SLOT>().0 {
+        let counter = |index: usize| u64::from_ne_bytes(slot.as_chunks().0[index]);
+        sum.sent_packets += counter(0);
+        sum.received_packets += counter(1);
+        sum.sent_bytes += counter(2);
+        sum.received_bytes += counter(3);
+    }
 }

@@ -14,6 +14,8 @@ mod balance;
 mod connected_udp;
 mod fast_path;
 mod link;
+#[cfg(test)]
+mod map_layouts;
 mod object;
 pub mod policy_filter;
 mod service_maps;

@@ -18,7 +18,7 @@ use super::sys::{self, Map};
 use crate::report::{Fault, SeenFlow, SeenFlows};
 use crate::row::{FilteredEndpoint, PolicyFilter, Ports, Proof};
 
-static OBJECT: &File = &File(*include_bytes!(concat!(
+pub(super) static OBJECT: &File = &File(*include_bytes!(concat!(
     env!("OUT_DIR"),
     "/policy_filter.o"
 )));
@@ -159,7 +159,7 @@ fn words<const N: usize>(words: [u64; N]) -> Vec<u8> {
 }
 
 /// Reads `struct flow` and `struct totals`.
-fn seen_flow(key: &[u8], totals: &[u8]) -> Option<SeenFlow> {
+pub(super) fn seen_flow(key: &[u8], totals: &[u8]) -> Option<SeenFlow> {
     let &[high, low, protocol, opener, fault, is_dropped] = key.get(32..38)? else {
         return None;
     };

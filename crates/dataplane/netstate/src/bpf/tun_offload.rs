@@ -6,7 +6,8 @@ use std::io;
 use super::link::{Direction, LinkProgram};
 use super::object::{File, Source};
 
-static OBJECT: &File = &File(*include_bytes!(concat!(env!("OUT_DIR"), "/tun_offload.o")));
+pub(super) static OBJECT: &File =
+    &File(*include_bytes!(concat!(env!("OUT_DIR"), "/tun_offload.o")));
 
 /// The mark of the packets that [`attach_tun_offload`] leads to packet sockets.
 pub const TUN_OFFLOAD_MARK: u32 = 0x706f_6e75;
