@@ -9,9 +9,13 @@
 //! * `service_maps`: the maps of services and their backends
 //! * `sys`: the system call
 //! * `tun_offload`: long VXLAN packets through TUN devices of older kernels
+//!
+//! The tests are in `crafted_packets`, which needs root, and in `map_layouts`.
 
 mod balance;
 mod connected_udp;
+#[cfg(test)]
+mod crafted_packets;
 mod fast_path;
 mod link;
 #[cfg(test)]

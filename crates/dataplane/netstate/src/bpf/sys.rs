@@ -263,6 +263,30 @@ pub fn load(
     })
 }
 
+/// Runs a program once on a frame and its `struct __sk_buff`, and updates both. Returns the
+/// program's verdict, which the kernel does not carry out.
+#[cfg(test)]
+pub fn test_run(program: &OwnedFd, frame: &mut Vec<u8>, context: &mut [u8]) -> io::Result<i32> {
+    const PROG_TEST_RUN: libc::c_int = 10;
+    let mut output = vec![0u8; 4096];
+    let context_len = context.len() as u32;
+    let context = context.as_mut_ptr();
+    let mut attr = Fields::new()
+        .fd(0, program)
+        .u32(8, frame.len() as u32)
+        .u32(12, output.len() as u32)
+        .pointer(16, frame.as_ptr())
+        .pointer(24, output.as_mut_ptr())
+        .u32(40, context_len)
+        .u32(44, context_len)
+        .pointer(48, context)
+        .pointer(56, context);
+    call(PROG_TEST_RUN, &mut attr)?;
+    output.truncate(attr.read_u32(12) as usize);
+    *frame = output;
+    Ok(attr.read_u32(4).cast_signed())
+}
+
 /// Something that programs can be attached to.
 #[derive(Clone, Copy)]
 pub enum Target<'a> {
