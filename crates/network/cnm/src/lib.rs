@@ -79,8 +79,8 @@ mod zone;
 pub use config::{Config, DefaultBridge};
 pub use control_plane::{ControlPlane, SharedNetwork, Subnet};
 pub use controller::{
-    AttachRequest, ConnectRequest, Controller, Interface, Metrics, SandboxInfo, Stats, Traffic,
-    drift, hold_healing,
+    AttachRequest, ConnectRequest, Controller, Interface, Metrics, SandboxInfo, Traffic, drift,
+    hold_healing,
 };
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;

@@ -16,11 +16,6 @@ use subprocess::firewall::Iptables;
 const USER: &str = "DOCKER-USER";
 const OURS: &str = "PONTOON-FORWARD";
 
-/// Lists a table for [`drops_by_default`] and [`accepts_our_bridges`].
-pub fn list(v6: bool, table: &str) -> io::Result<Option<String>> {
-    Iptables::for_family(v6).list(table)
-}
-
 pub(super) fn has_legacy_filter() -> bool {
     ["ip", "ip6"].iter().any(|family| {
         let names = std::fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names"));

@@ -30,7 +30,7 @@ pub use attach::AttachRequest;
 pub use connect::ConnectRequest;
 pub use drift::{drift, hold_healing};
 pub use metrics::{Interface, Metrics};
-pub use netstate::{Stats, Traffic};
+pub use netstate::Traffic;
 pub use sandbox::SandboxInfo;
 
 pub use crate::context::Controller;
