@@ -47,7 +47,7 @@ pub fn template(data: &[u8]) {
     }
 }
 
-/// A certificate signing request, with a worker's token. See [`mutate`] for the input.
+/// A certificate signing request, with a worker's token. See `mutate` for the input.
 pub fn csr(data: &[u8]) {
     let cluster = cluster();
     let Some(csr) = mutate(data, &cluster.csr_pem) else {
@@ -66,7 +66,7 @@ pub fn csr(data: &[u8]) {
     assert_eq!(names, ["DNSName(swarm-worker)", "DNSName(node)"]);
 }
 
-/// A certificate that a node gets as its own and as its root. See [`mutate`] for the input.
+/// A certificate that a node gets as its own and as its root. See `mutate` for the input.
 pub fn certificate(data: &[u8]) {
     let cluster = cluster();
     let Some(pem) = mutate(data, &cluster.cert_pem) else {
