@@ -252,7 +252,7 @@ impl<H: Host> Switch<'_, H> {
 
     /// Stops an engine that does not work, and fails if its files have a container or a volume that
     /// the interrupted move does not know, and would leave behind.
-    async fn check_files_unused(&self, side: Side, failure: &anyhow::Error) -> Result<()> {
+    async fn stop_and_check_files(&self, side: Side, failure: &anyhow::Error) -> Result<()> {
         if self.engines.is_running(side) {
             // Docker would stop its containers, and delete those with `--rm`.
             if side == Side::Docker {
@@ -298,7 +298,7 @@ impl<H: Host> Switch<'_, H> {
             let now = match asked.await {
                 Ok(now) => now,
                 Err(error) => {
-                    self.check_files_unused(side, &error).await?;
+                    self.stop_and_check_files(side, &error).await?;
                     return Ok(None);
                 }
             };

@@ -65,7 +65,7 @@ pub fn is_compressed(path: &Path) -> bool {
 type Next = Option<(u64, Vec<u8>)>;
 
 /// Passes on only the errors of the disk. Others come from damaged gzip data, which ends the file.
-fn disk_error<T>(result: io::Result<T>) -> io::Result<()> {
+fn ignore_damaged_gzip<T>(result: io::Result<T>) -> io::Result<()> {
     match result {
         Err(error) if error.raw_os_error().is_some() => Err(error),
         _ => Ok(()),
@@ -74,7 +74,7 @@ fn disk_error<T>(result: io::Result<T>) -> io::Result<()> {
 
 fn next_line(input: &mut impl BufRead) -> io::Result<Next> {
     let mut record = Vec::new();
-    disk_error(input.take(MAX_RECORD).read_until(b'\n', &mut record))?;
+    ignore_damaged_gzip(input.take(MAX_RECORD).read_until(b'\n', &mut record))?;
     let is_whole = record.ends_with(b"\n") || record.len() as u64 == MAX_RECORD;
     Ok(is_whole.then_some((0, record)))
 }
@@ -102,7 +102,7 @@ fn length_at(
     ahead: &mut VecDeque<u8>,
 ) -> io::Result<Option<u32>> {
     let missing = (at + 4).saturating_sub(ahead.len());
-    disk_error(io::copy(&mut input.take(missing as u64), ahead))?;
+    ignore_damaged_gzip(io::copy(&mut input.take(missing as u64), ahead))?;
     if ahead.len() < at + 4 {
         return Ok(None);
     }

@@ -51,16 +51,23 @@ fn complete_with(
             )
         })?;
     let advertise = advertise.unwrap_or(SocketAddr::new(ip, listen.port()));
+    let data_path = match state.data_path_addr.as_str() {
+        "" => ip,
+        text => text.parse().map_err(|_| bad("DataPathAddr", text))?,
+    };
     if state.local_addr.is_empty() {
-        // Behind NAT, the advertised address is not one of this host.
-        state.local_addr = listening().or_else(source).unwrap_or(ip).to_string();
+        // Behind NAT, the data path's address is a router's.
+        let is_own = source_address(&SocketAddr::new(data_path, listen.port()).to_string())
+            == Some(data_path);
+        let local = if is_own {
+            data_path
+        } else {
+            listening().or_else(source).unwrap_or(ip)
+        };
+        state.local_addr = local.to_string();
     }
     state.advertise_addr = advertise.to_string();
-    match state.data_path_addr.parse::<IpAddr>() {
-        Ok(_) => {}
-        Err(_) if state.data_path_addr.is_empty() => state.data_path_addr = ip.to_string(),
-        Err(_) => return Err(bad("DataPathAddr", &state.data_path_addr)),
-    }
+    state.data_path_addr = data_path.to_string();
     Ok(state)
 }
 
@@ -69,8 +76,11 @@ mod tests {
     use super::*;
 
     fn check(state: StateFile, want: [&str; 3]) {
-        let source =
-            |remote: &str| (remote == "10.0.0.1:2377").then(|| IpAddr::from([10, 0, 0, 9]));
+        let source = |remote: &str| match remote {
+            "10.0.0.1:2377" => Some(IpAddr::from([10, 0, 0, 9])),
+            "10.2.0.9:2378" => Some(IpAddr::from([10, 2, 0, 9])),
+            _ => None,
+        };
         let managers = ["10.0.0.7:2377".into(), "10.0.0.1:2377".into()];
         let got = complete_with(state, &managers, source).unwrap();
         assert_eq!(
@@ -103,6 +113,11 @@ mod tests {
             ..any.clone()
         };
         check(behind_nat, ["10.0.0.9", "192.0.2.1:2377", "192.0.2.1"]);
+        let second_nic = StateFile {
+            advertise_addr: "10.2.0.9:2377".into(),
+            ..any.clone()
+        };
+        check(second_nic, ["10.2.0.9", "10.2.0.9:2377", "10.2.0.9"]);
         let no_route = complete_with(any, &[], |_| None).unwrap_err();
         assert!(no_route.message.contains("is not known"), "{no_route}");
         let bad = StateFile {
