@@ -131,7 +131,17 @@ fn engines(report: &mut Report, installation: &Installation) {
             migrate,
         );
     }
-    let leftovers = netstate::docker_leftovers(installation.kernel_mark).unwrap_or_default();
+    let leftovers = match netstate::docker_leftovers(installation.kernel_mark) {
+        Ok(leftovers) => leftovers,
+        Err(error) => {
+            report.warning(
+                "engines",
+                format!("cannot look for Docker's links and rules: {error}"),
+                "run this as root, and check that iptables answers",
+            );
+            Vec::new()
+        }
+    };
     if !leftovers.is_empty() {
         let text = format!(
             "Docker has left what can block containers' packets: {}",
