@@ -56,3 +56,13 @@ fn find_relay(pid: i32, namespace: FileId) -> Option<RelayProcess> {
         current: file_id(file("exe")).ok()? == program().ok()?,
     })
 }
+
+/// Stops the relays of older releases, which have no control socket. They finish their connections.
+pub fn drain_older_relays(namespace: FileId) {
+    for relay in find_relays(namespace) {
+        if relay.serving && !relay.current {
+            tracing::info!("stopping a PROXY relay that is no longer needed");
+            relay.signal(Signal::TERM);
+        }
+    }
+}

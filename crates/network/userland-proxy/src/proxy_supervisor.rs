@@ -9,9 +9,8 @@ use engine_types::Error;
 use rustix::process::Signal;
 use sidecar::{FileId, Supervisor, file_id};
 use tokio::sync::Mutex;
-use tracing::info;
 
-use crate::process::find_relays;
+use crate::process::{drain_older_relays, find_relays};
 use crate::proxy_process::Configuration;
 
 /// Keeps a relay in the current sandbox. When this is dropped, the relay keeps running.
@@ -29,14 +28,14 @@ struct Sandbox {
     /// The path may later be gone or belong to another namespace.
     namespace: FileId,
     supervisor: Supervisor<Configuration, ()>,
-    /// Whether a relay is wanted, once that has been applied.
-    applied: Option<bool>,
+    /// Whether a relay is wanted, once the supervisor has been told.
+    wanted: Option<bool>,
 }
 
 impl ProxySupervisor {
     /// `socket` is the path of the relay's control socket. `arguments`, followed by the path of a
     /// network namespace, start this program as a relay.
-    pub fn start(socket: PathBuf, arguments: Vec<OsString>) -> Self {
+    pub fn new(socket: PathBuf, arguments: Vec<OsString>) -> Self {
         Self {
             socket,
             arguments,
@@ -68,7 +67,7 @@ impl ProxySupervisor {
                 path,
                 namespace,
                 supervisor: Supervisor::start("PROXY relay", self.socket.clone(), arguments),
-                applied: None,
+                wanted: None,
             }
         });
         sandbox.keep(wanted).await
@@ -86,21 +85,14 @@ impl cnm::ProxyRelay for ProxySupervisor {
 impl Sandbox {
     async fn keep(&mut self, wanted: bool) -> Result<()> {
         // Every change of a service comes here, and must not wait for a busy relay.
-        if self.applied == Some(wanted) {
+        if self.wanted == Some(wanted) {
             return Ok(());
         }
-        self.applied = None;
+        // After a failure, the supervisor tries again by itself.
+        self.wanted = Some(wanted);
         let configuration = wanted.then_some(self.namespace);
         self.supervisor.configure_or_retry(configuration).await?;
-        self.applied = Some(wanted);
-        // The relays of older releases have no control socket. SIGTERM makes them drain.
-        for relay in find_relays(self.namespace) {
-            let is_needed = wanted && relay.current;
-            if relay.serving && !is_needed {
-                info!("stopping a PROXY relay that is no longer needed");
-                relay.signal(Signal::TERM);
-            }
-        }
+        drain_older_relays(self.namespace);
         Ok(())
     }
 }
@@ -140,7 +132,7 @@ mod tests {
                 .unwrap();
             daemon
         };
-        let supervisor = ProxySupervisor::start(socket, Vec::new());
+        let supervisor = ProxySupervisor::new(socket, Vec::new());
         let (kept, _daemon) =
             tokio::join!(supervisor.update(Some(sandbox.into()), true), successor);
         kept.unwrap();

@@ -257,7 +257,7 @@ async fn start_networks(
         docker_esp: settings.docker_esp,
         network_options: settings.network_options.clone(),
         labels: settings.labels.clone(),
-        proxy_relay: Some(Arc::new(userland_proxy::ProxySupervisor::start(
+        proxy_relay: Some(Arc::new(userland_proxy::ProxySupervisor::new(
             settings.exec_root.join("proxy.sock"),
             relay_arguments.clone(),
         ))),
