@@ -21,6 +21,7 @@ use super::peers::Peers;
 use crate::ca::certificate::Subject;
 use crate::ca::{Identity, MANAGER};
 use crate::leader::Leader;
+use crate::rpc::RPC_TIMEOUT;
 use crate::tls::listen::TlsClient;
 
 /// How long a call waits for a leader to be elected. Nodes give up after 5 s.
@@ -126,18 +127,25 @@ impl Leadership {
             std::future::poll_fn(|context| Service::poll_ready(&mut channel, context)).await?;
             Service::<_>::call(&mut channel, request.map(Body::new)).await
         };
-        let answer = answer.await.map_err(|error: tonic::transport::Error| {
+        let answer = tokio::select! {
+            answer = answer => answer.map_err(|error| error.to_string()),
+            () = replaced(self.store.status(), leader) => Err("it does not answer".to_owned()),
+        };
+        let answer = answer.map_err(|error| {
             self.peers.disconnected(leader);
             Status::unavailable(format!("the leader cannot be reached: {error}"))
         })?;
         // A stream ends when this manager stops, so that the node looks for another one at once.
         let stopped = self.stop.clone().cancelled_owned();
+        let replaced = replaced(self.store.status(), leader);
         Ok(answer.map(|body| {
             // A refusal has only headers, and Go's clients read its status only if they end the stream.
             if body.is_end_stream() {
                 return body;
             }
-            let frames = BodyStream::new(body).take_until(stopped);
+            let frames = BodyStream::new(body)
+                .take_until(stopped)
+                .take_until(replaced);
             Body::new(StreamBody::new(frames))
         }))
     }
@@ -145,6 +153,17 @@ impl Leadership {
     /// A channel for this manager's own calls to whoever leads.
     pub fn client(&self) -> ToLeader {
         ToLeader(self.clone())
+    }
+}
+
+/// Returns when a manager has not been the leader for some seconds. If it is cut off, its connections
+/// stay open and silent. If it has handed over, it answers its last calls in that time.
+async fn replaced(mut status: watch::Receiver<raft_store::Status>, leader: u64) {
+    while status.wait_for(|now| now.leader != leader).await.is_ok() {
+        tokio::time::sleep(RPC_TIMEOUT).await;
+        if status.borrow().leader != leader {
+            return;
+        }
     }
 }
 
