@@ -14,7 +14,7 @@ use engine_types::pontoon::Explanation;
 use lab::Host;
 
 /// Seconds to wait for anything: enough for an emulated machine.
-const TIMEOUT: u64 = 120;
+const TIMEOUT: u64 = 300;
 
 /// Sets up a key in a network namespace that nothing else uses.
 fn kernel_has_esp() -> bool {

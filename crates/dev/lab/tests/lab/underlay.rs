@@ -130,7 +130,7 @@ fn write_log(lab: &Lab) {
 
 fn assert_log_was_kept(test: &str, lab: &str) {
     let tree = env!("CARGO_MANIFEST_DIR");
-    let kept = format!("{tree}/../../../target/test-logs/{test}");
+    let kept = format!("{tree}/../../../target/test-logs/underlay::{test}");
     let log = std::fs::read_to_string(format!("{kept}/{lab}/h1/daemon.log"));
     assert_eq!(log.unwrap(), "last words");
     std::fs::remove_dir_all(kept).unwrap();
