@@ -25,6 +25,7 @@ use netstate::{KernelNetwork, Ns, run_in};
 
 use self::check::{Probes, Unhelpful, check_node};
 use self::ingress_path::IngressPath;
+#[cfg(feature = "fuzzing")]
 pub(crate) use self::segmentation::parse_reset;
 use crate::tunnels::Tunnels;
 
