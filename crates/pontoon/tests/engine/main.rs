@@ -7,6 +7,7 @@ mod common;
 mod attach_websocket;
 mod authorization;
 mod build;
+mod build_output;
 mod commit_diff;
 mod conmon_faults;
 mod cp_edges;

@@ -16,9 +16,7 @@ pub(super) fn read_context(dir: &Path, context: Chunks, dockerfile: &str) -> Res
     let root = Root::open(&target).doing("open the context")?;
     unpack_tar(context, &root, "the build context")?;
     // buildah takes a pattern with spaces around it literally.
-    let ignored = root
-        .read_text(".dockerignore", DOCKERFILE_LIMIT)
-        .map_err(|error| Error::invalid(format!("failed to read .dockerignore: {error}")))?;
+    let ignored = read_text(&root, ".dockerignore")?;
     let ignored = ignored
         .lines()
         .map(|line| match line.trim().strip_prefix('!') {
@@ -26,9 +24,7 @@ pub(super) fn read_context(dir: &Path, context: Chunks, dockerfile: &str) -> Res
             None => format!("{}\n", line.trim()),
         });
     std::fs::write(dir.join("ignored"), ignored.collect::<String>()).doing("read .dockerignore")?;
-    let text = root
-        .read_text(dockerfile, DOCKERFILE_LIMIT)
-        .map_err(|error| Error::invalid(format!("failed to read {dockerfile}: {error}")))?;
+    let text = read_text(&root, dockerfile)?;
     match text.trim() {
         "" if root.open_file(Path::new(dockerfile)).is_err() => Err(Error::invalid(format!(
             "Cannot locate specified Dockerfile: {dockerfile}"
@@ -38,4 +34,12 @@ pub(super) fn read_context(dir: &Path, context: Chunks, dockerfile: &str) -> Res
         ))),
         _ => Ok(text),
     }
+}
+
+/// Reads a file without the byte order mark that editors on Windows write.
+fn read_text(root: &Root, name: &str) -> Result<String> {
+    let text = root
+        .read_text(name, DOCKERFILE_LIMIT)
+        .map_err(|error| Error::invalid(format!("failed to read {name}: {error}")))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }

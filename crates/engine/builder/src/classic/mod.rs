@@ -225,7 +225,7 @@ impl Build {
             return Ok(vec![stream(&(hidden + &rest)), steps.error()]);
         }
         if !self.options.quiet {
-            self.say(&rest).await;
+            self.say(&(rest + &steps.held_back())).await;
         }
         self.take_image(start_interval).await
     }

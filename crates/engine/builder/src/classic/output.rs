@@ -29,6 +29,9 @@ pub(super) fn needs_buildkit(feature: &str) -> String {
 pub(super) struct Steps {
     total: usize,
     done: usize,
+    /// buildah's number of the current step within its stage, and the stage's number of steps.
+    number: usize,
+    stage_length: usize,
     /// Internal ids and paths, and what users call them.
     names: Vec<(String, String)>,
     /// The instruction that runs now, and the shell of `RUN` in this stage.
@@ -50,6 +53,8 @@ impl Steps {
         Self {
             total,
             done: 0,
+            number: 0,
+            stage_length: 0,
             names,
             current: String::new(),
             shell: SHELL.to_owned(),
@@ -76,15 +81,19 @@ impl Steps {
     pub fn push_error(&mut self, output: &[u8]) -> String {
         let mut text = std::mem::take(&mut self.error);
         text.push_str(&String::from_utf8_lossy(output));
-        if let Some(start) = text.rfind(ERROR)
+        // The message about a step quotes its command, which may contain `ERROR` too.
+        let about_step = text.rfind("Error: building at STEP ");
+        if let Some(start) = about_step.or_else(|| text.rfind(ERROR))
             && text.len() - start <= ERROR_LIMIT
         {
             self.error = text.split_off(start);
         }
-        match text.as_str() {
-            "" => text,
-            text => format!("\x1b[91m{text}\x1b[0m"),
-        }
+        red(&text)
+    }
+
+    /// Returns the error output that was held back. If the build succeeds, a step has written it.
+    pub fn held_back(&self) -> String {
+        red(&self.error)
     }
 
     /// Ends a build: returns the output that has no line end.
@@ -149,16 +158,26 @@ impl Steps {
         text
     }
 
+    /// Looks for `STEP 2/5: `, which follows directly on output that has no line end. Only the next
+    /// number or a new stage counts. Returns the text before it, and the instruction.
+    fn next_step<'a>(&mut self, line: &'a str) -> Option<(&'a str, &'a str)> {
+        for (number, keyword) in [(self.number + 1, ""), (1, "FROM ")] {
+            if let Some((before, after)) = line.split_once(&format!("STEP {number}"))
+                && let Some((length, instruction)) = after.split_once(": ")
+                && (length.is_empty() || length.starts_with('/'))
+                && instruction.starts_with(keyword)
+            {
+                self.number = number;
+                // Steps beyond the Dockerfile's own, as with `ONBUILD`, name no length.
+                self.stage_length = length.trim_start_matches('/').parse().unwrap_or(number);
+                return Some((before, instruction));
+            }
+        }
+        None
+    }
+
     fn translate(&mut self, line: &str) -> String {
-        // With several stages, `[1/2] ` comes first.
-        let step = match line.split_once("] ") {
-            Some((stage, step)) if stage.starts_with('[') && stage.len() < 12 => step,
-            _ => line,
-        };
-        if let Some((_, instruction)) = step
-            .strip_prefix("STEP ")
-            .and_then(|step| step.split_once(": "))
-        {
+        if let Some((before, instruction)) = self.next_step(line) {
             let instruction = self.with_names(instruction.trim_end());
             self.done += 1;
             self.total = self.total.max(self.done);
@@ -169,17 +188,44 @@ impl Steps {
                 SHELL.clone_into(&mut self.shell);
             }
             self.current = instruction;
-            return format!("Step {}/{} : {}\n", self.done, self.total, self.current);
+            let header = format!("Step {}/{} : {}\n", self.done, self.total, self.current);
+            return last_output(before) + &header;
+        }
+        if self.number == self.stage_length
+            && let Some(before) = line.trim_end().strip_suffix("COMMIT")
+        {
+            return last_output(before);
         }
         match line.strip_prefix("--> Using cache ") {
             Some(id) => format!(
                 " ---> Using cache\n ---> {}\n",
                 id.get(..12).unwrap_or_default()
             ),
-            None if step.trim_end() == "COMMIT" => String::new(),
             None => line.to_owned(),
         }
     }
+}
+
+/// Turns the text before a message of buildah's into the last line of a step's output.
+fn last_output(mut text: &str) -> String {
+    // With several stages, the message begins with `[1/2] `.
+    if let Some((output, stage)) = text.rsplit_once('[')
+        && stage.contains('/')
+        && stage.ends_with("] ")
+    {
+        text = output;
+    }
+    if text.is_empty() {
+        return String::new();
+    }
+    format!("{text}\n")
+}
+
+fn red(text: &str) -> String {
+    if text.is_empty() {
+        return String::new();
+    }
+    format!("\x1b[91m{text}\x1b[0m")
 }
 
 /// A message with output.

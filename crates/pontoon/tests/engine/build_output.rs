@@ -1,0 +1,36 @@
+//! The classic builder keeps the output of steps apart from buildah's messages.
+
+use crate::common::{Shell as _, TestLab};
+
+#[test]
+fn output_of_steps_is_shown_as_it_is() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let build = |dockerfile: &str| {
+        let file = h1.dir().join("Dockerfile");
+        std::fs::write(&file, dockerfile).unwrap();
+        h1.sh(&format!(
+            "DOCKER_BUILDKIT=0 docker build - <{}",
+            file.display()
+        ))
+    };
+    // Editors on Windows begin a file with a byte order mark.
+    let built = build(
+        "\u{feff}FROM busybox\nRUN echo STEP 1/9: mine; echo COMMIT\nRUN echo Error: mine >&2\nRUN echo -n end\n",
+    );
+    assert_eq!(built.status, 0, "{built:?}");
+    for shown in [
+        "\nSTEP 1/9: mine\nCOMMIT\n",
+        "\x1b[91mError: mine\n",
+        "Step 4/4 : ",
+    ] {
+        assert!(built.stdout.contains(shown), "{shown}: {built:?}");
+    }
+    assert!(!built.stdout.contains("endCOMMIT"), "{built:?}");
+
+    let failed = build("FROM busybox\nRUN echo -n one\nRUN echo Error: two; exit 3\n");
+    let blame = "The command '/bin/sh -c echo Error: two; exit 3' returned";
+    assert!(failed.stderr.contains(blame), "{failed:?}");
+    assert!(!failed.stdout.contains("STEP"), "{failed:?}");
+    lab.assert_clean();
+}
