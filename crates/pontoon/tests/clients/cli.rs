@@ -110,6 +110,9 @@ fn docker_29_gets_the_fields_of_its_api() {
 
 #[test]
 fn traefik_routes_to_a_service_through_an_update() {
+    if skip_on_docker("--health-start-interval needs API 1.44") {
+        return;
+    }
     if are_missing() {
         return;
     }

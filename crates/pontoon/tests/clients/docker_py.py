@@ -9,7 +9,7 @@ dockerfile = b"FROM busybox\nARG WORD\nRUN echo $WORD >/word\nCMD httpd -f -p 80
 image, log = client.images.build(fileobj=io.BytesIO(dockerfile), tag="app:1", buildargs={"WORD": "hello"}, rm=True)
 assert "app:1" in image.tags and any("Step 3/4" in line.get("stream", "") for line in log)
 try:
-    client.images.build(fileobj=io.BytesIO(b"FROM busybox\nRUN exit 4\n"), rm=True)
+    client.images.build(fileobj=io.BytesIO(b"FROM busybox\nRUN exit 4\n"), forcerm=True)
     raise SystemExit("a failed build must raise")
 except docker.errors.BuildError as error:
     assert "returned a non-zero code: 4" in error.msg, error.msg

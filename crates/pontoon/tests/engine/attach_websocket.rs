@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tungstenite::Message;
 
-use crate::common::{Shell as _, TestLab, eventually_eq};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_part_on_docker};
 
 #[test]
 fn attach_by_websocket_passes_input_and_output() {
@@ -25,6 +25,9 @@ fn attach_by_websocket_passes_input_and_output() {
         h1.ok("docker inspect -f '{{.State.Status}} {{.State.ExitCode}}' c1")
     });
     let plain = "curl -s --unix-socket \"${DOCKER_HOST#unix://}\" http://d/containers/c1/attach/ws";
-    assert!(h1.ok(plain).starts_with("{\"message\":"));
+    // Docker's refusal is not JSON.
+    if !skip_part_on_docker() {
+        assert!(h1.ok(plain).starts_with("{\"message\":"));
+    }
     lab.assert_clean();
 }

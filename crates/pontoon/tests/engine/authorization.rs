@@ -1,11 +1,14 @@
 //! Authorization plugins decide over each request, and learn who sent it.
 
 use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
-use crate::common::{Shell as _, TestLab, start_daemon};
+use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon};
 use serde_json::json;
 
 #[test]
 fn authorization_plugin_decides_over_each_request() {
+    if skip_on_docker("dockerd has no --plugin-dir") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
     let temporary = tempfile::tempdir().unwrap();

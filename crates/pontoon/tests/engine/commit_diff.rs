@@ -1,7 +1,7 @@
 //! `docker diff` lists a container's changes, and `docker commit` makes an image of them.
 
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab};
+use crate::common::{Shell as _, TestLab, is_docker};
 
 /// Changes of every kind in an image with the folders /data, /old and /lib.
 const CHANGES: &str = "echo new >/data/a; rm /data/b; rm -rf /old; mkdir /old; echo new >/old/x; touch /old/z; chmod 700 /lib; \
@@ -56,7 +56,13 @@ fn diff_and_commit_of_a_container() {
     );
     assert_eq!(inspect(&h1, "c3", "{{.State.Status}}"), "running");
     let events = "docker events --since 1m --until $(($(date +%s) + 1)) --filter container=c3 --format '{{.Action}}' | tail -3";
-    assert_eq!(h1.ok(events), "pause\nunpause\ncommit");
+    // Docker keeps the container paused until the image is stored, and Pontoon until its layer is.
+    let expected = if is_docker() {
+        "pause\ncommit\nunpause"
+    } else {
+        "pause\nunpause\ncommit"
+    };
+    assert_eq!(h1.ok(events), expected);
     assert_eq!(h1.sh("docker commit -c 'RUN x' c3").status, 1);
     assert_eq!(h1.sh("docker commit missing").status, 1);
     lab.assert_clean();

@@ -279,7 +279,7 @@ fn sighup_reloads_daemon_json() {
     );
     // Docker prints its own text.
     let refusal = if is_docker() {
-        "Error re"
+        "don't match any configuration option"
     } else {
         "cannot reload the settings"
     };

@@ -3,7 +3,8 @@
 
 use crate::common::container::{can_ping, inspect, run};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, footprint, skip_on_docker, skip_part_on_docker, wait_until,
+    Shell as _, TestLab, eventually_eq, footprint, is_docker, skip_on_docker, skip_part_on_docker,
+    wait_until,
 };
 use lab::Host;
 
@@ -93,7 +94,8 @@ fn assert_limits_and_lifecycle(host: &Host, runtime: &str) {
         "docker run -d --name parent --runtime {runtime} -m 16m --memory-swap 16m busybox \
          sh -c 'dd if=/dev/zero of=/dev/null bs=100M count=1; exec sleep 1d'"
     ));
-    eventually_eq(20, "running true".to_string(), || {
+    // Docker 20.10 sets the field only when a container ends.
+    eventually_eq(20, format!("running {}", !is_docker()), || {
         inspect(host, "parent", "{{.State.Status}} {{.State.OOMKilled}}")
     });
     host.ok("docker rm -f c1 greedy parent");
@@ -141,9 +143,12 @@ fn overlay_networks_need_vxlan() {
     }
     h1.ok("docker rm -f c1");
     // `before` may have been read during an attempt to join the ingress network.
-    wait_until(10, "nothing is left on the host", || {
-        footprint(&h1).iter().all(|line| before.contains(line))
-    });
+    // dockerd joins that network only after `swarm init` has returned.
+    if !skip_part_on_docker() {
+        wait_until(10, "nothing is left on the host", || {
+            footprint(&h1).iter().all(|line| before.contains(line))
+        });
+    }
     // The ingress network needs VXLAN, too: the daemon logs that it is missing.
     lab.assert_clean_except(|error| {
         !has_vxlan && error.contains("this kernel has no vxlan devices")

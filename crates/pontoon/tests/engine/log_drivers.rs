@@ -177,7 +177,10 @@ fn gelf_gets_json_by_tcp() {
         assert_eq!(message[name], value);
     }
     assert_eq!(message["level"], 3);
-    assert_eq!(h1.ok("docker logs c1 2>&1"), "oops");
+    // Docker connects to the receiver again, which has ended.
+    if !skip_part_on_docker() {
+        assert_eq!(h1.ok("docker logs c1 2>&1"), "oops");
+    }
     lab.assert_clean();
 }
 

@@ -3,7 +3,7 @@
 use crate::common::background::Background;
 use crate::common::container::inspect;
 use crate::common::{
-    Shell as _, TestLab, skip_on_docker, skip_part_on_docker, start_daemon, wait_until,
+    Shell as _, TestLab, is_docker, skip_on_docker, skip_part_on_docker, start_daemon, wait_until,
 };
 
 /// Asserts that these lines count upwards without a gap, and returns the first and the last number.
@@ -18,6 +18,9 @@ fn assert_counts(lines: &str) -> (u32, u32) {
 
 #[test]
 fn rotated_logs_lose_no_line_also_when_the_daemon_is_killed() {
+    if skip_on_docker("dockerd loses log lines when it is killed") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     h1.ok(
@@ -60,7 +63,11 @@ fn log_options_are_checked() {
     for (options, error) in [
         (
             "--log-driver nope",
-            "logger: no log driver named 'nope' is registered",
+            if is_docker() {
+                "error looking up logging plugin nope"
+            } else {
+                "logger: no log driver named 'nope' is registered"
+            },
         ),
         (
             "--log-opt nope=1",

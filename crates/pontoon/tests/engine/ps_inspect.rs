@@ -1,7 +1,7 @@
 //! `docker ps` and `docker inspect`.
 
 use crate::common::container::{pid, run};
-use crate::common::{Differences, Shell as _, TestLab, is_docker};
+use crate::common::{Differences, Shell as _, TestLab, is_docker, skip_on_docker};
 
 #[test]
 fn ps_formats_and_filters() {
@@ -89,6 +89,9 @@ fn ps_formats_and_filters() {
 
 #[test]
 fn inspect_shows_all_fields_of_a_container() {
+    if skip_on_docker("the CLI needs API 1.44 for --mac-address") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     let id = run(

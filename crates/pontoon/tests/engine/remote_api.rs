@@ -4,7 +4,7 @@
 use lab::Host;
 
 use crate::common::background::Background;
-use crate::common::{Shell as _, TestLab, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, is_docker, start_daemon, wait_until};
 
 /// Makes a CA, a server certificate for the host's address, and a client certificate for the user `alice`.
 fn make_certificates(host: &Host) -> String {
@@ -33,9 +33,15 @@ fn stock_cli_uses_the_api_over_mutual_tls() {
     let files = format!(
         "--tlscacert={dir}/ca.pem --tlscert={dir}/server-cert.pem --tlskey={dir}/server-key.pem"
     );
+    // Docker 20.10 does not choose the port for TLS itself.
+    let address = if is_docker() {
+        "tcp://0.0.0.0:2376"
+    } else {
+        "tcp://0.0.0.0"
+    };
     let flags: Vec<&str> = files
         .split(' ')
-        .chain(["--tlsverify", "-H", "tcp://0.0.0.0"])
+        .chain(["--tlsverify", "-H", address])
         .collect();
     start_daemon(&h1, &flags);
     h1.import_busybox().unwrap();

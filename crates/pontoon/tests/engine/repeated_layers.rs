@@ -4,7 +4,7 @@ use lab::Host;
 use serde_json::json;
 
 use crate::common::registry::{Options, Registry};
-use crate::common::{Shell as _, TestLab};
+use crate::common::{Shell as _, TestLab, skip_on_docker};
 
 /// Writes the tars of layers. `a` removes `/gone` and empties `/dir`; `b` writes to both.
 const LAYERS: &str = "mkdir -p a/dir b/dir && echo a >a/f && touch a/.wh.gone a/dir/.wh..wh..opq a/dir/a \
@@ -34,6 +34,9 @@ fn load(host: &Host, name: &str, layers: &[&str]) {
 
 #[test]
 fn the_topmost_copy_of_a_repeated_layer_counts() {
+    if skip_on_docker("Docker 20.10 has no image mounts") {
+        return;
+    }
     let lab = TestLab::with_flags(&[1], &["--insecure-registry=198.18.0.0/15"]);
     let [host] = lab.hosts();
     let dir = host.dir().display().to_string();

@@ -56,8 +56,9 @@ fn volumes_of_a_plugin() {
         .filter(|(method, _)| method.ends_with("ount"))
         .map(|(method, body)| format!("{method} {}", body["ID"]))
         .collect();
-    // Once to fill it from the image, and once to run.
-    assert_eq!(mounts.len(), 4, "{mounts:?}");
+    // Once to fill it from the image, and once to run. Docker 20.10 mounts it only to run.
+    let expected = if is_docker() { 2 } else { 4 };
+    assert_eq!(mounts.len(), expected, "{mounts:?}");
     for pair in mounts.chunks(2) {
         assert_eq!(pair[0].replace("Mount", "Unmount"), pair[1]);
     }

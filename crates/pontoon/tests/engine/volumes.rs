@@ -90,12 +90,14 @@ fn volumes_are_mounted_while_containers_need_them() {
                 "docker volume create -o type=cifs -o device=//nas:445/x v1",
                 1,
                 "create v1: port not allowed in CIFS device URL, include 'port' in 'o='",
-            ),
+            )
+            .code_in_20_10(0, ""),
             row(
                 "docker run --rm -v lost:/x busybox true",
                 125,
                 "failed to mount local volume: mount /no/such…",
-            ),
+            )
+            .code_in_20_10(127, "failed to mount local volume: mount /no/such…"),
             row(
                 "docker run --rm -v strange:/x busybox true",
                 125,

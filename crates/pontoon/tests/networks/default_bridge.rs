@@ -2,7 +2,8 @@
 
 use crate::common::container::{address, can_ping, inspect, run};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, is_docker, skip_part_on_docker, start_daemon,
+    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, skip_part_on_docker,
+    start_daemon,
 };
 
 #[test]
@@ -62,6 +63,9 @@ fn daemon_flags_configure_the_default_bridge() {
 
 #[test]
 fn existing_bridge_or_none_instead_of_docker0() {
+    if skip_on_docker("Docker 20.10 takes the bridge's first address") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[1, 1]);
     let [h1, h2] = lab.hosts();
     h1.ok("ip link add br9 type bridge && ip addr add 10.52.0.9/24 dev br9 && ip addr add 10.51.0.9/24 dev br9 && ip link set br9 up");

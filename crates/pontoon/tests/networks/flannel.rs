@@ -12,7 +12,8 @@ use crate::common::container::{
 use crate::common::etcd::Etcd;
 use crate::common::timers::measure_paths_often;
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, start_daemon, wait_until,
+    Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, skip_on_docker, start_daemon,
+    wait_until,
 };
 
 const PREFIX: &str = "/coreos.com/network";
@@ -148,6 +149,9 @@ fn leases(etcd: &Etcd) -> BTreeSet<String> {
 /// The walkthrough of flannel's users: three hosts, one of them behind a router.
 #[test]
 fn containers_reach_each_other_by_leased_addresses() {
+    if skip_on_docker("Docker 20.10 has no --bridge-accept-fwmark") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[2, 1]);
     let hosts: [Host; 3] = lab.hosts();
     let mut etcd = Etcd::start(&lab.outside());
@@ -248,6 +252,9 @@ fn containers_reach_each_other_by_leased_addresses() {
 /// The engine knows nothing of flannel but its subnet and MTU. `h3` is a stranger on the same link.
 #[test]
 fn bip_and_mtu_let_the_cluster_in_and_strangers_not() {
+    if skip_on_docker("Docker 20.10 lets strangers' packets in") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[3]);
     let [h1, h2, stranger] = lab.hosts();
     let etcd = Etcd::start(&lab.outside());
@@ -327,6 +334,9 @@ fn bip_and_mtu_let_the_cluster_in_and_strangers_not() {
 /// The daemon does all of it itself: IPv4 and IPv6, a reserved subnet, a login, and a start while etcd is down.
 #[test]
 fn a_daemon_leases_the_subnet_of_its_default_bridge() {
+    if skip_on_docker("dockerd has no --subnet-lease") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
     add_ipv6_addresses(&[&h1, &h2]);
@@ -386,6 +396,9 @@ fn a_daemon_leases_the_subnet_of_its_default_bridge() {
 
 #[test]
 fn a_restart_moves_running_containers_into_a_new_subnet() {
+    if skip_on_docker("dockerd has no --subnet-lease") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
     let etcd = Etcd::start(&lab.outside());
@@ -525,6 +538,9 @@ fn ipip_and_wireguard_where_the_kernel_has_them() {
 
 #[test]
 fn a_host_keeps_its_subnet_at_a_new_address() {
+    if skip_on_docker("Docker 20.10 has no --bridge-accept-fwmark") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[2]);
     let hosts: [Host; 2] = lab.hosts();
     let mut etcd = Etcd::start(&lab.outside());

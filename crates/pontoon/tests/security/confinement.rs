@@ -2,7 +2,7 @@
 
 use lab::Host;
 
-use crate::common::{Shell as _, TestLab};
+use crate::common::{Shell as _, TestLab, skip_on_docker};
 
 /// Prints the calls that fail with `EPERM`. Their arguments are harmless, and the kernel itself
 /// answers none of them with this error. No socket is ever connected.
@@ -62,6 +62,9 @@ fn build_probe(host: &Host) -> String {
 
 #[test]
 fn the_default_filter_is_an_allow_list_and_profiles_are_read_in_any_case() {
+    if skip_on_docker("Docker 20.10 has an older seccomp profile") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
     let dir = build_probe(&host);
@@ -94,6 +97,9 @@ fn the_default_filter_is_an_allow_list_and_profiles_are_read_in_any_case() {
 
 #[test]
 fn build_steps_are_confined_like_containers() {
+    if skip_on_docker("Docker 20.10 has an older seccomp profile") {
+        return;
+    }
     let flags = ["--no-new-privileges", "--default-ulimit=nofile=777"];
     let lab = TestLab::with_flags(&[1], &flags);
     let [host] = lab.hosts();

@@ -7,7 +7,7 @@ use rustix::fs::{self, Mode, OFlags};
 use rustix::mount::MountFlags;
 
 use crate::common::container::{inspect, pid, run};
-use crate::common::{Shell as _, TestLab, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, wait_until};
 
 /// Runs a line of shell that must fail with the given text.
 fn assert_refused(host: &Host, line: &str, expected: &str) {
@@ -35,6 +35,9 @@ fn peak_memory(host: &Host) -> u64 {
 
 #[test]
 fn cp_changes_no_file_of_the_host_if_the_container_replaces_its_target_by_a_link() {
+    if skip_on_docker("dockerd locks a container during cp") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     let dir = h1.dir().display().to_string();
@@ -62,6 +65,9 @@ fn cp_changes_no_file_of_the_host_if_the_container_replaces_its_target_by_a_link
 
 #[test]
 fn deep_folders_are_refused_or_removed_and_the_daemon_lives_on() {
+    if skip_on_docker("the limits are Pontoon's") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
     // In memory: on some disks, removing a folder takes milliseconds.
@@ -101,6 +107,9 @@ fn deep_folders_are_refused_or_removed_and_the_daemon_lives_on() {
 
 #[test]
 fn special_and_huge_files_and_floods_of_output_cost_little_memory() {
+    if skip_on_docker("the limits are Pontoon's") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     let flood = "head -c 20000000 /dev/zero";

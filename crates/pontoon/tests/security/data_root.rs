@@ -1,10 +1,13 @@
 //! Who can use the data root.
 
 use crate::common::container::run;
-use crate::common::{Shell as _, TestLab, binary, start_pontoon};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_pontoon};
 
 #[test]
 fn other_users_reach_no_volume_and_no_image() {
+    if skip_on_docker("it reads Pontoon's data root") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
     let dir = host.dir().display().to_string();

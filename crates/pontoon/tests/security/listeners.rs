@@ -6,7 +6,9 @@ use crate::common::background::Background;
 use crate::common::container::{pid, run};
 use crate::common::dns_server::dig_short;
 use crate::common::mesh::{host_states, join_mesh};
-use crate::common::{Shell as _, TestLab, start_daemon, swarm_init, swarm_join, wait_until};
+use crate::common::{
+    Shell as _, TestLab, skip_on_docker, start_daemon, swarm_init, swarm_join, wait_until,
+};
 
 /// Opens connections to an address and a port, sends nothing, and keeps printing how many are open.
 const SILENT: &str = "
@@ -34,6 +36,9 @@ fn fill(from: &Host, prefix: &str, to: impl ToString, port: u16, limit: usize) -
 
 #[test]
 fn silent_connections_are_limited_and_others_are_served() {
+    if skip_on_docker("the limits are Pontoon's") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[2]);
     let ([h1, h2], outside) = (lab.hosts(), lab.outside());
     let flags = ["-H", "tcp://0.0.0.0:2375", "--metrics-addr", "0.0.0.0:9323"];
@@ -75,6 +80,9 @@ fn silent_connections_are_limited_and_others_are_served() {
 
 #[test]
 fn silent_connections_do_not_keep_a_host_out_of_a_mesh() {
+    if skip_on_docker("dockerd has no --mesh") {
+        return;
+    }
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
     let password = "a password that is long enough for a mesh";

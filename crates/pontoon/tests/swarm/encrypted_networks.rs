@@ -4,7 +4,7 @@ use lab::Host;
 
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{address, can_ping, inspect, pid, run};
-use crate::common::{Shell as _, TestLab, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 
 /// The process that encrypts the host's packets.
 pub fn tunnel_process(host: &Host) -> Option<String> {
@@ -23,6 +23,9 @@ fn ping(host: &Host, container: &str, options: &str) -> bool {
 
 #[test]
 fn encrypted_networks_send_and_accept_nothing_in_the_clear() {
+    if skip_on_docker("it tests Pontoon's tunnel process") {
+        return;
+    }
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = &lab.hosts();
     // h2 is behind a NAT, which changes its port and lets nobody in.

@@ -6,10 +6,13 @@ use crate::common::http_service::{CLIENT_ADDRESS_SERVER, send_requests};
 use crate::common::swarm::{
     CREATE_SERVICE, remove_ingress_network, remove_network, wait_for_replicas,
 };
-use crate::common::{Shell as _, TestLab, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 
 #[test]
 fn services_and_the_routing_mesh_work_on_encrypted_networks() {
+    if skip_on_docker("it tests Pontoon's tunnel process") {
+        return;
+    }
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = lab.hosts();
     // The network is in the clear first. Then another one has its name.

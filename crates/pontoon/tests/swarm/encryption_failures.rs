@@ -8,7 +8,7 @@ use lab::Host;
 use super::encrypted_networks::tunnel_process;
 use crate::common::background::Background;
 use crate::common::container::{address, can_ping, inspect, pid, run};
-use crate::common::{Shell as _, TestLab, binary, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, wait_until};
 
 /// Prints packets, once it has started.
 pub fn capture(host: &Host, prefix: &str, arguments: &str) -> Background {
@@ -29,6 +29,9 @@ pub fn packets(capture: &Background) -> Vec<String> {
 /// CVE-2023-28841: Moby sent packets in the clear when something was missing that encrypts them.
 #[test]
 fn cve_2023_28841_nothing_is_sent_in_the_clear_whatever_fails() {
+    if skip_on_docker("it tests Pontoon's tunnel process") {
+        return;
+    }
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = &lab.hosts();
     // In the clear, packets would be in VXLAN, or follow the containers' default route.
@@ -180,6 +183,9 @@ pub fn vxlan_packet(host: &Host, container: &str, network: &str) -> Vec<u8> {
 /// endpoints on one host only.
 #[test]
 fn cve_2023_28840_and_28842_nobody_injects_packets_in_the_clear() {
+    if skip_on_docker("it tests Pontoon's tunnel process") {
+        return;
+    }
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = &lab.hosts();
     // Encrypted networks must not depend on the firewall rules that protect the others.

@@ -6,7 +6,7 @@ use lab::Host;
 use super::encrypted_networks::tunnel_process;
 use crate::common::background::PingMonitor;
 use crate::common::container::{address, can_ping, can_ping_without_daemon, pid, resolve, run};
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, wait_until};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 /// Asks a host how its encrypted packets get to another container's host.
 pub fn encryption(host: &Host, from: &str, to: &str) -> Encryption {
@@ -22,6 +22,9 @@ pub fn encryption(host: &Host, from: &str, to: &str) -> Encryption {
 
 #[test]
 fn keys_are_replaced_without_losing_a_packet_and_nodes_that_slept_catch_up() {
+    if skip_on_docker("it tests Pontoon's tunnel process") {
+        return;
+    }
     let lab = TestLab::swarm(&[3]);
     let [h1, h2, h3] = &lab.hosts();
     let rotate = format!("{} swarm rotate-keys", binary().display());

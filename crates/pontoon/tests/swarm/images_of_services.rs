@@ -1,10 +1,13 @@
 //! Nodes pull the images of services, with the credentials of whoever created the service.
 
 use crate::common::registry::{Options, Registry};
-use crate::common::{Shell as _, TestLab, eventually_eq, swarm_init, swarm_join};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, swarm_init, swarm_join};
 
 #[test]
 fn nodes_pull_a_services_image_with_its_credentials() {
+    if skip_on_docker("the lab's dockerd pulls no images for tasks") {
+        return;
+    }
     let lab = TestLab::with_flags(&[2], &["--insecure-registry", "198.18.0.0/15"]);
     let [h1, h2] = lab.hosts();
     let options = Options {

@@ -87,12 +87,12 @@ fn nodes_are_promoted_and_demoted() {
     h2.ok(&format!("docker node demote {}", node_id(&h3)));
     eventually_eq(20, "Leader".to_owned(), || manager_states(&h2));
     let last = h2.sh(&format!("docker node demote {}", node_id(&h2)));
-    assert!(
-        last.stderr
-            .contains("attempting to demote the last manager of the swarm"),
-        "{}",
-        last.stderr
-    );
+    let refusal = if is_docker() {
+        "FailedPrecondition"
+    } else {
+        "attempting to demote the last manager of the swarm"
+    };
+    assert!(last.stderr.contains(refusal), "{}", last.stderr);
 }
 
 /// The other managers are lost for good: the last one goes on alone, and its tasks keep running.
@@ -111,8 +111,9 @@ fn last_manager_forces_a_new_cluster() {
     h1.power_off().unwrap();
     h2.power_off().unwrap();
     let stuck = h3.sh("docker service ls");
+    let has_docker_timed_out = is_docker() && stuck.stderr.contains("DeadlineExceeded");
     assert!(
-        stuck.stderr.contains("The swarm does not have a leader"),
+        has_docker_timed_out || stuck.stderr.contains("The swarm does not have a leader"),
         "{}",
         stuck.stderr
     );
