@@ -81,6 +81,8 @@ fn folders_import_only_lower_ones() {
                 layer(&import) <= layer(&importer),
                 "{importer:?} imports {import:?}"
             );
+            // These two stand side by side.
+            assert_ne!([&importer[0], &import[0]], ["engine", "multihost"]);
         }
     }
 }

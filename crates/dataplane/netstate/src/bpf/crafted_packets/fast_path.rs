@@ -209,6 +209,7 @@ fn unusual_vxlan_packets_are_left_to_the_kernel() {
     let [own, _, remote] = parties(false);
     let inner = udp(remote, 53, own, 40000);
     let outer = vxlan(THERE, HERE, VNI, &inner);
+    assert_eq!(host.receive_after(&inner, &outer).verdict, REDIRECT);
     for (case, frame) in [
         ("another VNI", vxlan(THERE, HERE, VNI + 1, &inner)),
         ("another receiver", vxlan(THERE, ELSEWHERE, VNI, &inner)),
