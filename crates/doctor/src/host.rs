@@ -137,7 +137,7 @@ fn engines(report: &mut Report, installation: &Installation) {
             report.warning(
                 "engines",
                 format!("cannot look for Docker's links and rules: {error}"),
-                "run this as root, and check that iptables answers",
+                "check that iptables answers",
             );
             Vec::new()
         }
