@@ -94,8 +94,11 @@ migrate-test:
 	@scripts/setup test
 	cargo test --locked --workspace --test host -- --ignored --nocapture migrate_random::many_seeds
 
-MODES ?= swarm mesh external_store flannel
-soak: build
+ALL_MODES := swarm mesh external_store flannel
+MODES ?= $(ALL_MODES)
+soak:
+	$(if $(filter-out $(ALL_MODES),$(or $(MODES),none)),$(error set MODES to some of: $(ALL_MODES)))
+	$(MAKE) build
 	@scripts/setup test
 	cargo build --locked --release -p pontoon --example probe
 	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --locked --workspace --test failures -- --ignored --nocapture --test-threads=1 $(MODES:%=soak::%)
