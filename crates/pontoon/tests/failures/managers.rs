@@ -7,7 +7,7 @@ use lab::Host;
 
 use crate::common::random::Random;
 use crate::common::swarm::swarm_join_as;
-use crate::common::{Shell as _, TestLab, swarm_init, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, swarm_init, wait_until};
 use crate::linearizability::{Action, Operation, is_linearizable};
 
 /// Services and networks that the clients create, change and remove. No id has a hyphen: the name of a missing object would
@@ -97,6 +97,11 @@ fn leader(hosts: &[Host]) -> Option<Host> {
 
 #[test]
 fn clients_of_all_managers_see_one_history() {
+    if skip_on_docker(
+        "dockerd leaves too many calls without an answer to check the history in time",
+    ) {
+        return;
+    }
     let seed = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     println!("seed {seed}");
     let mut lab = TestLab::new(&[3]);
