@@ -16,21 +16,29 @@ fn output_of_steps_is_shown_as_it_is() {
     };
     // Editors on Windows begin a file with a byte order mark.
     let built = build(
-        "\u{feff}FROM busybox\nRUN echo STEP 1/9: mine; echo COMMIT\nRUN echo Error: mine >&2\nRUN echo -n end\n",
+        "\u{feff}FROM busybox\nRUN echo STEP 1/9: FROM mine; echo STEP 3: mine; echo COMMIT\nRUN echo Error: mine >&2\nRUN echo GIT_COMMIT\n",
     );
     assert_eq!(built.status, 0, "{built:?}");
     for shown in [
-        "\nSTEP 1/9: mine\nCOMMIT\n",
+        "\nSTEP 1/9: FROM mine\nSTEP 3: mine\nCOMMIT\n",
         "\x1b[91mError: mine\n",
         "Step 4/4 : ",
     ] {
         assert!(built.stdout.contains(shown), "{shown}: {built:?}");
     }
-    assert!(!built.stdout.contains("endCOMMIT"), "{built:?}");
+    assert!(built.stdout.contains("\nGIT_COMMIT\n"), "{built:?}");
 
     let failed = build("FROM busybox\nRUN echo -n one\nRUN echo Error: two; exit 3\n");
     let blame = "The command '/bin/sh -c echo Error: two; exit 3' returned";
     assert!(failed.stderr.contains(blame), "{failed:?}");
     assert!(!failed.stdout.contains("STEP"), "{failed:?}");
+
+    // `ONBUILD` and a label add steps that the Dockerfile does not have.
+    h1.ok("printf 'FROM busybox\\nONBUILD RUN true\\n' | DOCKER_BUILDKIT=0 docker build -t base -");
+    let shown = h1.ok("printf 'from base\\nRUN echo -n x\\nFROM base\\nCOPY --from=0 /bin/busybox /x\\n' | DOCKER_BUILDKIT=0 docker build --label a=b -");
+    assert!(
+        !shown.contains("STEP") && !shown.contains("COMMIT"),
+        "{shown}"
+    );
     lab.assert_clean();
 }

@@ -56,7 +56,7 @@ fn diff_and_commit_of_a_container() {
     );
     assert_eq!(inspect(&h1, "c3", "{{.State.Status}}"), "running");
     let events = "docker events --since 1m --until $(($(date +%s) + 1)) --filter container=c3 --format '{{.Action}}' | tail -3";
-    // Docker keeps the container paused until the image is stored, and Pontoon until its layer is.
+    // Pontoon unpauses once the layer is stored, and Docker once the image is stored.
     let expected = if is_docker() {
         "pause\ncommit\nunpause"
     } else {

@@ -30,7 +30,7 @@ pub(super) struct Steps {
     total: usize,
     done: usize,
     /// buildah's number of the current step within its stage, and the stage's number of steps.
-    number: usize,
+    stage_step: usize,
     stage_length: usize,
     /// Internal ids and paths, and what users call them.
     names: Vec<(String, String)>,
@@ -45,6 +45,7 @@ pub(super) struct Steps {
 
 /// Begins buildah's last line if it fails.
 const ERROR: &str = "Error: ";
+const STEP: &str = "STEP ";
 const SHELL: &str = "/bin/sh -c";
 
 impl Steps {
@@ -53,7 +54,7 @@ impl Steps {
         Self {
             total,
             done: 0,
-            number: 0,
+            stage_step: 0,
             stage_length: 0,
             names,
             current: String::new(),
@@ -81,7 +82,7 @@ impl Steps {
     pub fn push_error(&mut self, output: &[u8]) -> String {
         let mut text = std::mem::take(&mut self.error);
         text.push_str(&String::from_utf8_lossy(output));
-        // The message about a step quotes its command, which may contain `ERROR` too.
+        // The message about a step quotes its command, which may contain "Error: " too.
         let about_step = text.rfind("Error: building at STEP ");
         if let Some(start) = about_step.or_else(|| text.rfind(ERROR))
             && text.len() - start <= ERROR_LIMIT
@@ -158,18 +159,21 @@ impl Steps {
         text
     }
 
-    /// Looks for `STEP 2/5: `, which follows directly on output that has no line end. Only the next
-    /// number or a new stage counts. Returns the text before it, and the instruction.
+    /// Advances to the step whose header is in this line, where it may follow output without a line
+    /// end. Returns the text before the header, and the instruction.
     fn next_step<'a>(&mut self, line: &'a str) -> Option<(&'a str, &'a str)> {
-        for (number, keyword) in [(self.number + 1, ""), (1, "FROM ")] {
-            if let Some((before, after)) = line.split_once(&format!("STEP {number}"))
-                && let Some((length, instruction)) = after.split_once(": ")
-                && (length.is_empty() || length.starts_with('/'))
-                && instruction.starts_with(keyword)
-            {
-                self.number = number;
-                // Steps beyond the Dockerfile's own, as with `ONBUILD`, name no length.
-                self.stage_length = length.trim_start_matches('/').parse().unwrap_or(number);
+        for (start, _) in line.match_indices(STEP) {
+            let (before, header) = line.split_at(start);
+            let Some((step, length, instruction)) = parse_header(header) else {
+                continue;
+            };
+            let begins_stage =
+                step == 1 && before.ends_with("] ") && instruction.starts_with("FROM ");
+            let is_next = step.checked_sub(1) == Some(self.stage_step);
+            let is_later = step > self.stage_step && length == self.stage_length;
+            if begins_stage || is_next || is_later {
+                self.stage_step = step;
+                self.stage_length = length;
                 return Some((before, instruction));
             }
         }
@@ -191,10 +195,11 @@ impl Steps {
             let header = format!("Step {}/{} : {}\n", self.done, self.total, self.current);
             return last_output(before) + &header;
         }
-        if self.number == self.stage_length
+        if self.stage_step == self.stage_length
             && let Some(before) = line.trim_end().strip_suffix("COMMIT")
+            && last_output(before).is_empty()
         {
-            return last_output(before);
+            return String::new();
         }
         match line.strip_prefix("--> Using cache ") {
             Some(id) => format!(
@@ -204,6 +209,13 @@ impl Steps {
             None => line.to_owned(),
         }
     }
+}
+
+/// Splits `STEP 2/5: RUN date` into its two numbers and its instruction.
+fn parse_header(header: &str) -> Option<(usize, usize, &str)> {
+    let (counter, instruction) = header.strip_prefix(STEP)?.split_once(' ')?;
+    let (step, length) = counter.strip_suffix(':')?.split_once('/')?;
+    Some((step.parse().ok()?, length.parse().ok()?, instruction))
 }
 
 /// Turns the text before a message of buildah's into the last line of a step's output.
