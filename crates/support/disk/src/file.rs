@@ -43,6 +43,14 @@ impl Allocated {
     }
 }
 
+impl Drop for Allocated {
+    /// Closing the file does not release the lock while a child process, between fork and exec, has
+    /// a copy of the descriptor.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
+}
+
 impl StorageBackend for Allocated {
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())

@@ -226,3 +226,16 @@ fn a_creation_that_was_interrupted_is_repeated() {
     Database::open(&dir.path().join("a.redb"), Options::default()).unwrap();
     assert!(!half_made.exists() && dir.path().join("a.redb").exists());
 }
+
+#[test]
+fn a_forked_child_does_not_keep_a_closed_database_locked() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("db");
+    let file = open_private(&path).unwrap();
+    let _childs_copy = file.try_clone().unwrap();
+    let storage = file::Allocated::lock(file, true).unwrap();
+    let database = Database::on(storage, Options::default()).unwrap();
+    assert!(open(&path).is_err());
+    drop(database);
+    open(&path).unwrap();
+}
