@@ -189,6 +189,6 @@ pub async fn wait_for_config(
             }
         }
         state.set_waiting(Some(format!("no network configuration yet: {problem}")));
-        sleep(CONFIG_RETRY).await;
+        sleep(retry::jittered(CONFIG_RETRY)).await;
     }
 }

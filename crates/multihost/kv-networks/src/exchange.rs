@@ -80,7 +80,7 @@ impl Exchange {
                 Err(kv::Error::LeaseExpired) => return,
                 Err(error) => {
                     warn!(%error, "cannot tell other hosts of this host's containers: trying again");
-                    sleep(RETRY_AFTER).await;
+                    sleep(retry::jittered(RETRY_AFTER)).await;
                 }
             }
         }

@@ -126,7 +126,7 @@ impl Shared {
             }
             tokio::select! {
                 _ = stop.wait_for(Option::is_some) => return,
-                () = sleep(RETRY_AFTER) => {}
+                () = sleep(retry::jittered(RETRY_AFTER)) => {}
             }
         }
     }
@@ -156,7 +156,7 @@ impl Shared {
                     Err(error) if error == errors::from_store(kv::Error::LeaseExpired) => break None,
                     // Its records are still good: keep them, and the lease.
                     Err(error) if error.kind == ErrorKind::Unavailable && *self.status.borrow() == Status::Registered => {
-                        sleep(RETRY_AFTER).await;
+                        sleep(retry::jittered(RETRY_AFTER)).await;
                     }
                     Err(error) => return Err(error),
                 },
@@ -230,7 +230,7 @@ impl Shared {
                 .await
                 .is_err()
             {
-                sleep(RETRY_AFTER).await;
+                sleep(retry::jittered(RETRY_AFTER)).await;
             }
         }
     }
@@ -250,7 +250,7 @@ impl Shared {
                         };
                         match read.await {
                             Ok(mut entries) => break entries.pop(),
-                            Err(_) => sleep(RETRY_AFTER).await,
+                            Err(_) => sleep(retry::jittered(RETRY_AFTER)).await,
                         }
                     };
                     self.reconnected.notify_one();

@@ -89,7 +89,9 @@ async fn revoke(store: &impl Renew, lease: &str, timeout: Duration) -> Result<()
     let deadline = Instant::now() + timeout;
     loop {
         match store.revoke(lease).await {
-            Err(Error::Unavailable(_)) if Instant::now() < deadline => sleep(REVOKE_RETRY).await,
+            Err(Error::Unavailable(_)) if Instant::now() < deadline => {
+                sleep(retry::jittered(REVOKE_RETRY)).await
+            }
             result => return result,
         }
     }

@@ -231,7 +231,7 @@ async fn keep_starting(
                 let error = format!("{error:#}");
                 warn!(error, "cannot join the mesh: trying again");
                 around.networks.set_waiting("--mesh", Some(error));
-                sleep(RETRY).await;
+                sleep(retry::jittered(RETRY)).await;
             }
         }
     }

@@ -74,7 +74,7 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
                     error = format!("{error:#}"),
                     "no subnet from --subnet-lease"
                 );
-                sleep(RETRY).await;
+                sleep(retry::jittered(RETRY)).await;
             }
         }
     });

@@ -10,6 +10,11 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
 
+/// Adds jitter to a pause that does not grow.
+pub fn jittered(pause: Duration) -> Duration {
+    Backoff::new(pause, pause).pause()
+}
+
 /// The pauses between the attempts of one operation.
 #[derive(Clone, Debug)]
 pub struct Backoff {

@@ -43,7 +43,7 @@ impl SwarmControlPlane {
     /// Returns when this member is no longer the node's. It gets no more tasks then.
     async fn ended(&self, member: &Arc<Member>) {
         while self.member().is_ok_and(|now| Arc::ptr_eq(&now, member)) {
-            sleep(RETRY_AFTER).await;
+            sleep(retry::jittered(RETRY_AFTER)).await;
         }
     }
 }
@@ -257,7 +257,9 @@ async fn ask_to_attach(
             .await
             .is_ok();
         match agent.attach_network(config.clone(), container_id).await {
-            Err(s) if s.code() == Code::Unavailable && in_time => sleep(RETRY_AFTER).await,
+            Err(s) if s.code() == Code::Unavailable && in_time => {
+                sleep(retry::jittered(RETRY_AFTER)).await
+            }
             done => return done,
         }
     }

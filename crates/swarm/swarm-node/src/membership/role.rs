@@ -48,7 +48,7 @@ impl Role {
             Err(error) => {
                 let error = errors::from_manager(error);
                 warn!(%error, "this node was promoted, but cannot join the managers yet");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(retry::jittered(RETRY)).await;
             }
         }
     }

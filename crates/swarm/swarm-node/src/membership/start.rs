@@ -262,7 +262,7 @@ impl LocalNode {
 /// disk may get room.
 async fn resume_later(node: Weak<LocalNode>, unlock_key: Option<UnlockKey>) {
     loop {
-        tokio::time::sleep(RESUME_INTERVAL).await;
+        tokio::time::sleep(retry::jittered(RESUME_INTERVAL)).await;
         let Some(node) = node.upgrade() else { return };
         let _transition = node.transition.lock().await;
         let is_inactive = matches!(&*node.membership(), Membership::Inactive { .. });

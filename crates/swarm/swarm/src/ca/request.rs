@@ -68,7 +68,7 @@ async fn find_root(remotes: &[String], token: &JoinToken) -> Result<(String, Vec
     let mut failure = Error::Other("no manager address to join".into());
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
-            sleep(RETRY).await;
+            sleep(retry::jittered(RETRY)).await;
         }
         for remote in remotes {
             match fetch_root(remote).await {

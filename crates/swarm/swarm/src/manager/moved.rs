@@ -41,6 +41,6 @@ pub(super) async fn run(store: Store, identity: Identity, advertise: SocketAddr)
             Ok(()) => info!(addr, "telling the other managers of this one's address"),
             Err(status) => debug!(%status, "the managers do not know this one's address yet"),
         }
-        sleep(RETRY).await;
+        sleep(retry::jittered(RETRY)).await;
     }
 }

@@ -190,7 +190,7 @@ impl Log {
                 self.is_down.store(is_down, Ordering::Relaxed);
                 return answer;
             }
-            sleep(RETRY).await;
+            sleep(retry::jittered(RETRY)).await;
         }
     }
 
