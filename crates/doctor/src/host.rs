@@ -1,5 +1,6 @@
 //! The checks that need no daemon.
 
+use std::io;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -9,7 +10,6 @@ use migrate::Journal;
 use netstate::iptables;
 use rustix::mount::{FsOpenFlags, fsopen};
 use subprocess::Call;
-use subprocess::firewall::Iptables;
 
 use crate::installation::{Installation, Settings};
 use crate::report::Report;
@@ -17,7 +17,8 @@ use crate::{daemon, programs, storage};
 
 const OLDEST_KERNEL: [u32; 2] = [5, 18];
 
-pub async fn check(report: &mut Report, installation: &Installation) {
+/// `rules` is the listing of iptables' table `filter`.
+pub async fn check(report: &mut Report, installation: &Installation, rules: &io::Result<String>) {
     let known = installation.settings.as_ref().ok();
     let root = &installation.data_root;
     kernel(report);
@@ -27,8 +28,8 @@ pub async fn check(report: &mut Report, installation: &Installation) {
     for (warning, advice) in warnings.filter_map(|text| text.rsplit_once(": ")) {
         report.warning("security", warning, advice);
     }
-    engines(report, installation);
-    firewall(report, known, installation.is_daemon_running);
+    engines(report, installation, rules);
+    firewall(report, known, installation.is_daemon_running, rules);
     files(report, &installation.settings);
     clock(report, root);
     storage::check(report, root, known.map(|s| s.exec_root.as_path()));
@@ -104,7 +105,7 @@ fn cgroups(report: &mut Report) {
     );
 }
 
-fn engines(report: &mut Report, installation: &Installation) {
+fn engines(report: &mut Report, installation: &Installation, rules: &io::Result<String>) {
     let root = &installation.data_root;
     let migrate = "pontoon migrate shows how to move the host";
     let journal = Journal::load(root).ok().flatten();
@@ -131,7 +132,11 @@ fn engines(report: &mut Report, installation: &Installation) {
             migrate,
         );
     }
-    let leftovers = match netstate::docker_leftovers(installation.kernel_mark) {
+    let leftovers = match rules {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error.kind().into()),
+        _ => netstate::docker_leftovers(installation.kernel_mark),
+    };
+    let leftovers = match leftovers {
         Ok(leftovers) => leftovers,
         Err(error) => {
             report.warning(
@@ -169,7 +174,12 @@ fn engines(report: &mut Report, installation: &Installation) {
     );
 }
 
-fn firewall(report: &mut Report, settings: Option<&Settings>, is_running: bool) {
+fn firewall(
+    report: &mut Report,
+    settings: Option<&Settings>,
+    is_running: bool,
+    rules: &io::Result<String>,
+) {
     for chain in netstate::dropping_forward_chains().unwrap_or_default() {
         let advice = "accept the packets from and to docker0, docker_gwbridge and br-* in that chain, if it does not yet";
         report.warning(
@@ -179,10 +189,10 @@ fn firewall(report: &mut Report, settings: Option<&Settings>, is_running: bool) 
         );
     }
     let will_accept = !is_running && settings.is_none_or(|s| s.accepts_forwarding);
-    match Iptables::V4.list("filter").map(Option::unwrap_or_default) {
+    match rules {
         Ok(rules)
-            if iptables::drops_by_default(&rules)
-                && !iptables::accepts_our_bridges(&rules)
+            if iptables::drops_by_default(rules)
+                && !iptables::accepts_our_bridges(rules)
                 && !will_accept =>
         {
             let text =

@@ -24,6 +24,8 @@ pub struct Report(Vec<Finding>);
 
 impl Report {
     fn add(&mut self, check: &'static str, state: State, text: impl ToString, advice: &str) {
+        self.0
+            .retain(|earlier| earlier.check != check || earlier.state != State::Ok);
         self.0.push(Finding {
             check,
             state,

@@ -21,8 +21,9 @@ struct Subnet {
     containers: Vec<IpAddr>,
 }
 
-pub async fn check(report: &mut Report, host: &str) {
-    if let Err(error) = check_subnets(report, host).await {
+/// `rules` is the listing of iptables' table `filter`.
+pub async fn check(report: &mut Report, host: &str, rules: &str) {
+    if let Err(error) = check_subnets(report, host, rules).await {
         let text = format!("cannot check the networks: {error:#}");
         report.warning(CHECK, text, "try again, or see the daemon's log");
     }
@@ -32,13 +33,24 @@ pub async fn check(report: &mut Report, host: &str) {
     );
 }
 
-async fn check_subnets(report: &mut Report, host: &str) -> Result<()> {
+async fn check_subnets(report: &mut Report, host: &str, rules: &str) -> Result<()> {
     let subnets = subnets(host).await?;
     let switches: BTreeSet<_> = subnets.iter().filter_map(disabled_forwarding).collect();
     for key in switches {
         let text = format!("{key} is 0: containers and other hosts do not reach each other");
         let advice = format!("sysctl -w {key}=1, and look in /etc/sysctl.d for what turns it off");
         report.problem(CHECK, text, &advice);
+    }
+    for subnet in &subnets {
+        if subnet.gateway.is_ipv4() && netstate::iptables::lacks_bridge(rules, &subnet.bridge) {
+            let text = format!(
+                "iptables' chain FORWARD drops the packets of {} (network {})",
+                subnet.bridge, subnet.network
+            );
+            let advice =
+                "see the daemon's log: it adds the rules when iptables and firewall-cmd answer";
+            report.problem("firewall", text, advice);
+        }
     }
     subnets.iter().try_for_each(|subnet| routes(report, subnet))
 }

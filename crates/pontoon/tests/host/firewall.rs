@@ -102,6 +102,16 @@ fn a_new_bridge_waits_for_a_slow_firewall_but_not_for_a_hung_one() {
     let log = std::fs::read_to_string(h1.log()).unwrap();
     assert_eq!(log.matches("firewall-cmd does not answer").count(), 1);
 
+    let found = h1.sh(&format!("{} doctor | grep ^firewall", binary().display()));
+    assert!(
+        found.stdout.contains("drops the packets of third"),
+        "{found:?}"
+    );
+    assert!(
+        !found.stdout.contains(" ok ") && !found.stdout.contains("first"),
+        "{found:?}"
+    );
+
     h1.ok(&format!("rm {dir}/hang"));
     wait_until(20, "the firewall has caught up", || {
         is_accepted("second") && is_accepted("third")

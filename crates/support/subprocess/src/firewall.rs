@@ -36,16 +36,27 @@ impl Iptables {
     /// Runs one command, such as `-C` or `-A`, and returns its output, or `None` if the program is
     /// not installed. An exit status other than 0 is an error of the kind `Other`.
     pub fn run(self, arguments: &[&str]) -> io::Result<Option<String>> {
-        run(self.program(), &[&WAIT_FOR_LOCK, arguments].concat(), "")
+        run(
+            self.program(),
+            &[&WAIT_FOR_LOCK, arguments].concat(),
+            "",
+            DEADLINE,
+        )
+    }
+
+    /// Like [`Self::list`], for a caller that a user waits for.
+    pub fn list_within(self, table: &str, deadline: Duration) -> io::Result<Option<String>> {
+        if self == Self::V6 && !Path::new("/proc/sys/net/ipv6").exists() {
+            return Ok(None);
+        }
+        let arguments = [&WAIT_FOR_LOCK[..], &["-t", table, "-S"]].concat();
+        run(self.program(), &arguments, "", deadline)
     }
 
     /// Lists the policies, chains and rules of a table, as commands. Returns `None` on a host
     /// without the program or the IP family.
     pub fn list(self, table: &str) -> io::Result<Option<String>> {
-        if self == Self::V6 && !Path::new("/proc/sys/net/ipv6").exists() {
-            return Ok(None);
-        }
-        self.run(&["-t", table, "-S"])
+        self.list_within(table, DEADLINE)
     }
 
     /// Runs commands in one transaction.
@@ -56,22 +67,27 @@ impl Iptables {
         let restore = format!("{}-restore", self.program());
         let arguments = [&WAIT_FOR_LOCK[..], &["--noflush"]].concat();
         let input = format!("*{table}\n{}\nCOMMIT\n", commands.join("\n"));
-        run(&restore, &arguments, &input)?;
+        run(&restore, &arguments, &input, DEADLINE)?;
         Ok(())
     }
 }
 
 /// Runs `firewall-cmd` and returns its output, or `None` if it is not installed.
 pub fn firewall_cmd(arguments: &[&str]) -> io::Result<Option<String>> {
-    run("firewall-cmd", arguments, "")
+    run("firewall-cmd", arguments, "", DEADLINE)
 }
 
-fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<Option<String>> {
+fn run(
+    program: &str,
+    arguments: &[&str],
+    input: &str,
+    deadline: Duration,
+) -> io::Result<Option<String>> {
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     let mut command = Command::new(program);
     command.args(arguments);
     command.env("PATH", path.trim_start_matches(':'));
-    let call = Call::new(command, DEADLINE).input(input.as_bytes());
+    let call = Call::new(command, deadline).input(input.as_bytes());
     let output = match call.blocking_output() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         output => output?,
@@ -89,9 +105,10 @@ mod tests {
 
     #[test]
     fn a_failure_is_an_error_and_a_missing_program_is_none() {
-        assert_eq!(run("cat", &[], "rules").unwrap().unwrap(), "rules");
-        assert_eq!(run("/no/program", &[], "").unwrap(), None);
-        let error = run("sh", &[], "echo bad rule >&2; exit 1").unwrap_err();
+        let run = |program, input| run(program, &[], input, DEADLINE);
+        assert_eq!(run("cat", "rules").unwrap().unwrap(), "rules");
+        assert_eq!(run("/no/program", "").unwrap(), None);
+        let error = run("sh", "echo bad rule >&2; exit 1").unwrap_err();
         assert_eq!(error.to_string(), "sh: bad rule");
     }
 }

@@ -83,6 +83,13 @@ pub fn accepts_our_bridges(listing: &str) -> bool {
     rules(listing, "FORWARD").contains(&&*format!("-j {OURS}"))
 }
 
+/// Whether our chain is in use, but has no rule for this bridge.
+pub fn lacks_bridge(listing: &str, bridge: &str) -> bool {
+    drops_by_default(listing)
+        && accepts_our_bridges(listing)
+        && !rules(listing, OURS).contains(&&*format!("-i {bridge} -j ACCEPT"))
+}
+
 fn remove_chain(listing: &str, chain: &str) -> Vec<String> {
     let jump = format!("-j {chain}");
     let jumps = rules(listing, "FORWARD")
