@@ -14,10 +14,11 @@ use crate::id::new_id;
 use crate::manager::access::caller;
 use crate::manager::grpc_store::{ClusterStore, store_status};
 use crate::manager::state_watcher::StateWatcher;
+use crate::rpc::RPC_TIMEOUT;
 
 /// How long a call waits for the addresses of its attachment. After that it succeeds, and the node
-/// waits for the task. This is well below the five seconds after which the node gives the call up.
-const ALLOCATION: Duration = Duration::from_secs(3);
+/// waits for the task.
+const ALLOCATION: Duration = RPC_TIMEOUT.saturating_sub(Duration::from_secs(2));
 
 pub(super) struct Attachments {
     cluster: ClusterStore,

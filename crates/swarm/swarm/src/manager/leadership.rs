@@ -8,13 +8,14 @@ use axum::body::HttpBody as _;
 use axum::extract::Request;
 use futures_util::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
+use hyper::body::{Bytes, Frame};
 use raft_store::Store;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
-use tonic::codegen::http::Response;
+use tonic::codegen::http::{HeaderMap, Response};
 
 use super::forwarded::{REDIRECT, set_origin};
 use super::peers::Peers;
@@ -129,7 +130,7 @@ impl Leadership {
         };
         let answer = tokio::select! {
             answer = answer => answer.map_err(|error| error.to_string()),
-            () = replaced(self.store.status(), leader) => Err("it does not answer".to_owned()),
+            () = until_replaced(self.store.status(), leader) => Err("it does not answer".to_owned()),
         };
         let answer = answer.map_err(|error| {
             self.peers.disconnected(leader);
@@ -137,7 +138,7 @@ impl Leadership {
         })?;
         // A stream ends when this manager stops, so that the node looks for another one at once.
         let stopped = self.stop.clone().cancelled_owned();
-        let replaced = replaced(self.store.status(), leader);
+        let replaced = until_replaced(self.store.status(), leader);
         Ok(answer.map(|body| {
             // A refusal has only headers, and Go's clients read its status only if they end the stream.
             if body.is_end_stream() {
@@ -145,7 +146,8 @@ impl Leadership {
             }
             let frames = BodyStream::new(body)
                 .take_until(stopped)
-                .take_until(replaced);
+                .take_until(replaced)
+                .chain(futures_util::stream::once(async { cut_off() }));
             Body::new(StreamBody::new(frames))
         }))
     }
@@ -156,9 +158,16 @@ impl Leadership {
     }
 }
 
+/// Returns the trailers of a forwarded stream that ends before the leader's own trailers have come.
+fn cut_off() -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    Status::unavailable("the stream from the leader was cut off").add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
+}
+
 /// Returns when a manager has not been the leader for some seconds. If it is cut off, its connections
 /// stay open and silent. If it has handed over, it answers its last calls in that time.
-async fn replaced(mut status: watch::Receiver<raft_store::Status>, leader: u64) {
+async fn until_replaced(mut status: watch::Receiver<raft_store::Status>, leader: u64) {
     while status.wait_for(|now| now.leader != leader).await.is_ok() {
         tokio::time::sleep(RPC_TIMEOUT).await;
         if status.borrow().leader != leader {
