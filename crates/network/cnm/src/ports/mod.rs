@@ -15,6 +15,7 @@ mod table;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Ns};
@@ -30,8 +31,11 @@ pub use parse::{exposed, merge_ports, published};
 pub use requests::{PublishPath, PublishPaths};
 pub(crate) use sockets::open_all;
 
-/// How many ephemeral ports are tried before giving up, if other programs use them.
+/// How many ports are tried, or how often an exact one, if other programs use them.
 const ATTEMPTS: usize = 10;
+/// The pause before an exact port is tried again. A socket that the daemon has just closed stays
+/// bound while one of the daemon's children is between fork and exec.
+const REBIND_PAUSE: Duration = Duration::from_millis(30);
 
 /// The host's ports that containers publish.
 pub struct Ports {
@@ -168,7 +172,10 @@ impl Ports {
                     last_error = Some(error);
                 }
             }
-            if request.is_exact() || !range.contains(&skip) {
+            if request.is_exact() {
+                skip = *range.start();
+                tokio::time::sleep(REBIND_PAUSE).await;
+            } else if !range.contains(&skip) {
                 break;
             }
         }

@@ -529,6 +529,14 @@ async fn published_ports_are_reserved_and_released() {
         message.ends_with("/tcp: address already in use"),
         "{message}"
     );
+
+    // A forked child holds a closed socket for a moment.
+    let exec = async {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        drop(foreign);
+    };
+    let (published, ()) = tokio::join!(run(publish("e", &taken.to_string())), exec);
+    published.unwrap();
 }
 
 #[tokio::test]

@@ -408,7 +408,13 @@ async fn bind(config: &mut Config) -> Result<TcpListener, Error> {
         addr,
         source: Arc::new(error),
     };
-    let listener = TcpListener::bind(addr).await.map_err(failed)?;
+    let mut bound = TcpListener::bind(addr).await;
+    if bound.is_err() {
+        // The previous manager's socket stays bound while a child process is between fork and exec.
+        sleep(RETRY).await;
+        bound = TcpListener::bind(addr).await;
+    }
+    let listener = bound.map_err(failed)?;
     config.listen = listener.local_addr().map_err(failed)?;
     if config.advertise.port() == 0 {
         config.advertise.set_port(config.listen.port());
