@@ -179,8 +179,13 @@ fn up(name: &str, m: &ArgMatches) -> Result<()> {
         lab.down();
         return Err(e);
     }
+    let flag = if name == DEFAULT {
+        String::new()
+    } else {
+        format!(" -n {name}")
+    };
     eprintln!(
-        "lab {name} is running, try: pontoon lab exec {} docker version",
+        "lab {name} is running, try: pontoon lab exec{flag} {} docker version",
         names.first().map_or("", String::as_str)
     );
     Ok(())
