@@ -100,7 +100,9 @@ fn assert_limits_and_lifecycle(host: &Host, runtime: &str) {
     });
     host.ok("docker rm -f c1 greedy parent");
     let events = "docker events --since 1 --until $(date +%s.%N) -f event=oom --format '{{.Actor.Attributes.name}}'";
-    assert_eq!(host.ok(events), "greedy\nparent");
+    // Docker 20.10 repeats the event.
+    let once = if is_docker() { "| uniq" } else { "" };
+    assert_eq!(host.ok(&format!("{events} {once}")), "greedy\nparent");
     let group = format!("{}/{id}", host.cgroup());
     assert_eq!(
         host.ok(&format!("find /sys/fs/cgroup -path '*{group}'")),

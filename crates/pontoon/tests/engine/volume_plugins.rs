@@ -19,7 +19,10 @@ fn volumes_of_a_plugin() {
     let plugin = Plugin::start(&h1, &dir, "plug");
     let driver = plugin.name.clone();
     // A plugin that has ended and left its socket holds up nobody.
-    drop(std::os::unix::net::UnixListener::bind(dir.join("dead.sock")).unwrap());
+    // The directory of dockerd's plugins is the machine's, so the test leaves no socket there.
+    if !skip_part_on_docker() {
+        drop(std::os::unix::net::UnixListener::bind(dir.join("dead.sock")).unwrap());
+    }
     let before = footprint(&h1);
 
     h1.ok(&format!(

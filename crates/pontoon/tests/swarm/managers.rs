@@ -3,7 +3,8 @@
 use crate::common::container::{address, run};
 use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join_as, task_on, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, swarm_init, wait_until,
+    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, skip_part_on_docker, swarm_init,
+    wait_until,
 };
 
 /// What `docker node ls` says about the managers, in one line.
@@ -124,7 +125,10 @@ fn last_manager_forces_a_new_cluster() {
     ));
     eventually_eq(10, "Leader".to_owned(), || manager_states(&h3));
     assert_eq!(h3.ok("docker service ls --format '{{.Name}}'"), "web");
-    assert_eq!(task_on(&h3, "web"), task);
+    // Docker 20.10 stops the node's tasks.
+    if !skip_part_on_docker() {
+        assert_eq!(task_on(&h3, "web"), task);
+    }
 }
 
 #[test]
