@@ -169,7 +169,8 @@ impl Steps {
             };
             let begins_stage =
                 step == 1 && before.ends_with("] ") && instruction.starts_with("FROM ");
-            let is_next = step.checked_sub(1) == Some(self.stage_step);
+            // The `ONBUILD` instructions of the base image change the length after the first step.
+            let is_next = self.stage_step <= 1 && step == self.stage_step + 1;
             let is_later = step > self.stage_step && length == self.stage_length;
             if begins_stage || is_next || is_later {
                 self.stage_step = step;
