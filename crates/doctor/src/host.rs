@@ -10,15 +10,16 @@ use migrate::Journal;
 use netstate::iptables;
 use rustix::mount::{FsOpenFlags, fsopen};
 use subprocess::Call;
+use subprocess::firewall::Iptables;
 
 use crate::installation::{Installation, Settings};
+use crate::iptables::filter_rules;
 use crate::report::Report;
 use crate::{daemon, programs, storage};
 
 const OLDEST_KERNEL: [u32; 2] = [5, 18];
 
-/// `rules` is the listing of iptables' table `filter`.
-pub async fn check(report: &mut Report, installation: &Installation, rules: &io::Result<String>) {
+pub async fn check(report: &mut Report, installation: &Installation) {
     let known = installation.settings.as_ref().ok();
     let root = &installation.data_root;
     kernel(report);
@@ -28,6 +29,7 @@ pub async fn check(report: &mut Report, installation: &Installation, rules: &io:
     for (warning, advice) in warnings.filter_map(|text| text.rsplit_once(": ")) {
         report.warning("security", warning, advice);
     }
+    let rules = &filter_rules(Iptables::V4);
     engines(report, installation, rules);
     firewall(report, known, installation.is_daemon_running, rules);
     files(report, &installation.settings);

@@ -11,20 +11,15 @@ mod daemon;
 mod flannel;
 mod host;
 mod installation;
+mod iptables;
 mod nodes;
 mod programs;
 mod report;
 mod routing;
 mod storage;
 
-use std::time::Duration;
-
-use subprocess::firewall::Iptables;
-
 pub use installation::{Installation, Settings};
 pub use report::{Finding, Report, State};
-
-const IPTABLES_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Runs the checks that apply to this host. `address` is the address of the daemon or of flannel's
 /// agent. `agent` is the address of an agent that was found without being named.
@@ -34,15 +29,12 @@ pub async fn check(installation: &Installation, address: &str, agent: Option<Str
         flannel::check(&mut report, address).await;
         return report;
     }
-    let rules = Iptables::V4
-        .list_within("filter", IPTABLES_DEADLINE)
-        .map(Option::unwrap_or_default);
     if installation.is_daemon_running || agent.is_none() {
-        host::check(&mut report, installation, &rules).await;
+        host::check(&mut report, installation).await;
     }
     // A request would make systemd start a daemon that is stopped.
     if installation.is_daemon_running {
-        routing::check(&mut report, address, &rules.unwrap_or_default()).await;
+        routing::check(&mut report, address).await;
         nodes::check(&mut report, address).await;
     }
     if let Some(agent) = agent {

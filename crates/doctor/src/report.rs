@@ -23,6 +23,7 @@ pub struct Finding {
 pub struct Report(Vec<Finding>);
 
 impl Report {
+    /// A finding replaces the check's earlier ok.
     fn add(&mut self, check: &'static str, state: State, text: impl ToString, advice: &str) {
         self.0
             .retain(|earlier| earlier.check != check || earlier.state != State::Ok);

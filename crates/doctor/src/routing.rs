@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use anyhow::Result;
 use ipnet::IpNet;
 use serde_json::Value;
+use subprocess::firewall::Iptables;
 
+use crate::iptables::filter_rules;
 use crate::nodes::get;
 use crate::report::Report;
 
@@ -21,9 +23,8 @@ struct Subnet {
     containers: Vec<IpAddr>,
 }
 
-/// `rules` is the listing of iptables' table `filter`.
-pub async fn check(report: &mut Report, host: &str, rules: &str) {
-    if let Err(error) = check_subnets(report, host, rules).await {
+pub async fn check(report: &mut Report, host: &str) {
+    if let Err(error) = check_subnets(report, host).await {
         let text = format!("cannot check the networks: {error:#}");
         report.warning(CHECK, text, "try again, or see the daemon's log");
     }
@@ -33,7 +34,7 @@ pub async fn check(report: &mut Report, host: &str, rules: &str) {
     );
 }
 
-async fn check_subnets(report: &mut Report, host: &str, rules: &str) -> Result<()> {
+async fn check_subnets(report: &mut Report, host: &str) -> Result<()> {
     let subnets = subnets(host).await?;
     let switches: BTreeSet<_> = subnets.iter().filter_map(disabled_forwarding).collect();
     for key in switches {
@@ -41,10 +42,12 @@ async fn check_subnets(report: &mut Report, host: &str, rules: &str) -> Result<(
         let advice = format!("sysctl -w {key}=1, and look in /etc/sysctl.d for what turns it off");
         report.problem(CHECK, text, &advice);
     }
+    // The check of the host reports rules that cannot be read.
+    let rules = filter_rules(Iptables::V4).unwrap_or_default();
     for subnet in &subnets {
-        if subnet.gateway.is_ipv4() && netstate::iptables::lacks_bridge(rules, &subnet.bridge) {
+        if subnet.gateway.is_ipv4() && netstate::iptables::lacks_bridge(&rules, &subnet.bridge) {
             let text = format!(
-                "iptables' chain FORWARD drops the packets of {} (network {})",
+                "iptables' chain FORWARD drops by default, and Pontoon has no rule for {} (network {})",
                 subnet.bridge, subnet.network
             );
             let advice =

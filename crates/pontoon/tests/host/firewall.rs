@@ -103,10 +103,7 @@ fn a_new_bridge_waits_for_a_slow_firewall_but_not_for_a_hung_one() {
     assert_eq!(log.matches("firewall-cmd does not answer").count(), 1);
 
     let found = h1.sh(&format!("{} doctor | grep ^firewall", binary().display()));
-    assert!(
-        found.stdout.contains("drops the packets of third"),
-        "{found:?}"
-    );
+    assert!(found.stdout.contains("has no rule for third"), "{found:?}");
     assert!(
         !found.stdout.contains(" ok ") && !found.stdout.contains("first"),
         "{found:?}"
