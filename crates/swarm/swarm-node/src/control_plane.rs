@@ -43,7 +43,7 @@ impl SwarmControlPlane {
     /// Returns when this member is no longer the node's. It gets no more tasks then.
     async fn ended(&self, member: &Arc<Member>) {
         while self.member().is_ok_and(|now| Arc::ptr_eq(&now, member)) {
-            sleep(retry::jittered(RETRY_AFTER)).await;
+            sleep(RETRY_AFTER).await;
         }
     }
 }

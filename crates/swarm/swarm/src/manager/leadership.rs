@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::HttpBody as _;
 use axum::extract::Request;
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _, stream};
 use http_body_util::{BodyStream, StreamBody};
 use hyper::body::{Bytes, Frame};
 use raft_store::Store;
@@ -146,9 +146,8 @@ impl Leadership {
             }
             let frames = BodyStream::new(body)
                 .take_until(stopped)
-                .take_until(replaced)
-                .chain(futures_util::stream::once(async { cut_off() }));
-            Body::new(StreamBody::new(frames))
+                .take_until(replaced);
+            Body::new(StreamBody::new(with_trailers(frames)))
         }))
     }
 
@@ -158,8 +157,20 @@ impl Leadership {
     }
 }
 
-/// Returns the trailers of a forwarded stream that ends before the leader's own trailers have come.
-fn cut_off() -> Result<Frame<Bytes>, Status> {
+type Forwarded = Result<Frame<Bytes>, Status>;
+
+/// Adds an error status to a stream that ends before the leader's trailers have come.
+fn with_trailers(frames: impl Stream<Item = Forwarded>) -> impl Stream<Item = Forwarded> {
+    stream::unfold(Some(Box::pin(frames)), |frames| async {
+        let mut frames = frames?;
+        let frame = frames.next().await.unwrap_or_else(cut_off);
+        let goes_on = frame.as_ref().is_ok_and(Frame::is_data);
+        Some((frame, goes_on.then_some(frames)))
+    })
+    .fuse()
+}
+
+fn cut_off() -> Forwarded {
     let mut trailers = HeaderMap::new();
     Status::unavailable("the stream from the leader was cut off").add_header(&mut trailers)?;
     Ok(Frame::trailers(trailers))
@@ -207,5 +218,24 @@ impl Service<tonic::codegen::http::Request<Body>> for ToLeader {
         request.extensions_mut().insert(self.0.own.clone());
         let answer = self.0.clone().call(request);
         Box::pin(async move { Ok(answer.await) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_forwarded_stream_ends_with_one_status() {
+        let mut ok = HeaderMap::new();
+        Status::ok("").add_header(&mut ok).unwrap();
+        for (trailers, code) in [(Some(ok), "0"), (None, "14")] {
+            let mut sent = vec![Frame::data(Bytes::new())];
+            sent.extend(trailers.map(Frame::trailers));
+            let frames = with_trailers(stream::iter(sent).map(Ok));
+            let frames: Vec<_> = frames.map(Result::unwrap).collect().await;
+            assert_eq!(frames.len(), 2);
+            assert_eq!(frames[1].trailers_ref().unwrap()["grpc-status"], code);
+        }
     }
 }
