@@ -18,6 +18,9 @@ use crate::listener::{accept, clients, listen};
 
 /// How long the process waits for another port when it has none.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The daemon has just tried the port, and its socket stays bound while one of its children is
+/// between fork and exec.
+const REBIND_PAUSE: Duration = Duration::from_millis(300);
 
 /// Runs until there are neither ports nor connections left.
 pub fn serve_ports() -> Result<()> {
@@ -59,14 +62,20 @@ struct Ports {
 impl Ports {
     /// Replaces the served ports. If one of the new ports is not available, nothing changes.
     async fn set(&mut self, wanted: BTreeSet<RelayedPort>) -> Result<(), String> {
-        let new = wanted
+        let mut new = Vec::new();
+        for port in wanted
             .iter()
-            .filter(|port| !self.listeners.contains_key(port));
-        let new = new.map(|port| match listen(port.at) {
-            Ok(listener) => Ok((port.clone(), listener)),
-            Err(error) => Err(format!("cannot listen at {}: {error}", port.at)),
-        });
-        let new: Vec<_> = new.collect::<Result<_, _>>()?;
+            .filter(|port| !self.listeners.contains_key(port))
+        {
+            let mut bound = listen(port.at);
+            if bound.is_err() {
+                tokio::time::sleep(REBIND_PAUSE).await;
+                bound = listen(port.at);
+            }
+            let listener =
+                bound.map_err(|error| format!("cannot listen at {}: {error}", port.at))?;
+            new.push((port.clone(), listener));
+        }
         let gone = self
             .listeners
             .extract_if(.., |port, _| !wanted.contains(port));

@@ -36,8 +36,8 @@ async fn run(origins: ConntrackLookup, clients: Clients) -> Result<()> {
     let namespace = file_id("/proc/self/ns/net")?;
     let mut listeners = start_listeners(origins, &clients)?;
     rustix::thread::set_name(SERVING)?;
-    // The daemon does this only if its first attempt to start this process succeeds. It always
-    // stops a predecessor, which has a control socket.
+    // The daemon stops a predecessor through its control socket. It stops older relays only if its
+    // first attempt to start this process succeeds.
     if sidecar::predecessor().is_none() {
         drain_older_relays(namespace);
     }

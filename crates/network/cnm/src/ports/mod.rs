@@ -31,7 +31,7 @@ pub use parse::{exposed, merge_ports, published};
 pub use requests::{PublishPath, PublishPaths};
 pub(crate) use sockets::open_all;
 
-/// How many ports are tried, or how often an exact one, if other programs use them.
+/// Bind attempts per request: on the next port of a range, or again on an exact port.
 const ATTEMPTS: usize = 10;
 /// The pause before an exact port is tried again. A socket that the daemon has just closed stays
 /// bound while one of the daemon's children is between fork and exec.

@@ -409,7 +409,10 @@ async fn bind(config: &mut Config) -> Result<TcpListener, Error> {
         source: Arc::new(error),
     };
     let mut bound = TcpListener::bind(addr).await;
-    if bound.is_err() {
+    if bound
+        .as_ref()
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
+    {
         // The previous manager's socket stays bound while a child process is between fork and exec.
         sleep(RETRY).await;
         bound = TcpListener::bind(addr).await;
