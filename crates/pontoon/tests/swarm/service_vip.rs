@@ -214,6 +214,7 @@ fn virtual_ip_works_while_the_daemon_is_down() {
 const UDP_SERVER: &str = "import socket, sys
 s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
 s.bind(('::', 7))
+print('listening', flush=True)
 while True: s.sendto(sys.argv[1].encode() * 1000, s.recvfrom(9999)[1])";
 /// Sends a datagram in fragments from a connected socket, and prints the first byte of the answer or the error.
 const UDP_CLIENT: &str = "import socket, sys, time
@@ -236,6 +237,14 @@ fn python(host: &Host, container: &str, script: &str, arguments: &str) -> String
     format!(
         "bash -c 'echo $$ >{group}/cgroup.procs; exec nsenter -t {pid} -n python3 {file} {arguments}'"
     )
+}
+
+/// Waits for the script's first line: on an emulated CPU, Python takes many seconds to start. The
+/// next call rewrites the script's file, which Python must have read by then.
+fn start_python(host: &Host, container: &str, script: &str, arguments: &str) -> Background {
+    let process = Background::start(host, &python(host, container, script, arguments));
+    wait_until(60, "Python has started", || !process.output().is_empty());
+    process
 }
 
 #[test]
@@ -277,7 +286,7 @@ fn sockets_and_gateways_reach_a_service_at_an_address_that_no_task_has() {
     assert_eq!(addresses.len(), 2);
     let task = task_on(&h1, "web");
     let interfaces = h1.ok(&format!("docker exec {task} ip address"));
-    let serve = |name| Background::start(&h1, &python(&h1, &task_on(&h1, "web"), UDP_SERVER, name));
+    let serve = |name| start_python(&h1, &task_on(&h1, "web"), UDP_SERVER, name);
     let mut server = serve("1");
     let mut clients = Vec::new();
     for address in addresses {
@@ -298,8 +307,8 @@ fn sockets_and_gateways_reach_a_service_at_an_address_that_no_task_has() {
         let closed = h2.ok(&python(&h2, "far", UDP_CLIENT, &format!("{address} 9 3")));
         assert!(closed.ends_with("ConnectionRefusedError"), "{closed}");
         for container in ["far", "gateway"] {
-            let ask = python(&h2, container, UDP_CLIENT, &format!("{address} 7 9999"));
-            clients.push(Background::start(&h2, &ask));
+            let arguments = format!("{address} 7 9999");
+            clients.push(start_python(&h2, container, UDP_CLIENT, &arguments));
         }
     }
     let all_hear = |name: &str| {
