@@ -330,11 +330,11 @@ impl Differences {
 /// Everything that a failed command might leave on a host: namespaces, links, containers, networks, images.
 pub fn footprint(host: &Host) -> Vec<String> {
     // Docker removes unused namespaces only once a minute.
-    let netns = if is_docker() { "." } else { "exec/netns" };
+    let namespaces = if is_docker() { "true" } else { "ls exec/netns" };
     let line = format!(
-        "ls {}; ip -o link | cut -d: -f2 | cut -d@ -f1; docker ps -aq --no-trunc; docker network ls -q --no-trunc; \
+        "cd {}; {namespaces}; ip -o link | cut -d: -f2 | cut -d@ -f1; docker ps -aq --no-trunc; docker network ls -q --no-trunc; \
          docker images -aq",
-        host.dir().join(netns).display()
+        host.dir().display()
     );
     let mut lines: Vec<String> = host
         .sh(&line)

@@ -32,7 +32,8 @@ fn containers_on_an_attachable_overlay_reach_each_other_across_hosts() {
         ]
         .map(str::to_string),
     );
-    eventually_eq(5, all, || network_names(h1));
+    // dockerd sets up the ingress network and its bridge in the background.
+    eventually_eq(if is_docker() { 30 } else { 5 }, all, || network_names(h1));
     for (number, host) in (1..).zip(&hosts) {
         assert_eq!(
             network_names(host).contains("att"),
