@@ -10,7 +10,7 @@ use flannel::Status;
 use netstate::iptables;
 use subprocess::firewall::Iptables;
 
-use crate::iptables::filter_rules;
+use crate::iptables::{filter_rules, report_unreadable};
 use crate::nodes::{get, path_mtus};
 use crate::report::Report;
 
@@ -118,7 +118,9 @@ fn forwarding(report: &mut Report, status: &Status) {
                 "set it to 1, unless the first container's start does that",
             );
         }
-        let rules = filter_rules(Iptables::for_family(v6)).unwrap_or_default();
+        let rules = filter_rules(Iptables::for_family(v6))
+            .inspect_err(|error| report_unreadable(report, error))
+            .unwrap_or_default();
         if iptables::drops_by_default(&rules) && !rules.contains("flanneld forward") {
             let text = "iptables' chain FORWARD drops by default, and does not accept the network's packets";
             report.problem(CHECK, text, "leave --iptables-forward-rules on");

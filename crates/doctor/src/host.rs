@@ -13,7 +13,7 @@ use subprocess::Call;
 use subprocess::firewall::Iptables;
 
 use crate::installation::{Installation, Settings};
-use crate::iptables::filter_rules;
+use crate::iptables::{filter_rules, report_unreadable};
 use crate::report::Report;
 use crate::{daemon, programs, storage};
 
@@ -210,11 +210,7 @@ fn firewall(
             }
         }
         Ok(_) => {}
-        Err(error) => report.problem(
-            "firewall",
-            format!("cannot read the rules: {error}"),
-            "make iptables -S work",
-        ),
+        Err(error) => report_unreadable(report, error),
     }
     report.otherwise_ok("firewall", "no chain drops containers' packets by default");
 }

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use serde_json::Value;
 use subprocess::firewall::Iptables;
 
-use crate::iptables::filter_rules;
+use crate::iptables::{filter_rules, report_unreadable};
 use crate::nodes::get;
 use crate::report::Report;
 
@@ -42,8 +42,9 @@ async fn check_subnets(report: &mut Report, host: &str) -> Result<()> {
         let advice = format!("sysctl -w {key}=1, and look in /etc/sysctl.d for what turns it off");
         report.problem(CHECK, text, &advice);
     }
-    // The check of the host reports rules that cannot be read.
-    let rules = filter_rules(Iptables::V4).unwrap_or_default();
+    let rules = filter_rules(Iptables::V4)
+        .inspect_err(|error| report_unreadable(report, error))
+        .unwrap_or_default();
     for subnet in &subnets {
         if subnet.gateway.is_ipv4() && netstate::iptables::lacks_bridge(&rules, &subnet.bridge) {
             let text = format!(
