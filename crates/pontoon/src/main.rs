@@ -4,15 +4,15 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     if cfg!(target_feature = "crt-static") {
-        wait_for_entropy();
+        seed_kernel_rng();
     }
     pontoon::run()
 }
 
 /// In a static program, the crate `getrandom` polls `/dev/random`, which takes minutes after a boot
-/// without a hardware generator. A read makes the kernel gather entropy at once.
-fn wait_for_entropy() {
-    if let Ok(mut random) = std::fs::File::open("/dev/random") {
+/// without a hardware generator. Reading `/dev/urandom` makes the kernel gather entropy at once.
+fn seed_kernel_rng() {
+    if let Ok(mut random) = std::fs::File::open("/dev/urandom") {
         let _ = std::io::Read::read_exact(&mut random, &mut [0]);
     }
 }
