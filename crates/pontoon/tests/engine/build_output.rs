@@ -16,11 +16,11 @@ fn output_of_steps_is_shown_as_it_is() {
     };
     // Editors on Windows begin a file with a byte order mark.
     let built = build(
-        "\u{feff}FROM busybox\nRUN echo STEP 1/9: FROM mine; echo STEP 3/9: mine; echo COMMIT\nRUN echo Error: mine >&2\nRUN echo GIT_COMMIT\n",
+        "\u{feff}FROM busybox\nRUN echo STEP 1/9: FROM mine; echo STEP 3/9: mine; echo STEP 3: mine; echo COMMIT\nRUN echo Error: mine >&2\nRUN echo GIT_COMMIT\n",
     );
     assert_eq!(built.status, 0, "{built:?}");
     for shown in [
-        "\nSTEP 1/9: FROM mine\nSTEP 3/9: mine\nCOMMIT\n",
+        "\nSTEP 1/9: FROM mine\nSTEP 3/9: mine\nSTEP 3: mine\nCOMMIT\n",
         "\x1b[91mError: mine\n",
         "Step 4/4 : ",
     ] {
