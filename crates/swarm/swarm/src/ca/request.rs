@@ -21,6 +21,7 @@ use crate::tls::dial::connect;
 use crate::tls::{self, Credentials};
 
 const ATTEMPTS: usize = 5;
+/// It has no jitter: like Docker, a join waits eight seconds for a manager.
 const RETRY: Duration = Duration::from_secs(2);
 
 impl Identity {
@@ -68,7 +69,7 @@ async fn find_root(remotes: &[String], token: &JoinToken) -> Result<(String, Vec
     let mut failure = Error::Other("no manager address to join".into());
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
-            sleep(retry::jittered(RETRY)).await;
+            sleep(RETRY).await;
         }
         for remote in remotes {
             match fetch_root(remote).await {
