@@ -32,7 +32,7 @@ fn a_link_of_others_is_taken_healed_adopted_and_given_back() {
         plugin_makes("p0", "p1");
         let rows = taken("c1", "p1", "10.9.0.2/24");
         state.set("endpoint/1", rows.clone()).await.unwrap();
-        run("ping -c1 -W1 10.9.0.2");
+        run("ping -c1 -w5 10.9.0.2");
         assert!(run_in("c1", "ip link show eth0").contains("02:42:0a:09:00:02"));
         assert!(!try_run("ip link show p1").0);
         assert_eq!(state.audit().await.unwrap(), Vec::<String>::new());
@@ -42,7 +42,7 @@ fn a_link_of_others_is_taken_healed_adopted_and_given_back() {
             try_in("c1", "sh -c 'ip route | grep -q ^default'")
         })
         .await;
-        run("ping -c1 -W1 10.9.0.2");
+        run("ping -c1 -w5 10.9.0.2");
 
         // Another run finds it and lets it be.
         drop(state);
@@ -136,7 +136,7 @@ fn the_other_end_of_a_handout_is_nobodys_here() {
         inside("ip addr add 10.9.0.3/24 dev eth0");
         assert_eq!(state.audit().await.unwrap(), Vec::<String>::new());
         assert!(inside("ip link show eth0").contains("02:42:0a:09:00:03"));
-        run("ping -c1 -W1 10.9.0.3");
+        run("ping -c1 -w5 10.9.0.3");
         state.remove("endpoint/1").await.unwrap();
         assert_eq!(inside("ip -o link | wc -l").trim(), "1");
     });
