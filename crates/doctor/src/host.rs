@@ -134,6 +134,7 @@ fn engines(report: &mut Report, installation: &Installation, rules: &io::Result<
             migrate,
         );
     }
+    // The search for leftovers would wait a minute for an iptables that hangs.
     let leftovers = match rules {
         Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error.kind().into()),
         _ => netstate::docker_leftovers(installation.kernel_mark),

@@ -18,8 +18,8 @@ use crate::listener::{accept, clients, listen};
 
 /// How long the process waits for another port when it has none.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The daemon has just tried the port, and its socket stays bound while one of its children is
-/// between fork and exec.
+/// The pause before a second bind. The daemon has just probed the port, and that socket stays bound
+/// while one of the daemon's children is between fork and exec.
 const REBIND_PAUSE: Duration = Duration::from_millis(300);
 
 /// Runs until there are neither ports nor connections left.

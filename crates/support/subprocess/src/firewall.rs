@@ -44,7 +44,7 @@ impl Iptables {
         )
     }
 
-    /// Like [`Self::list`], for a caller that a user waits for.
+    /// Like [`Self::list`], with the caller's own deadline.
     pub fn list_within(self, table: &str, deadline: Duration) -> io::Result<Option<String>> {
         if self == Self::V6 && !Path::new("/proc/sys/net/ipv6").exists() {
             return Ok(None);

@@ -21,7 +21,7 @@ use crate::tls::dial::connect;
 use crate::tls::{self, Credentials};
 
 const ATTEMPTS: usize = 5;
-/// It has no jitter: like Docker, a join waits eight seconds for a manager.
+/// The pause between attempts. It has no jitter, so that a join waits eight seconds like Docker's.
 const RETRY: Duration = Duration::from_secs(2);
 
 impl Identity {

@@ -17,7 +17,7 @@ use crate::manager::state_watcher::StateWatcher;
 use crate::rpc::RPC_TIMEOUT;
 
 /// How long a call waits for the addresses of its attachment. After that it succeeds, and the node
-/// waits for the task. The wait ends before the node gives the call up.
+/// waits for the task. This limit is shorter than the node's RPC timeout.
 const ALLOCATION: Duration = RPC_TIMEOUT.saturating_sub(Duration::from_secs(2));
 
 pub(super) struct Attachments {
