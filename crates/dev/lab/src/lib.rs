@@ -12,13 +12,14 @@
 //! Every box is a network namespace, and all links and addresses are inside of them, so no packet leaves
 //! the lab. Addresses are from the range for benchmarks (RFC 2544), which Docker does not use.
 //! A host runs its own daemon, Pontoon or Docker, with its own data, socket and cgroups, and is driven by the stock
-//! `docker` CLI. [`Lab::partition`] and [`Lab::loss`] act in the switch: a host's own link stays up.
+//! `docker` CLI. [`Lab::partition`], [`Lab::loss`] and [`Lab::slow_down`] act in the switch:
+//! a host's own link stays up.
 //!
 //! A lab is a directory below [`ROOT`]. A test's lab is removed when its [`Lab`] is dropped, also after a panic, and that of a killed
 //! test by the next test. A named lab stays until [`Lab::down`]. The lab uses the programs `ip` and `nft`, because it
 //! tests our own kernel code and must not depend on it.
 //!
-//! It does not manage networks inside the hosts, and does not delay packets.
+//! It does not manage networks inside the hosts.
 #![forbid(unsafe_code)]
 
 mod cgroup;
@@ -33,6 +34,7 @@ mod paths;
 mod process;
 mod run;
 mod skip;
+mod slow_link;
 mod state;
 mod store_server;
 mod underlay;
@@ -180,6 +182,11 @@ impl Lab {
         self.state.address(host)?;
         self.state.loss.insert(host.to_string(), percent.min(100));
         self.apply()
+    }
+
+    /// Gives a host whose `eth0` was deleted a new one, which is down and has no address.
+    pub fn replug(&mut self, host: &str) -> Result<()> {
+        underlay::replug(&self.state, host)
     }
 
     fn apply(&self) -> Result<()> {

@@ -90,6 +90,11 @@ impl State {
         }
     }
 
+    /// Segment of a host or of outside.
+    pub fn segment(&self, name: &str) -> Result<u8> {
+        Ok(self.address(name)?.octets()[2])
+    }
+
     /// All hosts and `outside`, with their segments.
     pub fn stations(&self) -> impl Iterator<Item = (&str, u8)> {
         let hosts = self.hosts.iter();

@@ -9,7 +9,7 @@ use crate::paths::netns;
 use crate::run::{self, in_namespace};
 use crate::state::State;
 
-const SWITCH: &str = "switch";
+pub(crate) const SWITCH: &str = "switch";
 const ROUTER: &str = "router";
 
 pub(crate) fn build(state: &State) -> Result<()> {
@@ -55,6 +55,14 @@ pub(crate) fn build(state: &State) -> Result<()> {
         ip(&path(name), &script)?;
     }
     Ok(())
+}
+
+/// Gives a host whose `eth0` was deleted a new one.
+pub(crate) fn replug(state: &State, host: &str) -> Result<()> {
+    let mut script = String::new();
+    let peer = netns(&state.name, host);
+    plug(&mut script, host, state.segment(host)?, "eth0", &peer)?;
+    ip(&netns(&state.name, SWITCH), &script)
 }
 
 /// Replaces the switch's rules for partitions and losses in one transaction.
@@ -145,7 +153,7 @@ fn make_namespace(path: &Path) -> Result<()> {
         .context("cannot create a network namespace")
 }
 
-fn ip(netns: &Path, script: &str) -> Result<()> {
+pub(crate) fn ip(netns: &Path, script: &str) -> Result<()> {
     in_namespace(netns, &["ip", "-batch", "-"], script).context("cannot create the lab's links")
 }
 

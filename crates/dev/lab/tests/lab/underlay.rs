@@ -217,3 +217,32 @@ fn many_hosts_come_in_order() {
     assert!(reaches(&lab.host("h1").unwrap(), &lab.host("h12").unwrap()));
     assert!(Lab::up("Bad Name", &[1]).is_err());
 }
+
+/// Sends 200 pings. Returns the number and the milliseconds of each answer, as they arrive.
+fn ping_answers(from: &Host, to: &Host) -> Vec<(f64, f64)> {
+    let ping = ["ping", "-c200", "-l50", "-i0.002", &to.addr.to_string()];
+    let output = from.exec(&ping).unwrap().stdout;
+    let answer = |line: &str| {
+        let field = |name: &str| line.split_once(name)?.1.split(' ').next()?.parse().ok();
+        field("icmp_seq=").zip(field("time="))
+    };
+    output.lines().filter_map(answer).collect()
+}
+
+#[test]
+fn a_slow_link_delays_drops_and_reorders_until_it_is_quick_again() {
+    let mut lab = Lab::new(&[2]).unwrap();
+    let h1 = lab.host("h1").unwrap();
+    let h2 = lab.host("h2").unwrap();
+    for _ in 0..2 {
+        lab.speed_up("h2").unwrap();
+        assert!(ping_answers(&h1, &h2).iter().any(|(_, ms)| *ms < 170.0));
+
+        lab.slow_down("h2", 100, 10.0).unwrap();
+        let answers = ping_answers(&h1, &h2);
+        assert!(answers.len() < 200);
+        assert!(answers.iter().all(|(_, ms)| *ms > 170.0), "{answers:?}");
+        assert!(!answers.is_sorted(), "{answers:?}");
+    }
+    assert_eq!(lab.down(), Vec::<String>::new());
+}
