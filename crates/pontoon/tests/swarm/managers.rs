@@ -62,6 +62,34 @@ fn managers_share_the_work_and_survive_their_leader() {
 }
 
 #[test]
+fn a_far_manager_keeps_up_with_a_busy_leader() {
+    let mut lab = TestLab::new(&[3]);
+    let [h1, h2, far] = lab.hosts();
+    swarm_init(&h1);
+    swarm_join_as("manager", &h2, &h1);
+    swarm_join_as("manager", &far, &h1);
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name web --replicas 0 busybox true"
+    ));
+    lab.network().slow_down(&far.name, 75, 1.0).unwrap();
+
+    // The near managers are a quorum. With one message per round trip, these commits would take a
+    // minute to reach the far one.
+    h1.ok(&format!(
+        r#"for n in $(seq 200); do curl -fsS --unix-socket {} -H 'Content-Type: application/json' \
+           -d '{{"Name": "c'$n'", "Data": "eA=="}}' http://localhost/configs/create || exit; done"#,
+        h1.socket().display()
+    ));
+    far.ok("docker service update -d --label-add from=far web");
+    assert_eq!(far.ok("docker config ls -q").lines().count(), 200);
+    assert_eq!(
+        h2.ok("docker service inspect -f '{{.Spec.Labels.from}}' web"),
+        "far"
+    );
+    lab.assert_clean();
+}
+
+#[test]
 fn nodes_are_promoted_and_demoted() {
     let lab = TestLab::new(&[3]);
     let [h1, h2, h3] = lab.hosts();

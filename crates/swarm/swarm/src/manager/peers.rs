@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use raft_store::{Error, Key, Message, Store};
 use swarm_wire::pb;
 use swarm_wire::pb::raft_client::RaftClient;
@@ -20,6 +22,14 @@ use crate::tls::dial::connect;
 
 /// Messages that wait for one manager. Raft sends again what does not fit.
 const QUEUE: usize = 512;
+
+/// Messages on their way to one manager. Each commit causes two, so a far manager would fall behind
+/// if each message waited for the answer to the last one.
+const MAX_IN_FLIGHT: usize = 128;
+
+/// No message follows a longer one until that has arrived. HTTP/2 would interleave their frames:
+/// short messages would overtake long ones, and on a narrow link all would miss their deadlines.
+const MAX_PIPELINED_BYTES: usize = 16 << 10;
 
 /// A large snapshot takes a while.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -106,37 +116,68 @@ impl Peers {
         }
     }
 
-    /// Sends messages to one manager, in order. Ends when the manager was removed.
+    /// Sends messages to one manager, until it was removed. The manager may take messages that
+    /// arrive together in another order, which Raft allows.
     async fn send_to(self, to: u64, mut queue: mpsc::Receiver<Message>) {
         let store = &self.0.store;
-        while let Some(message) = queue.recv().await {
-            let is_snapshot = message.is_snapshot;
-            let sent = self.send(message).await;
-            store.report(to, is_snapshot, sent.is_ok());
-            let before = {
-                let mut links = self.links();
-                let link = links.entry(to).or_default();
-                std::mem::replace(&mut link.reachable, sent.is_ok())
+        let mut in_flight = FuturesUnordered::new();
+        let mut window = 1;
+        // Nothing follows a snapshot while it is in flight.
+        let mut last_is_snapshot = false;
+        loop {
+            let (is_snapshot, sent) = tokio::select! {
+                biased;
+                Some(ended) = in_flight.next() => ended,
+                Some(message) = queue.recv(), if in_flight.len() < window => {
+                    window = self.window_after(&message);
+                    last_is_snapshot = message.is_snapshot;
+                    in_flight.push(async { (message.is_snapshot, self.send(message).await) });
+                    continue;
+                }
+                else => return,
             };
-            match sent {
-                Ok(()) if before => {}
-                Ok(()) => info!(manager = format!("{to:x}"), "manager is reachable"),
-                Err(status) => {
-                    if before {
-                        let error = status_text(&status);
-                        warn!(manager = format!("{to:x}"), error, "manager is unreachable");
-                    }
-                    self.disconnected(to);
-                    // Those that waited meanwhile are out of date.
-                    while let Ok(late) = queue.try_recv() {
-                        store.report(to, late.is_snapshot, false);
-                    }
+            self.note_reachability(to, &sent);
+            if sent.is_ok() {
+                store.report(to, is_snapshot, true);
+            } else {
+                self.disconnected(to);
+                in_flight.clear();
+                store.report(to, last_is_snapshot, false);
+                // The messages that waited meanwhile are out of date.
+                while let Ok(late) = queue.try_recv() {
+                    store.report(to, late.is_snapshot, false);
                 }
             }
-            if store.status().borrow().removed.contains(&to) {
+            if in_flight.is_empty() && store.status().borrow().removed.contains(&to) {
                 self.links().remove(&to);
                 return;
             }
+        }
+    }
+
+    /// Returns how many messages may be in flight once this one is sent. Without a connection that
+    /// is one, since each message would open its own.
+    fn window_after(&self, message: &Message) -> usize {
+        let links = self.links();
+        let is_connected = links.get(&message.to).is_some_and(|l| l.channel.is_some());
+        let bytes: usize = message.parts.iter().map(Vec::len).sum();
+        if is_connected && !message.is_snapshot && bytes <= MAX_PIPELINED_BYTES {
+            MAX_IN_FLIGHT
+        } else {
+            1
+        }
+    }
+
+    fn note_reachability(&self, to: u64, sent: &Result<(), Status>) {
+        let was_reachable = self.is_reachable(to);
+        self.links().entry(to).or_default().reachable = sent.is_ok();
+        match sent {
+            Ok(()) if !was_reachable => info!(manager = format!("{to:x}"), "manager is reachable"),
+            Err(status) if was_reachable => {
+                let error = status_text(status);
+                warn!(manager = format!("{to:x}"), error, "manager is unreachable");
+            }
+            _ => {}
         }
     }
 
