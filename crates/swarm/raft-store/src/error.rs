@@ -15,6 +15,11 @@ pub enum Error {
     /// Fewer than half of the managers can be reached, or they are electing a leader.
     #[error("The swarm does not have a leader")]
     NoLeader,
+    /// A manager leads as far as this one knows, but the request has not ended in time.
+    #[error(
+        "the swarm's leader did not answer in time: check the managers' load, their disks and the network between them"
+    )]
+    LeaderTimeout,
     /// The sender of a message is not a manager any more.
     #[error("raft: member was removed from the cluster")]
     Removed,

@@ -13,7 +13,7 @@ use swarm::agent::Agent;
 use swarm_wire::pb;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use crate::convert::{inspect_json, network_spec_pb};
@@ -24,6 +24,9 @@ use crate::tasks::{ATTACH_TIMEOUT, Attachment};
 
 /// Pause between two attempts to reach a manager.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// How long the list of networks waits for the leader. Commands for local networks need it, too.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a host may take to answer its first encrypted packet.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
@@ -56,7 +59,10 @@ impl ControlPlane for SwarmControlPlane {
             return Ok(Vec::new());
         };
         // Without a leader, the networks that this manager knows are better than none.
-        let view = manager.read().await.unwrap_or_else(|_| manager.view());
+        let view = match timeout(LIST_TIMEOUT, manager.read()).await {
+            Ok(Ok(view)) => view,
+            _ => manager.view(),
+        };
         Ok(view.networks.values().map(|n| inspect_json(n)).collect())
     }
 

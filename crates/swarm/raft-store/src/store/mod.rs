@@ -29,9 +29,11 @@ pub(crate) const MAX_BYTES: usize = 3 << 19;
 /// The limit for an entry in an external store: Consul takes 512 KiB.
 const MAX_EXTERNAL_BYTES: usize = 400 << 10;
 
-/// How long a read waits for a leader, and after what time it asks again.
+/// How long a read waits for an election, and after what time it asks again.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_RETRY: Backoff = Backoff::new(Duration::from_millis(200), READ_TIMEOUT);
+/// How long a request waits while there is a leader. Raft notices a lost leader within 20 s.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const BUSY_RETRY: Duration = Duration::from_millis(50);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -165,7 +167,8 @@ impl Store {
         self.0.shared.lock().state.clone()
     }
 
-    /// Returns all objects with every change that was confirmed to anyone before this call. Fails with [`Error::NoLeader`].
+    /// Returns all objects with every change that was confirmed to anyone before this call.
+    /// Fails as [`Self::while_there_is_a_leader`] does.
     pub async fn read(&self) -> Result<State, Error> {
         let asked = async {
             let (reply, mut answer) = oneshot::channel();
@@ -195,8 +198,31 @@ impl Store {
                 }
             }
         };
-        let answer = tokio::time::timeout(READ_TIMEOUT, asked).await;
-        answer.unwrap_or(Err(Error::NoLeader))
+        self.while_there_is_a_leader(READ_TIMEOUT, asked).await
+    }
+
+    /// Waits for a request that needs the leader. Once the time for an `election` is over, it fails
+    /// with [`Error::NoLeader`] as soon as no manager leads. A leader that is slow or far gets more
+    /// time, and then the error is [`Error::LeaderTimeout`].
+    pub async fn while_there_is_a_leader<T>(
+        &self,
+        election: Duration,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let mut status = self.status();
+        let leaderless = async {
+            tokio::time::sleep(election).await;
+            // An external store that cannot be reached does not report the end of a leader.
+            let has_none = |s: &Status| s.leader == 0 || (s.is_external && s.problem.is_some());
+            // A closed store has no leader either.
+            let _ = status.wait_for(has_none).await;
+        };
+        tokio::select! {
+            biased;
+            answer = request => answer,
+            () = leaderless => Err(Error::NoLeader),
+            () = tokio::time::sleep(LEADER_TIMEOUT) => Err(Error::LeaderTimeout),
+        }
     }
 
     /// Runs a transaction on the leader: calls `f` with the current state, commits its changes with Raft, and returns when they are
@@ -311,8 +337,7 @@ impl Store {
                 }
             }
         };
-        let changed = tokio::time::timeout(MEMBERS_TIMEOUT, changed).await;
-        changed.unwrap_or(Err(Error::NoLeader))
+        self.while_there_is_a_leader(MEMBERS_TIMEOUT, changed).await
     }
 
     /// Hands the leadership over to another manager, if this one leads. [`Self::status`] shows whether that has worked.

@@ -10,9 +10,12 @@ use swarm_wire::pb;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-/// Delivers the managers' messages to each other.
+/// Delivers the managers' messages to each other, except while the second lock is held.
 #[derive(Clone, Default)]
-struct Network(Arc<Mutex<BTreeMap<u64, Store>>>);
+struct Network(
+    Arc<Mutex<BTreeMap<u64, Store>>>,
+    Arc<tokio::sync::Mutex<()>>,
+);
 
 impl Network {
     fn connect(&self, store: &Store, mut messages: mpsc::Receiver<Message>) {
@@ -21,6 +24,7 @@ impl Network {
         let network = self.clone();
         tokio::spawn(async move {
             while let Some(message) = messages.recv().await {
+                drop(network.1.lock().await);
                 let stores = network.0.lock().unwrap();
                 let Some(sender) = stores.get(&me) else {
                     return;
@@ -104,6 +108,14 @@ async fn managers_join_take_over_and_are_removed() {
     }
     assert_eq!(create(&second, "c").await, Err(Error::NotLeader));
 
+    // A read outlasts a stall in which the leader stays the same.
+    let stalled = network.1.lock().await;
+    let stall = async {
+        tokio::time::sleep(Duration::from_millis(5500)).await;
+        drop(stalled);
+    };
+    assert_eq!(tokio::join!(tasks(&second), stall).0, 2);
+
     first.transfer(2);
     until(&second, |status| status.leads).await;
     create(&second, "c").await.unwrap();
@@ -169,7 +181,7 @@ async fn late_manager_gets_a_snapshot_in_parts() {
     // On a busy machine the snapshot takes longer than a read waits.
     let state = loop {
         match second.read().await {
-            Err(Error::NoLeader) => {}
+            Err(Error::NoLeader | Error::LeaderTimeout) => {}
             state => break state.unwrap(),
         }
     };

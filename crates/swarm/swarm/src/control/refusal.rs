@@ -63,7 +63,9 @@ impl From<Error> for Refusal {
             Error::Exists | Error::NameConflict | Error::OutOfSequence | Error::NotLeader => {
                 Code::Unknown
             }
-            Error::NoLeader | Error::Busy | Error::Removed => Code::Unavailable,
+            Error::NoLeader | Error::LeaderTimeout | Error::Busy | Error::Removed => {
+                Code::Unavailable
+            }
             Error::Storage(_) | Error::Refused(_) => Code::Internal,
         };
         Self::new(code, error.to_string())

@@ -9,7 +9,7 @@ use axum::extract::Request;
 use futures_util::{Stream, StreamExt as _, stream};
 use http_body_util::{BodyStream, StreamBody};
 use hyper::body::{Bytes, Frame};
-use raft_store::Store;
+use raft_store::{Error, Store};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -18,6 +18,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, Response};
 
 use super::forwarded::{REDIRECT, set_origin};
+use super::grpc_store::store_status;
 use super::peers::Peers;
 use crate::ca::certificate::Subject;
 use crate::ca::{Identity, MANAGER};
@@ -85,23 +86,23 @@ impl Leadership {
         let found = async {
             loop {
                 if let Some(leader) = &*here.borrow_and_update() {
-                    return Some(Route::Here(leader.clone()));
+                    return Ok(Route::Here(leader.clone()));
                 }
                 let (me, leader) = {
                     let status = status.borrow_and_update();
                     (status.raft_id, status.leader)
                 };
                 if leader != 0 && leader != me {
-                    return Some(Route::There(leader));
+                    return Ok(Route::There(leader));
                 }
                 tokio::select! {
                     _ = here.changed() => {}
-                    changed = status.changed() => changed.ok()?,
+                    changed = status.changed() => changed.map_err(|_| Error::NoLeader)?,
                 }
             }
         };
-        let found = tokio::time::timeout(ELECTION, found).await;
-        found.ok().flatten().ok_or_else(|| no_leader(&self.store))
+        let found = self.store.while_there_is_a_leader(ELECTION, found).await;
+        found.map_err(|error| request_status(&self.store, error))
     }
 
     /// Answers a gRPC call that only the leader can answer.
@@ -187,7 +188,11 @@ async fn until_replaced(mut status: watch::Receiver<raft_store::Status>, leader:
     }
 }
 
-pub(super) fn no_leader(store: &Store) -> Status {
+/// The gRPC status for a failed request to the leader. It says why there is no leader.
+pub(super) fn request_status(store: &Store, error: Error) -> Status {
+    if error != Error::NoLeader {
+        return store_status(error);
+    }
     let status = store.status().borrow().clone();
     if let Some(problem) = status.problem.filter(|_| status.is_external) {
         return Status::unavailable(problem);

@@ -53,7 +53,7 @@ use tonic::{Status, Streaming};
 use tracing::{error, info, warn};
 
 use self::grpc_store::ClusterStore;
-use self::leadership::{Leadership, no_leader};
+use self::leadership::{Leadership, request_status};
 use self::peers::Peers;
 use self::server::Server;
 use crate::ca::{Identity, request};
@@ -224,15 +224,8 @@ impl Manager {
 
     /// Returns the objects with every change that any manager has confirmed before.
     pub async fn read(&self) -> Result<State, Status> {
-        self.0
-            .cluster
-            .store
-            .read()
-            .await
-            .map_err(|error| match error {
-                raft_store::Error::NoLeader => no_leader(&self.0.cluster.store),
-                error => grpc_store::store_status(error),
-            })
+        let read = self.store().read().await;
+        read.map_err(|error| request_status(self.store(), error))
     }
 
     pub fn store(&self) -> &Store {
