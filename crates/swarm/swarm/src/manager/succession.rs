@@ -10,7 +10,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use raft_store::{Status, Store};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tracing::info;
 
@@ -22,6 +22,11 @@ use crate::tls::dial::handshake;
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long one manager may take to be elected before the next one tries.
 const TURN: Duration = Duration::from_millis(200);
+/// A turn is longer by these round trips: TCP and TLS in each direction, the vote, the winner's
+/// first message, and two for a lost packet.
+const ROUND_TRIPS: u32 = 8;
+/// A refusal that takes longer was delayed by a lost packet or a busy host, not by distance.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(300);
 /// Number of times that each manager tries.
 const ROUNDS: usize = 10;
 
@@ -39,9 +44,11 @@ pub(super) async fn run(store: Store, identity: Identity) {
                 // It has handed over. If it is stopping, it must not wait for this connection to end.
                 _ = status.wait_for(|s| s.leader != 0 && s.leader != now.leader) => continue,
             }
+            let asked = Instant::now();
             if refuses(&leader.addr).await {
                 info!(node.id = leader.node_id, "the leader has stopped");
-                succeed(&store, &now).await;
+                let turn = TURN + ROUND_TRIPS * asked.elapsed().min(MAX_ROUND_TRIP);
+                succeed(&store, &now, turn).await;
             }
         }
         sleep(PAUSE).await;
@@ -69,17 +76,21 @@ async fn refuses(addr: &str) -> bool {
 }
 
 /// Starts elections until there is another leader. The managers take turns, ordered by id, so that they do not split the votes.
-async fn succeed(store: &Store, before: &Status) {
+async fn succeed(store: &Store, before: &Status, turn: Duration) {
     let followers = before.members.keys().filter(|id| **id != before.leader);
-    let turn = followers.clone().position(|id| *id == before.raft_id);
-    let mut wait = TURN * u32::try_from(turn.unwrap_or(0)).unwrap_or(0);
-    let mut status = store.status();
+    let place = followers.clone().position(|id| *id == before.raft_id);
+    let mut wait = turn * u32::try_from(place.unwrap_or(0)).unwrap_or(0);
     for _ in 0..ROUNDS {
-        let replaced = status.wait_for(|s| s.leader != 0 && s.leader != before.leader);
-        if timeout(wait, replaced).await.is_ok() {
+        // A winner waits for its next turn, too. A late candidate may depose it, and that
+        // candidate cannot win without the winner's first entry.
+        sleep(wait).await;
+        let now = store.status().borrow().clone();
+        // The old leader may have started again, and won.
+        let is_new = now.leader != before.leader || (!now.is_external && now.term > before.term);
+        if now.leader != 0 && is_new {
             return;
         }
         store.take_over();
-        wait = TURN * u32::try_from(followers.clone().count()).unwrap_or(1);
+        wait = turn * u32::try_from(followers.clone().count()).unwrap_or(1);
     }
 }
