@@ -38,6 +38,9 @@ pub use transmit::{Outgoing, StreamId, Transmit};
 const PUSH_PULL_INTERVAL: Duration = Duration::from_secs(30);
 /// In clusters larger than this, each node does fewer push/pulls (memberlist's `pushPullScaleThreshold`).
 const PUSH_PULL_SCALE: f64 = 32.0;
+/// Where datagrams are blocked, syncs over streams carry all news. A node then does this many in
+/// each push/pull interval.
+const STREAM_SYNCS: u32 = 10;
 /// How often to try to reach failed nodes and absent managers. Docker does it every 1 s and 60 s.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of simultaneous joins to one address.
@@ -65,6 +68,7 @@ pub struct Agent {
     /// For gossip to the whole cluster; each network has its own schedule.
     schedule: GossipSchedule,
     next_push_pull: Instant,
+    next_stream_sync: Instant,
     next_reconnect: Instant,
     rejected_packets: u64,
     rejected_streams: u64,
@@ -90,6 +94,7 @@ impl Agent {
             last_stream: 0,
             schedule: GossipSchedule::new(now),
             next_push_pull: now + PUSH_PULL_INTERVAL.mul_f64(rng.random()),
+            next_stream_sync: now,
             next_reconnect: now,
             rejected_packets: 0,
             rejected_streams: 0,
@@ -297,6 +302,20 @@ impl Agent {
                 self.db.handle_return(now, &mut self.rng, &name);
                 if missed_our_probe {
                     self.db.sync_all_networks(now);
+                }
+            }
+            Action::OnlyStreams {
+                name,
+                addr,
+                is_suspect,
+            } => {
+                // The digests that start a sync do not arrive. A suspect cannot wait: only a
+                // push/pull lets it refute the suspicion.
+                if is_suspect || self.next_stream_sync <= now {
+                    let interval = push_pull_interval(self.swim.cluster_size());
+                    self.next_stream_sync = now + interval / STREAM_SYNCS;
+                    self.connect(addr, Exchange::PushPull { join: false });
+                    self.db.sync_with(name);
                 }
             }
             Action::Failed { name } => self.db.peer_failed(now, &name),

@@ -152,7 +152,8 @@ impl NetworkDb {
         }
     }
 
-    /// Syncs all common networks with a peer that this node has just joined the cluster through, or has reached again.
+    /// Syncs all common networks with a peer that this node has just joined the cluster through,
+    /// has reached again, or reaches only over streams.
     pub fn sync_with(&mut self, peer: String) {
         if !self.knows_digests(&peer) {
             return self

@@ -305,6 +305,15 @@ impl Swim {
                 "node answers over TCP but not over UDP: a firewall may block port 7946/udp"
             );
             self.improve_health();
+            if let Some(member) = self.members.get(&probe.target)
+                && self.shares_digests(&member.alive)
+            {
+                self.actions.push_back(Action::OnlyStreams {
+                    name: probe.target,
+                    addr: member.alive.addr,
+                    is_suspect: member.state == State::Suspect,
+                });
+            }
             return;
         }
         let penalty = match probe.expected_nacks {

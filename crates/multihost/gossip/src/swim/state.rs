@@ -53,6 +53,12 @@ pub enum Action {
         /// It was this node's probe that went unanswered, so this node may have been the one that was cut off.
         missed_our_probe: bool,
     },
+    /// A node that knows digests has answered a probe over TCP, but not over UDP.
+    OnlyStreams {
+        name: String,
+        addr: SocketAddr,
+        is_suspect: bool,
+    },
     Failed {
         name: String,
     },

@@ -453,3 +453,33 @@ fn entries_arrive_by_streams_where_all_datagrams_are_lost() {
     sim.set(0, NETWORKS[0], "key", "10.0.0.1");
     converge_within(&mut sim, secs(70), "without UDP");
 }
+
+#[test]
+fn a_cluster_forms_and_recovers_without_any_datagram() {
+    // Docker's protocol needs several of its rounds of 30 s.
+    for (classic, bound) in [(MIXES[0], secs(30)), (MIXES[1], secs(180))] {
+        let mut sim = Simulation::new(seed(1), 6, Vec::new());
+        sim.classic = classic;
+        sim.loss = 1.0;
+        for host in 0..6 {
+            sim.start_agent(host, &[]);
+            sim.run(secs(3));
+            sim.join_network(host, NETWORKS[0]);
+            sim.set(
+                host,
+                NETWORKS[0],
+                &format!("ep{host}"),
+                &format!("10.0.0.{host}"),
+            );
+        }
+        converge_within(&mut sim, bound, "after the joins");
+        assert_members(&sim, "after the joins");
+
+        sim.partition(|host| u8::from(host == 5));
+        sim.crash(3);
+        sim.run(secs(60));
+        sim.set(5, NETWORKS[0], "late", "10.0.0.9");
+        sim.heal();
+        converge_within(&mut sim, bound, "after a crash and a partition");
+    }
+}
