@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo check test test-area test-all dockerd-test upgrade-test fixtures deb image kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-area test-all dockerd-test slow-links-test upgrade-test fixtures deb image kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -16,6 +16,7 @@ help:
 	@echo "make test-area AREA=…  the tests of one area that need the kernel: $(AREAS)"
 	@echo "make test-all  the long tests that make test leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
 	@echo "make dockerd-test  the end-to-end tests against Docker's own daemon"
+	@echo "make slow-links-test  the tests of managers, gossip and updates over links with delay, loss and reordering"
 	@echo "make fix       formats and applies what clippy can mend"
 	@echo "make deb       Debian packages in target/debian"
 	@echo "make image     the OCI image for Kubernetes, as target/image/pontoon.tar"
@@ -62,6 +63,11 @@ dockerd-test:
 	@scripts/setup test
 	PONTOON_E2E_ENGINE=docker cargo nextest run --locked --workspace --no-fail-fast --profile dockerd
 	@scripts/test-report target/nextest/dockerd/junit.xml
+
+slow-links-test:
+	@scripts/setup test
+	PONTOON_E2E_LINKS=slow cargo nextest run --locked --workspace --no-fail-fast --profile slow-links
+	@scripts/test-report target/nextest/slow-links/junit.xml
 
 upgrade-test:
 	@scripts/setup test

@@ -51,20 +51,27 @@ pub fn can_ping(host: &Host, container: &str, target: &str) -> bool {
 /// [`can_ping`] with this many bytes of payload.
 pub fn can_ping_with_size(host: &Host, container: &str, target: &str, size: u16) -> bool {
     let ping = format!("docker exec {container} ping -c1 -W1 -s{size} {target}");
-    host.sh(&ping).status == 0
+    is_answered(host, &ping)
 }
 
 /// [`can_ping_with_size`] by IPv6, also if the target is a name.
 pub fn can_ping_v6(host: &Host, container: &str, target: &str, size: u16) -> bool {
     let ping = format!("docker exec {container} ping -6 -c1 -W1 -s{size} {target}");
-    host.sh(&ping).status == 0
+    is_answered(host, &ping)
 }
 
 /// Whether a ping from the namespace of process `pid` is answered within 0.2 seconds. Works while the daemon is down.
 pub fn can_ping_without_daemon(host: &Host, pid: &str, address: &str) -> bool {
-    host.sh(&format!("nsenter -t {pid} -n ping -q -c1 -W 0.2 {address}"))
-        .status
-        == 0
+    is_answered(
+        host,
+        &format!("nsenter -t {pid} -n ping -q -c1 -W 0.2 {address}"),
+    )
+}
+
+/// Runs a command that sends one ping. Slow links lose packets, so it gets three tries there.
+fn is_answered(host: &Host, ping: &str) -> bool {
+    let tries = if super::has_slow_links() { 3 } else { 1 };
+    (0..tries).any(|_| host.sh(ping).status == 0)
 }
 
 /// IPv4 addresses of a name, as the container's resolver says.

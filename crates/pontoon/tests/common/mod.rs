@@ -40,6 +40,20 @@ pub fn is_docker() -> bool {
     std::env::var("PONTOON_E2E_ENGINE").is_ok_and(|engine| engine == "docker")
 }
 
+/// Whether all hosts are far from each other, as in `make slow-links-test`.
+pub fn has_slow_links() -> bool {
+    std::env::var("PONTOON_E2E_LINKS").is_ok_and(|links| links == "slow")
+}
+
+/// Extends a time limit in seconds for slow links.
+fn time_limit(seconds: u64) -> u64 {
+    if has_slow_links() {
+        seconds + 20
+    } else {
+        seconds
+    }
+}
+
 /// Reports the test as skipped if it runs against Docker's own daemon, and returns whether it does.
 #[must_use]
 pub fn skip_on_docker(reason: &str) -> bool {
@@ -95,11 +109,15 @@ impl TestLab {
     }
 
     pub fn without_daemons(hosts_per_segment: &[usize]) -> Self {
-        let lab = Self {
+        let mut lab = Self {
             lab: Some(Lab::in_memory(hosts_per_segment).unwrap()),
         };
         for host in lab.all_hosts() {
             std::fs::create_dir_all(host.dir()).unwrap();
+            if has_slow_links() {
+                // A packet passes two links: a round trip takes 150 ms, and 1 % is lost each way.
+                lab.network().slow_down(&host.name, 38, 0.5).unwrap();
+            }
         }
         lab
     }
@@ -253,6 +271,7 @@ impl Shell for Host {
 
 /// Waits until the condition holds and returns how long that took. `what` completes the sentence "not within 5 s: …".
 pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool) -> Duration {
+    let seconds = time_limit(seconds);
     let start = Instant::now();
     let mut asked = start;
     while !condition() {
@@ -279,6 +298,7 @@ pub fn eventually_eq<T: PartialEq + Debug>(
     expected: T,
     mut actual: impl FnMut() -> T,
 ) {
+    let seconds = time_limit(seconds);
     let start = Instant::now();
     let mut asked = start;
     let end = start + Duration::from_secs(seconds);
