@@ -4,8 +4,10 @@ use std::fmt;
 use std::thread::sleep;
 use std::time::Duration;
 
+use lab::{Host, Lab};
+
 use super::losses::now;
-use super::site::{Mode, SERVICE, Site, guest_names};
+use super::site::{Line, Mode, SERVICE, Site, guest_names};
 use crate::common::random::Random;
 use crate::common::swarm::{change_address, update_state};
 use crate::common::{Shell as _, eventually_eq, wait_until};
@@ -13,8 +15,11 @@ use crate::common::{Shell as _, eventually_eq, wait_until};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     DaemonKilled,
+    DaemonAway,
     RulesFlushed,
     Cut,
+    InterfaceGone,
+    SlowLink,
     AddressChanged,
     ContainerAddedOrRemoved,
     StoreRestarted,
@@ -33,13 +38,18 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Whether it is on the path between two hosts. The service, `None`, may be on any host.
-    pub fn touches(&self, from: usize, to: Option<usize>) -> bool {
+    /// Whether the fault may cause this loss. The service may be on any host.
+    pub fn explains(&self, loss: &Line) -> bool {
+        let is_on_path = loss.from == self.host || loss.to.is_none_or(|to| to == self.host);
         match self.kind {
-            Kind::DaemonKilled | Kind::RulesFlushed | Kind::Cut | Kind::AddressChanged => {
-                from == self.host || to.is_none_or(|to| to == self.host)
-            }
-            Kind::TasksReplaced => to.is_none(),
+            Kind::DaemonKilled
+            | Kind::RulesFlushed
+            | Kind::Cut
+            | Kind::InterfaceGone
+            | Kind::AddressChanged => is_on_path,
+            // The link drops packets, but no host may take the far one for dead and drop its names.
+            Kind::SlowLink => is_on_path && loss.protocol != "name",
+            Kind::TasksReplaced => loss.to.is_none(),
             _ => false,
         }
     }
@@ -60,8 +70,11 @@ impl fmt::Display for Fault {
 pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
     let mut kinds = vec![
         Kind::DaemonKilled,
+        Kind::DaemonAway,
         Kind::RulesFlushed,
         Kind::Cut,
+        Kind::InterfaceGone,
+        Kind::SlowLink,
         Kind::AddressChanged,
         Kind::ContainerAddedOrRemoved,
     ];
@@ -70,6 +83,10 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
         Mode::Store | Mode::Flannel => kinds.extend([Kind::StoreRestarted, Kind::StoreRestored]),
         Mode::Mesh => {}
     }
+    if let Ok(wanted) = std::env::var("FAULTS") {
+        kinds.retain(|kind| wanted.split(' ').any(|name| name == format!("{kind:?}")));
+        assert!(!kinds.is_empty(), "FAULTS names no fault of this mode");
+    }
     let kind = kinds[random.below(kinds.len())];
     let guest = guest_names()
         .nth(random.below(guest_names().count()))
@@ -77,9 +94,13 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
     let index = match kind {
         // The others join at the first host's address.
         Kind::AddressChanged => 1 + random.below(2),
-        Kind::DaemonKilled | Kind::RulesFlushed | Kind::Cut | Kind::ContainerAddedOrRemoved => {
-            guest.0
-        }
+        Kind::DaemonKilled
+        | Kind::RulesFlushed
+        | Kind::DaemonAway
+        | Kind::Cut
+        | Kind::InterfaceGone
+        | Kind::SlowLink
+        | Kind::ContainerAddedOrRemoved => guest.0,
         _ => 0,
     };
     let (host, start) = (site.hosts[index].clone(), now());
@@ -87,6 +108,24 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
         Kind::DaemonKilled => {
             host.kill_daemon().unwrap();
             host.start_daemon().unwrap();
+        }
+        Kind::DaemonAway => {
+            if random.below(2) == 0 {
+                host.stop_daemon().unwrap();
+            } else {
+                host.kill_daemon().unwrap();
+            }
+            sleep(Duration::from_secs(60));
+            host.start_daemon().unwrap();
+        }
+        Kind::InterfaceGone => {
+            let time = Duration::from_secs([1, 3, 15][random.below(3)]);
+            remove_interface_for(time, site.lab.network(), &host);
+        }
+        Kind::SlowLink => {
+            site.lab.network().slow_down(&host.name, 75, 1.0).unwrap();
+            sleep(Duration::from_secs(20));
+            site.lab.network().speed_up(&host.name).unwrap();
         }
         Kind::RulesFlushed => drop(host.ok("nft flush ruleset")),
         Kind::Cut => {
@@ -132,4 +171,18 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
         start,
         end: now(),
     }
+}
+
+/// Deletes the host's interface, as a VPN's restart does. The new one differs only in its index.
+fn remove_interface_for(time: Duration, lab: &mut Lab, host: &Host) {
+    let mac = host.ok("ip -br link show eth0 | awk '{print $3}'");
+    let gateway = host.ok("ip -4 route show default | cut -d' ' -f3");
+    host.ok("ip link del eth0");
+    sleep(time);
+    lab.replug(&host.name).unwrap();
+    host.ok(&format!(
+        "ip link set eth0 address {mac} up && ip addr add {}/24 dev eth0 && \
+         ip route add default via {gateway}",
+        host.addr
+    ));
 }

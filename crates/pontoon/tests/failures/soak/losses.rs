@@ -52,7 +52,7 @@ pub fn report(lines: &[Line], faults: &[Fault], began: u64) -> usize {
         );
         of_kind.lost += 1;
         of_kind.worst = of_kind.worst.max(after);
-        if event == "reset" || after > SECOND || !fault.touches(*from, *to) {
+        if event == "reset" || after > SECOND || !fault.explains(line) {
             of_kind.late += 1;
             let to = to.map_or("the service".into(), |to| format!("h{}", to + 1));
             let at = (fault.start - began) / 1000;

@@ -1,6 +1,7 @@
 //! `make soak`: seeded random faults under steady traffic, in each way that hosts share a network.
 //!
 //! `MINUTES` and `SEED` choose the length and the faults, `STORE` the server of `external_store` (etcd, consul or zk).
+//! `FAULTS="Cut SlowLink"` leaves out all other kinds.
 
 mod faults;
 mod losses;
