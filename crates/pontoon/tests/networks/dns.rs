@@ -479,6 +479,9 @@ fn no_lookup_fails_while_the_daemon_is_killed_stopped_or_upgraded() {
     run(&h1, "c2", "--network net");
     h1.ok(&format!("kill -9 {}", processes()[0]));
     eventually_eq(10, address(&h1, "c2", "net"), || dig_short(&h1, &p1, "c2"));
+    // So is one that hangs.
+    h1.ok(&format!("kill -STOP {}", processes()[0]));
+    eventually_eq(60, address(&h1, "c2", "net"), || dig_short(&h1, &p1, "c2"));
     h1.ok("docker rm -f c1 c2");
     wait_until(15, "the process ends with the last resolver", || {
         processes().is_empty()

@@ -21,6 +21,9 @@ use crate::process::{FileId, program};
 /// The version of the protocol.
 pub(crate) const VERSION: u64 = 1;
 
+/// No process takes this for a configuration, so one that works answers it with an error.
+pub(crate) const PROBE: &str = "probe";
+
 /// An array: the two numbers that identify the process's executable, then the version of its
 /// protocol unless that is 1. Further elements are ignored.
 #[derive(Debug, Default, Serialize, Deserialize)]

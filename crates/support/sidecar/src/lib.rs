@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The [`Supervisor`] starts the process when there is something to do, finds it again after a restart of the daemon, starts
-//! another one when it has ended, and replaces it after an upgrade. The default value of a configuration means that there is
+//! another one when it has ended or hangs, and replaces it after an upgrade. The default value of a configuration means that there is
 //! nothing to do; the process then ends by itself.
 //!
 //! This crate does not know what the processes do.

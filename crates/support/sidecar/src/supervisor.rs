@@ -18,10 +18,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use crate::control::{Answer, Connection, Greeting, VERSION};
+use crate::control::{Answer, Connection, Greeting, PROBE, VERSION};
 use crate::process::{PREDECESSOR, command, file_id, program};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const PROBE_EVERY: Duration = Duration::from_secs(4);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A handle to the supervising task. When it is dropped, the task ends, but the process keeps running.
@@ -130,6 +131,7 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
                     // The caller may have stopped waiting.
                     let _ = done.send(result);
                 }
+                () = sleep(PROBE_EVERY), if !idle => self.probe().await,
                 () = ended => {
                     if self.process.take().is_some() && !idle {
                         warn!("the {name} process has ended: starting another one");
@@ -140,6 +142,15 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
                     }
                 }
             }
+        }
+    }
+
+    /// Kills a process that hangs. It is then replaced like one that has ended.
+    async fn probe(&mut self) {
+        if let Some(process) = &mut self.process
+            && let Err(error) = process.configure::<IgnoredAny>(&PROBE).await
+        {
+            debug!(%error, "the {} process does not answer", self.name);
         }
     }
 
@@ -221,7 +232,7 @@ impl Process {
             id: id.and_then(Pid::from_raw).filter(|id| *id != getpid()),
             greeting: Greeting::default(),
         };
-        process.greeting = process.receive().await?;
+        process.greeting = process.ask(None::<&()>).await?;
         Ok(process)
     }
 
@@ -246,21 +257,31 @@ impl Process {
         Ok(kill_process(id, Signal::TERM)?)
     }
 
-    /// Kills the process if it does not answer: it would stand in the way of the next one.
-    async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
-        match timeout(ANSWER_TIMEOUT, self.connection.receive()).await {
-            Ok(received) => received,
-            Err(elapsed) => {
-                if let Some(id) = self.id {
-                    warn!(
-                        pid = id.as_raw_nonzero(),
-                        "killing a process that does not answer"
-                    );
-                    kill_process(id, Signal::KILL)?;
-                }
-                Err(elapsed.into())
+    /// Kills the process if it does not read the request or does not answer: it would stand in the
+    /// way of the next one.
+    async fn ask<T: DeserializeOwned>(
+        &mut self,
+        request: Option<&impl Serialize>,
+    ) -> io::Result<T> {
+        let answer = async {
+            if let Some(request) = request {
+                self.connection.send(request).await?;
             }
+            self.connection.receive().await
+        };
+        if let Ok(answer) = timeout(ANSWER_TIMEOUT, answer).await {
+            return answer;
         }
+        if let Some(id) = self.id {
+            warn!(
+                pid = id.as_raw_nonzero(),
+                "killing a process that does not answer"
+            );
+            kill_process(id, Signal::KILL)?;
+            // The next process needs its ports.
+            let _ = timeout(RETRY_AFTER, self.connection.closed()).await;
+        }
+        Err(io::ErrorKind::TimedOut.into())
     }
 
     /// Sends a configuration. The inner error is the reason why the process still uses the former one.
@@ -268,8 +289,7 @@ impl Process {
         &mut self,
         configuration: &impl Serialize,
     ) -> io::Result<Result<S, String>> {
-        self.connection.send(configuration).await?;
-        Ok(match self.receive().await? {
+        Ok(match self.ask(Some(configuration)).await? {
             Answer::Done(status) => Ok(status),
             Answer::Failed(error) => Err(error),
         })
