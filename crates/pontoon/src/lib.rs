@@ -18,6 +18,7 @@
 //!   pontoon lab               run daemons on virtual hosts, to try things out                         commands::lab
 //!   pontoon relay             internal: the daemon starts it to forward published ports               commands::relay
 //!   pontoon resolver          internal: the daemon starts it to answer containers' DNS queries        commands::resolver
+//!   pontoon stand-in          internal: announces containers while the daemon is away                 commands::stand_in
 //!   pontoon tunnel            internal: the daemon starts it to carry packets between hosts           commands::tunnel
 //!   pontoon --build-step=…    internal: buildah's OCI runtime, which confines the steps of a build    builder
 //! ```
@@ -86,6 +87,7 @@ pub fn run() -> ExitCode {
         Some(("swarm", m)) => commands::swarm::run(m).map(|()| true),
         Some(("plugin", m)) => commands::plugin::run(m).map(|()| true),
         Some(("subnet", m)) => commands::subnet::run(m).map(|()| true),
+        Some(("stand-in", m)) => commands::stand_in::run(m).map(|()| true),
         Some(("resolver", m)) => commands::resolver::run(m).map(|()| true),
         Some(("relay", m)) => commands::relay::run(m).map(|()| true),
         Some(("tunnel", m)) => commands::tunnel::run(m).map(|()| true),
@@ -128,6 +130,7 @@ pub fn command_line() -> Command {
         .subcommand(commands::lab::command())
         .subcommand(commands::relay::command())
         .subcommand(commands::resolver::command())
+        .subcommand(commands::stand_in::command())
         .subcommand(commands::tunnel::command())
 }
 

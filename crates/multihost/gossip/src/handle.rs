@@ -90,6 +90,16 @@ impl Gossip {
         self.handle.with(|agent, _| agent.stats())
     }
 
+    /// Whether an active node at one of these addresses runs Docker.
+    pub fn has_docker_at(&self, addrs: &[SocketAddr]) -> bool {
+        self.handle.with(|agent, _| agent.has_docker_at(addrs))
+    }
+
+    /// Closes the sockets without telling the cluster, for a successor at the same address.
+    pub async fn stop(self) {
+        self.handle.stop().await;
+    }
+
     /// Announces to the cluster that this node leaves, for at most 1.5 s, and closes the sockets. Other clones of this
     /// handle stop working.
     pub async fn leave(self) {

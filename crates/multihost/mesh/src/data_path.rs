@@ -31,6 +31,7 @@ pub struct DataPath {
     networks: cnm::Controller,
     kernel: NetState,
     tunnel: Arc<tunnel::Supervisor>,
+    stand_in: stand_in::StandIn,
     /// Says which packet numbers have been used.
     counter: PathBuf,
     key_file: PathBuf,
@@ -55,6 +56,7 @@ impl DataPath {
         networks: cnm::Controller,
         kernel: NetState,
         tunnel: Arc<tunnel::Supervisor>,
+        stand_in: stand_in::StandIn,
         counter: PathBuf,
         key_file: PathBuf,
     ) -> Self {
@@ -63,6 +65,7 @@ impl DataPath {
             networks,
             kernel,
             tunnel,
+            stand_in,
             counter,
             key_file,
             gossip: Arc::default(),
@@ -115,10 +118,16 @@ impl DataPath {
         if current.own != Some(own) || gossip.is_none() {
             // It listens at the former address.
             if let Some(former) = gossip.take() {
-                former.agent.leave().await;
+                former.leave().await;
             }
-            let (own, key) = (IpAddr::V4(own), self.node.secret.key::<32>("gossip"));
-            let started = PeerGossip::start(own, own, own, vec![key.into()], self.networks.clone());
+            let settings = peer_gossip::Settings {
+                node: self.node.id.to_string(),
+                bind: own.into(),
+                advertise: own.into(),
+                vtep: own.into(),
+                keys: vec![self.node.secret.key::<32>("gossip").into()],
+            };
+            let started = PeerGossip::start(settings, self.networks.clone(), self.stand_in.clone());
             *gossip = Some(started.await.map_err(|error| anyhow::anyhow!("{error}"))?);
         }
         current.own = Some(own);

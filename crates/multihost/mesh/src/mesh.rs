@@ -35,6 +35,7 @@ pub struct Config {
     pub key_file: PathBuf,
     pub host_name: String,
     pub tunnel: tunnel::Supervisor,
+    pub stand_in: stand_in::StandIn,
 }
 
 /// This host's part in a mesh.
@@ -66,6 +67,7 @@ impl Mesh {
             secret,
             host_name: config.host_name,
             tunnel: Arc::new(config.tunnel),
+            stand_in: config.stand_in,
             networks,
             kernel,
         };

@@ -33,6 +33,7 @@ pub struct Surroundings {
     pub secret: Secret,
     pub host_name: String,
     pub tunnel: Arc<tunnel::Supervisor>,
+    pub stand_in: stand_in::StandIn,
     pub networks: cnm::Controller,
     pub kernel: NetState,
 }
@@ -77,6 +78,7 @@ impl Running {
             networks.clone(),
             around.kernel.clone(),
             around.tunnel.clone(),
+            around.stand_in.clone(),
             around.dir.join("packets"),
             around.key_file.clone(),
         );
@@ -105,7 +107,7 @@ impl Running {
     pub async fn stop(self, mut tasks: Tasks, around: &Surroundings) {
         tasks.shutdown().await;
         if let Some(gossip) = self.data_path.gossip.lock().await.take() {
-            gossip.agent.leave().await;
+            gossip.leave().await;
         }
         if let Err(error) = around.tunnel.configure(None).await {
             let error = format!("{error:#}");

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use crate::learned::{Change, Learned};
-use crate::published::{Published, Step, steps};
+use crate::published::{Published, publish};
 use crate::records::{IDENTITIES, NAMES, PEERS, read_identity, read_name, read_peer};
 
 /// A confirmation is a single datagram, so it is repeated after this time.
@@ -136,18 +136,7 @@ impl GossipExchange {
 impl PeerExchange for GossipExchange {
     async fn announce(&self, local: &LocalEndpoints) {
         let mut published = self.published.lock().await;
-        for step in steps(&mut published, local, self.vtep) {
-            match step {
-                Step::Join(network) => self.gossip.join_network(&network).await,
-                Step::Leave(network) => self.gossip.leave_network(&network).await,
-                Step::Set(network, table, key, value) => {
-                    self.gossip.set_entry(&network, table, &key, value).await;
-                }
-                Step::Delete(network, table, key) => {
-                    self.gossip.delete_entry(&network, table, &key).await;
-                }
-            }
-        }
+        publish(&self.gossip, &mut published, local, self.vtep).await;
     }
 
     async fn next(&self) -> Option<News> {

@@ -8,9 +8,12 @@
 //! Endpoints are entries of two tables, as in Docker's NetworkDB: one says behind which node an endpoint is, the other what it is
 //! called. A third one has what policies know of it.
 //!
+//! While the daemon is away, its stand-in publishes the same entries (`away`).
+//!
 //! This crate does not choose the nodes to join or the keys: its callers do.
 #![forbid(unsafe_code)]
 
+mod away;
 mod exchange;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -18,50 +21,107 @@ mod learned;
 pub mod port_name;
 mod published;
 mod records;
+mod settings;
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
-use engine_types::{Error, Result};
+use engine_types::Result;
 use gossip::Gossip;
+use stand_in::StandIn;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub use away::{Role, stand_in};
 use exchange::GossipExchange;
-
-pub const GOSSIP_PORT: u16 = 7946;
+pub use settings::{GOSSIP_PORT, Settings};
 
 /// A running gossip agent. Dropping it stops the exchange with this node's networks.
 pub struct PeerGossip {
     pub agent: Gossip,
-    _exchange: JoinSet<()>,
+    settings: watch::Sender<Settings>,
+    managers: watch::Sender<Vec<SocketAddr>>,
+    stand_in: StandIn,
+    /// See [`Self::tell_to_stop`].
+    told_to_stop: BTreeSet<String>,
+    tasks: JoinSet<()>,
 }
 
 impl PeerGossip {
-    /// `vtep`: the address that other nodes send tunnelled packets to.
     pub async fn start(
-        bind: IpAddr,
-        advertise: IpAddr,
-        vtep: IpAddr,
-        keys: Vec<Vec<u8>>,
+        settings: Settings,
         networks: cnm::Controller,
+        stand_in: StandIn,
     ) -> Result<Self> {
-        let config = gossip::Config {
-            node_name: format!("{:012x}", rand::random::<u64>() >> 16),
-            bind: SocketAddr::new(bind, GOSSIP_PORT),
-            advertise: SocketAddr::new(advertise, GOSSIP_PORT),
-            keys,
-        };
-        let (agent, events) = Gossip::start(config).await.map_err(|e| {
-            Error::system(format!(
-                "start the gossip agent on {bind}:{GOSSIP_PORT}: {e}"
-            ))
-        })?;
-        let exchange = GossipExchange::new(agent.clone(), events, vtep);
-        let mut task = JoinSet::new();
-        task.spawn(async move { networks.exchange_peers(&exchange).await });
-        Ok(Self {
+        stand_in.relieve().await;
+        let (agent, events) = settings.start("").await?;
+        let exchange = GossipExchange::new(agent.clone(), events, settings.vtep);
+        let mut gossip = Self {
             agent,
-            _exchange: task,
-        })
+            settings: watch::Sender::new(settings),
+            managers: watch::Sender::default(),
+            stand_in,
+            told_to_stop: BTreeSet::new(),
+            tasks: JoinSet::new(),
+        };
+        gossip.keep_stand_in_ready(networks.clone());
+        gossip
+            .tasks
+            .spawn(async move { networks.exchange_peers(&exchange).await });
+        Ok(gossip)
+    }
+
+    fn keep_stand_in_ready(&mut self, networks: cnm::Controller) {
+        let agent = self.agent.clone();
+        let settings = self.settings.subscribe();
+        let managers = self.managers.subscribe();
+        let stand_in = self.stand_in.clone();
+        self.tasks.spawn(async move {
+            let role = || async {
+                // Docker's leader would replace the tasks, and both copies would get connections.
+                if agent.has_docker_at(&managers.borrow()) {
+                    return None;
+                }
+                let settings = settings.borrow().clone();
+                Some(Role::of(&agent, settings).await)
+            };
+            stand_in.keep_ready(&networks, role).await;
+        });
+    }
+
+    pub fn set_keys(&self, keys: Vec<Vec<u8>>) {
+        self.agent.set_keys(keys.clone());
+        self.settings.send_modify(|settings| settings.keys = keys);
+    }
+
+    /// Sets the gossip addresses of the swarm's managers.
+    pub fn set_managers(&self, managers: Vec<SocketAddr>) {
+        self.managers.send_replace(managers);
+    }
+
+    /// Lists the ids of the nodes whose daemons are away while their hosts answer.
+    pub async fn away_nodes(&self) -> BTreeSet<String> {
+        let peers = self.agent.cluster_peers().await;
+        let nodes = peers.iter().filter_map(|peer| away::node_of(&peer.name));
+        nodes.map(str::to_owned).collect()
+    }
+
+    /// Sets the ids of nodes, and the names of tasks, that stand-ins must not announce any more.
+    pub async fn tell_to_stop(&mut self, names: BTreeSet<String>) {
+        for name in names.difference(&self.told_to_stop) {
+            self.agent.join_network(&away::stop_network(name)).await;
+        }
+        for name in self.told_to_stop.difference(&names) {
+            self.agent.leave_network(&away::stop_network(name)).await;
+        }
+        self.told_to_stop = names;
+    }
+
+    /// Tells the other nodes that this one leaves. Nobody stands in for it.
+    pub async fn leave(mut self) {
+        self.agent.leave().await;
+        self.tasks.shutdown().await;
+        self.stand_in.relieve().await;
     }
 
     /// Returns how far the withdrawal of these endpoints' names has spread. Endpoints are given by network and id.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use gossip::Gossip;
 use peers::{LocalEndpoint, LocalEndpoints};
 
 use crate::records::{
@@ -15,15 +16,35 @@ pub type Published = BTreeMap<String, BTreeMap<String, (LocalEndpoint, Values)>>
 type Values = BTreeMap<&'static str, Bytes>;
 
 #[derive(Debug, PartialEq)]
-pub enum Step {
+enum Step {
     Join(String),
     Leave(String),
     Set(String, &'static str, String, Bytes),
     Delete(String, &'static str, String),
 }
 
+pub async fn publish(
+    gossip: &Gossip,
+    published: &mut Published,
+    local: &LocalEndpoints,
+    vtep: IpAddr,
+) {
+    for step in steps(published, local, vtep) {
+        match step {
+            Step::Join(network) => gossip.join_network(&network).await,
+            Step::Leave(network) => gossip.leave_network(&network).await,
+            Step::Set(network, table, key, value) => {
+                gossip.set_entry(&network, table, &key, value).await;
+            }
+            Step::Delete(network, table, key) => {
+                gossip.delete_entry(&network, table, &key).await;
+            }
+        }
+    }
+}
+
 /// Returns the steps that publish `local`, and updates `published`.
-pub fn steps(published: &mut Published, local: &LocalEndpoints, vtep: IpAddr) -> Vec<Step> {
+fn steps(published: &mut Published, local: &LocalEndpoints, vtep: IpAddr) -> Vec<Step> {
     let mut steps = Vec::new();
     let gone: Vec<_> = published
         .keys()

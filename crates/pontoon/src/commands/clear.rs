@@ -2,6 +2,7 @@
 //! it was.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -48,6 +49,10 @@ async fn clear(exec_root: &Path) -> Result<(bool, usize)> {
     let _lock = lock.context("stop the daemon first")?;
     // No daemon has these directories, so this finds the containers of any.
     check_other_containers(Path::new("/"), Path::new("/"))?;
+    // The other engine needs the port of gossip.
+    stand_in::StandIn::new(exec_root, Vec::new(), Duration::ZERO)
+        .relieve()
+        .await;
     let config = netstate::Config {
         netns_dir: exec_root.join("netns"),
         mark: KERNEL_MARK.into(),

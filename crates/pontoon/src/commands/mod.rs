@@ -14,6 +14,7 @@ pub mod plugin;
 pub mod policy;
 pub mod relay;
 pub mod resolver;
+pub mod stand_in;
 pub mod subnet;
 pub mod swarm;
 mod table;

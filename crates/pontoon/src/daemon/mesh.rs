@@ -11,6 +11,7 @@ pub async fn start(
     settings: &Settings,
     networks: &cnm::Controller,
     kernel: NetState,
+    stand_in: &stand_in::StandIn,
 ) -> Result<Option<Mesh>> {
     let socket = settings.exec_root.join("mesh.sock");
     let key_file = settings.exec_root.join("mesh-keys.json");
@@ -38,6 +39,7 @@ pub async fn start(
             .to_string_lossy()
             .into_owned(),
         tunnel: tunnel::supervise(socket, arguments),
+        stand_in: stand_in.clone(),
     };
     let mesh = Mesh::start(config, networks.clone(), kernel).await;
     mesh.context("cannot start the mesh").map(Some)

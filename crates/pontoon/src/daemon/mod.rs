@@ -25,6 +25,7 @@ use arc_swap::ArcSwap;
 use clap::ArgMatches;
 use engine_api::{Backend, SystemInfo};
 use sd_notify::NotifyState;
+use stand_in::StandIn;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 
@@ -135,8 +136,10 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         lease.show(networks.clone());
     }
     let system = SystemInfo::gather(docker_info::shown_settings(settings))?;
+    let arguments = logging::process_arguments("stand-in", &settings.log_level, settings.log_json);
+    let stand_in = StandIn::new(exec_root, arguments, settings.away_grace);
     // Before the containers, which may need these networks.
-    let mesh = mesh::start(settings, &networks, kernel).await?;
+    let mesh = mesh::start(settings, &networks, kernel, &stand_in).await?;
     let cluster_store = match &settings.cluster_store {
         Some(store) => Some(cluster_store::start(store, &system, &networks).await?),
         None => None,
@@ -149,7 +152,17 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let engine = engine.context("cannot restore the containers")?;
     let builder = builder::Builder::start(&engine);
     let swarm_labels = Arc::new(ArcSwap::from_pointee(settings.labels.clone()));
-    let cluster = start_cluster(settings, swarm_labels.clone(), &engine, &networks).await?;
+    let cluster = start_cluster(
+        settings,
+        swarm_labels.clone(),
+        &engine,
+        &networks,
+        &stand_in,
+    )
+    .await?;
+    if mesh.is_none() && cluster_store.is_none() && !cluster.has_membership() {
+        stand_in.relieve().await;
+    }
     let backend = Backend {
         engine: engine.clone(),
         builder: builder.clone(),
@@ -200,6 +213,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     cluster.shutdown().await;
     if systemd::is_host_stopping().await {
         info!("the host shuts down: stopping all containers");
+        stand_in.disable().await;
         engine.stop_for_shutdown().await;
     }
     if let Some(member) = reload.cluster_store {
@@ -291,6 +305,7 @@ async fn start_cluster(
     engine_labels: Arc<ArcSwap<Vec<String>>>,
     engine: &engine::Engine,
     networks: &cnm::Controller,
+    stand_in: &StandIn,
 ) -> Result<swarm_node::Cluster> {
     let swarm_store = settings.swarm_store.as_ref().map(|store| {
         let opened = kv::open(&store.location, &store.options);
@@ -313,6 +328,7 @@ async fn start_cluster(
         engine_labels,
         generic_resources: settings.generic_resources.clone(),
         engine_version: ENGINE_VERSION.into(),
+        stand_in: stand_in.clone(),
         tunnels: swarm_node::Tunnels {
             to_pontoon: tunnel("tunnel.sock"),
             to_docker: tunnel("docker-tunnel.sock"),

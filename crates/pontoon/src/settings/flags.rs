@@ -88,6 +88,7 @@ const ONLY_OVERLAYFS: &str = "image layers are always stored with overlayfs";
 pub static FLAGS: &[Flag] = &[
     supported("allow-direct-routing", Bool, "Let other hosts reach published ports at the containers' own addresses"),
     supported("authorization-plugin", List, "Plugin that has to allow each API request").key("authorization-plugins"),
+    supported("away-grace", Value, "Seconds for which other hosts keep the containers and tasks of this host while its daemon is stopped; 0 turns that off (Pontoon only) [default: 300]"),
     supported("bip", Value, "IPv4 address and prefix length of the default bridge, such as 172.17.0.1/16"),
     supported("bip6", Value, "IPv6 address and prefix length of the default bridge"),
     supported("bridge", Value, "Existing bridge to use instead of docker0, with its addresses; \"none\" for no default bridge").short('b'),

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::ArgMatches;
@@ -79,6 +80,8 @@ pub struct Settings {
     pub fast_path: bool,
     /// Record flows also while nobody asks for them.
     pub flows: bool,
+    /// How long other hosts keep this one's containers while the daemon is away.
+    pub away_grace: Duration,
     pub docker_esp: bool,
     /// Default options of new networks, by driver.
     pub network_options: BTreeMap<String, BTreeMap<String, String>>,
@@ -207,6 +210,7 @@ impl Settings {
             userland_proxy: options.bool("userland-proxy", true),
             fast_path: network::fast_path(options)?,
             flows: options.bool("flows", false),
+            away_grace: away_grace(&text("away-grace", "300"))?,
             docker_esp: network::docker_esp(options)?,
             network_options: network::default_network_options(options)?,
             labels,
@@ -369,6 +373,11 @@ fn metrics_address(text: String) -> Result<String> {
         Some((_, Ok(_))) => Ok(text),
         _ => bail!("invalid --metrics-addr \"{text}\": want host:port"),
     }
+}
+
+fn away_grace(seconds: &str) -> Result<Duration> {
+    let grace = seconds.parse().map(Duration::from_secs).ok();
+    grace.with_context(|| format!("invalid away-grace: {seconds}: give a number of seconds"))
 }
 
 fn log_level(text: &str, debug: bool) -> Result<String> {

@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod daemon_away;
 mod daemon_crash;
 mod daemon_restart;
 mod full_disk;

@@ -125,6 +125,15 @@ impl Control {
     /// Returns the next configuration. It can be cancelled at any time.
     pub async fn next<C: DeserializeOwned>(&mut self) -> io::Result<C> {
         loop {
+            if let Some(configuration) = self.next_or_closed().await? {
+                return Ok(configuration);
+            }
+        }
+    }
+
+    /// Like [`Self::next`], but returns `None` when a daemon has closed its connection.
+    pub async fn next_or_closed<C: DeserializeOwned>(&mut self) -> io::Result<Option<C>> {
+        loop {
             let request = async {
                 match &mut self.daemon {
                     Some(daemon) => daemon.receive().await,
@@ -138,12 +147,15 @@ impl Control {
                     self.daemon = sent.is_ok().then_some(next);
                 }
                 configuration = request => match configuration {
-                    Ok(configuration) => return Ok(configuration),
+                    Ok(configuration) => return Ok(Some(configuration)),
                     Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                         let error = format!("the process does not know this message: {error}");
                         self.answer::<()>(Err(error)).await;
                     }
-                    Err(_) => self.daemon = None,
+                    Err(_) => {
+                        self.daemon = None;
+                        return Ok(None);
+                    }
                 }
             }
         }
@@ -155,10 +167,9 @@ impl Control {
             Ok(status) => Answer::Done(status),
             Err(error) => Answer::Failed(error),
         };
-        if let Some(daemon) = &mut self.daemon
-            && daemon.send(&answer).await.is_err()
-        {
-            self.daemon = None;
+        if let Some(daemon) = &mut self.daemon {
+            // The next read notices a daemon that has gone.
+            let _ = daemon.send(&answer).await;
         }
     }
 }

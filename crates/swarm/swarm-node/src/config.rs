@@ -24,4 +24,5 @@ pub struct Config {
     /// Where managers keep the swarm's objects, if not themselves.
     pub swarm_store: Option<ExternalStore>,
     pub tunnels: Tunnels,
+    pub stand_in: stand_in::StandIn,
 }

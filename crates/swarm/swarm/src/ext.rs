@@ -129,6 +129,8 @@ pub trait NodeExt {
     fn state(&self) -> pb::node_status::State;
     /// Whether it is down or drained, so that its tasks have to move to other nodes.
     fn evicts_tasks(&self) -> bool;
+    /// Whether this task of it has to move. A daemon that is away keeps only those that have started.
+    fn evicts(&self, task: &pb::Task) -> bool;
     /// Whether its engine is Pontoon, not Docker.
     fn runs_pontoon(&self) -> bool;
     /// Whether its engine can create this network, which must be allocated.
@@ -152,6 +154,14 @@ impl NodeExt for pb::Node {
     fn evicts_tasks(&self) -> bool {
         self.state() == pb::node_status::State::Down
             || self.availability() == pb::node_spec::Availability::Drain
+    }
+
+    fn evicts(&self, task: &pb::Task) -> bool {
+        let is_away = self.state() == pb::node_status::State::Disconnected;
+        // A pending task of a global service has its node already, and waits for it.
+        let is_starting =
+            (pb::TaskState::Assigned..pb::TaskState::Running).contains(&task.observed());
+        self.evicts_tasks() || (is_away && is_starting)
     }
 
     fn runs_pontoon(&self) -> bool {

@@ -143,6 +143,9 @@ impl Agent {
     pub fn has_member_at(&self, address: std::net::IpAddr) -> bool {
         self.swim.is_up_on(address)
     }
+    pub fn has_docker_at(&self, addrs: &[SocketAddr]) -> bool {
+        self.db.has_docker_at(addrs)
+    }
     pub fn network_peers(&self, network: &str) -> Vec<Peer> {
         self.db.network_peers(network)
     }

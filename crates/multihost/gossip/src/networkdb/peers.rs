@@ -31,6 +31,11 @@ impl NetworkDb {
             .collect()
     }
 
+    pub fn has_docker_at(&self, addrs: &[SocketAddr]) -> bool {
+        let mut classic = self.classic.iter().filter_map(|name| self.peers.get(name));
+        classic.any(|peer| !peer.confirms && addrs.contains(&peer.addr))
+    }
+
     pub fn failed_peers(&self) -> impl Iterator<Item = SocketAddr> {
         self.failed.iter().filter_map(|name| self.addr_of(name))
     }

@@ -62,6 +62,10 @@ impl Handle {
                 "left the gossip cluster before all nodes were told: they will detect a failure"
             );
         }
+        self.stop().await;
+    }
+
+    pub async fn stop(self) {
         // The thread drops its receiver after closing the sockets.
         self.stop.send_replace(true);
         self.stop.closed().await;

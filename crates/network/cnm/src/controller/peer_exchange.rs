@@ -1,6 +1,7 @@
 //! Tells other hosts of this host's endpoints, and learns of theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,6 +88,18 @@ impl Controller {
     /// This host's endpoints, as announced to other hosts.
     pub fn local_endpoints(&self) -> watch::Receiver<Arc<LocalEndpoints>> {
         self.0.local_endpoints.subscribe()
+    }
+
+    /// The network namespace of each endpoint on this host, by the endpoint's id.
+    pub fn endpoint_namespaces(&self) -> BTreeMap<String, PathBuf> {
+        let mut namespaces = BTreeMap::new();
+        for sandbox in self.0.state().sandboxes.values() {
+            let Some(ns) = sandbox.ns() else { continue };
+            for endpoint in &sandbox.endpoints {
+                namespaces.insert(endpoint.id.clone(), self.0.kernel.netns_path(&ns));
+            }
+        }
+        namespaces
     }
 
     /// Exchanges peers and names with other hosts until the exchange ends or this is dropped.

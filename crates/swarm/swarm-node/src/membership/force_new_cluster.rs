@@ -50,7 +50,7 @@ impl Cluster {
             node.stop_member(&member).await;
             unlock_key = member.identity.unlock_key();
             if let Some(gossip) = member.context.gossip.lock().await.take() {
-                gossip.agent.leave().await;
+                gossip.leave().await;
             }
             node.set_inactive(String::new());
         }

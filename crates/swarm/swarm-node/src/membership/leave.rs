@@ -23,7 +23,7 @@ impl Cluster {
             }
             node.disconnect_all(&networks).await;
             if let Some(gossip) = member.context.gossip.lock().await.take() {
-                gossip.agent.leave().await;
+                gossip.leave().await;
             }
             if let Some(manager) = member.manager.get() {
                 manager.leave().await;
@@ -44,6 +44,7 @@ impl Cluster {
             }
         }
         node.set_inactive(String::new());
+        node.config.stand_in.relieve().await;
         if let Err(e) = node.networks.set_esp_rows(Vec::new()).await {
             warn!(error = %e, "cannot remove the keys for Docker's nodes from the kernel");
         }
@@ -66,15 +67,15 @@ impl Cluster {
             return;
         };
         self.node.stop_member(&member).await;
-        // Other nodes keep the records of a silent node for a while, because it may come back and still forwards packets of the
-        // routing mesh meanwhile. A drained node has nothing to keep, so it leaves gossip at once.
+        // The stand-in keeps this node's records in gossip, also for the packets of the routing mesh.
+        // A drained node has nothing to keep, so it leaves gossip at once.
         let networks = self.node.networks.local_endpoints().borrow().clone();
         let mut endpoints = networks.networks.values().flat_map(|n| n.values());
         if member.is_drained()
             && endpoints.all(|e| e.record.is_none())
             && let Some(gossip) = member.context.gossip.lock().await.take()
         {
-            gossip.agent.leave().await;
+            gossip.leave().await;
         }
     }
 }

@@ -103,7 +103,7 @@ impl LocalNode {
         self.stop_member(member).await;
         // The others keep what they know of this node's containers for a moment, until it is back.
         if let Some(gossip) = member.context.gossip.lock().await.take() {
-            gossip.agent.leave().await;
+            gossip.leave().await;
         }
         self.set_inactive(String::new());
         self.resume(false, member.identity.unlock_key().as_ref())

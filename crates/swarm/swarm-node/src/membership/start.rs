@@ -28,6 +28,8 @@ use crate::{errors, peer_exchange};
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the list of nodes to join gossip through is renewed although the managers have not changed.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the leader hears which nodes have a stand-in.
+const AWAY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two attempts to resume a membership: the external store, the right time or an address may be missing.
 const RESUME_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a session may seem to be open after its manager has gone.
@@ -60,6 +62,11 @@ impl Cluster {
         }
         tokio::spawn(follow_address(Arc::downgrade(&node)));
         Ok(Self { node })
+    }
+
+    /// Whether this node is in a swarm, even if it is locked or could not resume its membership.
+    pub fn has_membership(&self) -> bool {
+        self.node.has_stored_membership()
     }
 
     /// Starts a manager whose files are encrypted.
@@ -193,6 +200,7 @@ impl LocalNode {
             availability: new.availability,
         };
         let executor = Arc::new(NodeExecutor {
+            node_id: identity.node_id.clone(),
             context: context.clone(),
             config: self.config.clone(),
             addresses,
@@ -213,6 +221,7 @@ impl LocalNode {
         let manager = role.manager.clone();
         let mut background = JoinSet::new();
         background.spawn(role.follow());
+        background.spawn(report_away_nodes(manager.clone(), context.clone()));
         background.spawn(update_gossip_bootstrap(
             agent.clone(),
             manager.clone(),
@@ -276,6 +285,21 @@ async fn resume_later(node: Weak<LocalNode>, unlock_key: Option<UnlockKey>) {
     }
 }
 
+/// Tells the leader, if it is here, which nodes have a stand-in in gossip, and passes its answer on
+/// to these.
+async fn report_away_nodes(manager: OwnManager, context: Arc<NodeContext>) {
+    loop {
+        tokio::time::sleep(AWAY_INTERVAL).await;
+        if let Some(gossip) = &mut *context.gossip.lock().await {
+            let to_stop = match manager.get() {
+                Some(manager) => manager.note_away_nodes(&gossip.away_nodes().await),
+                None => Default::default(),
+            };
+            gossip.tell_to_stop(to_stop).await;
+        }
+    }
+}
+
 /// Keeps gossip informed of the nodes that it can join through: the managers. The only manager of a swarm has no other manager
 /// to join through, so it uses a few of the other nodes. After its restart they take it for dead and might not contact it for
 /// half a minute.
@@ -302,6 +326,7 @@ async fn update_gossip_bootstrap(
         }
         if let Some(gossip) = &*context.gossip.lock().await {
             gossip.agent.set_bootstrap(nodes);
+            gossip.set_managers(peer_exchange::managers_to_join(&managers, own));
             let peers = gossip.agent.cluster_peers().await;
             let now = Instant::now();
             let times = peers.into_iter().map(|peer| {

@@ -23,6 +23,7 @@ use crate::encryption::tunnel_keys;
 use crate::peer_exchange::key_ring;
 
 pub struct NodeExecutor {
+    pub node_id: String,
     pub context: Arc<NodeContext>,
     pub config: Config,
     pub addresses: Addresses,
@@ -85,22 +86,22 @@ impl Executor for NodeExecutor {
             return;
         }
         let mut slot = self.context.gossip.lock().await;
-        match &*slot {
-            Some(gossip) => gossip.agent.set_keys(ring),
-            None => match PeerGossip::start(
-                self.addresses.listen.ip(),
-                self.addresses.advertise.ip(),
-                self.addresses.data_path,
-                ring,
-                self.context.networks.clone(),
-            )
-            .await
-            {
-                Ok(gossip) => *slot = Some(gossip),
-                Err(e) => {
-                    error!(error = %e, "cannot start gossip: overlay networks do not reach other nodes")
-                }
-            },
+        if let Some(gossip) = &*slot {
+            return gossip.set_keys(ring);
+        }
+        let settings = peer_gossip::Settings {
+            node: self.node_id.clone(),
+            bind: self.addresses.listen.ip(),
+            advertise: self.addresses.advertise.ip(),
+            vtep: self.addresses.data_path,
+            keys: ring,
+        };
+        let networks = self.context.networks.clone();
+        match PeerGossip::start(settings, networks, self.config.stand_in.clone()).await {
+            Ok(gossip) => *slot = Some(gossip),
+            Err(e) => {
+                error!(error = %e, "cannot start gossip: overlay networks do not reach other nodes")
+            }
         }
     }
 

@@ -65,6 +65,7 @@ use crate::manager::peers::Peers;
 
 /// The running work of the leader. Call [`Leader::stop`] instead of dropping it.
 pub(crate) struct Leader {
+    pub dispatcher: Dispatcher,
     services: Routes,
     background: Background,
 }
@@ -107,6 +108,7 @@ impl Leader {
         ));
         info!(node.id = identity.node_id, "leading the swarm");
         Ok(Self {
+            dispatcher: dispatcher.clone(),
             services: services(&cluster, identity, peers, dispatcher, excluded, &background),
             background,
         })

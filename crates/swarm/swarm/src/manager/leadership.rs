@@ -68,6 +68,11 @@ impl Leadership {
         self.leader.send_replace(Some(Arc::new(leader)));
     }
 
+    /// The leader's work, if this manager leads.
+    pub fn here(&self) -> Option<Arc<Leader>> {
+        self.leader.borrow().clone()
+    }
+
     /// Stops the leader's work, if this manager leads.
     pub async fn end(&self) {
         if let Some(leader) = self.leader.send_replace(None) {

@@ -36,6 +36,7 @@ mod tests;
 mod watch_service;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -226,6 +227,14 @@ impl Manager {
     pub async fn read(&self) -> Result<State, Status> {
         let read = self.store().read().await;
         read.map_err(|error| request_status(self.store(), error))
+    }
+
+    /// Notes that the hosts of these nodes answer while their daemons are away. If this manager
+    /// leads, returns what must get no more connections: ids of such nodes, and names of their tasks.
+    pub fn note_away_nodes(&self, nodes: &BTreeSet<String>) -> BTreeSet<String> {
+        let leader = self.0.leadership.here();
+        let to_stop = leader.map(|leader| leader.dispatcher.note_away_nodes(nodes));
+        to_stop.unwrap_or_default()
     }
 
     pub fn store(&self) -> &Store {

@@ -28,6 +28,7 @@ pub fn node_filter(service: &pb::Service) -> impl Fn(&pb::Node) -> bool + use<> 
 /// Whether the node keeps its tasks but gets no new ones.
 pub fn is_paused(node: &pb::Node) -> bool {
     node.availability() == pb::node_spec::Availability::Pause
+        || node.state() == pb::node_status::State::Disconnected
 }
 
 pub fn reconcile(

@@ -40,7 +40,7 @@ pub fn reconcile(
             |task: &&Arc<pb::Task>| task.should_run() && task.observed() != pb::TaskState::Complete;
         if let Some(task) = tasks.iter().find(unfinished) {
             let node = state.nodes.get(&task.node_id);
-            let evicted = !task.node_id.is_empty() && node.is_none_or(|node| node.evicts_tasks());
+            let evicted = !task.node_id.is_empty() && node.is_none_or(|node| node.evicts(task));
             if evicted && is_global(service) {
                 // The node gets a new task when it is back.
                 pass.set_desired(&task.id, pb::TaskState::Remove)?;

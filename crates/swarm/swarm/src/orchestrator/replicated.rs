@@ -26,7 +26,7 @@ pub fn reconcile(
         .filter(|task| task.should_run())
     {
         let node = state.nodes.get(&task.node_id);
-        let evicted = !task.node_id.is_empty() && node.is_none_or(|node| node.evicts_tasks());
+        let evicted = !task.node_id.is_empty() && node.is_none_or(|node| node.evicts(task));
         if task.ended() || evicted {
             restart(&mut memory.starts, pass, service, task)?;
         }

@@ -21,7 +21,7 @@ pub fn restart(
     old: &Arc<pb::Task>,
 ) -> Result<(), Error> {
     let node = pass.state().nodes.get(&old.node_id);
-    let evicted = !old.node_id.is_empty() && node.is_none_or(|node| node.evicts_tasks());
+    let evicted = !old.node_id.is_empty() && node.is_none_or(|node| node.evicts(old));
     if !evicted && starts.is_delayed(old, pass.now) {
         // It failed before its own delay was over. Replacing it now would create tasks in a tight loop.
         return Ok(());

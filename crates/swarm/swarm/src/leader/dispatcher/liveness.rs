@@ -1,4 +1,4 @@
-//! Marks nodes as down that miss their heartbeats, and orphans the tasks of nodes that stay down.
+//! Marks nodes as down or disconnected that miss their heartbeats, and orphans the tasks of nodes that stay down.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -38,6 +38,17 @@ pub async fn run(cluster: ClusterStore, sessions: Arc<Sessions>, background: Bac
 
 async fn store(cluster: &ClusterStore, sessions: &Sessions, event: Event) {
     let (node_id, stored) = match &event {
+        Event::Away { node_id } => {
+            let message = "the daemon is away, but the host answers: its tasks stay";
+            warn!(node.id = node_id, "{message}");
+            let mark_away = |tx: &mut Tx| {
+                if !sessions.lock().is_away(node_id) {
+                    return Ok(());
+                }
+                set_status(tx, node_id, State::Disconnected, message)
+            };
+            (node_id, cluster.store.update(mark_away).await)
+        }
         Event::Down { node_id, unknown } => {
             let message = match unknown {
                 true => "heartbeat failure for node in \"unknown\" state",

@@ -11,6 +11,7 @@ mod session_stream;
 mod sessions;
 pub(super) mod status_reports;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,7 +32,7 @@ use self::session_stream::must_disconnect;
 use self::sessions::Sessions;
 use self::status_reports::Reports;
 use super::background::{Background, end_stream};
-use crate::ext::NodeExt;
+use crate::ext::{NodeExt, TaskExt};
 use crate::id::new_id;
 use crate::manager::access::{Caller, caller};
 use crate::manager::grpc_store::ClusterStore;
@@ -41,7 +42,7 @@ pub(super) use self::node_status::mark_nodes_unknown;
 pub(crate) const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
-pub(super) struct Dispatcher {
+pub(crate) struct Dispatcher {
     cluster: ClusterStore,
     sessions: Arc<Sessions>,
     ready_nodes: ReadyNodes,
@@ -87,6 +88,28 @@ impl Dispatcher {
             reports,
             background,
         }
+    }
+
+    /// See [`crate::manager::Manager::note_away_nodes`].
+    pub fn note_away_nodes(&self, nodes: &BTreeSet<String>) -> BTreeSet<String> {
+        let state = self.cluster.view();
+        let mut to_stop = BTreeSet::new();
+        for id in nodes {
+            self.sessions.lock().note_stand_in(Instant::now(), id);
+            if state
+                .nodes
+                .get(id)
+                .is_none_or(|node| node.state() == NodeState::Down)
+            {
+                to_stop.insert(id.clone());
+            } else {
+                let stopping = state
+                    .node_tasks(id)
+                    .filter(|task| !task.should_run() && !task.has_stopped());
+                to_stop.extend(stopping.map(|task| crate::task_name(task)));
+            }
+        }
+        to_stop
     }
 
     /// Continues the session that the node names, if it is open, or opens a new one. Marks the node as READY.

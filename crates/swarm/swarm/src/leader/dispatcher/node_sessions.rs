@@ -10,6 +10,8 @@ use tonic::Status;
 pub const GRACE: u32 = 3;
 /// The same for nodes that have not opened a session since this leader started.
 const UNKNOWN_GRACE: u32 = 2 * GRACE;
+/// A node without heartbeats is down when gossip has not had its stand-in for this long.
+const STAND_IN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The tasks of a node are orphaned when it has been down for this long.
 const ORPHAN: Duration = Duration::from_secs(24 * 3600);
 /// A node may open this many sessions within the period.
@@ -21,6 +23,8 @@ pub struct NodeSessions {
     nodes: BTreeMap<String, Entry>,
     /// By node: the last two addresses that it has opened sessions from, the later one first.
     addresses: BTreeMap<String, [IpAddr; 2]>,
+    /// By node: until when its stand-in counts as present.
+    stand_ins: BTreeMap<String, Instant>,
 }
 
 struct Entry {
@@ -35,12 +39,16 @@ enum Phase {
     /// Has not opened a session since this leader started.
     Unknown,
     Session(String),
+    /// Sends no heartbeats, but has a stand-in.
+    Away,
     Down,
 }
 
 /// What happened to a node whose deadline has passed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
+    /// Its daemon is silent, but its host answers.
+    Away { node_id: String },
     /// `unknown`: it never opened a session with this leader.
     Down { node_id: String, unknown: bool },
     /// It has been down for a day.
@@ -112,7 +120,7 @@ impl NodeSessions {
         match self.nodes.get(node_id).map(|entry| &entry.phase) {
             Some(Phase::Session(id)) if id == session_id => Ok(()),
             Some(Phase::Session(_)) => Err(Status::invalid_argument("session invalid")),
-            Some(Phase::Unknown | Phase::Down) | None => {
+            Some(Phase::Unknown | Phase::Away | Phase::Down) | None => {
                 Err(Status::not_found("node not registered"))
             }
         }
@@ -133,10 +141,24 @@ impl NodeSessions {
         Ok(())
     }
 
+    /// Notes that a process on the node's host stands in for its daemon.
+    pub fn note_stand_in(&mut self, now: Instant, node_id: &str) {
+        if self.nodes.contains_key(node_id) {
+            self.stand_ins
+                .insert(node_id.to_owned(), now + STAND_IN_TIMEOUT);
+        }
+    }
+
     /// Forgets a node that was removed from the store.
     pub fn remove(&mut self, node_id: &str) {
         self.nodes.remove(node_id);
         self.addresses.remove(node_id);
+        self.stand_ins.remove(node_id);
+    }
+
+    pub fn is_away(&self, node_id: &str) -> bool {
+        let entry = self.nodes.get(node_id);
+        entry.is_some_and(|entry| entry.phase == Phase::Away)
     }
 
     pub fn is_down(&self, node_id: &str) -> bool {
@@ -158,6 +180,16 @@ impl NodeSessions {
             if entry.phase == Phase::Down {
                 events.push(Event::Orphaned { node_id });
                 return false;
+            }
+            if let Some(&until) = self.stand_ins.get(&node_id)
+                && until > now
+            {
+                if entry.phase != Phase::Away {
+                    events.push(Event::Away { node_id });
+                }
+                entry.phase = Phase::Away;
+                entry.deadline = until;
+                return true;
             }
             let unknown = entry.phase == Phase::Unknown;
             events.push(Event::Down { node_id, unknown });
@@ -205,6 +237,28 @@ mod tests {
         };
         assert_eq!(nodes.handle_timeout(after(day)), [orphaned]);
         assert_eq!(nodes.poll_timeout(), None);
+    }
+
+    #[test]
+    fn silent_node_is_away_as_long_as_it_has_a_stand_in() {
+        let mut nodes = NodeSessions::default();
+        nodes.register(after(0), "n", "s".into(), PERIOD).unwrap();
+        let mut events = Vec::new();
+        for second in 2..=100 {
+            nodes.note_stand_in(after(second), "n");
+            events.extend(nodes.handle_timeout(after(second)));
+        }
+        assert_eq!(
+            events,
+            [Event::Away {
+                node_id: "n".into()
+            }]
+        );
+        assert_eq!(nodes.handle_timeout(after(107)), []);
+        assert_eq!(nodes.handle_timeout(after(108)), down(false));
+        nodes.note_stand_in(after(109), "n");
+        assert_eq!(nodes.handle_timeout(after(110)), []);
+        assert!(nodes.is_down("n"));
     }
 
     #[test]

@@ -11,11 +11,14 @@ use tonic::Status;
 use crate::ext::NodeExt;
 use crate::manager::grpc_store::store_status;
 
-/// Marks all nodes as UNKNOWN that are not DOWN: a new leader has not heard from them yet.
+/// Marks all READY nodes as UNKNOWN: a new leader has not heard from them yet.
 pub(crate) fn mark_nodes_unknown(tx: &mut Tx) -> Result<(), Error> {
     let nodes = tx.state().nodes.clone();
     for node in nodes.values() {
-        if !matches!(node.state(), State::Down | State::Unknown) {
+        if !matches!(
+            node.state(),
+            State::Down | State::Disconnected | State::Unknown
+        ) {
             let message = "Node moved to \"unknown\" state due to leadership change in cluster";
             set_status(tx, &node.id, State::Unknown, message)?;
         }

@@ -224,6 +224,7 @@ impl Leader {
                 true => node_status::set_status(tx, node_id, NodeState::Down, "heartbeat failure"),
                 false => Ok(()),
             },
+            Job::NodeDown(Event::Away { .. }) => unreachable!("simulated nodes have no stand-ins"),
             Job::NodeDown(Event::Orphaned { node_id }) => node_status::orphan_tasks(tx, node_id),
             Job::Change(_, operation) => operation.run(tx, &network.id()),
             Job::Reconcile => {

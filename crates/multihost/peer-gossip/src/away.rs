@@ -1,0 +1,88 @@
+//! Gossips in place of a daemon that is away.
+//!
+//! A stand-in's name is `<random>.<node id>`, which tells a swarm's leader that the host is there.
+//! The leader in turn joins the empty network `stop.<name>` for each task that has to stop, and
+//! `stop.<node id>` if it has given up the node. Nodes of any release, and Docker's, pass both on.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use gossip::Gossip;
+use peers::LocalEndpoints;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use crate::published::{Published, publish};
+use crate::settings::{GOSSIP_PORT, Settings};
+
+/// Number of nodes that a stand-in joins through.
+const CONTACTS: usize = 4;
+/// A stand-in stays at least this long. Otherwise some node might hear of the next daemon first,
+/// and take the stand-in for that daemon's successor.
+const SHORTEST_STAY: Duration = Duration::from_millis(1500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Serialize, Deserialize)]
+pub struct Role {
+    gossip: Settings,
+    contacts: Vec<SocketAddr>,
+}
+
+impl Role {
+    pub(crate) async fn of(agent: &Gossip, gossip: Settings) -> Self {
+        let peers = agent.cluster_peers().await.into_iter();
+        let others = peers
+            .filter(|peer| peer.addr != gossip.advertise)
+            .take(CONTACTS);
+        let contacts = others.map(|peer| (peer.addr, GOSSIP_PORT).into()).collect();
+        Self { gossip, contacts }
+    }
+}
+
+/// The id of the node that the agent of this name stands in for.
+pub fn node_of(name: &str) -> Option<&str> {
+    name.split_once('.').map(|(_, node)| node)
+}
+
+pub fn stop_network(name: &str) -> String {
+    format!("stop.{name}")
+}
+
+/// Announces the endpoints until their channel is closed, or the leader gives up this node.
+pub async fn stand_in(
+    role: Role,
+    mut endpoints: watch::Receiver<LocalEndpoints>,
+) -> anyhow::Result<()> {
+    let settings = role.gossip;
+    let (agent, _) = settings.start(&format!(".{}", settings.node)).await?;
+    let shortest_stay = sleep(SHORTEST_STAY);
+    agent.set_bootstrap(role.contacts);
+    let has_to_stop = async |name: &str| !agent.network_peers(&stop_network(name)).await.is_empty();
+    let mut published = Published::new();
+    let mut stopped = BTreeSet::new();
+    while !has_to_stop(&settings.node).await {
+        let mut local = endpoints.borrow_and_update().clone();
+        for (id, endpoint) in local.networks.values_mut().flatten() {
+            if let Some(record) = &endpoint.record
+                && (stopped.contains(id) || has_to_stop(&record.name).await)
+            {
+                stopped.insert(id.clone());
+                endpoint.record = None;
+            }
+        }
+        publish(&agent, &mut published, &local, settings.vtep).await;
+        if let Ok(Err(_)) = timeout(CHECK_EVERY, endpoints.changed()).await {
+            shortest_stay.await;
+            agent.stop().await;
+            return Ok(());
+        }
+    }
+    warn!(
+        "the leader has removed this node or marked it as down: no longer announcing its containers"
+    );
+    agent.leave().await;
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Other hosts keep the containers of a host whose daemon is away, but not for ever.
+
+use std::time::Duration;
+
+use lab::Host;
+
+use crate::common::container::{can_ping, pid, resolve, run};
+use crate::common::mesh::{PASSWORD, join_mesh, mesh_flags};
+use crate::common::swarm::{CREATE_SERVICE, network_names, task_on, wait_for_replicas};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, skip_on_docker, start_pontoon, wait_until,
+};
+
+fn wait_for_state(manager: &Host, state: &str) {
+    eventually_eq(60, state.to_owned(), || {
+        manager.ok("docker node inspect h2 -f '{{.Status.State}}'")
+    });
+}
+
+/// Waits until the container `client` finds so many addresses for a name.
+fn wait_for_addresses(host: &Host, name: &str, count: usize) {
+    eventually_eq(60, count, || resolve(host, "client", name).len());
+}
+
+/// A swarm with the container `client` on the manager, and one task of each service on the worker.
+fn swarm_with(services: &[&str]) -> TestLab {
+    let lab = TestLab::swarm(&[2]);
+    let [h1, _] = lab.hosts();
+    h1.ok("docker network create -d overlay --attachable app");
+    for name in services {
+        h1.ok(&format!("{CREATE_SERVICE} --name {name} --network app --constraint node.hostname==h2 busybox sleep 1d"));
+    }
+    run(&h1, "client", "--network app");
+    for name in services {
+        wait_for_replicas(60, &h1, name, "1/1");
+        wait_for_addresses(&h1, &format!("tasks.{name}"), 1);
+    }
+    lab
+}
+
+#[test]
+fn a_node_keeps_the_tasks_that_run_and_gets_no_new_ones() {
+    if skip_on_docker("Docker's tasks end with their daemon") {
+        return;
+    }
+    let lab = swarm_with(&["stays", "dies", "removed"]);
+    let [h1, h2] = lab.hosts();
+    let task = task_on(&h2, "stays");
+    let dying = pid(&h2, &task_on(&h2, "dies"));
+    h2.stop_daemon().unwrap();
+    // The node is still ready, so one of these goes to it at first.
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name new --replicas 2 busybox sleep 1d"
+    ));
+    wait_for_state(&h1, "disconnected");
+    wait_for_replicas(50, &h1, "new", "2/2");
+    for name in ["tasks.dies", "tasks.removed"] {
+        wait_for_addresses(&h1, name, 1);
+    }
+
+    h2.ok(&format!("kill -9 {dying}"));
+    h1.ok("docker service rm removed");
+    for name in ["tasks.dies", "tasks.removed"] {
+        wait_for_addresses(&h1, name, 0);
+    }
+    assert!(can_ping(&h1, "client", "tasks.stays"));
+
+    h2.start_daemon().unwrap();
+    wait_for_state(&h1, "ready");
+    wait_for_addresses(&h1, "tasks.dies", 1);
+    assert_eq!(task_on(&h2, "stays"), task);
+    assert!(can_ping(&h1, "client", "tasks.stays"));
+    lab.assert_clean();
+}
+
+#[test]
+fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
+    if skip_on_docker("Docker's tasks end with their daemon") {
+        return;
+    }
+    let mut lab = swarm_with(&["db"]);
+    let [h1, h2] = lab.hosts();
+    let has_stand_in = || {
+        h2.sh("pgrep -x pontoon-standin --ns $$ --nslist net")
+            .status
+            == 0
+    };
+    h2.kill_daemon().unwrap();
+    lab.network().partition(&["h2"]).unwrap();
+    wait_for_state(&h1, "down");
+    assert!(has_stand_in());
+    lab.network().heal().unwrap();
+    wait_until(60, "the stand-in ends", || !has_stand_in());
+    wait_for_addresses(&h1, "tasks.db", 0);
+    lab.assert_clean();
+}
+
+#[test]
+fn a_mesh_keeps_containers_for_the_grace_period() {
+    if skip_on_docker("Docker has no mesh") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    join_mesh(&h1, &h1, PASSWORD);
+    let [mesh, password] = mesh_flags(&h2, &h1, PASSWORD);
+    start_pontoon(&h2, &[&mesh, &password, "--away-grace=15"]);
+    h2.import_busybox().unwrap();
+    h1.ok("docker network create -d overlay app");
+    wait_until(60, "both hosts know the network", || {
+        network_names(&h2).contains("app")
+    });
+    run(&h2, "server", "--network app");
+    run(&h1, "client", "--network app");
+    wait_until(60, "the server answers", || {
+        can_ping(&h1, "client", "server")
+    });
+    h2.kill_daemon().unwrap();
+    let kept = wait_until(90, "the server is dropped", || {
+        resolve(&h1, "client", "server").is_empty()
+    });
+    assert!(kept >= Duration::from_secs(15), "{kept:?}");
+    lab.assert_clean();
+}
