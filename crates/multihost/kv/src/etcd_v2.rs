@@ -105,6 +105,9 @@ impl EtcdV2 {
                 ..
             }) => Error::Conflict,
             _ if answer.status.is_server_error() => Error::Unavailable(answer.status.to_string()),
+            _ if answer.status == reqwest::StatusCode::UNAUTHORIZED => {
+                Error::Refused("wrong user name or password, or no permission".to_owned())
+            }
             Ok(refusal) => Error::Refused(refusal.message),
             Err(_) => {
                 Error::Refused("etcd does not have version 2 of its API switched on".to_owned())

@@ -79,6 +79,22 @@ impl Server {
         }
     }
 
+    fn etcdctl(&self, api: &str, arguments: &str) {
+        let mut command = Command::new("etcdctl");
+        command.env("ETCDCTL_API", api).stdout(Stdio::null());
+        command
+            .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
+            .env("ETCDCTL_DIAL_TIMEOUT", "60s");
+        command.arg(format!("--endpoints=http://{}", self.address));
+        assert!(
+            command
+                .args(arguments.split(' '))
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
     fn log(&self) -> PathBuf {
         self.dir.path().join("server.log")
     }
@@ -487,10 +503,7 @@ async fn etcd_asks_for_a_login() {
     ];
     for (api, steps) in steps {
         for step in steps {
-            let mut command = Command::new("etcdctl");
-            command.env("ETCDCTL_API", api).stdout(Stdio::null());
-            command.arg(format!("--endpoints=http://{}", server.address));
-            assert!(command.args(step.split(' ')).status().unwrap().success());
+            server.etcdctl(api, step);
         }
     }
     for kind in [StoreServer::Etcd, StoreServer::EtcdV2] {
@@ -513,7 +526,66 @@ async fn etcd_asks_for_a_login() {
         put(&*open(Some("secret")), "a", "1", None).await;
         for wrong in [None, Some("wrong")] {
             let refused = open(wrong).get("a").await;
-            assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+            assert!(
+                matches!(&refused, Err(Error::Refused(text)) if text.contains("user")),
+                "{refused:?}"
+            );
         }
+    }
+}
+
+fn as_root() -> Options {
+    Options {
+        login: Some(Login {
+            user: "root".to_owned(),
+            password: "secret".to_owned(),
+        }),
+        ..Options::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_login_follows_changes_of_accounts() {
+    let dir = TempDir::new().unwrap();
+    let key = dir.path().join("jwt.key");
+    std::fs::write(&key, "the key of this test").unwrap();
+    let jwt = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        key.display()
+    );
+    let server = Server::start_with(StoreServer::Etcd, &|line| format!("{line} {jwt}"));
+    let location = format!("etcd://{}", server.address).parse().unwrap();
+    let store = kv::open(&location, &as_root()).unwrap();
+    for change in [
+        "user add root:secret",
+        "auth enable",
+        "--user root:secret user add other:secret",
+        "--user root:secret auth disable",
+    ] {
+        server.etcdctl("3", change);
+        let write = async || store.put("a", b"", Expected::Anything, None).await.is_ok();
+        wait_for(change, write).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_request_skips_an_etcd_member_without_a_leader() {
+    let healthy = Server::start(StoreServer::Etcd);
+    let leaderless = Server::start(StoreServer::Etcd);
+    // The second member never starts, so the first one loses its quorum.
+    let port = leaderless.address.port() + 2;
+    leaderless.etcdctl(
+        "3",
+        &format!("member add second --peer-urls=http://127.0.0.1:{port}"),
+    );
+    healthy.etcdctl("3", "put /a 1");
+    let location = format!("etcd://{},{}", leaderless.address, healthy.address);
+    let location = location.parse().unwrap();
+    for options in [Options::default(), as_root()] {
+        wait_for("a new client reads from the second server", async || {
+            let store = kv::open(&location, &options).unwrap();
+            matches!(store.get("a").await, Ok(Some(_)))
+        })
+        .await;
     }
 }

@@ -38,6 +38,10 @@ impl Servers {
         }
     }
 
+    pub fn count(&self) -> usize {
+        self.addresses.len()
+    }
+
     /// Prefers the next server: the present one answers, but cannot serve us.
     pub fn skip(&self) {
         self.first.fetch_add(1, Relaxed);

@@ -57,13 +57,8 @@ impl Etcd {
         if let Some(client) = &*slot {
             return Ok(client.clone());
         }
-        let mut options = ConnectOptions::new().with_require_leader(true);
-        if let Some(login) = &self.login {
-            options = options.with_user(&login.user, &login.password);
-        }
-        let channel = Channel::Tonic(self.servers.channel());
         // A login is a request, which a member without a leader does not answer.
-        let client = timeout(LOGIN_TIMEOUT, Client::from_channel(channel, Some(options))).await;
+        let client = timeout(LOGIN_TIMEOUT, self.log_in()).await;
         let client = client.unwrap_or_else(|_| {
             Err(tonic::Status::deadline_exceeded("no answer to the login").into())
         });
@@ -72,12 +67,29 @@ impl Etcd {
         Ok(client)
     }
 
-    /// Sends a request. If the answer is that the login has expired, logs in and sends it again.
+    /// Goes on without a token while etcd's authentication is not enabled, as etcd's client does.
+    async fn log_in(&self) -> Result<Client, etcd_client::Error> {
+        let channel = self.servers.channel();
+        let connect =
+            |options| Client::from_channel(Channel::Tonic(channel.clone()), Some(options));
+        let options = ConnectOptions::new().with_require_leader(true);
+        if let Some(login) = &self.login {
+            match connect(options.clone().with_user(&login.user, &login.password)).await {
+                Err(error) if says(&error, "authentication is not enabled") => {}
+                result => return result,
+            }
+        }
+        connect(options).await
+    }
+
+    /// Sends a request. Repeats it only if it cannot have had an effect: after a new login, or at
+    /// the next server.
     async fn call<T, F>(&self, request: impl Fn(Client) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, etcd_client::Error>>,
     {
-        let mut is_again = false;
+        let mut may_log_in = self.login.is_some();
+        let mut other_servers = self.servers.count().saturating_sub(1);
         loop {
             let mut used = None;
             let attempt = async {
@@ -89,16 +101,21 @@ impl Etcd {
                 Ok(Err(error)) => error,
                 Err(_) => tonic::Status::deadline_exceeded("no answer in time").into(),
             };
-            let login_expired = matches!(&failed, etcd_client::Error::GRpcStatus(status)
-                if status.code() == Code::Unauthenticated);
-            let error = read_error(failed);
-            if matches!(error, Error::Unavailable(_)) || login_expired {
-                self.abandon(used, !login_expired).await;
+            if may_log_in && needs_login(&failed) {
+                may_log_in = false;
+                self.abandon(used, false).await;
+                continue;
             }
-            if !login_expired || is_again {
+            let had_no_effect = used.is_none() || says(&failed, "no leader");
+            let error = read_error(failed);
+            if !matches!(error, Error::Unavailable(_)) {
                 return Err(error);
             }
-            is_again = true;
+            self.abandon(used, true).await;
+            if !had_no_effect || other_servers == 0 {
+                return Err(error);
+            }
+            other_servers -= 1;
         }
     }
 
@@ -283,6 +300,23 @@ impl Renew for Etcd {
 fn lease_id(text: &str) -> Result<i64> {
     text.parse()
         .map_err(|_| Error::Refused(format!("{text} is not a lease of etcd")))
+}
+
+fn says(error: &etcd_client::Error, text: &str) -> bool {
+    matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().ends_with(text))
+}
+
+/// Whether etcd wants a new token. Its status codes do not tell.
+fn needs_login(error: &etcd_client::Error) -> bool {
+    const REASONS: [&str; 4] = [
+        "invalid auth token",
+        // Any change of a user or role outdates all JWTs. The words depend on etcd's version.
+        "revision of auth store is old",
+        "revision in header is old",
+        // Authentication has been enabled since the last login.
+        "user name is empty",
+    ];
+    REASONS.iter().any(|reason| says(error, reason))
 }
 
 fn read_error(error: etcd_client::Error) -> Error {
