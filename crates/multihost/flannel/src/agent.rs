@@ -86,7 +86,8 @@ impl Agent {
                 let (store, config) = store::wait_for_config(stores, &state).await?;
                 let site = host.find_site(config, settings.public).await?;
                 let previous = settings.previous.as_ref().map(EngineSettings::subnets);
-                let leases = StoreLeases::acquire(store, site.clone(), previous, *ttl).await?;
+                let leases =
+                    StoreLeases::acquire(store, site.clone(), previous, *ttl, &state).await?;
                 (site, leases.own.subnets, Connected::Etcd(leases))
             }
             Source::Kubernetes(wanted) => {

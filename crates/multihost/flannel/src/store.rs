@@ -18,8 +18,8 @@ use crate::own_lease::{LEASES, OwnLease, parse};
 use crate::rows::Site;
 use crate::state::AgentState;
 
-/// Pause before the next attempt to read the configuration, or to do what the store refused.
-const CONFIG_RETRY: Duration = Duration::from_secs(1);
+/// Pause before the next attempt to start, or to do what the store refused.
+const START_RETRY: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(10);
 /// When to announce this host's lease again: milliseconds after the start, and the time between later announcements.
 const FIRST_ANNOUNCEMENT: Range<u64> = 5_000..10_000;
@@ -36,14 +36,24 @@ pub struct StoreLeases {
 }
 
 impl StoreLeases {
+    /// Leases subnets, and waits for the store while it is unavailable.
     pub async fn acquire(
         settings: StoreSettings,
         site: Arc<Site>,
         previous: Option<Subnets>,
         ttl: Duration,
+        state: &AgentState,
     ) -> Result<Self, Error> {
         let store = open(&settings)?;
-        let own = OwnLease::acquire(store.clone(), &site, previous, ttl).await?;
+        let own = loop {
+            match OwnLease::acquire(store.clone(), &site, previous, ttl).await {
+                Err(Error::Store(error @ kv::Error::Unavailable(_))) => {
+                    state.set_waiting(Some(format!("no subnet yet: {error}")));
+                    sleep(retry::jittered(START_RETRY)).await;
+                }
+                result => break result?,
+            }
+        };
         Ok(Self {
             settings,
             store,
@@ -132,6 +142,8 @@ impl StoreLeases {
     async fn move_to(&mut self, site: Arc<Site>) -> Result<(), Error> {
         // The connections from the former address are dead.
         let store = open(&self.settings)?;
+        // The next attempt begins at another server, in case this one hangs.
+        self.settings.0.servers.rotate_left(1);
         self.own.move_to(store.clone(), &site).await?;
         (self.site, self.store) = (site, store);
         Ok(())
@@ -175,20 +187,28 @@ pub async fn wait_for_config(
 ) -> Result<(StoreSettings, NetworkConfig), Error> {
     let stores: Vec<_> = all.iter().map(open).collect::<Result<_, _>>()?;
     loop {
-        let mut problem = "no store has the key config".to_owned();
+        let mut problems = Vec::new();
+        let mut has_failed = false;
         for (settings, store) in all.iter().zip(&stores) {
-            match store.get("config").await {
-                Ok(None) => {}
+            let problem = match store.get("config").await {
+                Ok(None) => "the key config does not exist".to_owned(),
                 Ok(Some(entry)) => {
                     match NetworkConfig::parse(&String::from_utf8_lossy(&entry.value)) {
                         Ok(config) => return Ok((settings.clone(), config)),
-                        Err(error) => problem = error.to_string(),
+                        Err(error) => error.to_string(),
                     }
                 }
-                Err(error) => problem = error.to_string(),
-            }
+                // The stores are APIs of the same servers, so the first failure names the cause.
+                Err(_) if has_failed => continue,
+                Err(error) => {
+                    has_failed = true;
+                    error.to_string()
+                }
+            };
+            problems.push(format!("{}: {problem}", settings.0));
         }
-        state.set_waiting(Some(format!("no network configuration yet: {problem}")));
-        sleep(retry::jittered(CONFIG_RETRY)).await;
+        let problems = problems.join("; ");
+        state.set_waiting(Some(format!("no network configuration yet: {problems}")));
+        sleep(retry::jittered(START_RETRY)).await;
     }
 }

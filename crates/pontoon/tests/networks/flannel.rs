@@ -537,6 +537,56 @@ fn ipip_and_wireguard_where_the_kernel_has_them() {
 }
 
 #[test]
+fn the_agent_names_a_wrong_password_and_outlasts_a_server_that_hangs() {
+    if skip_on_docker("the agent needs no engine") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    configure(
+        &etcd,
+        &json!({"Network": "10.5.0.0/16", "Backend": {"Type": "alloc"}}),
+    );
+    let file = h1.dir().join("flannel/subnet.env");
+    let start = |flags: String| {
+        let line = format!(
+            "{} subnet --subnet-file={} {flags}",
+            binary().display(),
+            file.display()
+        );
+        Background::start(&h1, &line)
+    };
+    let url = etcd.url();
+
+    let listen = "import socket, time; s = socket.create_server(('127.0.0.1', 2379)); \
+                  print('listening', flush=True); time.sleep(300)";
+    let hanging = Background::start(&h1, &format!("python3 -c \"{listen}\""));
+    wait_until(60, "the server listens", || {
+        hanging.output().contains("listening")
+    });
+    let mut agent = start(format!("--etcd-endpoints=http://127.0.0.1:2379,{url}"));
+    wait_until(90, "the agent has a subnet", || {
+        assert_eq!(agent.status(), None, "{}", agent.output());
+        file.exists()
+    });
+    drop(agent);
+
+    etcd.ctl("user add root:secret");
+    etcd.ctl("auth enable");
+    // API 2 has accounts of its own.
+    h1.ok(&format!(
+        "export ETCDCTL_API=2 ETCDCTL_ENDPOINTS={url}; etcdctl user add root:secret && etcdctl auth enable"
+    ));
+    let agent = start(format!(
+        "--etcd-endpoints={url} --etcd-username=root --etcd-password=wrong"
+    ));
+    wait_until(60, "the log names the password", || {
+        agent.output().contains("invalid user ID or password")
+    });
+}
+
+#[test]
 fn a_host_keeps_its_subnet_at_a_new_address() {
     if skip_on_docker("Docker 20.10 has no --bridge-accept-fwmark") {
         return;
