@@ -1,8 +1,10 @@
 //! Reads the host's `resolv.conf` and writes a container's, in Docker's form (moby, libnetwork/internal/resolvconf).
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
 
+use dns::Interface;
 use engine_types::{Error, Result};
 
 /// Address of a sandbox's own resolver, in its namespace.
@@ -19,10 +21,50 @@ pub(crate) enum Kind {
     Host,
 }
 
+/// The address of a name server. An IPv6 address may have a zone: `fe80::1%eth0`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Nameserver {
+    pub ip: IpAddr,
+    pub interface: Option<Interface>,
+}
+
+impl From<IpAddr> for Nameserver {
+    fn from(ip: IpAddr) -> Self {
+        Self {
+            ip,
+            interface: None,
+        }
+    }
+}
+
+impl FromStr for Nameserver {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let bad = || Error::invalid(format!("bad nameserver address {text}"));
+        let Some((ip, zone)) = text.split_once('%') else {
+            return text.parse::<IpAddr>().map(Self::from).map_err(|_| bad());
+        };
+        Ok(Self {
+            ip: IpAddr::V6(ip.parse().map_err(|_| bad())?),
+            interface: Some(Interface::new(zone).ok_or_else(bad)?),
+        })
+    }
+}
+
+impl fmt::Display for Nameserver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.interface {
+            Some(interface) => write!(f, "{}%{}", self.ip, interface.as_str()),
+            None => write!(f, "{}", self.ip),
+        }
+    }
+}
+
 /// Settings of the daemon or the container that replace the host's.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overrides {
-    pub nameservers: Vec<IpAddr>,
+    pub nameservers: Vec<Nameserver>,
     pub search: Vec<String>,
     pub options: Vec<String>,
 }
@@ -35,7 +77,7 @@ impl Overrides {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ResolvConf {
-    pub nameservers: Vec<IpAddr>,
+    pub nameservers: Vec<Nameserver>,
     pub search: Vec<String>,
     pub options: Vec<String>,
     other: Vec<String>,
@@ -46,7 +88,7 @@ pub(crate) struct ResolvConf {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rendered {
     pub text: String,
-    pub upstreams: Vec<IpAddr>,
+    pub upstreams: Vec<Nameserver>,
     /// The upstreams are the host's, and have to be asked from the host's namespace.
     pub from_host: bool,
     pub ndots_set: bool,
@@ -103,7 +145,7 @@ impl ResolvConf {
         const USUAL: &str = "/etc/resolv.conf";
         const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
         let conf = Self::parse(&read(USUAL).unwrap_or_default());
-        let is_stub = conf.nameservers[..] == [IpAddr::from([127, 0, 0, 53])];
+        let is_stub = conf.nameservers[..] == [Nameserver::from(IpAddr::from([127, 0, 0, 53]))];
         match read(BEHIND_STUB).filter(|_| is_stub) {
             Some(behind) => (Self::parse(&behind), BEHIND_STUB),
             None => (conf, USUAL),
@@ -142,10 +184,13 @@ impl ResolvConf {
         let ndots_set = ndots_from.is_some();
         let mut warning = None;
         let mut upstreams = Vec::new();
-        let reaches = |ip: &IpAddr| !ip.is_loopback() && (ip.is_ipv4() || ipv6);
+        // A container is not on the links of the host's interfaces.
+        let reaches = |Nameserver { ip, interface }: &Nameserver| {
+            !ip.is_loopback() && interface.is_none() && (ip.is_ipv4() || ipv6)
+        };
         match kind {
             Kind::Internal => {
-                upstreams = std::mem::replace(&mut self.nameservers, vec![INTERNAL]);
+                upstreams = std::mem::replace(&mut self.nameservers, vec![INTERNAL.into()]);
                 if upstreams.is_empty() {
                     warning = Some("NO EXTERNAL NAMESERVERS DEFINED");
                 }
@@ -163,7 +208,11 @@ impl ResolvConf {
             Kind::Legacy if from_host => {
                 self.nameservers.retain(reaches);
                 if self.nameservers.is_empty() {
-                    self.nameservers = GOOGLE.into_iter().filter(reaches).collect();
+                    self.nameservers = GOOGLE
+                        .into_iter()
+                        .map(Nameserver::from)
+                        .filter(reaches)
+                        .collect();
                     warning = Some("Used default nameservers.");
                 }
             }
@@ -220,10 +269,8 @@ impl ResolvConf {
     }
 }
 
-pub(crate) fn parse_servers(texts: &[String]) -> Result<Vec<IpAddr>> {
-    let bad = |text: &String| Error::invalid(format!("bad nameserver address {text}"));
-    let servers = texts.iter().map(|text| text.parse().map_err(|_| bad(text)));
-    servers.collect()
+pub(crate) fn parse_servers(texts: &[String]) -> Result<Vec<Nameserver>> {
+    texts.iter().map(|text| text.parse()).collect()
 }
 
 #[cfg(test)]
@@ -251,7 +298,7 @@ mod tests {
                 };
                 server.map(|server| format!("nameserver {server}"))
             });
-            assert_eq!(conf.nameservers, [server.parse::<IpAddr>().unwrap()]);
+            assert_eq!(conf.nameservers, [server.parse::<Nameserver>().unwrap()]);
         }
     }
 
@@ -330,7 +377,7 @@ mod tests {
         # Overrides: []
         # Option ndots from: internal
         ");
-        assert_eq!(rendered.upstreams, [] as [IpAddr; 0]);
+        assert_eq!(rendered.upstreams, [] as [Nameserver; 0]);
     }
 
     #[test]
@@ -359,6 +406,26 @@ mod tests {
             servers("", Kind::Legacy, true).0,
             "8.8.8.8 8.8.4.4 2001:4860:4860::8888 2001:4860:4860::8844"
         );
+    }
+
+    #[test]
+    fn only_the_resolver_uses_a_server_on_a_link_of_the_host() {
+        let conf = ResolvConf::parse("nameserver fe80::1%eth0\n");
+        let text = |kind| {
+            conf.clone()
+                .render("", kind, &Overrides::default(), true)
+                .text
+        };
+        assert!(text(Kind::Internal).contains("# ExtServers: [host(fe80::1%eth0)]"));
+        assert!(!text(Kind::Legacy).contains("fe80"));
+        for wrong in [
+            "fe80::1%",
+            "192.0.2.1%eth0",
+            "fe80::1%a\nb",
+            "fe80::1%sixteen-letters-",
+        ] {
+            assert!(wrong.parse::<Nameserver>().is_err(), "{wrong}");
+        }
     }
 
     #[test]

@@ -187,6 +187,7 @@ mod tests {
         let upstream = |n: u8| Upstream {
             addr: ([198, 18, 0, n], 53).into(),
             from_host: true,
+            interface: None,
         };
         let (first, second) = (upstream(1), upstream(2));
         let (mut unresponsive, now) = (UnresponsiveUpstreams::default(), Instant::now());

@@ -51,6 +51,6 @@ pub use cache::{Cache, Caches};
 pub use failures::{FailedLookup, Failures, take_failures};
 pub use resolver::Resolver;
 pub use stats::{Stats, stats};
-pub use upstream::{Dial, Upstream, open_tcp, open_udp};
+pub use upstream::{Dial, Interface, Upstream, open_tcp, open_udp};
 pub use view::{NetworkView, View};
 pub use zone::{Listing, SharedZone, Zone};

@@ -12,6 +12,33 @@ pub struct Upstream {
     pub addr: SocketAddr,
     /// Connect from the host's namespace (for servers from the host's resolv.conf) instead of the sandbox's (for `--dns`).
     pub from_host: bool,
+    /// The interface through which a link-local address is reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<Interface>,
+}
+
+/// The name or number of a network interface, as in `fe80::1%eth0`. It is padded with NUL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Interface([u8; 15]);
+
+impl Interface {
+    /// Returns `None` if no interface can have this name.
+    pub fn new(name: &str) -> Option<Self> {
+        if name.is_empty() || name.contains(char::is_whitespace) {
+            return None;
+        }
+        let mut bytes = [0; 15];
+        bytes
+            .get_mut(..name.len())?
+            .copy_from_slice(name.as_bytes());
+        Some(Self(bytes))
+    }
+
+    pub fn as_str(&self) -> &str {
+        std::str::from_utf8(&self.0)
+            .unwrap_or_default()
+            .trim_end_matches('\0')
+    }
 }
 
 /// Opens sockets to upstreams in the right namespace. The methods are called on threads that may block, several at a time.

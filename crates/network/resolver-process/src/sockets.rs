@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use cnm::resolvers::{Ports, RESOLVER};
 use dns::{Dial, Upstream};
 use netstate::{netns_cookie, run_in_netns};
+use rustix::net::netdevice::name_to_index;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use socket2::{Socket, Type};
+use socket2::{Domain, Socket, Type};
 
 /// The sockets of the process that this one replaces, by the cookie of their namespace.
 #[derive(Debug, Default)]
@@ -69,11 +70,25 @@ impl Dialer {
         upstream: Upstream,
         open: fn(SocketAddr) -> io::Result<T>,
     ) -> io::Result<T> {
-        match upstream.from_host {
-            true => open(upstream.addr),
-            false => run_in_netns(&self.0, || open(upstream.addr)).map_err(io::Error::other)?,
+        let open = || open(scoped_address(upstream)?);
+        if upstream.from_host {
+            return open();
         }
+        run_in_netns(&self.0, open).map_err(io::Error::other)?
     }
+}
+
+/// Looks the upstream's interface up in the calling thread's namespace. The index is not kept,
+/// because an interface that is created again has another one.
+fn scoped_address(upstream: Upstream) -> io::Result<SocketAddr> {
+    let (SocketAddr::V6(mut address), Some(interface)) = (upstream.addr, upstream.interface) else {
+        return Ok(upstream.addr);
+    };
+    let name = interface.as_str();
+    let socket = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
+    let index = name_to_index(&socket, name).or_else(|error| name.parse().map_err(|_| error))?;
+    address.set_scope_id(index);
+    Ok(address.into())
 }
 
 impl Dial for Dialer {

@@ -314,6 +314,21 @@ fn nameserver_with_an_ipv6_address() {
             "192.0.2.6"
         );
         assert_eq!(upstream.queries_for("six.test"), 2);
+
+        // A link-local address needs its zone, here an interface that comes later.
+        std::fs::write(h1.resolv_conf(), "nameserver fe80::53%lan\n").unwrap();
+        run(&h1, "c2", "--network net");
+        h1.ok(
+            "ip link add lan up type veth peer name lan-peer && ip link set lan-peer up && \
+               ip addr add fe80::53/64 dev lan nodad",
+        );
+        let _router = DnsServer::start(&h1, "", "fe80::53", "--host-record=lan.test,192.0.2.7");
+        for query in ["lan.test", "+tcp +noedns lan.test"] {
+            wait_until(60, query, || {
+                dig_short(&h1, &pid(&h1, "c2"), query) == "192.0.2.7"
+            });
+        }
+        h1.ok("ip link del lan");
     }
     lab.assert_clean();
 }

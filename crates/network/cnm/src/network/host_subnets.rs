@@ -13,7 +13,7 @@ pub(crate) async fn reserved_subnets(context: &Context) -> Vec<IpNet> {
     let mut subnets = routes.unwrap_or_default();
     subnets.extend(&context.config.excluded);
     let (conf, _) = ResolvConf::of_host();
-    subnets.extend(conf.nameservers.into_iter().map(IpNet::from));
+    subnets.extend(conf.nameservers.iter().map(|server| IpNet::from(server.ip)));
     subnets
 }
 

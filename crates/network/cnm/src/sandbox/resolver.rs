@@ -173,8 +173,9 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
     // are asked from the sandbox itself, and may be on its own networks.
     let may_ask = !conf.from_host || state.has_default_route(sandbox);
     let upstreams = conf.upstreams.iter().filter(|_| may_ask);
-    let upstreams = upstreams.map(|ip| Upstream {
-        addr: SocketAddr::new(*ip, DNS),
+    let upstreams = upstreams.map(|server| Upstream {
+        addr: SocketAddr::new(server.ip, DNS),
+        interface: server.interface,
         from_host: conf.from_host,
     });
     Some(Resolver {

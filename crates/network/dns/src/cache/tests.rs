@@ -194,6 +194,7 @@ fn each_list_of_servers_has_its_own_cache() {
     let upstream = |n: u8| Upstream {
         addr: ([198, 18, 0, n], 53).into(),
         from_host: true,
+        interface: None,
     };
     let caches = Caches::default();
     let one = caches.get(&[upstream(1), upstream(2)]);

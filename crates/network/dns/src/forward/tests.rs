@@ -11,6 +11,7 @@ fn upstream(n: u8) -> Upstream {
     Upstream {
         addr: ([198, 18, 0, n], 53).into(),
         from_host: true,
+        interface: None,
     }
 }
 

@@ -85,6 +85,7 @@ async fn upstream(
         Upstream {
             addr,
             from_host: true,
+            interface: None,
         },
         asked,
     )
@@ -210,6 +211,7 @@ fn upstreams_that_refuse_or_do_not_answer_are_skipped() {
             let unreachable = Upstream {
                 addr: "127.0.0.5:53".parse().unwrap(),
                 from_host: true,
+                interface: None,
             };
             let sandbox = sandbox(vec![refuses, silent, answers]);
             for transport in ["+notcp", "+tcp"] {
@@ -257,12 +259,14 @@ fn a_loop_with_an_upstream_ends() {
         let own = Upstream {
             addr: "127.0.0.11:53".parse().unwrap(),
             from_host: false,
+            interface: None,
         };
         let sandbox = sandbox(vec![
             own,
             Upstream {
                 addr,
                 from_host: true,
+                interface: None,
             },
         ]);
         let target = sandbox.addr;
