@@ -118,7 +118,9 @@ impl ControlPlane for StoreControlPlane {
         container_id: &str,
         addresses: Vec<String>,
     ) -> Result<(SharedNetwork, Vec<IpNet>)> {
-        self.check_registered().await?;
+        // This host keeps trying to register, so containers that start at boot keep trying too.
+        let registered = self.check_registered().await;
+        registered.map_err(|error| Error::unavailable(error.message))?;
         let parse = |text: &String| text.parse::<IpAddr>().map_err(Error::invalid);
         let wanted = addresses.iter().map(parse).collect::<Result<Vec<_>>>()?;
         let mut catalog = self.known_catalog().await?;

@@ -64,14 +64,15 @@ impl Hosts {
             if is_own && other_name == name {
                 // From before the daemon was restarted, or the host was moved.
                 expected = Expected::Version(entry.version);
+            } else if other.id == host.id && other.address != host.address {
+                return Err(Error::conflict(format!(
+                    "host {other_name} at {} has the same engine id: waiting for its record to expire, in case that was \
+                     this host's address. If one host is a clone, delete the file engine-id in its data root",
+                    other.address
+                )));
             } else if other_name == name {
                 return Err(Error::conflict(format!(
                     "the host at {} is called {name} as well: each host needs a name of its own",
-                    other.address
-                )));
-            } else if other.id == host.id && other.address != host.address {
-                return Err(Error::conflict(format!(
-                    "host {other_name} at {} has the same engine id: delete the file engine-id in one host's data root",
                     other.address
                 )));
             }

@@ -262,12 +262,13 @@ async fn hosts_with_the_same_name_or_id_are_refused() {
     };
     let same_name = "the host at 192.0.2.1 is called h1 as well: each host needs a name of its own";
     assert_eq!(refused("h1", "b").await, same_name);
-    assert_eq!(refused("h1", "a").await, same_name, "a clone");
-    let same_id = refused("h2", "a").await;
-    assert!(
-        same_id.starts_with("host h1 at 192.0.2.1 has the same engine id"),
-        "{same_id}"
-    );
+    for name in ["h1", "h2"] {
+        let same_id = refused(name, "a").await;
+        assert!(
+            same_id.starts_with("host h1 at 192.0.2.1 has the same engine id: waiting"),
+            "{same_id}"
+        );
+    }
     lease.revoke().await;
     let lease = store.lease(Duration::from_secs(60)).await.unwrap();
     hosts.register("h1", &host("b", 2), &lease).await.unwrap();

@@ -252,6 +252,21 @@ fn a_host_follows_the_address_of_its_interface() {
     ));
     wait_for_pings(&[(&h1, "c1", "c2"), (&h2, "c2", "c1")]);
     assert!(!warnings().contains("waiting"), "{}", warnings());
+
+    // After a boot, the record of the former address is still there. Containers wait for its end.
+    let id = h2.ok("docker update --restart always c2 >/dev/null && docker info -f '{{.ID}}'");
+    h2.power_off().unwrap();
+    let etcdctl = format!("ETCDCTL_API=3 etcdctl --endpoints {}:2379", store.host.addr);
+    let former = format!(r#"{{"id": "{id}", "address": "198.18.1.99", "boot": "former"}}"#);
+    h1.ok(&format!("{etcdctl} put /lab/hosts/h2 '{former}'"));
+    h2.start_daemon().unwrap();
+    let start = "curl -s -w '%{http_code}' -X POST --unix-socket ${DOCKER_HOST#unix://} http://d/containers/c2/start";
+    wait_until(60, "the failure counts as temporary", || {
+        let answer = h2.ok(start);
+        answer.contains("waiting for its record to expire") && answer.ends_with("503")
+    });
+    h1.ok(&format!("{etcdctl} del /lab/hosts/h2"));
+    wait_until(60, "c2 runs again", || can_ping(&h1, "c1", "c2"));
     drop(store);
     lab.assert_clean();
 }
