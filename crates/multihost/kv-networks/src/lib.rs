@@ -21,7 +21,7 @@
 //! # A container joins a network
 //!
 //! 1. `control_plane.rs`: `attach` reserves its address (`reservations.rs`), and `cnm` connects it.
-//! 2. `exchange.rs` writes the endpoint to the store.
+//! 2. `publisher.rs` writes the endpoint to the store.
 //! 3. On the other hosts, `follow_network` in `exchange.rs` passes it to `cnm`.
 //!
 //! # What it does not do
@@ -38,6 +38,7 @@ mod errors;
 mod exchange;
 mod hosts;
 mod member;
+mod publisher;
 mod reservations;
 mod shared;
 #[cfg(test)]

@@ -194,7 +194,7 @@ impl Shared {
             info!(name, "sharing networks with other hosts");
         }
         tokio::select! {
-            () = exchange.publish(lease, &lost) => {}
+            () = exchange.publisher.publish(lease, &lost) => {}
             () = self.release_later() => {}
         }
         Ok(())

@@ -296,7 +296,7 @@ async fn endpoints_reach_other_hosts_and_go_with_their_lease() {
     let lease = store.lease(Duration::from_secs(60)).await.unwrap();
     let none = BTreeSet::new();
     tokio::select! {
-        () = from.publish(&lease, &none) => {}
+        () = from.publisher.publish(&lease, &none) => {}
         (first, news) = async { (to.next().await, to.next().await) } => {
             assert!(matches!(first, Some(News::Identity { .. })), "{first:?}");
             let Some(News::RemoteEndpoint { peer: Some(peer), .. }) = news else { panic!("{news:?}") };
