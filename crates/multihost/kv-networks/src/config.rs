@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// Seconds between two signs of life, unless the user says otherwise.
 const HEARTBEAT: u64 = 20;
 /// Signs of life that may be missed.
 const MISSED: u64 = 3;
 
 /// The options of `--cluster-store-opt`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     /// How long this host's records stay after its last sign of life.
     pub ttl: Duration,

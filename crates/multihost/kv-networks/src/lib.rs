@@ -18,6 +18,8 @@
 //! While the store is down, hosts keep what they know, so packets and names go on working. What has to write to the store
 //! fails at once.
 //!
+//! While the daemon is away, `away.rs` keeps the host's records under a lease of another process.
+//!
 //! # A container joins a network
 //!
 //! 1. `control_plane.rs`: `attach` reserves its address (`reservations.rs`), and `cnm` connects it.
@@ -31,6 +33,7 @@
 #![forbid(unsafe_code)]
 
 mod addresses;
+mod away;
 mod catalog;
 mod config;
 mod control_plane;
@@ -44,6 +47,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
+pub use away::stand_in;
 pub use config::{Options, parse_options};
 pub use hosts::Host;
 pub use member::Member;

@@ -8,6 +8,7 @@ use cnm::Controller;
 use cnm::model::Scope;
 use engine_types::{Error, ErrorKind, Result};
 use kv::{Event, Lease, Store};
+use stand_in::StandIn;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -42,7 +43,13 @@ pub struct Member {
 
 impl Member {
     /// Starts in the background: the daemon also works while the store is down.
-    pub async fn start(config: Config, store: Arc<dyn Store>, networks: Controller) -> Self {
+    pub async fn start(
+        config: Config,
+        store: Arc<dyn Store>,
+        networks: Controller,
+        stand_in: StandIn,
+    ) -> Self {
+        stand_in.relieve().await;
         let hosts = Hosts {
             store: store.clone(),
             directory: config.options.path.clone(),
@@ -69,7 +76,9 @@ impl Member {
         let (member, stopped) = (shared.clone(), stop.subscribe());
         let task = tokio::spawn(async move {
             let exchange = &exchange;
+            let role = (!address.is_unspecified()).then_some(&member.config);
             tokio::select! {
+                () = stand_in.keep_ready(&member.networks, || std::future::ready(role)) => {}
                 () = member.networks.exchange_peers(exchange) => {}
                 () = member.follow_catalog() => {}
                 () = member.networks.follow_path_mtus(address) => {}
@@ -80,7 +89,7 @@ impl Member {
         Self { shared, stop, task }
     }
 
-    /// Stops with the daemon. Other hosts know this one's containers until the time of its records is over.
+    /// Stops with the daemon. This host's records stay, for the stand-in to take over.
     pub async fn shutdown(self) {
         self.end(Stop::Detach).await;
     }

@@ -6,6 +6,7 @@ use cnm::Controller;
 use engine_types::Error;
 use kv::Store;
 use peers::LocalEndpoints;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use crate::catalog::Catalog;
@@ -13,7 +14,10 @@ use crate::config::Options;
 use crate::hosts::{Host, Hosts};
 use crate::reservations::Reservations;
 
+/// The settings of a member, and of the process that stands in for it.
+#[derive(Serialize, Deserialize)]
 pub struct Config {
+    pub location: kv::Location,
     /// The host's name, which no other host may have.
     pub name: String,
     pub host: Host,

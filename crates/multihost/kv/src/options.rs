@@ -5,9 +5,11 @@ use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{Identity, Tls};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     pub tls: Option<Tls>,
     pub login: Option<Login>,
@@ -15,7 +17,7 @@ pub struct Options {
 }
 
 /// An ACL token of Consul.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token(pub String);
 
 impl fmt::Debug for Token {
@@ -41,7 +43,7 @@ impl Token {
     }
 }
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
     pub user: String,
     pub password: String,
@@ -69,17 +71,20 @@ impl Options {
     pub fn parse(options: &BTreeMap<String, String>) -> Result<Self, String> {
         let [ca, certificate, key, user, password, token] =
             Self::NAMES.map(|name| options.get(name).filter(|value| !value.is_empty()));
+        // The process that stands in for the daemon has another working directory.
+        let absolute =
+            |file: &String| std::path::absolute(file).map_err(|e| format!("{file}: {e}"));
         let identity = match (certificate, key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some(Identity {
-                certificate: certificate.into(),
-                key: key.into(),
+                certificate: absolute(certificate)?,
+                key: absolute(key)?,
             }),
             _ => {
                 return Err("kv.certfile and kv.keyfile belong together: give both or none".into());
             }
         };
-        let tls = match ca.map(Into::into) {
+        let tls = match ca.map(absolute).transpose()? {
             Some(ca) => Some(Tls { ca, identity }),
             None if identity.is_some() => {
                 return Err("kv.cacertfile is missing: it says whose servers to trust".into());

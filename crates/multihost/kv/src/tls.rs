@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 
 use rustls::ClientConfig;
+use serde::{Deserialize, Serialize};
 use trust::Servers;
 
 /// Files in PEM format: who signs the servers' certificates, and the certificate that this host shows them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tls {
     pub ca: PathBuf,
     pub identity: Option<Identity>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub certificate: PathBuf,
     pub key: PathBuf,

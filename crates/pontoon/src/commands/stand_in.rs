@@ -11,6 +11,7 @@ use crate::logging;
 #[serde(untagged)]
 enum Role {
     Gossip(peer_gossip::Role),
+    Store(Box<kv_networks::Config>),
 }
 
 pub fn command() -> Command {
@@ -24,5 +25,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     logging::start_process(matches)?;
     stand_in::serve(async |role: Role, endpoints| match role {
         Role::Gossip(role) => peer_gossip::stand_in(role, endpoints).await,
+        Role::Store(config) => Ok(kv_networks::stand_in(*config, endpoints).await?),
     })
 }

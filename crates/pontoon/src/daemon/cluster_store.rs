@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use cnm::Controller;
 use engine_api::{Backend, SystemInfo};
 use kv_networks::{Config, Host, Member};
+use stand_in::StandIn;
 
 use crate::settings::ClusterStore;
 
@@ -11,10 +12,12 @@ pub async fn start(
     settings: &ClusterStore,
     system: &SystemInfo,
     networks: &Controller,
+    stand_in: &StandIn,
 ) -> Result<Member> {
     let store = kv::open(&settings.location, &settings.options.store)
         .context("cannot use --cluster-store")?;
     let config = Config {
+        location: settings.location.clone(),
         name: system.hostname.clone(),
         host: Host {
             id: system.id.clone(),
@@ -23,7 +26,7 @@ pub async fn start(
         },
         options: settings.options.clone(),
     };
-    Ok(Member::start(config, store, networks.clone()).await)
+    Ok(Member::start(config, store, networks.clone(), stand_in.clone()).await)
 }
 
 /// Applies changed settings with dockerd's rules: a store can be added, but neither removed nor replaced.
@@ -32,6 +35,7 @@ pub async fn reload(
     former: Option<&ClusterStore>,
     new: Option<&ClusterStore>,
     backend: &Backend,
+    stand_in: &StandIn,
 ) -> Result<()> {
     let Some(settings) = new.filter(|new| former != Some(new)) else {
         if former.is_some() && new.is_none() {
@@ -53,7 +57,7 @@ pub async fn reload(
         former.leave().await;
     }
     let system = backend.system.load();
-    *member = Some(start(settings, &system, &backend.networks).await?);
+    *member = Some(start(settings, &system, &backend.networks, stand_in).await?);
     Ok(())
 }
 
@@ -75,12 +79,13 @@ pub async fn follow(
     member: &mut Option<Member>,
     moved: &ClusterStore,
     backend: &Backend,
+    stand_in: &StandIn,
 ) -> Result<()> {
     tracing::info!(new = %moved.advertise.ip(), "this host's address has changed");
     if let Some(member) = member.take() {
         member.shutdown().await;
     }
     let system = backend.system.load();
-    *member = Some(start(moved, &system, &backend.networks).await?);
+    *member = Some(start(moved, &system, &backend.networks, stand_in).await?);
     Ok(())
 }

@@ -141,7 +141,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     // Before the containers, which may need these networks.
     let mesh = mesh::start(settings, &networks, kernel, &stand_in).await?;
     let cluster_store = match &settings.cluster_store {
-        Some(store) => Some(cluster_store::start(store, &system, &networks).await?),
+        Some(store) => Some(cluster_store::start(store, &system, &networks, &stand_in).await?),
         None => None,
     };
     let config = engine::Config {
@@ -188,6 +188,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         backend,
         swarm_labels,
         cluster_store,
+        stand_in: &stand_in,
     };
     loop {
         tokio::select! {
@@ -200,7 +201,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
                 }
             },
             moved = cluster_store::moved(reload.settings.cluster_store.as_ref()) => {
-                if let Err(error) = cluster_store::follow(&mut reload.cluster_store, &moved, &reload.backend).await {
+                if let Err(error) = cluster_store::follow(&mut reload.cluster_store, &moved, &reload.backend, &stand_in).await {
                     tracing::error!(error = format!("{error:#}"), "cannot share networks from the new address: restart the daemon");
                 }
                 reload.settings.cluster_store = Some(moved);

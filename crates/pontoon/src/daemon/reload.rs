@@ -9,6 +9,7 @@ use clap::ArgMatches;
 use engine_api::{Backend, SystemInfo};
 use kv_networks::Member;
 use serde_json::json;
+use stand_in::StandIn;
 use tracing::{error, info, warn};
 
 use super::cluster_store;
@@ -26,6 +27,7 @@ pub struct Reload<'a> {
     /// What the swarm's managers know about this engine.
     pub swarm_labels: Arc<ArcSwap<Vec<String>>>,
     pub cluster_store: Option<Member>,
+    pub stand_in: &'a StandIn,
 }
 
 impl Reload<'_> {
@@ -65,7 +67,14 @@ impl Reload<'_> {
 
         let former = self.settings.cluster_store.as_ref();
         let new = settings.cluster_store.as_ref();
-        cluster_store::reload(&mut self.cluster_store, former, new, &self.backend).await?;
+        cluster_store::reload(
+            &mut self.cluster_store,
+            former,
+            new,
+            &self.backend,
+            self.stand_in,
+        )
+        .await?;
         let system = SystemInfo::gather(shown_settings(&settings))?;
         let plugins = settings.authorization_plugins.clone();
         self.backend.authorization.replace(plugins).await?;

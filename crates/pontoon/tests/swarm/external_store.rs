@@ -3,7 +3,7 @@
 use lab::{Host, StoreServer};
 
 use crate::common::background::{Background, PingMonitor};
-use crate::common::container::{address, can_ping, resolve, run};
+use crate::common::container::{address, can_ping, pid, resolve, run};
 use crate::common::many_containers::start_and_remove_many;
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 
@@ -214,6 +214,57 @@ fn consul_and_zookeeper() {
         h1.stop_daemon().unwrap();
         h2.stop_daemon().unwrap();
     }
+    lab.assert_clean();
+}
+
+#[test]
+fn containers_keep_names_and_addresses_while_their_daemon_is_away() {
+    if skip_on_docker("nobody stands in for Docker's daemon") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let store = Store::new(StoreServer::Etcd, &lab.outside());
+    let flag = format!("--cluster-store={}", store.location());
+    for host in [&h1, &h2] {
+        start_daemon(host, &[&flag, "--cluster-advertise=eth0:2376"]);
+        host.import_busybox().unwrap();
+    }
+    h1.ok("docker network create -d overlay --subnet 10.99.7.0/24 app");
+    run(&h2, "stays", "--network app");
+    run(&h2, "exits", "--network app");
+    run(&h1, "client", "--network app");
+    wait_for_pings(&[(&h1, "client", "stays"), (&h1, "client", "exits")]);
+    let kept = address(&h2, "stays", "app");
+    let exits = pid(&h2, "exits");
+    let pings = PingMonitor::start(&h1, "client", &kept);
+
+    // The test ends each former lease itself, instead of waiting a minute for that.
+    let etcdctl = format!("ETCDCTL_API=3 etcdctl --endpoints {}:2379", store.host.addr);
+    let leases = |keys: &str| {
+        h1.ok(&format!(
+            "{etcdctl} get -w fields {keys} | awk '/^\"Lease\"/ {{print $3}}'"
+        ))
+    };
+    let hand_over = |change: &dyn Fn()| {
+        let former = leases("/lab/hosts/h2");
+        change();
+        wait_until(60, "the records have another lease", || {
+            !leases("--prefix /lab").contains(&former)
+        });
+        h1.sh(&format!("{etcdctl} lease revoke $(printf %x {former})"));
+        assert!(can_ping(&h1, "client", "stays"));
+    };
+    hand_over(&|| h2.stop_daemon().unwrap());
+    let taken = h1.sh(&format!(
+        "docker run --rm --network app --ip {kept} busybox true"
+    ));
+    assert!(taken.stderr.contains("Address already in use"), "{taken:?}");
+    h2.ok(&format!("kill -9 {exits}"));
+    names_gone(&h1, "client", "exits");
+    hand_over(&|| h2.start_daemon().unwrap());
+    assert_eq!(pings.lost(), [""; 0]);
+    drop(store);
     lab.assert_clean();
 }
 
