@@ -4,7 +4,7 @@ use super::published_ports::lab_with_service;
 use crate::common::container::{pid, run};
 use crate::common::http_service::send_requests;
 use crate::common::swarm::task_on;
-use crate::common::{Shell as _, skip_on_docker};
+use crate::common::{Shell as _, binary, skip_on_docker, start_daemon};
 use lab::Host;
 
 #[test]
@@ -49,5 +49,10 @@ fn a_task_on_the_node_gets_its_share_directly() {
         h1.ok(&format!("docker network {change} bridge {task}"));
         assert_all_answer(&outside, "", 40);
     }
+
+    // A restarted daemon finds the kernel as it was.
+    h1.stop_daemon().unwrap();
+    start_daemon(&h1, &[]);
+    h1.ok(&format!("{} drift", binary().display()));
     lab.assert_clean();
 }

@@ -234,6 +234,15 @@ impl Batch<'_> {
                 }
             }
         }
+        // A container may begin to forward after its links were placed, as the ingress sandbox
+        // does when the daemon restarts.
+        for Change { key, .. } in changes {
+            if matches!(&key.item, Item::Sysctl(name) if FORWARDING.contains(&name.as_str()))
+                && let Err(error) = self.kernel.place_links_again(&key.ns, desired)
+            {
+                tracing::warn!(netns = %key.ns, %error, "cannot update a forwarding container in the fast path");
+            }
+        }
     }
 }
 
@@ -356,7 +365,17 @@ impl Kernel {
         detached.map_err(|e| Error::new("cannot detach an eBPF program from a link", e))
     }
 
-    /// Tells the fast path that the container behind a link has got a policy filter, or lost it.
+    /// Calls [`Self::place_again`] for each veth pair that ends in the namespace `container`.
+    fn place_links_again(&mut self, container: &Ns, desired: &Desired) -> Result<(), Error> {
+        for (_, outer) in desired.peers_in(container) {
+            if let Item::Link(link) = &outer.item {
+                self.place_again(&outer.ns, link, desired)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the fast path whether the container behind a link forwards and has a policy filter.
     pub(super) fn place_again(
         &mut self,
         ns: &Ns,
