@@ -56,6 +56,7 @@ struct Shared {
     counters: Arc<Counters>,
     has_socket_balancing: bool,
     has_egress_chains: bool,
+    has_bridge_chains: bool,
     has_fast_path: bool,
     /// The daemon's own network namespace.
     host: OwnedFd,
@@ -79,6 +80,7 @@ impl NetState {
         )?;
         let has_socket_balancing = reconciler.has_socket_balancing();
         let has_egress_chains = reconciler.has_egress_chains();
+        let has_bridge_chains = reconciler.has_bridge_chains();
         let wake = rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
             .map_err(|e| failed(e.into()))?;
         let wake = Arc::new(wake);
@@ -94,6 +96,7 @@ impl NetState {
             counters,
             has_socket_balancing,
             has_egress_chains,
+            has_bridge_chains,
             has_fast_path: !netns_dir.as_os_str().is_empty() && FastPath::is_supported(),
             host: netns::current().map_err(failed)?,
             netns_dir,
@@ -245,6 +248,11 @@ impl NetState {
     /// Whether nftables chains on the egress of a link are supported.
     pub fn has_egress_chains(&self) -> bool {
         self.0.has_egress_chains
+    }
+
+    /// Whether nftables chains of the family `bridge` are supported.
+    pub fn has_bridge_chains(&self) -> bool {
+        self.0.has_bridge_chains
     }
 
     /// Whether `Row::FastPath` is supported.

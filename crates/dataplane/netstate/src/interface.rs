@@ -27,6 +27,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     async fn link_kind(&self, name: String) -> Result<Option<String>, Error>;
     fn has_socket_balancing(&self) -> bool;
     fn has_egress_chains(&self) -> bool;
+    fn has_bridge_chains(&self) -> bool;
     fn has_fast_path(&self) -> bool;
     async fn fast_path_use(&self, sockets: Ns, host: Ipv4Addr) -> Result<FastPathUse, Error>;
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error>;
@@ -66,6 +67,9 @@ impl KernelNetwork for NetState {
     }
     fn has_socket_balancing(&self) -> bool {
         Self::has_socket_balancing(self)
+    }
+    fn has_bridge_chains(&self) -> bool {
+        Self::has_bridge_chains(self)
     }
     fn has_egress_chains(&self) -> bool {
         Self::has_egress_chains(self)

@@ -72,6 +72,16 @@ pub trait Driver: Send + Sync + 'static {
 
 /// Implemented by drivers that publish containers' ports on the host.
 pub trait PublishesPorts {
+    /// Replaces [`Driver::endpoint_rows`] for an endpoint with published ports. Its neighbours
+    /// reach these ports even if the network isolates containers from each other.
+    fn publishing_endpoint_rows(
+        &self,
+        network: &Network,
+        endpoint: &Endpoint,
+        sandbox: &Ns,
+        host: &Host,
+    ) -> Vec<Row>;
+
     /// Rows that lead from the host's ports to an endpoint.
     fn publish_rows(&self, network: &Network, to: &Endpoint, ports: &[Mapping]) -> Vec<Row>;
 
@@ -247,6 +257,8 @@ pub struct Host {
     pub socket_balancing: bool,
     /// Whether a task can answer through the node that a packet came from.
     pub egress_chains: bool,
+    /// Whether nftables can filter the frames between the ports of a bridge.
+    pub bridge_chains: bool,
     /// Whether bridges can pass their packets through the IP firewall (the module `br_netfilter`).
     pub bridge_netfilter: bool,
     /// Whether packets between hosts may take the [fast path](Row::FastPath), or why not.

@@ -55,6 +55,9 @@ impl KernelNetwork for FakeKernel {
     fn has_socket_balancing(&self) -> bool {
         unreachable!()
     }
+    fn has_bridge_chains(&self) -> bool {
+        true
+    }
     fn has_egress_chains(&self) -> bool {
         unreachable!()
     }

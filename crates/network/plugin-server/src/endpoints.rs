@@ -27,7 +27,8 @@ impl Server {
             let id = endpoint.id;
             return Err(Error::forbidden(format!("endpoint {id} already exists")));
         }
-        let (owner, rows) = rows::endpoint_rows(network, &endpoint);
+        let (owner, rows) =
+            rows::endpoint_rows(network, &endpoint, self.kernel.has_bridge_chains());
         self.endpoints.write(&endpoint.id, &endpoint)?;
         if let Err(error) = self.kernel.set(&owner, rows).await {
             self.endpoints.remove(&endpoint.id)?;
@@ -53,7 +54,11 @@ impl Server {
             return Ok(());
         };
         self.endpoints.remove(id)?;
-        let (owner, _) = rows::endpoint_rows(state.network(&endpoint.network)?, endpoint);
+        let (owner, _) = rows::endpoint_rows(
+            state.network(&endpoint.network)?,
+            endpoint,
+            self.kernel.has_bridge_chains(),
+        );
         self.kernel.remove(&owner).await.map_err(Error::system)?;
         let Some(endpoint) = state.endpoints.remove(id) else {
             return Ok(());

@@ -57,7 +57,11 @@ impl Server {
             return Ok(());
         };
         let former = std::mem::replace(&mut joined.ports, mappings.clone());
-        let (owner, rows) = rows::endpoint_rows(state.network(&endpoint.network)?, &endpoint);
+        let (owner, rows) = rows::endpoint_rows(
+            state.network(&endpoint.network)?,
+            &endpoint,
+            self.kernel.has_bridge_chains(),
+        );
         self.kernel.set(&owner, rows).await.map_err(Error::system)?;
         self.endpoints.write(&endpoint.id, &endpoint)?;
         state.endpoints.insert(endpoint.id.clone(), endpoint);

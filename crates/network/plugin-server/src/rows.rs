@@ -23,6 +23,7 @@ pub(super) fn host() -> Host {
         docker_esp: false,
         bridge_netfilter: false,
         egress_chains: false,
+        bridge_chains: false,
         port_relay: false,
         default_binding: std::net::Ipv4Addr::UNSPECIFIED.into(),
     }
@@ -48,19 +49,31 @@ pub(super) fn network_rows(network: &Network) -> OwnerRows {
     )
 }
 
-pub(super) fn endpoint_rows(network: &Network, endpoint: &Endpoint) -> OwnerRows {
+/// `bridge_chains`: see [`Host::bridge_chains`].
+pub(super) fn endpoint_rows(
+    network: &Network,
+    endpoint: &Endpoint,
+    bridge_chains: bool,
+) -> OwnerRows {
     let sandbox = Ns::Named(endpoint.id.clone());
-    let rows = DRIVER.endpoint_rows(network, endpoint, &sandbox);
-    let rows = rows.into_iter().filter_map(|row| host_side(row, &sandbox));
     let ports: &[Mapping] = match &endpoint.joined {
         Some(joined) => &joined.ports,
         None => &[],
     };
+    let rows = if ports.is_empty() {
+        DRIVER.endpoint_rows(network, endpoint, &sandbox)
+    } else {
+        let host = Host {
+            bridge_chains,
+            ..host()
+        };
+        DRIVER.publishing_endpoint_rows(network, endpoint, &sandbox, &host)
+    };
+    let rows = rows.into_iter().filter_map(|row| host_side(row, &sandbox));
     let published = DRIVER.publish_rows(network, endpoint, ports);
     (
         format!("endpoint/{}", endpoint.id),
-        rows.chain(published.into_iter().map(in_own_table))
-            .collect(),
+        rows.chain(published).map(in_own_table).collect(),
     )
 }
 

@@ -67,6 +67,7 @@ impl Server {
             owned.push(rows::endpoint_rows(
                 state.network(&endpoint.network)?,
                 endpoint,
+                self.kernel.has_bridge_chains(),
             ));
         }
         if self.kernel.set_many(owned.clone()).await.is_err() {

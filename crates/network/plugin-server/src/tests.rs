@@ -55,7 +55,7 @@ fn rows_configure_only_the_host_side() {
         ..Joined::default()
     });
     let network = read_network(network()).unwrap();
-    let (owner, rows) = rows::endpoint_rows(&network, &endpoint);
+    let (owner, rows) = rows::endpoint_rows(&network, &endpoint, true);
     assert_eq!(owner, format!("endpoint/{ENDPOINT}"));
     let shown: Vec<String> = rows.iter().map(ToString::to_string).collect();
     insta::assert_snapshot!(shown.join("\n"));

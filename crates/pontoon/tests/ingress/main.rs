@@ -9,5 +9,6 @@ mod custom_ingress_network;
 mod ipv6;
 mod load_balancing;
 mod local_tasks;
+mod own_host;
 mod proxy_protocol;
 mod published_ports;

@@ -125,12 +125,13 @@ impl Kernel {
         read::table(socket, table).map_err(|nack| failed(nack.errno.into()))
     }
 
-    /// Tests whether the kernel supports chains on the egress of a link: adds one and deletes it, in one transaction.
-    pub fn probe_egress_chains(&mut self) -> Result<(), Error> {
-        let what = "cannot create a chain on the egress of lo";
+    /// Tests whether the kernel supports a kind of chain: adds one and deletes it, in one
+    /// transaction.
+    pub fn probe_chain(&mut self, family: Family, hook: Hook) -> Result<(), Error> {
+        let what = "cannot create an nftables chain";
         let table = Table {
             ns: Ns::Host,
-            family: Family::Netdev,
+            family,
             name: format!("{}-probe", self.mark),
         };
         let chain = Chain {
@@ -138,10 +139,10 @@ impl Kernel {
             name: "out".into(),
             base: Some(Base {
                 kind: BaseKind::Filter,
-                hook: Hook::Egress,
+                hook,
                 priority: 0,
                 drop_by_default: false,
-                device: Some("lo".into()),
+                device: (family == Family::Netdev).then(|| "lo".into()),
             }),
         };
         let messages = messages::transaction([

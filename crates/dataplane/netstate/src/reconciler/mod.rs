@@ -34,6 +34,7 @@ use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
 use crate::report::{FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
+use crate::row::nft::{Family, Hook};
 use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
 
@@ -202,9 +203,17 @@ impl Reconciler {
     }
 
     pub fn has_egress_chains(&mut self) -> bool {
-        let probe = self.kernel.probe_egress_chains();
+        let probe = self.kernel.probe_chain(Family::Netdev, Hook::Egress);
         if let Err(error) = &probe {
             tracing::info!(%error, "no nftables chains on the egress of links (they need Linux 5.16 or later)");
+        }
+        probe.is_ok()
+    }
+
+    pub fn has_bridge_chains(&mut self) -> bool {
+        let probe = self.kernel.probe_chain(Family::Bridge, Hook::Forward);
+        if let Err(error) = &probe {
+            tracing::info!(%error, "the kernel lacks CONFIG_NF_TABLES_BRIDGE: with br_netfilter, overlay containers cannot reach each other's published ports on this host");
         }
         probe.is_ok()
     }

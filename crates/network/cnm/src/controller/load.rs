@@ -29,6 +29,7 @@ pub(super) fn load_state(
             tunnel_source: None,
             socket_balancing: kernel.has_socket_balancing(),
             egress_chains: kernel.has_egress_chains(),
+            bridge_chains: kernel.has_bridge_chains(),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             fast_path: match (config.fast_path, kernel.has_fast_path()) {
                 (false, _) => Err("the daemon runs with --fast-path=off"),

@@ -47,6 +47,11 @@ pub(crate) fn route(state: &State, source: &Sandbox, to: IpAddr) -> Option<Route
     let tunnels = state.tunnel_driver(network);
     let rows = owners.into_values().flatten().chain(service_rows);
     let rows: BTreeSet<Row> = rows.collect();
+    // The rows of an endpoint with published ports isolate it by rules instead of the flag.
+    let unpublished = state
+        .driver(network)
+        .ok()?
+        .endpoint_rows(network, from, &source.ns()?);
     let veth = from.veth();
     let is_isolated = |row: &Row| match row {
         Row::Link(Link { name, port, .. }) => *name == veth && port.isolated,
@@ -57,7 +62,7 @@ pub(crate) fn route(state: &State, source: &Sandbox, to: IpAddr) -> Option<Route
         .as_ref()
         .map_or(Ns::Host, |devices| devices.ns.clone());
     Some(Route {
-        isolated: rows.iter().any(is_isolated),
+        isolated: unpublished.iter().any(is_isolated),
         network: network.name.clone(),
         driver: network.driver.clone(),
         multi_host: state.is_on_demand(network),

@@ -60,7 +60,18 @@ fn endpoint_rows(
             value: "off".into(),
         }));
     }
-    rows.extend(driver.endpoint_rows(network, endpoint, ns));
+    let is_gateway = |v6| {
+        state
+            .gateway_of(sandbox, v6)
+            .is_some_and(|(e, _)| e.id == endpoint.id)
+    };
+    let publishes = !sandbox.mappings.is_empty() && (is_gateway(false) || is_gateway(true));
+    rows.extend(match driver.ports() {
+        Some(ports) if publishes => {
+            ports.publishing_endpoint_rows(network, endpoint, ns, &state.host)
+        }
+        _ => driver.endpoint_rows(network, endpoint, ns),
+    });
     if sandbox.is_ingress() {
         // Containers on `docker_gwbridge` are isolated from each other, but may call this node's published ports. With
         // `br_netfilter`, such packets go from their port of the bridge straight to this one.

@@ -135,6 +135,9 @@ impl KernelNetwork for FakeKernel {
     fn has_socket_balancing(&self) -> bool {
         true
     }
+    fn has_bridge_chains(&self) -> bool {
+        true
+    }
     fn has_egress_chains(&self) -> bool {
         true
     }
@@ -255,6 +258,15 @@ impl Driver for Noted {
 }
 
 impl PublishesPorts for Noted {
+    fn publishing_endpoint_rows(
+        &self,
+        network: &Network,
+        endpoint: &Endpoint,
+        sandbox: &Ns,
+        _: &Host,
+    ) -> Vec<Row> {
+        self.endpoint_rows(network, endpoint, sandbox)
+    }
     fn publish_rows(&self, _network: &Network, to: &Endpoint, ports: &[Mapping]) -> Vec<Row> {
         let rows = ports.iter().map(|p| {
             note(format!(

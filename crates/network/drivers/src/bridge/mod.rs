@@ -101,6 +101,25 @@ impl Driver for Bridge {
 }
 
 impl PublishesPorts for Bridge {
+    fn publishing_endpoint_rows(
+        &self,
+        network: &Network,
+        endpoint: &Endpoint,
+        sandbox: &Ns,
+        host: &Host,
+    ) -> Vec<Row> {
+        let mut settings = Settings::of_stored(network);
+        let is_filtered = !settings.icc && host.bridge_chains && host.firewall.ipv4;
+        if !is_filtered {
+            return self.endpoint_rows(network, endpoint, sandbox);
+        }
+        let mut rows = firewall::hairpin::rows(&settings.bridge, endpoint, &host.firewall);
+        // The rules take the place of the port's flag.
+        settings.icc = true;
+        rows.extend(links::endpoint_rows(network, &settings, endpoint, sandbox));
+        rows
+    }
+
     fn publish_rows(&self, _network: &Network, to: &Endpoint, ports: &[Mapping]) -> Vec<Row> {
         published_ports::rows(to, ports)
     }

@@ -74,6 +74,7 @@ fn host() -> Host {
         docker_esp: false,
         bridge_netfilter: false,
         egress_chains: true,
+        bridge_chains: true,
         port_relay: false,
         default_binding: ip("0.0.0.0"),
     }

@@ -28,6 +28,7 @@
 //! with a priority below 0 can set the mark.
 
 mod chains;
+pub(super) mod hairpin;
 mod host_input_rules;
 pub(super) mod local_tasks;
 mod sets;
