@@ -3,7 +3,7 @@
 //! All drivers implement [`Driver`]. `bridge` also implements [`PublishesPorts`], and `overlay` [`SpansHosts`].
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netstate::ethtool::Offload;
@@ -100,7 +100,7 @@ pub trait PublishesPorts {
         &self,
         protocol: &str,
         port: u16,
-        tasks: &[SocketAddr],
+        tasks: &[IpAddr],
         total: usize,
     ) -> Vec<Row>;
 
@@ -170,6 +170,16 @@ pub trait SpansHosts {
         outside: &Endpoint,
         sandbox: &Ns,
     ) -> IngressRows;
+
+    /// Rows of a task that receives packets of published ports from its own host, at the address
+    /// `own` of its endpoint on `docker_gwbridge`.
+    fn direct_task_rows(
+        &self,
+        gateway: &Endpoint,
+        own: IpAddr,
+        ports: &[Mapping],
+        sandbox: &Ns,
+    ) -> Vec<Row>;
 
     /// Rows of a task that receives packets of published ports at its address `own`. `reply_from` is the source address of
     /// its packets to the outside, or `None` if it cannot answer clients through the node that they connected to.

@@ -19,24 +19,35 @@ fn a_task_on_the_node_gets_its_share_directly() {
         assert_eq!((answers.failed, answers.servers.len()), (0, 3), "{prefix}");
     };
     assert_all_answer(&outside, "", 300);
-    // The host translates them to the task's port, and all others to the published port of the sandbox.
+    // The host translates them to the task's address, and all others to that of the sandbox.
+    let task = task_on(&h1, "web");
+    let enter = format!("nsenter -n -t {}", pid(&h1, &task));
+    let route = h1.json(&format!("{enter} ip -j route get {}", outside.addr));
     let direct = format!(
-        "conntrack -L -s {} -p tcp --reply-port-src 80",
-        outside.addr
+        "conntrack -L -s {} --reply-src {}",
+        outside.addr, route[0]["prefsrc"]
     );
     let direct = h1.ok(&direct).lines().count();
     assert!((65..135).contains(&direct), "{direct} of 300");
-    let task = task_on(&h1, "web");
-    let inside = format!(
-        "nsenter -n -t {} conntrack -L -s {}",
-        pid(&h1, &task),
-        outside.addr
-    );
+    let inside = format!("{enter} conntrack -L -s {}", outside.addr);
     assert_eq!(
         h1.ok(&inside).lines().count(),
         direct,
         "the sandbox adds none"
     );
+
+    // The host's firewall sees the published port, whichever task a connection goes to.
+    let reject = "-j REJECT --reject-with tcp-reset";
+    h1.ok(&format!(
+        "iptables -I DOCKER-USER -p tcp --dport 8080 {reject}"
+    ));
+    let closed = send_requests(&outside, "", &h1.addr.to_string(), 8080, 40);
+    assert_eq!(closed.failed, 40);
+    h1.ok(&format!(
+        "iptables -R DOCKER-USER 1 -i eth0 -p tcp ! --dport 8080 {reject}"
+    ));
+    assert_all_answer(&outside, "", 40);
+    h1.ok("iptables -F DOCKER-USER");
 
     // The task reaches itself, and so does a neighbour on docker_gwbridge.
     assert_all_answer(&h1, &format!("docker exec {task}"), 40);

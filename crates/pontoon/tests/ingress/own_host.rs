@@ -32,7 +32,8 @@ fn all_clients_reach_all_published_ports_with_and_without_br_netfilter() {
     h1.ok("docker network create --ipv6 -o com.docker.network.bridge.enable_icc=false apart");
     for options in [
         "mesh -p 8080:80",
-        "host-mode -p mode=host,published=8081,target=80",
+        // The routing mesh's port 80 must not capture the packets of the host-mode port.
+        "host-mode -p mode=host,published=8081,target=80 -p 80:81 -l 'pontoon.allow.from=outside on 80'",
     ] {
         h1.ok(&format!(
             "{CREATE_SERVICE} --network app --name {options} {SERVER}"

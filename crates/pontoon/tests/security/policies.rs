@@ -202,6 +202,13 @@ fn policies_of_services_change_without_new_tasks() {
             "docker service update -d --label-add '{label}' shop"
         ))
     };
+    // Rules name the task's port, also on the node that leads clients past the ingress sandbox.
+    for (ports, is_open) in [("8000-8099", false), ("80", true)] {
+        label(&format!("pontoon.allow.from=outside on {ports}"));
+        wait_until(60, "the published port follows the rule", || {
+            is_published(&h1) == is_open && is_published(&h2) == is_open
+        });
+    }
     label("pontoon.allow.from=service blog on 80");
     wait_until(5, "the blog reaches the shop", || calls("blog", "shop 80"));
     assert!(!is_published(&h1) && !is_published(&h2));

@@ -2,10 +2,11 @@
 //! and in the tasks' own namespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use netstate::{Ns, Row};
+use peers::ServicePort;
 
 use crate::driver::{PublishesPorts, SpansHosts};
 use crate::model::{Endpoint, IngressPort, Mapping, Network, Sandbox};
@@ -54,7 +55,7 @@ pub(super) fn ingress_rows(
             for v6 in [false, true] {
                 let here = sandbox.local_tasks(state, &port, local.of(key), v6);
                 let total = port.backends.keys().filter(|t| t.is_ipv6() == v6).count();
-                let targets: Vec<SocketAddr> = here.values().copied().collect();
+                let targets: Vec<IpAddr> = here.values().copied().collect();
                 let rows =
                     sandbox
                         .host
@@ -102,9 +103,28 @@ pub(super) fn ingress_task_rows(
         driver.ingress_task_rows(network, endpoint, own, &ports, reply_from, ns)
     };
     let mut rows: Vec<Row> = endpoint.addresses().flat_map(rows_at).collect();
+    if let Some(gateway) = sandbox.endpoints.iter().find(|e| e.is_gateway) {
+        let direct = Vec::from_iter(direct_ports(sandbox).cloned());
+        for own in gateway.ips() {
+            rows.extend(driver.direct_task_rows(gateway, own, &ingress_mappings(&direct, own), ns));
+        }
+    }
     rows.sort();
     rows.dedup();
     rows
+}
+
+/// Returns the routing mesh's ports that a task also translates on `docker_gwbridge`. A port number
+/// that one of its host-mode ports leads to is taken there.
+pub(super) fn direct_ports(sandbox: &Sandbox) -> impl Iterator<Item = &ServicePort> {
+    let services = sandbox.endpoints.iter().filter_map(|e| e.service.as_ref());
+    let ports = services.flat_map(|service| &service.ingress_ports);
+    ports.filter(move |port| {
+        !sandbox.mappings.iter().any(|mapping| {
+            mapping.protocol == port.protocol
+                && (mapping.target..=mapping.last_target()).contains(&port.published)
+        })
+    })
 }
 
 /// This node's ingress sandbox. Packets enter it from the host by `docker_gwbridge`.
@@ -157,7 +177,7 @@ impl<'a> IngressSandbox<'a> {
         }
     }
 
-    /// Finds the tasks that the host can reach without the sandbox, like containers with a published port. Returns where each listens
+    /// Finds the tasks that the host can reach without the sandbox, like containers with a published port. Returns the address of each
     /// on `docker_gwbridge`, by its address on the ingress network.
     fn local_tasks(
         &self,
@@ -165,20 +185,21 @@ impl<'a> IngressSandbox<'a> {
         port: &IngressPort,
         tasks: &[(&Sandbox, &Endpoint)],
         v6: bool,
-    ) -> BTreeMap<IpAddr, SocketAddr> {
+    ) -> BTreeMap<IpAddr, IpAddr> {
         let has_options = port.masquerade || port.sticky || port.bind.is_some();
         if has_options || port.first != port.last || !port.proxied.is_empty() {
             return BTreeMap::new();
         }
         let reached = tasks.iter().filter_map(|(sandbox, endpoint)| {
             let task = endpoint.address(v6)?.addr();
-            let mut ports = endpoint.service.as_ref()?.ingress_ports.iter();
-            let own = ports.find(|p| p.protocol == port.protocol && p.published == port.first)?;
+            let is_this =
+                |p: &ServicePort| p.protocol == port.protocol && p.published == port.first;
             // Its answers take its default route.
-            let (gateway, network) = state.gateway_of(sandbox, v6)?;
-            let target = SocketAddr::new(gateway.address(v6)?.addr(), own.target);
-            let is_reached = network.id == self.bridge.id && port.backends.contains_key(&task);
-            is_reached.then_some((task, target))
+            let (gateway, _) = state.gateway_of(sandbox, v6)?;
+            let is_reached = gateway.is_gateway
+                && port.backends.contains_key(&task)
+                && direct_ports(sandbox).any(is_this);
+            is_reached.then_some((task, gateway.address(v6)?.addr()))
         });
         reached.collect()
     }

@@ -13,6 +13,7 @@ use peers::{Identity, ServicePort};
 use policy::{Border, Rules, group, id};
 
 use super::Rows;
+use super::ingress::direct_ports;
 use crate::model::{Endpoint, Filtering, Network, Sandbox};
 use crate::state::{State, policy_of};
 
@@ -32,7 +33,8 @@ pub(crate) struct Known {
     pub identity: Arc<Identity>,
     pub network: Arc<Network>,
     pub addresses: Vec<IpAddr>,
-    /// On the ingress network, packets still have the published port, and rules are about the one that the task listens on.
+    /// The routing mesh's packets still have the published port, and rules are about the one that
+    /// the task listens on.
     pub published: Vec<ServicePort>,
     proof: Proof,
 }
@@ -45,6 +47,17 @@ impl Known {
             .find(|p| p.published == port && number(p) == protocol)
             .map_or(port, |p| p.target)
     }
+}
+
+/// Returns the published ports that a task translates after they have passed an endpoint's filter.
+fn translated_ports(sandbox: &Sandbox, endpoint: &Endpoint) -> Vec<ServicePort> {
+    if endpoint.is_gateway {
+        return direct_ports(sandbox).cloned().collect();
+    }
+    let service = endpoint.service.iter();
+    service
+        .flat_map(|service| service.ingress_ports.clone())
+        .collect()
 }
 
 fn number(port: &ServicePort) -> u8 {
@@ -253,11 +266,7 @@ impl Builder<'_> {
             .stamp(endpoint)
             .map_or(Proof::Mac(endpoint.mac), Proof::Stamp);
         let known = Known {
-            published: endpoint
-                .service
-                .iter()
-                .flat_map(|service| service.ingress_ports.clone())
-                .collect(),
+            published: translated_ports(sandbox, endpoint),
             ..self.known(
                 Arc::new(self.state.identity(sandbox)),
                 endpoint.ips(),
@@ -281,10 +290,8 @@ impl Builder<'_> {
             .get(&own)
             .map(|known| known.identity.stack.clone())
             .unwrap_or_default();
-        let published = match &endpoint.service {
-            Some(service) if self.network.ingress => Some(&service.ingress_ports[..]),
-            _ => None,
-        };
+        let translated = translated_ports(sandbox, endpoint);
+        let published = self.network.is_transit().then_some(&translated[..]);
         let filter = FilteredEndpoint {
             ns: self.ns.clone(),
             link: endpoint.veth(),
@@ -343,9 +350,14 @@ impl Builder<'_> {
             .or_insert_with(|| {
                 let mut subnets = rules.by_subnet(&self.border);
                 if let Some(published) = published {
-                    subnets
-                        .values_mut()
-                        .for_each(|ports| *ports = as_published(ports, published));
+                    for ports in subnets.values_mut() {
+                        let mut open = as_published(ports, published);
+                        // `docker_gwbridge` also brings packets to the task's own ports.
+                        if !self.network.ingress {
+                            open.extend(without_published(ports, published));
+                        }
+                        *ports = open;
+                    }
                 }
                 vec![
                     PolicyFilter::Rules {
@@ -375,4 +387,27 @@ fn as_published(allowed: &BTreeSet<Ports>, published: &[ServicePort]) -> BTreeSe
             .filter(|ports| ports.contains(ICMP, 0)),
     )
     .collect()
+}
+
+/// Removes the numbers of published ports from ranges: packets to them end at other ports.
+fn without_published(allowed: &BTreeSet<Ports>, published: &[ServicePort]) -> BTreeSet<Ports> {
+    let mut rest = allowed.clone();
+    for port in published {
+        let taken = port.published;
+        for ports in std::mem::take(&mut rest) {
+            if let Ports::Range(protocol, first, last) = ports
+                && ports.contains(number(port), taken)
+            {
+                if first < taken {
+                    rest.insert(Ports::Range(protocol, first, taken - 1));
+                }
+                if taken < last {
+                    rest.insert(Ports::Range(protocol, taken + 1, last));
+                }
+            } else {
+                rest.insert(ports);
+            }
+        }
+    }
+    rest
 }

@@ -14,7 +14,7 @@ mod swarm;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -282,7 +282,7 @@ impl PublishesPorts for Noted {
     fn publish_bound_rows(&self, _: &Network, _: &Endpoint, _: &Mapping, _: &IpNet) -> Vec<Row> {
         Vec::new()
     }
-    fn local_task_rows(&self, _: &str, port: u16, tasks: &[SocketAddr], total: usize) -> Vec<Row> {
+    fn local_task_rows(&self, _: &str, port: u16, tasks: &[IpAddr], total: usize) -> Vec<Row> {
         let share = |task| note(format!("port {port}: 1 of {total} to {task}"));
         tasks.iter().map(share).collect()
     }
@@ -360,6 +360,9 @@ impl SpansHosts for Noted {
             own: vec![note(text)],
             shared: [(format!("any-{of}"), vec![note(format!("of {of}"))])].into(),
         }
+    }
+    fn direct_task_rows(&self, _: &Endpoint, _: IpAddr, _: &[Mapping], _: &Ns) -> Vec<Row> {
+        Vec::new()
     }
     fn ingress_task_rows(
         &self,

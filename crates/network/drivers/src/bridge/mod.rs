@@ -5,7 +5,7 @@ mod links;
 mod published_ports;
 mod settings;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use cnm::driver::{Capability, Driver, Gateway, Host, PublishesPorts};
 use cnm::model::{Endpoint, Mapping, Network, Scope};
@@ -138,7 +138,7 @@ impl PublishesPorts for Bridge {
         &self,
         protocol: &str,
         port: u16,
-        tasks: &[SocketAddr],
+        tasks: &[IpAddr],
         total: usize,
     ) -> Vec<Row> {
         firewall::local_tasks::rows(protocol, port, tasks, total)

@@ -159,6 +159,16 @@ impl SpansHosts for Overlay {
         ingress::port_rows(port, outside, sandbox)
     }
 
+    fn direct_task_rows(
+        &self,
+        gateway: &Endpoint,
+        own: IpAddr,
+        ports: &[Mapping],
+        sandbox: &Ns,
+    ) -> Vec<Row> {
+        ingress::direct_task_rows(gateway, own, ports, sandbox)
+    }
+
     fn ingress_task_rows(
         &self,
         network: &Network,

@@ -61,7 +61,7 @@ fn ipv4() {
             &mapping(8080, 8080, 1),
             &"192.0.2.0/28".parse().unwrap(),
         ),
-        Bridge.local_task_rows("tcp", 8082, &[(ip("172.18.0.3"), 80).into()], 2),
+        Bridge.local_task_rows("tcp", 8082, &[ip("172.18.0.3")], 2),
         all_rows(Overlay.ingress_port_rows(&net, &with_local_task, &outside, &sandbox())),
         all_rows(Overlay.ingress_port_rows(&net, &port(8080, 8080), &outside, &sandbox())),
         all_rows(Overlay.ingress_port_rows(&net, &port(8000, 8010), &outside, &sandbox())),

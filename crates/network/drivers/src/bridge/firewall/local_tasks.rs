@@ -3,11 +3,14 @@
 //! ```text
 //!   @services   protocol, port         ─► chain
 //!   one-of-10   a chain that draws one of ten slots: the service has ten tasks, on all nodes together
-//!   @task_slots protocol, port, slot   ─► address and port of a task on this host
+//!   @task_slots protocol, port, slot   ─► address of a task on this host, and the same port
 //! ```
 //! The slots of tasks on other nodes have no entry. Their connections go on to the next rule, and so to the ingress sandbox.
+//!
+//! Packets keep the published port until they are in the task's namespace. So an administrator's
+//! rules at the forward hook see the same port, whichever task a connection goes to.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
 
 use netstate::Row;
 use netstate::nft::{Distribution, Field, Statement, Type, Value, Verdict};
@@ -41,7 +44,7 @@ pub(super) fn translate(table: &IpTable) -> Vec<Statement> {
 }
 
 /// `tasks` have one IP family. `total` also counts those on other nodes.
-pub fn rows(protocol: &str, port: u16, tasks: &[SocketAddr], total: usize) -> Vec<Row> {
+pub fn rows(protocol: &str, port: u16, tasks: &[IpAddr], total: usize) -> Vec<Row> {
     let Some(first) = tasks.first() else {
         return Vec::new();
     };
@@ -57,8 +60,8 @@ pub fn rows(protocol: &str, port: u16, tasks: &[SocketAddr], total: usize) -> Ve
     rows.push(table.entry(SERVICES, port_key(protocol, port), jump));
     for (slot, task) in (0..).zip(tasks) {
         let slot = [port_key(protocol, port), vec![Value::Mark(slot)]].concat();
-        let to = vec![Value::Ip(task.ip()), Value::Port(task.port())];
-        let open = [vec![Value::Ip(task.ip())], port_key(protocol, task.port())].concat();
+        let to = vec![Value::Ip(*task), Value::Port(port)];
+        let open = [vec![Value::Ip(*task)], port_key(protocol, port)].concat();
         rows.extend([table.entry(TASKS, slot, to), table.element(PUBLISHED, open)]);
     }
     rows

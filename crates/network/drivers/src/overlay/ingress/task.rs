@@ -16,6 +16,8 @@ use crate::nftables::{
 /// The table for requests with a source address from the ingress network. All others are in the
 /// [routing mesh's table](super::sandbox::TABLE).
 const FROM_INGRESS_TABLE: &str = "pontoon-mesh-near";
+/// The table for requests that the task's own host sends past the ingress sandbox.
+const DIRECT_TABLE: &str = "pontoon-mesh-direct";
 /// Protocols and ports that the task listens on.
 const LISTENING: &str = "targets";
 
@@ -51,6 +53,16 @@ pub fn rows(
         rows.extend(return_path);
     }
     rows
+}
+
+/// `own`: one of the addresses of `gateway`, the task's endpoint on `docker_gwbridge`.
+pub fn direct_rows(gateway: &Endpoint, own: IpAddr, ports: &[Mapping], ns: &Ns) -> Vec<Row> {
+    if ports.iter().all(|port| port.host_port == Some(port.target)) {
+        return Vec::new();
+    }
+    let table = IpTable::new(ns.clone(), DIRECT_TABLE, own.is_ipv6());
+    let incoming = equals(Field::IifName, Value::Ifname(gateway.ifname.clone()));
+    translation_rows(&table, &[incoming], ports, own)
 }
 
 /// Translates requests that match `condition` to the task's ports at the address `to`.
