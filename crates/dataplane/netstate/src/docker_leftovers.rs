@@ -27,7 +27,9 @@ pub fn docker_leftovers(own: &str) -> io::Result<Vec<String>> {
             .iter()
             .map(|t| format!("table {} {}", t.family, t.name)),
     );
-    for (iptables, table, commands) in iptables_removals(&[])? {
+    for (iptables, table, commands) in
+        iptables_commands(|table, rules| removals(table, rules, &[]))?
+    {
         if !commands.is_empty() {
             found.push(format!("rules in {}' table {table}", iptables.program()));
         }
@@ -63,7 +65,9 @@ pub fn remove_docker_leftovers(
             let deleted = Socket::open(Protocol::Netfilter)?.transact(&delete);
             deleted.map_err(|(_, nack)| nack.errno)?;
         }
-        for (iptables, table, commands) in iptables_removals(bridges)? {
+        for (iptables, table, commands) in
+            iptables_commands(|table, rules| removals(table, rules, bridges))?
+        {
             iptables.change(table, &commands)?;
         }
         io::Result::Ok(())
@@ -71,14 +75,63 @@ pub fn remove_docker_leftovers(
     remove().map_err(|e| Error::new("cannot remove Docker's links and firewall rules", e))
 }
 
+/// Frees the subnets of a stopped dockerd's networks: removes its bridges that have no ports, and
+/// the rules that would masquerade or drop our containers' packets. dockerd creates both again when
+/// it starts. `docker0` and `docker_gwbridge` stay, because our networks use them as they are.
+pub fn release_docker_bridges() -> io::Result<()> {
+    let mut socket = Socket::open(Protocol::Route)?;
+    let all = all_links(&mut socket)?;
+    let mut stale_rules = Vec::new();
+    for bridge in &all {
+        let name = &bridge.name;
+        // The bridges of the daemon and of `pontoon plugin` have an alias.
+        let is_dockers = bridge.kind == "bridge" && bridge.alias.is_empty() && is_bridge_name(name);
+        if !is_dockers || all.iter().any(|port| port.master == bridge.index) {
+            continue;
+        }
+        if name.starts_with("br-") {
+            socket
+                .request(link::delete(bridge.index))
+                .map_err(|nack| nack.errno)?;
+            tracing::info!(
+                bridge = name,
+                "removed an unused bridge that Docker has left"
+            );
+            stale_rules.push(("nat", format!(" ! -o {name} -j ")));
+        } else {
+            stale_rules.push(("filter", format!("-A DOCKER ! -i {name} -o {name} -j DROP")));
+        }
+    }
+    if stale_rules.is_empty() {
+        return Ok(());
+    }
+    let deletions = iptables_commands(|table, listing| {
+        let is_stale = |rule: &&str| {
+            stale_rules
+                .iter()
+                .any(|(of, text)| *of == table && rule.contains(text))
+        };
+        let stale = listing.lines().filter(is_stale);
+        stale.map(|rule| rule.replacen("-A", "-D", 1)).collect()
+    })?;
+    for (iptables, table, commands) in deletions {
+        iptables.change(table, &commands)?;
+    }
+    Ok(())
+}
+
+fn all_links(socket: &mut Socket) -> io::Result<Vec<link::ObservedLink>> {
+    let all = socket.dump(link::dump()).map_err(|nack| nack.errno)?;
+    Ok(all
+        .iter()
+        .filter_map(|(_, body)| link::parse(body))
+        .collect())
+}
+
 /// Docker's bridges and VXLAN devices, by index. A VXLAN device is on the host for a moment when dockerd creates or
 /// deletes it. If dockerd is killed then, it stays and blocks its VNI.
 fn links(socket: &mut Socket, own: &str, bridges: &[String]) -> io::Result<Vec<(u32, String)>> {
-    let all = socket.dump(link::dump()).map_err(|nack| nack.errno)?;
-    let all: Vec<_> = all
-        .iter()
-        .filter_map(|(_, body)| link::parse(body))
-        .collect();
+    let all = all_links(socket)?;
     let dockers = all.iter().filter(|found| match found.kind.as_str() {
         _ if found.alias == own => false,
         // The rest of the name is the beginning of the network's id.
@@ -106,14 +159,15 @@ fn tables() -> io::Result<Vec<Table>> {
     Ok(tables)
 }
 
-fn iptables_removals(bridges: &[String]) -> io::Result<Vec<(Iptables, &'static str, Vec<String>)>> {
+/// Calls `commands` with the name and the listing of each table.
+fn iptables_commands(
+    commands: impl Fn(&str, &str) -> Vec<String>,
+) -> io::Result<Vec<(Iptables, &'static str, Vec<String>)>> {
     let mut found = Vec::new();
     for iptables in Iptables::BOTH {
         for table in IPTABLES {
             match iptables.list(table) {
-                Ok(Some(listing)) => {
-                    found.push((iptables, table, removals(table, &listing, bridges)))
-                }
+                Ok(Some(listing)) => found.push((iptables, table, commands(table, &listing))),
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
                 // A table that the kernel lacks has no rules.
                 Ok(None) | Err(_) => {}

@@ -31,7 +31,8 @@
 //!   which accepts our bridges. It puts the bridges into firewalld's zone `docker` or `trusted`.
 //! * [`clear_host_firewall`] undoes that. `DOCKER-USER` stays if it has rules.
 //! * [`remove_docker_leftovers`] deletes the iptables chains and rules, nftables tables, links and
-//!   namespaces of a dockerd that has ended.
+//!   namespaces of a dockerd that has ended. [`release_docker_bridges`] deletes only its unused
+//!   bridges and their rules.
 //! * [`NetState::take_over_link`] and [`NetState::own_routes_to`] let rows replace another
 //!   program's link or routes.
 //!
@@ -64,6 +65,7 @@
 mod announcement;
 mod apply;
 mod bpf;
+mod bridge_subnets;
 mod conntrack;
 mod desired;
 mod docker_leftovers;
@@ -96,10 +98,11 @@ mod wireguard;
 mod xfrm;
 
 pub use bpf::{SPOOFED_MAC_MARK, TUN_OFFLOAD_MARK, attach_tun_offload};
+pub use bridge_subnets::bridges_holding;
 pub use conntrack::delete::ConntrackFilter;
 pub use conntrack::lookup::ConntrackLookup;
 pub use desired::OwnerRows;
-pub use docker_leftovers::{docker_leftovers, remove_docker_leftovers};
+pub use docker_leftovers::{docker_leftovers, release_docker_bridges, remove_docker_leftovers};
 pub use error::Error;
 pub use features::missing_modules;
 pub use handle::{Config, NetState};

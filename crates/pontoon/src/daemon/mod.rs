@@ -108,6 +108,9 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;
     instance_lock::check_dockerd()?;
     instance_lock::check_other_containers(data_root, exec_root)?;
+    if let Err(error) = tokio::task::spawn_blocking(netstate::release_docker_bridges).await? {
+        warn!(%error, "cannot remove the unused bridges that Docker has left, or their rules");
+    }
     let balanced_cgroup =
         engine::unified_cgroup(&settings.cgroup_parent).filter(|cgroup| lock.lock_cgroup(cgroup));
     let listeners = listen::listen_all(&settings.hosts, &settings.group, exec_root).await?;

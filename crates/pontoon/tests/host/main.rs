@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod beside_docker;
 mod doctor;
 mod firewall;
 mod migrate;

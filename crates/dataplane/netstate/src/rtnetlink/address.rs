@@ -65,15 +65,21 @@ pub fn address_and_link(body: &[u8]) -> Option<(IpAddr, u32)> {
     Some((wire::ip(ip)?, wire::u32_at(body, 4)?))
 }
 
-pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<ObservedEntry> {
+/// Like [`address_and_link`], with the length of the address's prefix.
+pub fn prefix_and_link(body: &[u8]) -> Option<(IpNet, u32)> {
     let (ip, index) = address_and_link(body)?;
+    Some((IpNet::new(ip, *body.get(1)?).ok()?, index))
+}
+
+pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<ObservedEntry> {
+    let (address, index) = prefix_and_link(body)?;
     let link = names.get(&index)?.clone();
     let rest = body.get(8..)?;
     Some(ObservedEntry {
         row: Row::Address {
             ns: ns.clone(),
             link,
-            address: IpNet::new(ip, *body.get(1)?).ok()?,
+            address,
         },
         ours: attr(rest, IFA_PROTO) == Some(&[PROTOCOL]),
         permanent: true,

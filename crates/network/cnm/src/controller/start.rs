@@ -21,6 +21,7 @@ use crate::driver::Driver;
 use crate::events::{Events, NetworkEvent};
 use crate::model::Pool;
 use crate::network::default_bridge::{default_bridge, has_options};
+use crate::network::held_subnets::check_not_held;
 use crate::plugin::{self, Plugins};
 use crate::ports::Ports;
 use crate::resolver_client::ResolverClient;
@@ -103,6 +104,9 @@ async fn add_networks_to_kernel(context: &Context) {
         let networks = state.all_networks().map(|n| network_rows(&state, n));
         networks.filter(|(_, rows)| !rows.is_empty()).collect()
     };
+    if let Err(error) = check_not_held(context, &rows).await {
+        tracing::warn!(%error, "containers on a stored network may be unreachable");
+    }
     if context.set_rows(rows.clone()).await.is_ok() {
         return;
     }

@@ -2,12 +2,13 @@
 
 use engine_types::{Error, Result};
 
+use super::held_subnets::check_not_held;
 use super::settings::check_name;
 use super::subnets::validate;
 use crate::context::Context;
 use crate::desired::{network_owner, network_rows};
 use crate::locks::NetworkLock;
-use crate::model::Network;
+use crate::model::{Network, is_predefined};
 
 /// Containers can join the network only once it is in the kernel and on the disk.
 pub(crate) async fn install(
@@ -45,6 +46,13 @@ async fn add_to_kernel(context: &Context, network: &Network) -> Result<()> {
         if !found.map_err(Error::system)? && needs_link {
             return Err(Error::system(parent.missing));
         }
+    }
+    if let Err(error) = check_not_held(context, std::slice::from_ref(&rows)).await {
+        // The daemon would not start without its default bridge.
+        if !is_predefined(&network.name) {
+            return Err(error);
+        }
+        tracing::warn!(%error, "containers on the default bridge may be unreachable");
     }
     context.set_rows(vec![rows]).await
 }

@@ -3,6 +3,7 @@
 pub(crate) mod default_bridge;
 pub(crate) mod filter;
 pub(crate) mod gateway_bridge;
+pub(crate) mod held_subnets;
 pub(crate) mod host_subnets;
 pub(crate) mod inspect;
 pub(crate) mod install;
