@@ -1,7 +1,10 @@
 //! Nodes pull the images of services, with the credentials of whoever created the service.
 
 use crate::common::registry::{Options, Registry};
-use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, swarm_init, swarm_join};
+use crate::common::swarm::CREATE_SERVICE;
+use crate::common::{
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, swarm_init, swarm_join,
+};
 
 #[test]
 fn nodes_pull_a_services_image_with_its_credentials() {
@@ -41,5 +44,40 @@ fn nodes_pull_a_services_image_with_its_credentials() {
         let errors = h1.ok("docker service ps --no-trunc --format '{{.Error}}' other");
         errors.contains("No such image") && errors.contains("no basic auth credentials")
     });
+    lab.assert_clean();
+}
+
+#[test]
+fn each_task_pulls_its_tag_or_runs_the_nodes_copy() {
+    if skip_on_docker("the lab's dockerd pulls no images for tasks") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    // The lab tells its daemons to prefer their own images.
+    let wrapper = h1.dir().join("pulling-pontoon");
+    h1.ok(&format!(
+        r#"printf '#!/bin/sh\nunset DOCKER_SERVICE_PREFER_OFFLINE_IMAGE\nexec {} "$@"\n' >{1} && chmod +x {1}"#,
+        binary().display(),
+        wrapper.display()
+    ));
+    h1.spawn_pontoon(&wrapper, &["--insecure-registry", "198.18.0.0/15"])
+        .unwrap();
+    h1.import_busybox().unwrap();
+    swarm_init(&h1);
+    let registry = Registry::start(&h1, 5000, Options::default());
+    let image = format!("{}/app", registry.address);
+    let release = |name: &str| format!("docker commit -c 'LABEL release={name}' base {image}");
+    let running = || h1.ok("docker ps --format '{{.Label \"release\"}}'");
+    h1.ok("docker create --name base busybox true");
+    h1.ok(&format!("{} && docker push {image}", release("pushed")));
+    h1.ok(&release("stale"));
+    h1.ok(&format!("{CREATE_SERVICE} --name app {image} sleep 1000"));
+    eventually_eq(60, "pushed".to_owned(), running);
+
+    drop(registry);
+    h1.ok(&release("copy"));
+    h1.ok("docker service update -d --force --no-resolve-image app");
+    eventually_eq(60, "copy".to_owned(), running);
     lab.assert_clean();
 }

@@ -11,13 +11,16 @@ use tokio::sync::mpsc;
 use super::blobs::{self, Blob};
 use super::file::ImageFile;
 use super::load::JSON_LIMIT;
-use super::reference::{Reference, canonical};
+use super::reference::{Reference, canonical, is_id};
 use super::report::Report;
 use super::transfer::{Progress, progress};
 use crate::engine::Engine;
 
 /// Limit for the manifests that are fetched below an index.
 const MANIFESTS: usize = 16;
+
+/// Docker's environment variable for nodes whose tasks run the images that the node has.
+const PREFER_OFFLINE: &str = "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE";
 
 impl Engine {
     /// `docker pull`. Without tag and digest, all tags are pulled. `auth` is the header `X-Registry-Auth`, `platform` may be
@@ -45,20 +48,32 @@ impl Engine {
             }
         }))
     }
-}
 
-impl Engine {
-    /// Pulls the image of a swarm task, unless this node has it.
-    pub async fn pull_missing(&self, name: &str, auth: &str) -> Result<()> {
+    /// Pulls the image of a swarm task, because its tag may have moved. If the pull fails, the task
+    /// runs this node's copy. A digest or an id cannot move, so it is pulled only if it is missing.
+    pub async fn pull_for_task(&self, name: &str, auth: &str) -> Result<()> {
         let reference = Reference::parse(name)?;
-        if self.inner.images.find(name).is_ok() {
+        let has_copy = || self.inner.images.find(name).is_ok();
+        let is_pinned = reference.digest.is_some() || name.starts_with("sha256:") || is_id(name);
+        let prefers_copy = std::env::var(PREFER_OFFLINE).is_ok_and(|value| value == "1");
+        if (is_pinned || prefers_copy) && has_copy() {
             return Ok(());
         }
-        let missing =
-            |error| Error::not_found(format!("No such image: {}: {error}", reference.name()));
-        let mut lines = self.image_pull(&reference.name(), "", auth).await?;
+        let image = reference.name();
+        let Err(error) = self.pull_quietly(&image, auth).await else {
+            return Ok(());
+        };
+        if !has_copy() {
+            return Err(Error::not_found(format!("No such image: {image}: {error}")));
+        }
+        tracing::info!(image, %error, "failed to pull a task's image: using this node's copy");
+        Ok(())
+    }
+
+    async fn pull_quietly(&self, image: &str, auth: &str) -> Result<()> {
+        let mut lines = self.image_pull(image, "", auth).await?;
         while let Some(line) = lines.recv().await {
-            line.map_err(missing)?;
+            line?;
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ impl ContainerTask {
         let request = request::create_request(&self.task, &spec, binds)?;
         let auth = spec.pull_options.as_ref();
         let auth = auth.map_or("", |options| &options.registry_auth);
-        self.context.engine.pull_missing(&spec.image, auth).await?;
+        self.context.engine.pull_for_task(&spec.image, auth).await?;
         self.context
             .engine
             .create_managed(&self.name, request, request::connections(&self.task)?)
