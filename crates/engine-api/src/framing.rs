@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0        1 2 3    4..8            8..
-//!  stream   0 0 0    length, u32 BE  payload        stream: 1 stdout, 2 stderr
+//!  stream   0 0 0    length, u32 BE  payload        stream: 1 stdout, 2 stderr, 3 error of the daemon
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};

@@ -8,6 +8,8 @@ pub enum StdStream {
     Stdin = 0,
     Stdout = 1,
     Stderr = 2,
+    /// An error of the daemon, which ends the output. Clients do not take it for a line of the log.
+    DaemonError = 3,
 }
 
 /// Sends the output of a process or a log to a client.

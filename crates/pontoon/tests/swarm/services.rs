@@ -218,5 +218,12 @@ fn placement_constraints_container_options_and_logs() {
                 .unwrap(),
         7
     );
+    // The CLI shows which node's lines are missing.
+    h2.stop_daemon().unwrap();
+    wait_until(60, "the log names the node that is away", || {
+        let error = h1.sh("docker service logs id").stderr;
+        error.contains(&format!("node {id2} is not available"))
+    });
+    h2.start_daemon().unwrap();
     lab.assert_clean();
 }

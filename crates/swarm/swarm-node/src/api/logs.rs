@@ -68,7 +68,7 @@ impl Cluster {
                     Err(status) => {
                         let reason = errors::from_status(status).message;
                         vec![(
-                            StdStream::Stderr,
+                            StdStream::DaemonError,
                             format!("Error grabbing logs: {reason}\n").into(),
                         )]
                     }

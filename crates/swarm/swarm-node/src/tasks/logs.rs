@@ -89,7 +89,7 @@ impl Timestamps {
     /// A line starts with its timestamp and a space, which move to the message's own field.
     fn message(&mut self, stream: StdStream, mut chunk: Bytes) -> pb::LogMessage {
         let (wire, unfinished) = match stream {
-            StdStream::Stderr => (pb::LogStream::Stderr, &mut self.0[1]),
+            StdStream::Stderr | StdStream::DaemonError => (pb::LogStream::Stderr, &mut self.0[1]),
             StdStream::Stdin | StdStream::Stdout => (pb::LogStream::Stdout, &mut self.0[0]),
         };
         let timestamp = match unfinished.take() {
