@@ -160,6 +160,10 @@ impl ControlPlane for MeshControlPlane {
             .find_network(network)
             .ok_or_else(|| not_found(network))?;
         let shared = found.network.clone();
+        // The controller resolves the beginning of an id, once no control plane knows such a name.
+        if shared.id != network && records.network_name(&shared.id) != network {
+            return Err(not_found(network));
+        }
         let wanted: Vec<IpAddr> = addresses.iter().filter_map(|ip| ip.parse().ok()).collect();
         // What another host gives may be taken by the next container of this one.
         for _ in 0..5 {

@@ -187,3 +187,40 @@ fn network_name_takes_precedence_over_an_id_prefix() {
     }
     lab.assert_clean();
 }
+
+#[test]
+fn whole_name_wins_over_the_beginning_of_an_id() {
+    if skip_on_docker("it takes the beginning of an id that the node knows") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    let ingress = h1.ok("docker network inspect -f '{{.Id}}' ingress");
+    let name = &ingress[..6];
+    let id = h1.ok(&format!(
+        "docker network create -d overlay --attachable --subnet 10.66.0.0/24 {name}"
+    ));
+    for host in [&h1, &h2] {
+        wait_until(60, "the node has the ingress network", || {
+            host.sh("docker network inspect ingress").status == 0
+        });
+        for network in [name, &id[..6]] {
+            let container = host.ok(&format!(
+                "docker run -d --network {network} busybox sleep 600"
+            ));
+            let addresses = host.ok(&format!("docker exec {container} ip -4 addr"));
+            assert!(addresses.contains(" 10.66.0."), "{addresses}");
+        }
+    }
+    // A worker does not know the overlay networks of a container that has never run.
+    let host_network = h2.ok("docker network inspect -f '{{.Id}}' host");
+    let name = &host_network[..6];
+    h1.ok(&format!(
+        "docker network create -d overlay --attachable {name}"
+    ));
+    h2.ok(&format!(
+        "docker create --name idle --network {name} busybox true"
+    ));
+    h2.ok(&format!("docker network disconnect {name} idle"));
+    lab.assert_clean();
+}

@@ -127,16 +127,21 @@ impl Engine {
         };
         let _lock = container.lifecycle.lock().await;
         let info = self.inner.networks.inspect(network, false, "").await;
+        let requests = container.with(|record| record.networks.clone());
         let names = match &info {
-            Ok(info) => vec![info.name.clone(), info.id.clone(), network.to_owned()],
-            Err(_) => vec![network.to_owned()],
+            // The name of one of the container's networks wins over the beginning of an id.
+            Ok(info)
+                if is_exact(network, &info.id, &info.name) || !requests.contains_key(network) =>
+            {
+                vec![info.name.clone(), info.id.clone(), network.to_owned()]
+            }
+            _ => vec![network.to_owned()],
         };
         if names.iter().any(|name| name == "host") {
             return Err(Error::invalid(
                 "cannot disconnect container from host network - container was created in host network mode",
             ));
         }
-        let requests = container.with(|record| record.networks.clone());
         // The network may have had another name when the container joined it.
         let by_id = requests.iter().find(|(_, r)| names.contains(&r.network));
         let by_name = || names.iter().find_map(|name| requests.get_key_value(name));

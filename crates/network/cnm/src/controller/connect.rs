@@ -133,7 +133,14 @@ async fn find_or_attach(
     }
     // Errors of the control plane repeat the name that the user gave.
     let mut target = request.network.clone();
+    let all_planes = context.control_planes();
+    let mut by_prefix = None;
     let planes = match known {
+        // The beginning of an id may be the name of a network that only a control plane knows.
+        Ok(network) if !all_planes.is_empty() && !is_exact(&target, &network.id, &network.name) => {
+            by_prefix = Some(network.id);
+            all_planes
+        }
         Ok(network) => match context.control_plane_of(&network) {
             Some(plane) => {
                 check_not_connected(&context.state(), container, &network)?;
@@ -154,17 +161,10 @@ async fn find_or_attach(
                     network.name
                 )));
             }
-            None if is_exact(&target, &network.id, &network.name) => return Ok((network, None)),
-            // The beginning of an id may be the name of a network that only a control plane knows.
-            None => match context.control_planes() {
-                planes if planes.is_empty() => return Ok((network, None)),
-                planes => planes,
-            },
+            None => return Ok((network, None)),
         },
-        Err(error) => match context.control_planes() {
-            planes if planes.is_empty() => return Err(error),
-            planes => planes,
-        },
+        Err(error) if all_planes.is_empty() => return Err(error),
+        Err(_) => all_planes,
     };
     let wanted = match &request.settings.ipam_config {
         Some(config) => static_addresses(config)?,
@@ -193,10 +193,16 @@ async fn find_or_attach(
     }
     // The control planes know no such name, but it may be the beginning of an id.
     let found = inspect::find(context, &target, "").await;
-    let Some(found) = found.ok().filter(|found| found.id != target) else {
+    let id = match found {
+        Ok(found) => Some(found.id),
+        // A worker does not list the shared networks that none of its containers uses.
+        Err(error) if error.kind == ErrorKind::NotFound => by_prefix,
+        Err(error) => return Err(error),
+    };
+    let Some(id) = id.filter(|id| *id != target) else {
         return Err(last_error);
     };
-    request.network = found.id;
+    request.network = id;
     Box::pin(find_or_attach(context, container, request)).await
 }
 

@@ -1,5 +1,6 @@
 use std::path::PathBuf;
 
+use engine_types::reference::is_exact;
 use engine_types::{Error, Result, id};
 use policy::{Labels, Policy};
 
@@ -112,8 +113,14 @@ impl Controller {
         }
         check_labels(labels, is_private)?;
         let state = self.0.state();
+        // The beginning of an id may be another network's name. The join checks the policy again.
         networks
-            .flat_map(|network| state.resolve(network))
+            .filter_map(|term| {
+                state
+                    .resolve(term)
+                    .ok()
+                    .filter(|n| is_exact(term, &n.id, &n.name))
+            })
             .try_for_each(|network| state.check_policy(network, true))
     }
 
