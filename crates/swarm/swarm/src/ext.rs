@@ -20,6 +20,9 @@ fn is_v6(config: &pb::IpamConfig) -> bool {
     config.subnet.contains(':') || config.family() == AddressFamily::Ipv6
 }
 
+/// The service, the number of the replica, and the node of a task that is not a replica.
+pub type SlotId = (String, u64, String);
+
 pub trait TaskExt {
     /// The state that the node has reported last.
     fn observed(&self) -> pb::TaskState;
@@ -32,6 +35,8 @@ pub trait TaskExt {
     /// When it reached its present state.
     fn changed_at(&self) -> Option<prost_types::Timestamp>;
     fn is_attachment(&self) -> bool;
+    /// The slot that the task shares with its predecessors and successors.
+    fn slot_id(&self) -> SlotId;
 }
 
 impl TaskExt for pb::Task {
@@ -56,6 +61,15 @@ impl TaskExt for pb::Task {
     fn changed_at(&self) -> Option<prost_types::Timestamp> {
         let status = self.status.as_ref()?;
         status.applied_at.or(status.timestamp)
+    }
+
+    fn slot_id(&self) -> SlotId {
+        let node = if self.slot == 0 {
+            self.node_id.as_str()
+        } else {
+            ""
+        };
+        (self.service_id.clone(), self.slot, node.to_owned())
     }
 
     fn is_attachment(&self) -> bool {

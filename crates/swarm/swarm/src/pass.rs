@@ -1,10 +1,13 @@
 //! One pass of the leader's reconciler: a transaction, with the time and new ids coming from outside.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use raft_store::{Error, Object, State, Tx};
 use swarm_wire::pb;
 use swarm_wire::prost_types;
+
+use crate::ext::{SlotId, TaskExt};
 
 /// What orchestrator, allocator and scheduler work with.
 pub struct Pass<'a> {
@@ -21,6 +24,24 @@ impl Pass<'_> {
 
     pub fn update(&mut self, object: impl Into<Object>) -> Result<(), Error> {
         self.tx.update(object)
+    }
+
+    /// Takes the tasks that are in one of the slots out of `waiting`.
+    pub fn take_tasks_in(
+        &self,
+        slots: &BTreeSet<SlotId>,
+        waiting: &mut BTreeSet<String>,
+    ) -> Vec<String> {
+        if slots.is_empty() {
+            return Vec::new();
+        }
+        let tasks = &self.state().tasks;
+        let is_in_slot = |id: &String| {
+            tasks
+                .get(id)
+                .is_some_and(|task| slots.contains(&task.slot_id()))
+        };
+        waiting.extract_if(.., is_in_slot).collect()
     }
 
     /// Changes a task, if it still exists.

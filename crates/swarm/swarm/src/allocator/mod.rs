@@ -28,7 +28,7 @@ use ipnet::IpNet;
 use raft_store::{Change, Error, Kind, Object, State};
 use swarm_wire::pb;
 
-use crate::ext::{NetworkExt, NodeExt, TaskExt};
+use crate::ext::{NetworkExt, NodeExt, SlotId, TaskExt};
 use crate::pass::Pass;
 use absent_workers::{AbsentWorkers, names_its_addresses};
 use ports::Ports;
@@ -47,6 +47,8 @@ pub struct Allocator {
     pending: Work,
     /// Objects whose allocation has failed. They are tried again when something was released.
     failed: Work,
+    /// Slots in which a task has stopped since the last run.
+    vacated: BTreeSet<SlotId>,
     /// Why the allocation of a service has failed.
     failures: BTreeMap<String, String>,
     absent_workers: AbsentWorkers,
@@ -82,6 +84,7 @@ fn uses_the_same(change: &Change) -> bool {
     new.observed() != pb::TaskState::New
         && old.node_id == new.node_id
         && old.ended() == new.ended()
+        && old.has_stopped() == new.has_stopped()
         && old.networks == new.networks
 }
 
@@ -167,7 +170,10 @@ impl Allocator {
             },
         );
         self.pending.nodes.insert(task.node_id.clone());
-        if !released && task.observed() == pb::TaskState::New {
+        if removed || task.has_stopped() {
+            self.vacated.insert(task.slot_id());
+        }
+        if !released && (task.observed() == pb::TaskState::New || task.has_stopped()) {
             self.pending.tasks.insert(task.id.clone());
         }
     }
@@ -180,8 +186,12 @@ impl Allocator {
 
     /// `avoid`: subnets that new networks do not get by default.
     pub fn run(&mut self, pass: &mut Pass, avoid: &[IpNet]) -> Result<(), Error> {
-        if self.networks.take_released() | self.ports.take_released() {
-            self.pending.append(&mut self.failed);
+        let vacated = std::mem::take(&mut self.vacated);
+        let successors = pass.take_tasks_in(&vacated, &mut self.failed.tasks);
+        self.pending.tasks.extend(successors);
+        // A node that lacks an address must not take a successor's either: it waits for the retry.
+        for node in &self.failed.nodes {
+            self.networks.released |= self.pending.nodes.remove(node);
         }
         self.allocate_networks(pass, avoid)?;
         self.absent_workers.update(pass.state(), pass.now);
@@ -195,6 +205,13 @@ impl Allocator {
         let all = std::mem::take(&mut self.pending.tasks);
         self.allocate_tasks(pass, all)?;
         self.allocate_nodes(pass)
+    }
+
+    /// Makes the next run try all failed allocations again, if something was released.
+    pub fn retry_waiting(&mut self) {
+        if self.networks.take_released() | self.ports.take_released() {
+            self.pending.append(&mut self.failed);
+        }
     }
 
     /// Notes which workers a new leader has not heard from. They may connect before the first [`Self::run`].

@@ -1,6 +1,7 @@
 //! Allocates addresses for new tasks, which are then PENDING.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use raft_store::{Error, Kind, State};
 use swarm_wire::pb;
@@ -21,24 +22,18 @@ impl Allocator {
             let Some(task) = state.tasks.get(&id) else {
                 continue;
             };
-            if task.observed() != pb::TaskState::New || task.has_stopped() {
+            if task.has_stopped() && !task.ended() {
+                // The task never reached a node, so no report of its end will release its addresses.
+                pass.change_task(&id, |task| task.networks.clear())?;
                 continue;
             }
-            let service = state.services.get(&task.service_id).map(AsRef::as_ref);
-            if service.is_none() && !task.service_id.is_empty() {
+            let is_orphan =
+                !task.service_id.is_empty() && !state.services.contains_key(&task.service_id);
+            if task.observed() != pb::TaskState::New || is_orphan {
                 continue;
             }
-            let attached = match self.failures.get(&task.service_id) {
-                Some(reason) => Err(format!("service {} waits: {reason}", task.service_id)),
-                None => attach(&mut self.networks, state, task, service),
-            };
-            match attached {
-                Ok(networks) => {
-                    let mut new = task.as_ref().clone();
-                    new.networks = networks;
-                    if let Some(endpoint) = service.and_then(|service| service.endpoint.clone()) {
-                        new.endpoint = Some(endpoint);
-                    }
+            match self.allocate_task(state, task) {
+                Ok(mut new) => {
                     new.status =
                         Some(pass.status(pb::TaskState::Pending, "pending task scheduling"));
                     pass.update(new)?;
@@ -50,6 +45,54 @@ impl Allocator {
             }
         }
         Ok(())
+    }
+
+    /// Returns the task with its addresses and its service's endpoint.
+    fn allocate_task(&mut self, state: &State, task: &pb::Task) -> Result<pb::Task, String> {
+        if let Some(reason) = self.failures.get(&task.service_id) {
+            return Err(format!("service {} waits: {reason}", task.service_id));
+        }
+        let service = state.services.get(&task.service_id).map(AsRef::as_ref);
+        let networks = attach(&mut self.networks, state, task, service)?;
+        let mut new = pb::Task {
+            networks,
+            ..task.clone()
+        };
+        if let Some(endpoint) = service.and_then(|service| service.endpoint.clone()) {
+            new.endpoint = Some(endpoint);
+        }
+        Ok(new)
+    }
+
+    /// Returns a waiting task as it would be allocated once the `old` tasks have ended, or `None` if
+    /// it would still wait. Allocates nothing.
+    pub fn preview_without(
+        &mut self,
+        state: &State,
+        task: &pb::Task,
+        old: &[Arc<pb::Task>],
+    ) -> Option<pb::Task> {
+        if task.observed() != pb::TaskState::New {
+            return Some(task.clone());
+        }
+        if !self.failed.tasks.contains(&task.id) {
+            return None;
+        }
+        let released = self.networks.released;
+        let mut held = Vec::new();
+        for other in old {
+            let holder: Holder = (Kind::Task, other.id.clone());
+            held.push((holder.clone(), self.networks.used_by(&holder)));
+            self.networks.set_used(holder, BTreeSet::new());
+        }
+        let allocated = self.allocate_task(state, task);
+        self.networks
+            .set_used((Kind::Task, task.id.clone()), BTreeSet::new());
+        for (holder, addresses) in held {
+            self.networks.set_used(holder, addresses);
+        }
+        self.networks.released = released;
+        allocated.ok()
     }
 }
 

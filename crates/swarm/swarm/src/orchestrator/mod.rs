@@ -11,6 +11,7 @@
 //! A service is reconciled as a whole when the service, one of its tasks or one of their nodes has changed, or when a delay is
 //! over. Everything except delays and the progress of updates is read from the stored objects.
 
+mod blocked_update;
 mod constraint_enforcer;
 mod global;
 mod job;
@@ -26,6 +27,7 @@ mod task;
 mod update;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use raft_store::{Change, Error, Object, State};
@@ -79,7 +81,8 @@ impl Orchestrator {
         }
     }
 
-    /// Whether a task has only come closer to running, so that its service needs nothing. Only updates wait for that.
+    /// Whether a task has only come closer to running, so that its service needs nothing. Only updates
+    /// and delayed starts wait for that.
     fn is_progress(&self, change: &Change) -> bool {
         let Change::Updated {
             old: Object::Task(old),
@@ -88,7 +91,10 @@ impl Orchestrator {
         else {
             return false;
         };
+        let waited_for_node =
+            old.desired_state() == pb::TaskState::Ready && old.observed() < pb::TaskState::Assigned;
         old.desired_state == new.desired_state
+            && !waited_for_node
             && !old.ended()
             && !new.ended()
             && !self.memory.updates.contains_key(&new.service_id)
@@ -111,6 +117,19 @@ impl Orchestrator {
         for id in std::mem::take(&mut self.services) {
             self.memory.clear_next_run(&id);
             self.reconcile(pass, &id)?;
+        }
+        Ok(())
+    }
+
+    /// Stops old tasks that keep the new tasks of updates from starting. `fits_without` tells
+    /// whether a new task would get its addresses and a node once the old ones have ended.
+    pub fn unblock_updates(
+        &self,
+        pass: &mut Pass,
+        mut fits_without: impl FnMut(&pb::Task, &[Arc<pb::Task>]) -> bool,
+    ) -> Result<(), Error> {
+        for (service, progress) in &self.memory.updates {
+            blocked_update::unblock(pass, service, progress, &mut fits_without)?;
         }
         Ok(())
     }

@@ -51,6 +51,14 @@ impl Progress {
         self.started.contains(key) || self.active.contains_key(key)
     }
 
+    /// Returns the tasks that the update waits for.
+    pub fn starting(&self) -> impl Iterator<Item = &String> {
+        self.active.values().filter_map(|active| match active {
+            Active::Starting(task) => Some(task),
+            Active::Delay(_) => None,
+        })
+    }
+
     /// Notes which of the created tasks are running. Returns one that has failed since the last call.
     pub fn check_tasks(
         &mut self,
@@ -98,7 +106,9 @@ impl Progress {
             }
             if let Active::Starting(id) = &active {
                 let task = state.tasks.get(id);
-                if task.is_none_or(|task| task.observed() >= pb::TaskState::Running) {
+                if task.is_none_or(|task| {
+                    task.observed() == pb::TaskState::Running || task.has_stopped()
+                }) {
                     active = Active::Delay(now + delay);
                 }
             }

@@ -63,7 +63,7 @@ impl DelayedStarts {
                 let deadline = at + STOP_TIMEOUT;
                 let next = if pass.now < at {
                     at
-                } else if waits_for_address(&state, &tasks, task) {
+                } else if waits_for_address(&state, &tasks, task) || waits_for_node(&tasks, task) {
                     continue;
                 } else if pass.now < deadline && predecessor_is_stopping(&state, &tasks) {
                     deadline
@@ -87,7 +87,7 @@ fn predecessor_is_stopping(state: &State, tasks: &Tasks) -> bool {
     tasks.iter().any(|task| is_stopping(state, task))
 }
 
-fn is_stopping(state: &State, task: &pb::Task) -> bool {
+pub fn is_stopping(state: &State, task: &pb::Task) -> bool {
     let node = state.nodes.get(&task.node_id);
     let is_up = node.is_some_and(|node| match node.state() {
         pb::node_status::State::Down => false,
@@ -96,6 +96,15 @@ fn is_stopping(state: &State, task: &pb::Task) -> bool {
         _ => true,
     });
     !task.should_run() && !task.has_stopped() && is_up
+}
+
+/// Whether the new task of a start-first update has no node yet. Until it has one, the old task may
+/// turn out to have to stop first.
+fn waits_for_node(tasks: &Tasks, new: &pb::Task) -> bool {
+    new.observed() < pb::TaskState::Assigned
+        && tasks
+            .iter()
+            .any(|other| other.id != new.id && other.should_run())
 }
 
 /// Whether another task of the slot still uses the same fixed address. This may take longer than [`STOP_TIMEOUT`].

@@ -10,11 +10,12 @@ mod load;
 mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 
-use crate::ext::{TaskExt, takes_same_tasks};
+use crate::ext::{SlotId, TaskExt, takes_same_tasks};
 use crate::pass::Pass;
 use load::{Failures, Load, Loads};
 use spread::{Rank, Spread};
@@ -28,6 +29,8 @@ pub struct Scheduler {
     unschedulable: BTreeSet<String>,
     /// Whether to try the unschedulable tasks again, because a node has changed or resources were released.
     retry: bool,
+    /// Slots in which a task has released resources since the last run.
+    vacated: BTreeSet<SlotId>,
 }
 
 impl Scheduler {
@@ -73,15 +76,49 @@ impl Scheduler {
     }
 
     fn drop(&mut self, task: &pb::Task) {
-        self.retry |= self.loads.remove(task);
+        if self.loads.remove(task) {
+            self.retry = true;
+            self.vacated.insert(task.slot_id());
+        }
         self.pending.remove(&task.id);
         self.unschedulable.remove(&task.id);
     }
 
-    pub fn run(&mut self, pass: &mut Pass) -> Result<(), Error> {
+    /// Makes the next run try all unschedulable tasks again, if a node or its load has changed.
+    pub fn retry_waiting(&mut self) {
         if std::mem::take(&mut self.retry) {
             self.pending.append(&mut self.unschedulable);
         }
+    }
+
+    /// Whether a node would be suitable for a waiting task once the `old` tasks have ended.
+    pub fn fits_without(&mut self, state: &State, task: &pb::Task, old: &[Arc<pb::Task>]) -> bool {
+        for other in old {
+            self.loads.remove(other);
+        }
+        let filters = filter::Filters::for_task(task);
+        let is_suitable = |node: &Arc<pb::Node>| {
+            (task.node_id.is_empty() || task.node_id == node.id)
+                && filters.refusal(node, self.loads.on(&node.id)).is_none()
+        };
+        let fits = if self.unschedulable.contains(&task.id) {
+            // All nodes have refused the task, and only these would change.
+            old.iter()
+                .filter_map(|other| state.nodes.get(&other.node_id))
+                .any(is_suitable)
+        } else {
+            state.nodes.values().any(is_suitable)
+        };
+        for other in old {
+            self.loads.add(other);
+        }
+        fits
+    }
+
+    pub fn run(&mut self, pass: &mut Pass) -> Result<(), Error> {
+        let vacated = std::mem::take(&mut self.vacated);
+        let successors = pass.take_tasks_in(&vacated, &mut self.unschedulable);
+        self.pending.extend(successors);
         if self.pending.is_empty() {
             return Ok(());
         }
@@ -146,7 +183,7 @@ impl Scheduler {
         pass: &mut Pass,
         state: &State,
         loads: &mut Loads,
-        tasks: &[&std::sync::Arc<pb::Task>],
+        tasks: &[&Arc<pb::Task>],
     ) -> Result<(), Error> {
         let Some(first) = tasks.first() else {
             return Ok(());

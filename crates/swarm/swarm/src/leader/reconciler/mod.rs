@@ -72,6 +72,20 @@ impl Reconciler {
             self.orchestrator.run(pass)?;
             self.allocator.run(pass, &self.excluded)?;
             self.scheduler.run(pass)?;
+            // A task's successor has the first claim to what the task releases. So all others that
+            // wait for addresses or resources are only served in a round that has nothing else to do.
+            if pass.tx.writes() == writes {
+                self.allocator.retry_waiting();
+                self.allocator.run(pass, &self.excluded)?;
+                self.scheduler.retry_waiting();
+                self.scheduler.run(pass)?;
+            }
+            if pass.tx.writes() == writes {
+                self.orchestrator.unblock_updates(pass, |new, old| {
+                    let new = self.allocator.preview_without(&self.seen, new, old);
+                    new.is_some_and(|new| self.scheduler.fits_without(&self.seen, &new, old))
+                })?;
+            }
             if pass.tx.writes() == writes {
                 let next = [self.orchestrator.next_run(), self.allocator.next_run()];
                 return Ok(next.into_iter().flatten().min());

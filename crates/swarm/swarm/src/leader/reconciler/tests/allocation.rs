@@ -147,6 +147,7 @@ fn task_waits_with_a_reason_until_a_full_network_has_a_free_address() {
     );
     let waiting = waiting.id.clone();
     let victim = sim.running("web")[0].slot;
+    sim.update_service("web", |spec| set_replicas(spec, 12));
     sim.tx(|tx| {
         let state = tx.state().clone();
         let task = state

@@ -1,6 +1,7 @@
 //! Tests of the reconciler in a simulated swarm.
 
 mod allocation;
+mod blocked_updates;
 mod fixed_addresses;
 mod histories;
 mod jobs;

@@ -1,0 +1,64 @@
+//! Falls back to stop-first in a slot whose new task needs what the old task holds: a host port, a
+//! reservation, a node's last place for a replica, or a network's last address.
+
+use std::sync::Arc;
+
+use raft_store::{Error, State};
+use swarm_wire::pb;
+
+use super::progress::Progress;
+use super::starts::is_stopping;
+use super::{slots, task};
+use crate::ext::TaskExt;
+use crate::pass::Pass;
+
+/// Stops the old tasks of at most one slot, whatever the update's parallelism is: start-first
+/// promises that the service stays up.
+pub fn unblock(
+    pass: &mut Pass,
+    service: &str,
+    progress: &Progress,
+    mut fits_without: impl FnMut(&pb::Task, &[Arc<pb::Task>]) -> bool,
+) -> Result<(), Error> {
+    let state = pass.state().clone();
+    let Some(service) = state.services.get(service) else {
+        return Ok(());
+    };
+    let waiting: Vec<_> = progress
+        .starting()
+        .filter_map(|id| state.tasks.get(id))
+        .filter(|task| task.should_run() && task.observed() < pb::TaskState::Assigned)
+        .collect();
+    if waiting.is_empty() || is_advancing(&state, service) {
+        return Ok(());
+    }
+    let mut slots = slots::all(&state, service);
+    for new in waiting {
+        let mut old = slots.remove(&slots::key(service, new)).unwrap_or_default();
+        old.retain(|task| task.id != new.id && task.should_run());
+        if old.is_empty() || !fits_without(new, &old) {
+            continue;
+        }
+        tracing::info!(
+            service = service.id,
+            task = new.id,
+            "the new task of an update needs what the old task holds: stopping the old task first"
+        );
+        for task in old {
+            pass.set_desired(&task.id, pb::TaskState::Shutdown)?;
+        }
+        break;
+    }
+    Ok(())
+}
+
+/// Whether a task is stopping, or an updated task is starting. Either may make room for the waiting
+/// tasks, and its slot may be out of service.
+fn is_advancing(state: &State, service: &pb::Service) -> bool {
+    state.service_tasks(&service.id).any(|task| {
+        let is_starting = task.should_run()
+            && task.observed() >= pb::TaskState::Assigned
+            && task.observed() != pb::TaskState::Running;
+        is_stopping(state, task) || is_starting && !task::is_dirty(state, service, task)
+    })
+}
