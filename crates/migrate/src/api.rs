@@ -60,9 +60,10 @@ impl<H: Host> Api<'_, H> {
     }
 
     pub async fn inventory(&self) -> Result<Inventory> {
+        let info = self.get("/info").await?;
         let mut inventory = Inventory {
             is_live: true,
-            node: text(&self.get("/info").await?["Swarm"]["NodeID"]),
+            node: text(&info["Swarm"]["NodeID"]),
             ..Inventory::default()
         };
         let mut containers = Vec::new();
@@ -78,7 +79,13 @@ impl<H: Host> Api<'_, H> {
             .iter()
             .map(|json| container(json, &containers))
             .collect();
-        for row in items(&self.get("/images/json").await?) {
+        // Docker's parent images without a name are its build cache. Pontoon's are the user's.
+        let images = if text(&info["ServerVersion"]).contains("+pontoon") {
+            "/images/json?all=1"
+        } else {
+            "/images/json"
+        };
+        for row in items(&self.get(images).await?) {
             let names = items(&row["RepoTags"]).chain(items(&row["RepoDigests"]));
             inventory.images.push(Image {
                 id: text(&row["Id"]),

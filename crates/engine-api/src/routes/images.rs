@@ -37,11 +37,12 @@ async fn list(State(api): State<Api>, params: Params) -> Reply {
         let references = filters.0.entry("reference".into()).or_default();
         references.push(reference.to_owned());
     }
-    ok(&api
-        .backend
-        .engine
-        .images(params.flag("all"), &filters)
-        .await?)
+    let engine = &api.backend.engine;
+    let mut images = engine.images(params.flag("all"), &filters).await?;
+    if params.flag("shared-size") {
+        engine.add_shared_sizes(&mut images)?;
+    }
+    ok(&images)
 }
 
 /// `GET /images/{name}/json`, `/history` or `/get`.
@@ -126,6 +127,9 @@ async fn post_by_name(
 }
 
 async fn remove(State(api): State<Api>, Path(name): Path<String>, params: Params) -> Reply {
+    for platform in params.all("platforms") {
+        api.backend.engine.image_check_platform(&name, platform)?;
+    }
     let (force, prune) = (params.flag("force"), !params.flag("noprune"));
     ok(&api.backend.engine.image_remove(&name, force, prune).await?)
 }

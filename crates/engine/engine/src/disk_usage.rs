@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine_types::{Filters, Result};
+use engine_types::{Filters, Result, image};
 use serde_json::{Value, json};
 
 use crate::engine::Engine;
@@ -11,6 +11,13 @@ use crate::files::tree;
 impl Engine {
     /// The size of all layers, and the images with the size that each shares with others.
     pub async fn image_usage(&self) -> Result<(u64, Value)> {
+        let mut images = self.images(true, &Filters::default()).await?;
+        let total = self.add_shared_sizes(&mut images)?;
+        Ok((total, json!(images)))
+    }
+
+    /// Sets the size that each image shares with any other. Returns the size of all layers.
+    pub fn add_shared_sizes(&self, images: &mut [image::Summary]) -> Result<u64> {
         let store = &self.inner.images;
         let mut users: BTreeMap<String, usize> = BTreeMap::new();
         for image in store.all() {
@@ -19,17 +26,17 @@ impl Engine {
             }
         }
         let size = |layer: &String| store.layers.meta(layer).map_or(0, |meta| meta.content_size);
-        let mut images = self.images(true, &Filters::default()).await?;
-        for image in &mut images {
-            let layers = store.find(&image.id)?.parsed()?.rootfs.diff_ids;
+        for image in images {
+            // The image may have been removed since it was listed.
+            let Ok(stored) = store.find(&image.id) else {
+                continue;
+            };
+            let layers = stored.parsed()?.rootfs.diff_ids;
             let shared = layers.iter().filter(|&layer| users.get(layer) > Some(&1));
             image.shared_size =
                 i64::try_from(shared.map(size).fold(0, u64::saturating_add)).unwrap_or(i64::MAX);
         }
-        Ok((
-            users.keys().map(size).fold(0, u64::saturating_add),
-            json!(images),
-        ))
+        Ok(users.keys().map(size).fold(0, u64::saturating_add))
     }
 
     /// The volumes, each with its size and the number of its users.

@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod api_parameters;
 mod attach_websocket;
 mod authorization;
 mod build;

@@ -1,6 +1,7 @@
 //! `docker images`, `inspect`, `history`, `tag`, `rmi` and `image prune`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine_types::{Error, Filters, Result, Time, container, image};
@@ -15,10 +16,10 @@ use crate::error::blocking;
 use crate::filter::{instant, labels_allowed, until};
 
 impl Engine {
-    pub async fn images(&self, _all: bool, filters: &Filters) -> Result<Vec<image::Summary>> {
+    /// Lists images. Parents without a name are only listed with `all`.
+    pub async fn images(&self, all: bool, filters: &Filters) -> Result<Vec<image::Summary>> {
         filters.validate(&[
             "before",
-            "containers",
             "dangling",
             "label",
             "label!",
@@ -38,8 +39,12 @@ impl Engine {
         }
         let dangling = flag(filters, "dangling")?;
         let images = &self.inner.images;
+        let parents = images.parents();
         let mut rows = Vec::new();
         for image in images.all() {
+            if !all && parents.contains(&image.id) && !images.is_named(&image.id) {
+                continue;
+            }
             let file = image.parsed()?;
             let created = created(&file);
             let labels = labels(&file);
@@ -170,7 +175,7 @@ impl Engine {
         &self,
         name: &str,
         force: bool,
-        _prune: bool,
+        prune: bool,
     ) -> Result<Vec<image::DeleteItem>> {
         let image = self.inner.images.find(name)?;
         let mut items = self
@@ -179,8 +184,29 @@ impl Engine {
             .remove(name, force, &self.image_users())
             .await?;
         self.announce_removal(&image, &items);
+        if prune {
+            items.extend(self.remove_unused_parents(image).await);
+        }
         items.extend(self.sweep_layers().await?.iter().map(|id| deleted(id)));
         Ok(items)
+    }
+
+    /// Removes the ancestors of a removed image, up to the first with a name, a child or a container.
+    async fn remove_unused_parents(&self, mut child: Arc<Image>) -> Vec<image::DeleteItem> {
+        let images = &self.inner.images;
+        let mut items = Vec::new();
+        while let Ok(file) = child.parsed()
+            && let Ok(parent) = images.find(&file.parent)
+            && parent.id == file.parent
+            && !images.is_named(&parent.id)
+            && !images.parents().contains(&parent.id)
+            && let Ok(removed) = images.remove(&parent.id, false, &self.image_users()).await
+        {
+            self.announce_removal(&parent, &removed);
+            items.extend(removed);
+            child = parent;
+        }
+        items
     }
 
     pub async fn image_prune(&self, filters: &Filters) -> Result<(Vec<image::DeleteItem>, u64)> {

@@ -193,6 +193,20 @@ impl Images {
         parent.map(|image| image.id.clone()).unwrap_or_default()
     }
 
+    /// Ids of the images from which others were committed or built.
+    pub fn parents(&self) -> BTreeSet<String> {
+        let files = self.all().into_iter().flat_map(|image| image.parsed());
+        files.map(|file| file.parent).collect()
+    }
+
+    /// Whether an image has a tag or a digest.
+    pub fn is_named(&self, id: &str) -> bool {
+        lock(&self.state)
+            .references
+            .values()
+            .any(|named| named == id)
+    }
+
     /// Diff ids of the layers of all images.
     pub fn layers_in_use(&self) -> Result<BTreeSet<String>> {
         let mut layers = BTreeSet::new();

@@ -1,0 +1,64 @@
+//! Parameters of the API take effect or are refused.
+
+use lab::Host;
+use serde_json::Value;
+
+use crate::common::{Shell as _, TestLab, skip_on_docker};
+
+/// Sends a request such as `GET /info`, and returns the answer.
+fn call(host: &Host, request: &str, body: &str) -> Value {
+    let (method, path) = request.split_once(' ').unwrap();
+    host.json(&format!(
+        "curl -sg --unix-socket {} -X {method} -H 'Content-Type: application/json' -d '{body}' 'http://d{path}'",
+        host.socket().display()
+    ))
+}
+
+fn assert_refused(host: &Host, request: &str, body: &str, reason: &str) {
+    let answer = call(host, request, body);
+    let message = answer["message"].as_str().unwrap_or_default();
+    assert!(message.contains(reason), "{request} {body}: {answer}");
+}
+
+#[test]
+fn parameters_of_images_take_effect() {
+    if skip_on_docker("the lab's dockerd is older than these parameters") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let commit = |from: &str, name: &str| {
+        h1.ok(&format!(
+            "docker create --name c1 {from} true >/dev/null && docker commit c1 {name} && docker rm c1 >/dev/null"
+        ))
+    };
+    let parent = commit("busybox", "");
+    let lists_parent = |flags: &str| {
+        h1.ok(&format!("docker images -q --no-trunc {flags}"))
+            .contains(&parent)
+    };
+    commit(&parent, "child");
+    assert!(lists_parent("-a") && !lists_parent(""));
+    let images = call(&h1, "GET /images/json?shared-size=1", "");
+    assert!(images[0]["SharedSize"].as_i64() > Some(0), "{images}");
+
+    let s390x = "%7B%22os%22:%22linux%22,%22architecture%22:%22s390x%22%7D";
+    assert_refused(
+        &h1,
+        &format!("DELETE /images/child?platforms={s390x}"),
+        "",
+        "does not match the specified platform",
+    );
+    h1.ok("docker rmi --no-prune child");
+    assert!(lists_parent(""));
+    commit(&parent, "first");
+    commit(&parent, "second");
+    h1.ok("docker rmi first");
+    assert!(lists_parent("-a"));
+    h1.ok("docker rmi second");
+    assert_eq!(
+        h1.ok("docker images -a --format '{{.Repository}}'"),
+        "busybox"
+    );
+    lab.assert_clean();
+}
