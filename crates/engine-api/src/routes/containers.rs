@@ -50,6 +50,9 @@ async fn create(
         .engine
         .image_check_platform(&create.config.image, params.text("platform"))?;
     apply_old_defaults(create, version)?;
+    if version.at_least(42) {
+        check_mount_options(create)?;
+    }
     let name = params.optional("name");
     let mut response = api.backend.engine.create(name, create.clone()).await?;
     let warnings = response.warnings.get_or_insert_default();
@@ -60,6 +63,27 @@ async fn create(
         );
     }
     created(&response)
+}
+
+/// Refuses options that belong to another type of mount.
+fn check_mount_options(create: &CreateRequest) -> Result<()> {
+    let mounts = create.host_config.iter().flat_map(|host| &host.mounts);
+    for mount in mounts.flatten() {
+        for (kind, is_given) in [
+            ("Volume", mount.volume_options.is_some()),
+            ("Bind", mount.bind_options.is_some()),
+            ("Tmpfs", mount.tmpfs_options.is_some()),
+            ("Image", mount.image_options.is_some()),
+        ] {
+            if is_given && !mount.r#type.eq_ignore_ascii_case(kind) {
+                return Err(Error::invalid(format!(
+                    "{kind}Options must not be specified on mount type {:?}",
+                    mount.r#type
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Applies the defaults of the client's API version where newer versions have others.

@@ -29,6 +29,10 @@ async fn list(State(api): State<Api>, params: Params) -> Reply {
 }
 
 async fn create(State(api): State<Api>, Json(request): Json<CreateRequest>) -> Reply {
+    if request.cluster_volume_spec.is_some() {
+        let text = "cluster volumes are not supported: create a volume on each node";
+        return Err(Error::not_implemented(text).into());
+    }
     created(&api.backend.engine.volume_create(request).await?)
 }
 

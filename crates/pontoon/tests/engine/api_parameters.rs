@@ -62,3 +62,43 @@ fn parameters_of_images_take_effect() {
     );
     lab.assert_clean();
 }
+
+#[test]
+fn fields_of_containers_and_volumes_take_effect_or_are_refused() {
+    if skip_on_docker("it ignores some of these fields") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let body = r#"{"Image": "busybox", "Cmd": ["ip", "link"], "NetworkDisabled": true,
+        "HostConfig": {"NetworkMode": "bridge", "KernelMemoryTCP": 9000000, "DeviceCgroupRules": ["c 1:3 r"]}}"#;
+    let created = call(&h1, "POST /v1.51/containers/create?name=c1", body);
+    let links = h1.ok("docker start -a c1");
+    assert!(links.contains("lo:") && !links.contains("eth0"), "{links}");
+    assert!(created.to_string().contains("Kernel memory"), "{created}");
+
+    let update = "POST /containers/c1/update";
+    let unchanged = h1.ok("docker inspect -f '{{json .HostConfig}}' c1");
+    assert_eq!(call(&h1, update, &unchanged)["message"], Value::Null);
+    assert_refused(
+        &h1,
+        update,
+        r#"{"DeviceCgroupRules": ["c 1:5 r"]}"#,
+        "DeviceCgroupRules cannot be updated",
+    );
+    let body = r#"{"Image": "busybox", "Cmd": ["true"],
+        "HostConfig": {"Mounts": [{"Type": "tmpfs", "Target": "/a", "VolumeOptions": {"Subpath": "b"}}]}}"#;
+    assert_refused(
+        &h1,
+        "POST /containers/create",
+        body,
+        "VolumeOptions must not be specified",
+    );
+    assert_refused(
+        &h1,
+        "POST /volumes/create",
+        r#"{"ClusterVolumeSpec": {}}"#,
+        "cluster volumes are not supported",
+    );
+    lab.assert_clean();
+}

@@ -32,6 +32,8 @@ pub struct Volume {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CreateRequest {
+    #[serde(rename = "ClusterVolumeSpec", skip_serializing_if = "Option::is_none")]
+    pub cluster_volume_spec: Option<serde_json::Value>,
     #[serde(
         rename = "Driver",
         deserialize_with = "crate::null_default",

@@ -32,8 +32,13 @@ impl Engine {
     pub async fn create(
         &self,
         name: Option<&str>,
-        request: CreateRequest,
+        mut request: CreateRequest,
     ) -> Result<CreateResponse> {
+        // As in Docker, this field wins over every network that the request names.
+        if request.config.network_disabled {
+            request.host_config.get_or_insert_default().network_mode = "none".to_owned();
+            request.networking_config = None;
+        }
         let networks = request
             .networking_config
             .as_ref()

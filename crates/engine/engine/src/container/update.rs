@@ -1,6 +1,6 @@
 //! `docker rename` and `docker update`.
 
-use engine_types::container::ContainerUpdate;
+use engine_types::container::{ContainerUpdate, Resources};
 use engine_types::{Error, Result};
 
 use crate::container::validate::check_restart;
@@ -47,6 +47,7 @@ impl Engine {
         let mut host = container.with(|record| record.host_config.clone());
         let new = &update.resources;
         let own = &mut host.resources;
+        check_updatable(own, new)?;
         macro_rules! set {
             ($($field:ident),*) => { $(replace(&mut own.$field, &new.$field);)* };
         }
@@ -61,6 +62,8 @@ impl Engine {
             cpu_realtime_runtime,
             cpuset_cpus,
             cpuset_mems,
+            kernel_memory,
+            kernel_memory_tcp,
             memory_reservation,
             memory_swap,
             pids_limit
@@ -100,9 +103,50 @@ impl Engine {
     }
 }
 
+/// Refuses to change what is fixed when a container is created. Clients may send empty values, or
+/// those that the container has.
+fn check_updatable(own: &Resources, new: &Resources) -> Result<()> {
+    macro_rules! changes {
+        ($field:ident) => {
+            new.$field.as_ref().is_some_and(is_set) && new.$field != own.$field
+        };
+    }
+    for (name, is_changed) in [
+        ("BlkioWeightDevice", changes!(blkio_weight_device)),
+        ("BlkioDeviceReadBps", changes!(blkio_device_read_bps)),
+        ("BlkioDeviceWriteBps", changes!(blkio_device_write_bps)),
+        ("BlkioDeviceReadIOps", changes!(blkio_device_read_i_ops)),
+        ("BlkioDeviceWriteIOps", changes!(blkio_device_write_i_ops)),
+        ("Devices", changes!(devices)),
+        ("DeviceCgroupRules", changes!(device_cgroup_rules)),
+        ("DeviceRequests", changes!(device_requests)),
+        ("Ulimits", changes!(ulimits)),
+        ("OomKillDisable", changes!(oom_kill_disable)),
+        (
+            "MemorySwappiness",
+            changes!(memory_swappiness) && new.memory_swappiness != Some(-1),
+        ),
+        (
+            "CgroupParent",
+            !new.cgroup_parent.is_empty() && new.cgroup_parent != own.cgroup_parent,
+        ),
+    ] {
+        if is_changed {
+            return Err(Error::invalid(format!(
+                "{name} cannot be updated: create the container again"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn is_set<T: Default + PartialEq>(value: &T) -> bool {
+    *value != T::default()
+}
+
 /// Takes over a new value. Zero and empty ones mean "unchanged".
 fn replace<T: Clone + Default + PartialEq>(value: &mut T, new: &T) {
-    if *new != T::default() {
+    if is_set(new) {
         value.clone_from(new);
     }
 }

@@ -14,11 +14,7 @@ use crate::spec::{capabilities, resources, seccomp};
 pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -> Result<()> {
     let host = &mut record.host_config;
     if matches!(host.network_mode.as_str(), "" | "default") {
-        host.network_mode = if record.config.network_disabled {
-            "none".to_owned()
-        } else {
-            network.to_owned()
-        };
+        host.network_mode = network.to_owned();
     }
     if host.ipc_mode.is_empty() {
         host.ipc_mode.clone_from(&own.ipc_mode);

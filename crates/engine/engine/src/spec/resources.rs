@@ -227,6 +227,14 @@ pub(crate) fn discard_unsupported(r: &mut Resources) -> Vec<String> {
     if missing(given, "io", &files, what) {
         r.blkio_weight_device = None;
     }
+    if r.kernel_memory > 0 || r.kernel_memory_tcp > 0 {
+        warnings.push(
+            "Kernel memory limits are not supported: use a memory limit. Limitation discarded."
+                .to_owned(),
+        );
+    }
+    r.kernel_memory = 0;
+    r.kernel_memory_tcp = 0;
     warnings
 }
 

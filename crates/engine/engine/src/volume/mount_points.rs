@@ -195,6 +195,7 @@ impl Volumes {
             driver: driver.name,
             driver_opts: driver.options,
             labels: options.labels,
+            ..CreateRequest::default()
         };
         let mut mounted = self.volume(request, target, !mount.read_only, "z")?;
         mounted.copy_up &= !options.no_copy;

@@ -70,12 +70,7 @@ pub fn create_request(
         dns: Some(dns.nameservers),
         dns_search: Some(dns.search),
         dns_options: Some(dns.options),
-        extra_hosts: Some(
-            c.hosts
-                .iter()
-                .map(|h| extra_host(h))
-                .collect::<Result<_>>()?,
-        ),
+        extra_hosts: Some(extra_hosts(&c.hosts)?),
         sysctls: Some(c.sysctls.clone()),
         cap_add: Some(c.capability_add.clone()),
         cap_drop: Some(c.capability_drop.clone()),
@@ -295,15 +290,21 @@ fn service_name(task: &pb::Task) -> &str {
     annotations.map_or("", |a| a.name.as_str())
 }
 
-/// Turns a line in the order of `/etc/hosts` (`ip name`), which swarm specs have, into the `name:ip` of the Engine API.
-fn extra_host(line: &str) -> Result<String> {
-    let mut words = line.split_whitespace();
-    match (words.next(), words.next()) {
-        (Some(ip), Some(name)) => Ok(format!("{name}:{ip}")),
-        _ => Err(Error::invalid(format!(
-            "invalid host \"{line}\": want an address and a name"
-        ))),
+/// Turns lines of `/etc/hosts` (`ip name aliases`), which swarm specs have, into the `name:ip` of the
+/// Engine API.
+fn extra_hosts(lines: &[String]) -> Result<Vec<String>> {
+    let mut hosts = Vec::new();
+    for line in lines {
+        let words = line.split_whitespace();
+        let words: Vec<_> = words.take_while(|word| !word.starts_with('#')).collect();
+        let [ip, _, ..] = words[..] else {
+            return Err(Error::invalid(format!(
+                "invalid host \"{line}\": want an address and a name"
+            )));
+        };
+        hosts.extend(words[1..].iter().map(|name| format!("{name}:{ip}")));
     }
+    Ok(hosts)
 }
 
 #[cfg(test)]
@@ -326,7 +327,7 @@ mod tests {
                     image: "busybox".into(),
                     command: vec!["sh".into()],
                     env: vec!["SLOT=3".into()],
-                    hosts: vec!["10.0.0.9 db".into()],
+                    hosts: vec!["10.0.0.9 db sql".into()],
                     hostname: "web-h1".into(),
                     ..Default::default()
                 })),
@@ -353,7 +354,10 @@ mod tests {
         );
         assert_eq!(request.config.entrypoint, Some(vec!["sh".to_owned()]));
         let host = request.host_config.unwrap();
-        assert_eq!(host.extra_hosts, Some(vec!["db:10.0.0.9".to_owned()]));
+        assert_eq!(
+            host.extra_hosts,
+            Some(vec!["db:10.0.0.9".to_owned(), "sql:10.0.0.9".to_owned()])
+        );
         assert_eq!(
             request.config.labels.unwrap()["com.docker.swarm.task.name"],
             "web.3.t1"
