@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
-use builder::{BuildOptions, BuildkitOptions};
+use builder::{BuildOptions, BuildkitOptions, PruneLimits};
 use engine_types::container::{HostConfig, Resources};
 use engine_types::{Error, Result};
 use serde::Deserialize;
@@ -83,6 +83,14 @@ fn not_supported(parameter: &str, instead: &str) -> Error {
 fn options(params: &Params) -> Result<BuildOptions> {
     if !matches!(params.text("securityopt"), "" | "[]" | "null") {
         return Err(not_supported("securityopt", "build without --security-opt"));
+    }
+    if !matches!(params.text("isolation"), "" | "default") {
+        return Err(not_supported("isolation", "build without --isolation"));
+    }
+    if !matches!(params.text("version"), "" | "1" | "2") {
+        return Err(Error::invalid(
+            "invalid version: want 1 for the classic builder or 2 for BuildKit",
+        ));
     }
     let number = |name| Ok::<i64, Error>(params.number(name)?.unwrap_or_default());
     let args: BTreeMap<String, Option<String>> = json_parameter(params, "buildargs")?;
@@ -166,11 +174,20 @@ fn json_parameter<T: DeserializeOwned + Default>(params: &Params, name: &str) ->
 }
 
 async fn prune(State(api): State<Api>, params: Params) -> Reply {
-    let keep = params
+    let reserved_space = params
         .number("reserved-space")?
         .or(params.number("keep-storage")?)
         .unwrap_or(0);
-    let reclaimed = api.backend.builder.prune(&params.filters()?, keep).await?;
+    let limits = PruneLimits {
+        reserved_space,
+        max_used_space: params.number("max-used-space")?.unwrap_or(0),
+        min_free_space: params.number("min-free-space")?.unwrap_or(0),
+    };
+    let reclaimed = api
+        .backend
+        .builder
+        .prune(&params.filters()?, limits)
+        .await?;
     ok(&json!({"CachesDeleted": null, "SpaceReclaimed": reclaimed}))
 }
 

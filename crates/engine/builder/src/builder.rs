@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use buildkit::Daemon;
-use engine::toolkit::progress;
 use engine::toolkit::syntax::{Reference, until};
+use engine::toolkit::{files, progress};
 use engine::{Chunks, Engine, Progress};
 use engine_types::{Error, Filters, Result};
 use serde_json::Value;
 
 use crate::buildkit::{Supervisor, request};
 use crate::classic::{Classic, stream};
-use crate::options::{BuildOptions, BuildkitOptions};
+use crate::options::{BuildOptions, BuildkitOptions, PruneLimits};
 
 /// A handle on both builders. Clones share them.
 #[derive(Clone)]
@@ -80,18 +80,35 @@ impl Builder {
         self.buildkit.clone().daemon().await
     }
 
-    /// Removes each cache that has more than `keep` bytes and is not in use. Returns the bytes
-    /// freed.
-    pub async fn prune(&self, filters: &Filters, keep: u64) -> Result<u64> {
+    /// Removes whole caches that are not in use, until the limits are met. Returns the bytes freed.
+    pub async fn prune(&self, filters: &Filters, limits: PruneLimits) -> Result<u64> {
         filters.validate(&["until", "label", "label!"])?;
         let until = until(filters)?;
         // `docker system prune` sends its filters here, too. The caches have no labels.
         if !filters.get("label").is_empty() {
             return Ok(0);
         }
-        let classic = self.classic.prune(until, keep).await?;
-        let buildkit = self.buildkit.prune(until, keep).await?;
-        Ok(classic + buildkit)
+        let mut freed = 0;
+        if self.needs_pruning(limits).await? {
+            freed += self.classic.prune(until, limits.reserved_space).await?;
+        }
+        if self.needs_pruning(limits).await? {
+            freed += self.buildkit.prune(until, limits.reserved_space).await?;
+        }
+        Ok(freed)
+    }
+
+    async fn needs_pruning(&self, limits: PruneLimits) -> Result<bool> {
+        if limits.max_used_space == 0 && limits.min_free_space == 0 {
+            return Ok(true);
+        }
+        let mut used = 0;
+        for cache in [&self.classic.cache, &self.buildkit.cache] {
+            used += files::measure(cache.store.clone()).await;
+        }
+        let is_too_large = limits.max_used_space > 0 && used > limits.max_used_space;
+        let free = files::free_space(&self.engine.config().data_root)?;
+        Ok(is_too_large || free < limits.min_free_space)
     }
 
     /// Returns one record for each cache, for `docker system df`.

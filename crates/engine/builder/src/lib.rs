@@ -22,4 +22,4 @@ mod options;
 
 pub use builder::Builder;
 pub use confinement::{build_step, run_build_step};
-pub use options::{BuildOptions, BuildkitOptions};
+pub use options::{BuildOptions, BuildkitOptions, PruneLimits};

@@ -42,3 +42,14 @@ pub struct BuildkitOptions {
     /// The type and attributes of each exporter. Without any, the result is an image.
     pub outputs: Vec<(String, BTreeMap<String, String>)>,
 }
+
+/// The limits of `docker builder prune`, in bytes. Zero means no limit.
+#[derive(Clone, Copy, Debug)]
+pub struct PruneLimits {
+    /// A cache of at most this size always stays.
+    pub reserved_space: u64,
+    /// The size that the caches may have together.
+    pub max_used_space: u64,
+    /// The space that has to be free on the caches' disk.
+    pub min_free_space: u64,
+}

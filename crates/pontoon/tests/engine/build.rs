@@ -67,6 +67,22 @@ fn stages_arguments_and_networks() {
     let id = host.ok(&build.replace("docker build", "docker build -q"));
     assert!(image.starts_with(&id) && id.len() == 71, "{id}");
     if !skip_part_on_docker() {
+        for (request, answer) in [
+            (
+                "build/prune?max-used-space=100000000000",
+                r#""SpaceReclaimed":0"#,
+            ),
+            ("build/prune?min-free-space=1", r#""SpaceReclaimed":0"#),
+            ("build?isolation=hyperv", "isolation is not supported"),
+            ("build?version=3", "invalid version"),
+        ] {
+            let socket = host.socket();
+            let got = host.ok(&format!(
+                "curl -s -X POST --unix-socket {} 'http://d/{request}'",
+                socket.display()
+            ));
+            assert!(got.contains(answer), "{request}: {got}");
+        }
         let pruned = host.ok("docker builder prune -af");
         assert!(!pruned.ends_with("0B"), "{pruned}");
         assert_eq!(

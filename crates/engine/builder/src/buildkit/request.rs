@@ -17,6 +17,7 @@ pub(crate) fn request(
     more: BuildkitOptions,
     gateways: &[IpAddr],
 ) -> Result<buildkit::Request> {
+    check_supported(&options)?;
     let mut attributes = frontend_attributes(&options, gateways)?;
     if !matches!(more.remote.as_str(), "" | "client-session") {
         attributes.insert("context".into(), more.remote.clone());
@@ -42,6 +43,29 @@ pub(crate) fn request(
         logins,
         context: more.remote.is_empty().then_some(context),
     })
+}
+
+/// Refuses the parameters that only the classic builder has.
+fn check_supported(options: &BuildOptions) -> Result<()> {
+    let limits = &options.host.resources;
+    for (parameter, is_given) in [
+        ("squash", options.squash),
+        ("memory", limits.memory > 0),
+        ("memswap", limits.memory_swap > 0),
+        ("cpushares", limits.cpu_shares > 0),
+        ("cpuperiod", limits.cpu_period > 0),
+        ("cpuquota", limits.cpu_quota > 0),
+        ("cpusetcpus", !limits.cpuset_cpus.is_empty()),
+        ("cpusetmems", !limits.cpuset_mems.is_empty()),
+        ("cgroupparent", !limits.cgroup_parent.is_empty()),
+    ] {
+        if is_given {
+            return Err(Error::invalid(format!(
+                "the parameter {parameter} is not supported by BuildKit: leave it out, or build with DOCKER_BUILDKIT=0"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn frontend_attributes(
@@ -108,4 +132,18 @@ fn ulimits(host: &HostConfig) -> String {
         ulimits.push(format!("{}={}:{}", limit.name, limit.soft, limit.hard));
     }
     ulimits.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_of_the_classic_builder_are_refused() {
+        let mut options = BuildOptions::default();
+        assert_eq!(check_supported(&options), Ok(()));
+        options.host.resources.memory = 1 << 30;
+        let error = check_supported(&options).unwrap_err();
+        assert!(error.message.contains("parameter memory"), "{error}");
+    }
 }

@@ -6,9 +6,17 @@ use engine_types::{Error, Result};
 
 use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::archive::{compression, unpack};
+use crate::error::Doing;
 pub use crate::files::directory::{TempFolder, remove_dir, set_mode};
 pub use crate::files::root::Root;
 pub use crate::files::tree::{measure, size};
+
+/// Returns the free bytes of the file system that has `path`.
+pub fn free_space(path: &Path) -> Result<u64> {
+    let space =
+        rustix::fs::statvfs(path).doing(format!("measure the free space of {}", path.display()))?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
 
 /// Unpacks a tar, compressed or not. `name` names the tar in an error. This function blocks.
 pub fn unpack_tar(tar: Chunks, root: &Root, name: &str) -> Result<()> {
