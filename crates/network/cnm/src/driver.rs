@@ -263,6 +263,8 @@ pub struct Host {
     /// The source address of tunnelled packets. `None` leaves it to the route, because `vtep` belongs to a router that
     /// translates it.
     pub tunnel_source: Option<IpAddr>,
+    /// The interface of a VPN. Unencrypted tunnelled packets leave the host by no other.
+    pub vpn: Option<String>,
     /// Whether sockets can be connected to one of a service's tasks directly.
     pub socket_balancing: bool,
     /// Whether a task can answer through the node that a packet came from.

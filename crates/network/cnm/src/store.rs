@@ -34,6 +34,8 @@ pub(crate) const IDENTITIES: Table = Table::new("identities");
 pub(crate) const HOST_ID: Table = Table::new("host-id");
 /// The tunnel's address, under an empty key.
 pub(crate) const VTEP: Table = Table::new("vtep");
+/// The source of tunnelled packets, under an empty key.
+pub(crate) const TUNNEL_SOURCE: Table = Table::new("tunnel-source");
 /// The kernel's id of the boot in which `live.redb` was last opened, under an empty key.
 const BOOT: Table = Table::new("boot");
 

@@ -16,6 +16,7 @@ pub(super) fn host() -> Host {
         firewall: Firewall::default(),
         vtep: None,
         tunnel_source: None,
+        vpn: None,
         socket_balancing: false,
         fast_path: Err("the networks do not span hosts"),
         disabled_offload: None,

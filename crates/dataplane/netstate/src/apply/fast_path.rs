@@ -309,8 +309,10 @@ impl Kernel {
             .iter()
             .filter_map(|(_, body)| address::address_and_link(body));
         let found = addresses.find(|(ip, _)| *ip == path.host);
-        let (_, link) =
-            found.ok_or_else(|| Error::new(path.host, "no link of this host has the address"))?;
+        // A later comparison attaches the programs when the address is back.
+        let Some((_, link)) = found else {
+            return Ok(None);
+        };
         let reply = socket.request(link::get_by_index(link));
         let reply = reply.map_err(|nack| Error::new("cannot read links", nack.errno))?;
         let mac = reply.and_then(|(_, body)| link::parse(&body)?.mac);

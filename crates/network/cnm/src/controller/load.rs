@@ -27,6 +27,7 @@ pub(super) fn load_state(
             firewall: config.firewall.clone(),
             vtep: store.all(VTEP)?.pop().map(|(_, vtep)| vtep),
             tunnel_source: None,
+            vpn: None,
             socket_balancing: kernel.has_socket_balancing(),
             egress_chains: kernel.has_egress_chains(),
             bridge_chains: kernel.has_bridge_chains(),

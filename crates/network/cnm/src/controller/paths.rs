@@ -19,6 +19,10 @@ use crate::state::State;
 impl Controller {
     /// Measures the path MTU to each node until it is dropped.
     pub async fn follow_path_mtus(&self, vtep: IpAddr) {
+        // At boot, a VPN or DHCP may bring the address later.
+        while !netstate::has_address(vtep) {
+            tokio::time::sleep(netstate::ADDRESS_CHECK).await;
+        }
         let followed = path_probe::follow_path_mtus(self.0.kernel.as_ref(), self, vtep).await;
         if let Err(error) = followed {
             tracing::warn!(%vtep, %error, "cannot probe the path MTU to other nodes: large packets may be lost");

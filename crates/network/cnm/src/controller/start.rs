@@ -53,7 +53,10 @@ impl Controller {
         let resolvers = ResolverClient::new(&config)?;
         let ports = Arc::new(Ports::new(kernel.clone()));
         let mut state = load_state(&config, &store, drivers, ports, kernel.as_ref())?;
-        state.host.tunnel_source = tunnel_source(kernel.as_ref(), state.host.vtep).await?;
+        if let Some(source) = tunnel_source(kernel.as_ref(), &store, state.host.vtep).await? {
+            state.host.tunnel_source = Some(source.address);
+            state.host.vpn = source.vpn;
+        }
         state.host.kernel_esp = kernel_esp(kernel.as_ref(), state.host.vtep).await?;
         let context = Context::new(config, resolvers, kernel, store, Events(events), state);
         let context = Arc::new(context);

@@ -5,6 +5,7 @@ use std::net::{IpAddr, UdpSocket};
 
 use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Ns};
+use serde::{Deserialize, Serialize};
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
@@ -13,11 +14,45 @@ use crate::context::Context;
 use crate::desired::{peer_rows, sandbox_rows};
 use crate::service::update::update_services;
 use crate::state::State;
-use crate::store::VTEP;
+use crate::store::{Records, TUNNEL_SOURCE, VTEP, warn_if_delayed};
+
+/// The kinds of links that VPNs create.
+const VPN_KINDS: [&str; 2] = ["tun", "wireguard"];
+
+/// The source of tunnelled packets. It is stored, because the address may be missing when the daemon
+/// restarts, and packets without a source would leave by the default route.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Source {
+    pub address: IpAddr,
+    pub vpn: Option<String>,
+}
 
 impl Controller {
     /// Sets this host's tunnel address; `None` while it shares no networks with others. Existing tunnels are changed.
     pub async fn set_vtep(&self, vtep: Option<IpAddr>) {
+        match tunnel_source(self.0.kernel.as_ref(), &self.0.store, vtep).await {
+            Ok(source) => self.change_vtep(vtep, source).await,
+            Err(error) => tracing::error!(%error, "cannot change the address of tunnels"),
+        }
+    }
+
+    /// Like [`Self::set_vtep`], for an address that is this host's even if it is missing now.
+    /// `interface` is the one that the user has named. It counts as a VPN's while it does not exist,
+    /// so call this again when the address is back.
+    pub async fn set_own_vtep(&self, address: IpAddr, interface: Option<&str>) {
+        let mut vpn = None;
+        // An address with a label has a name such as `eth0:1`.
+        if let Some(link) = interface.and_then(|name| name.split(':').next()) {
+            let kind = self.0.kernel.link_kind(link.into()).await.ok().flatten();
+            if kind.is_none_or(|kind| VPN_KINDS.contains(&kind.as_str())) {
+                vpn = Some(link.into());
+            }
+        }
+        let source = Source { address, vpn };
+        self.change_vtep(Some(address), Some(source)).await;
+    }
+
+    async fn change_vtep(&self, vtep: Option<IpAddr>, source: Option<Source>) {
         let context = &self.0;
         if vtep.is_some()
             && let Err(error) = ensure_gateway_bridge(context).await
@@ -28,15 +63,12 @@ impl Controller {
             context.state().nodes.clear();
         }
         context.nodes_changed.notify_one();
-        let source = match tunnel_source(context.kernel.as_ref(), vtep).await {
-            Ok(source) => source,
-            Err(error) => {
-                return tracing::error!(%error, "cannot change the address of tunnels");
-            }
-        };
+        warn_if_delayed(context.store.set(TUNNEL_SOURCE, "", source.as_ref()));
+        let vpn = source.as_ref().and_then(|source| source.vpn.clone());
+        let source = source.map(|source| source.address);
         let is_current = {
             let host = &context.state().host;
-            (host.vtep, host.tunnel_source) == (vtep, source)
+            host.vtep == vtep && host.tunnel_source == source && host.vpn == vpn
         };
         if is_current {
             return;
@@ -46,6 +78,7 @@ impl Controller {
             state.host.vtep = vtep;
             state.host.kernel_esp = kernel_esp.unwrap_or(false);
             state.host.tunnel_source = source;
+            state.host.vpn = vpn;
             context.nodes_changed.notify_one();
             if let Err(error) = context.store.set(VTEP, "", vtep.as_ref()) {
                 tracing::warn!(%error, "cannot store the address of tunnels");
@@ -58,19 +91,29 @@ impl Controller {
     }
 }
 
-/// Returns the address if it is one of this host's. Otherwise a router translates it, and the route determines the source
-/// address.
+/// Returns the address if it is or was one of this host's. Otherwise a router translates it, and the
+/// route determines the source address.
 pub(super) async fn tunnel_source(
     kernel: &dyn KernelNetwork,
+    store: &Records,
     vtep: Option<IpAddr>,
-) -> Result<Option<IpAddr>> {
+) -> Result<Option<Source>> {
     let Some(vtep) = vtep else {
         return Ok(None);
     };
+    let stored: Option<(_, Source)> = store.all(TUNNEL_SOURCE)?.pop();
+    if let Some((_, source)) = stored
+        && source.address == vtep
+    {
+        return Ok(Some(source));
+    }
     let is_own = move || UdpSocket::bind((vtep, 0)).is_ok();
     let is_own = netstate::run_in(kernel, &Ns::Host, is_own).await;
     let is_own = is_own.map_err(Error::system)?;
-    Ok(Some(vtep).filter(|_| is_own))
+    Ok(is_own.then_some(Source {
+        address: vtep,
+        vpn: None,
+    }))
 }
 
 /// Whether the kernel can encrypt packets to hosts with Docker's daemon. It is only asked if there can be such hosts.

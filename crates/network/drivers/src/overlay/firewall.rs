@@ -50,6 +50,7 @@ pub fn network_rows(network: &Network, port: u16, host: &Host) -> Vec<Row> {
     for (name, hook) in [("in", Hook::Prerouting), ("out", Hook::Output)] {
         rows.extend(chain(name, hook, priority::RAW, Statement::Notrack));
     }
+    rows.extend(vpn_rows(port, host));
     if !checks_senders(host) {
         return rows;
     }
@@ -76,6 +77,28 @@ pub fn network_rows(network: &Network, port: u16, host: &Host) -> Vec<Row> {
     let drop = |vni| rule(Step::Stranger, vec![vni, Statement::Counter, DROP]);
     rows.extend(vnis(network).map(drop));
     rows
+}
+
+/// Keeps packets inside the VPN. Without its routes, they would take the default route in the clear.
+fn vpn_rows(port: u16, host: &Host) -> Vec<Row> {
+    let (Some(vpn), Some(source)) = (&host.vpn, host.tunnel_source) else {
+        return Vec::new();
+    };
+    let field = if source.is_ipv6() {
+        Field::Ip6Saddr
+    } else {
+        Field::IpSaddr
+    };
+    let rule = vec![
+        equals(field, Value::Ip(source)),
+        equals(Field::L4Proto, Value::Protocol(protocol_number("udp"))),
+        equals(Field::ThDport, Value::Port(port)),
+        differs(Field::OifName, Value::Ifname(vpn.clone())),
+        Statement::Counter,
+        DROP,
+    ];
+    let base = base(BaseKind::Filter, Hook::Postrouting, priority::FILTER);
+    chain_rows(&table(), "vpn", Some(base), vec![rule])
 }
 
 /// Lets in the packets of a peer's host.

@@ -67,6 +67,7 @@ fn host() -> Host {
         firewall: Firewall::default(),
         vtep: Some(ip("192.0.2.1")),
         tunnel_source: Some(ip("192.0.2.1")),
+        vpn: None,
         socket_balancing: true,
         fast_path: Err("off"),
         disabled_offload: None,
