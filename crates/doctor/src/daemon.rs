@@ -23,6 +23,19 @@ pub fn check_running(report: &mut Report, installation: &Installation) {
     }
 }
 
+/// Reports the warnings of `docker info` about the nodes' own networks.
+pub fn check_warnings(report: &mut Report, info: &Value) {
+    let of_swarm = info["Swarm"]["Warnings"].as_array();
+    for warning in info["Warnings"].as_array().into_iter().flatten() {
+        let text = warning.as_str().unwrap_or_default();
+        let text = text.trim_start_matches("WARNING: ");
+        let (cause, advice) = text.split_once(". ").unwrap_or((text, ""));
+        if of_swarm.is_some_and(|all| all.contains(warning)) {
+            report.warning("swarm", cause, advice);
+        }
+    }
+}
+
 /// `swarm` is that section of `docker info`. `listing` is the error of `docker node ls`, if any.
 pub fn check_swarm(report: &mut Report, swarm: &Value, listing: Option<&anyhow::Error>) {
     const CHECK: &str = "swarm";

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::daemon::check_swarm;
+use crate::daemon::{check_swarm, check_warnings};
 use crate::report::Report;
 
 const CHECK: &str = "nodes";
@@ -35,7 +35,10 @@ pub async fn check(report: &mut Report, host: &str) {
         get::<Vec<MeshHost>>(host, "/pontoon/mesh"),
     );
     let swarm = match &info {
-        Ok(info) => &info["Swarm"],
+        Ok(info) => {
+            check_warnings(report, info);
+            &info["Swarm"]
+        }
         Err(error) => {
             return report.problem(
                 CHECK,

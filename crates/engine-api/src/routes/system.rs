@@ -72,10 +72,12 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
         id,
     };
     info.discovered_devices = devices.map(device).collect();
-    for warning in backend.networks.waiting() {
+    info.swarm = backend.cluster.info().await;
+    let mut warnings = backend.networks.waiting();
+    warnings.extend(info.swarm.warnings.iter().flatten().cloned());
+    for warning in warnings {
         info.warnings.get_or_insert_default().push(warning);
     }
-    info.swarm = backend.cluster.info().await;
     info.n_events_listener = backend.engine.events().listeners();
     if version.at_least(50) {
         return ok(&info);

@@ -26,6 +26,7 @@ pub mod random;
 pub mod registry;
 pub mod swarm;
 pub mod timers;
+pub mod vpn;
 
 use std::fmt::Debug;
 use std::path::PathBuf;

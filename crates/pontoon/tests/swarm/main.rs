@@ -17,6 +17,7 @@ mod external_ca;
 mod external_store;
 mod fast_path;
 mod fixed_addresses;
+mod host_networks;
 mod images_of_services;
 mod managers;
 mod moved_nodes;

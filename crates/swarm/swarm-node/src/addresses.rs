@@ -4,11 +4,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use engine_types::{Error, Result};
+use serde::{Deserialize, Serialize};
 
 pub const DEFAULT_PORT: u16 = 2377;
 
 /// The addresses of a node in a swarm.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Addresses {
     pub listen: SocketAddr,
     /// Where other nodes reach this node. Behind NAT it is not an address of this host.
@@ -17,8 +18,56 @@ pub struct Addresses {
     pub data_path: IpAddr,
     /// This host's own address behind `data_path`.
     pub local: IpAddr,
-    /// Whether the user has left the choice of the address to this node, or has named an interface. Then it may change.
+    /// Whether the node has a single address, which the user has not given as a number.
     pub dynamic: bool,
+}
+
+/// The interfaces whose addresses a node follows. An address without one stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Followed {
+    pub listen: Option<String>,
+    pub advertise: Option<String>,
+    pub data_path: Option<String>,
+    pub chosen_by: Chooser,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Chooser {
+    /// Docker and earlier releases do not store who chose the addresses.
+    #[default]
+    Unknown,
+    User,
+    Node,
+}
+
+impl Followed {
+    /// Reads the flags. An empty flag follows the interface of the flag that it defaults to.
+    fn new(listen: &str, advertise: &str, data_path: &str, listens_on_all: bool) -> Self {
+        let name = |flag: &str, default: &Option<String>| match split_port(flag, 0) {
+            Ok(("", _)) => default.clone(),
+            Ok((host, _)) if host.parse::<IpAddr>().is_err() => Some(host.to_owned()),
+            _ => None,
+        };
+        let is_open = listens_on_all && advertise.is_empty() && data_path.is_empty();
+        let listen = name(listen, &None);
+        let advertise = name(advertise, &listen);
+        // This flag has no port, so `eth0:1` is a label.
+        let data_path = match data_path {
+            "" => advertise.clone(),
+            text => text.parse::<IpAddr>().is_err().then(|| text.to_owned()),
+        };
+        Self {
+            listen,
+            advertise,
+            data_path,
+            chosen_by: if is_open {
+                Chooser::Node
+            } else {
+                Chooser::User
+            },
+        }
+    }
 }
 
 impl Addresses {
@@ -30,7 +79,7 @@ impl Addresses {
         data_path_flag: &str,
         default_advertise: Option<&str>,
         choose: impl Fn(&[Interface]) -> Result<IpAddr>,
-    ) -> Result<Self> {
+    ) -> Result<(Self, Followed)> {
         let interfaces = interfaces()?;
         let listen = listen(listen_flag, &interfaces)?;
         let chosen = match advertise_flag.is_empty() {
@@ -53,13 +102,16 @@ impl Addresses {
         } else {
             data_path(data_path_flag, &interfaces)?
         };
-        Ok(Self {
+        let listens_on_all = listen.ip().is_unspecified();
+        let followed = Followed::new(listen_flag, chosen, data_path_flag, listens_on_all);
+        let addresses = Self {
             listen,
             advertise,
             data_path,
             local: local_address(data_path, listen.ip(), &interfaces, choose)?,
             dynamic,
-        })
+        };
+        Ok((addresses, followed))
     }
 }
 

@@ -10,7 +10,7 @@ use swarm_wire::pb::node_spec::Availability;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::addresses::Addresses;
+use crate::addresses::{Addresses, Followed};
 use crate::config::Config;
 use crate::encryption::StatusRequest;
 use crate::errors;
@@ -64,6 +64,7 @@ pub enum Membership {
 pub struct Member {
     pub identity: Identity,
     pub addresses: Addresses,
+    pub followed: Followed,
     pub manager: OwnManager,
     pub agent: Agent,
     pub context: Arc<NodeContext>,

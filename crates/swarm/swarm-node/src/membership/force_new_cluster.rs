@@ -4,7 +4,7 @@ use engine_types::{Error, Result, swarm as api};
 use tracing::info;
 
 use super::start::JOIN_TIMEOUT;
-use super::state_file::{self, StateFile};
+use super::state_file;
 use crate::addresses::{self, Addresses};
 use crate::errors;
 use crate::node::Cluster;
@@ -27,7 +27,7 @@ impl Cluster {
         }
         // This comes first, so that the manager keeps running if it fails.
         if !request.advertise_addr.is_empty() {
-            let addresses = Addresses::choose(
+            let (addresses, followed) = Addresses::choose(
                 &request.listen_addr,
                 &request.advertise_addr,
                 &request.data_path_addr,
@@ -35,15 +35,7 @@ impl Cluster {
                 addresses::only_address,
             )?;
             let stored = state_file::load(&node.config.dir)?.unwrap_or_default();
-            let new = StateFile::new(&addresses);
-            let state = StateFile {
-                local_addr: new.local_addr,
-                listen_addr: new.listen_addr,
-                advertise_addr: new.advertise_addr,
-                data_path_addr: new.data_path_addr,
-                dynamic_addr: new.dynamic_addr,
-                ..stored
-            };
+            let state = stored.with_addresses(&addresses, followed);
             state_file::save(&node.config.dir, &state)?;
         }
         if let Some(member) = node.member() {

@@ -23,7 +23,7 @@ impl Cluster {
         let pools = request.default_addr_pool.clone().unwrap_or_default();
         validate::address_pools(&pools, request.subnet_size)?;
         let config = &self.node.config;
-        let addresses = Addresses::choose(
+        let (addresses, followed) = Addresses::choose(
             &request.listen_addr,
             &request.advertise_addr,
             &request.data_path_addr,
@@ -57,7 +57,7 @@ impl Cluster {
             default_address_pool: request.default_addr_pool,
             subnet_size: request.subnet_size,
             data_path_port: request.data_path_port,
-            ..StateFile::new(&addresses)
+            ..StateFile::default().with_addresses(&addresses, followed)
         };
         let member = NewMember {
             identity,

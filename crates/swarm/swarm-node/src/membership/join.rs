@@ -10,7 +10,7 @@ use tracing::info;
 use super::start::{JOIN_TIMEOUT, NewMember};
 use super::state_file::{self, StateFile};
 use super::validate::remote_addrs;
-use crate::addresses::{self, Addresses};
+use crate::addresses::{self, Addresses, Followed};
 use crate::convert::NODE_AVAILABILITY;
 use crate::errors;
 use crate::node::{Cluster, LocalNode, Membership};
@@ -24,7 +24,7 @@ impl Cluster {
             return Err(errors::from_ca(swarm::ca::Error::InvalidToken));
         }
         let manager = resolve(&managers[0]).await;
-        let addresses = Addresses::choose(
+        let (addresses, followed) = Addresses::choose(
             &request.listen_addr,
             &request.advertise_addr,
             &request.data_path_addr,
@@ -34,6 +34,7 @@ impl Cluster {
         let join = Join {
             token: request.join_token,
             addresses,
+            followed,
             availability: NODE_AVAILABILITY.value(&request.availability)?,
             managers,
         };
@@ -67,6 +68,7 @@ struct Join {
     managers: Vec<String>,
     token: String,
     addresses: Addresses,
+    followed: Followed,
     availability: i32,
 }
 
@@ -90,7 +92,7 @@ impl Join {
             addresses: self.addresses,
             state: StateFile {
                 remote_addr: self.managers[0].clone(),
-                ..StateFile::new(&self.addresses)
+                ..StateFile::default().with_addresses(&self.addresses, self.followed)
             },
             managers: self.managers,
             availability: self.availability,

@@ -11,3 +11,4 @@ mod start;
 pub mod state_file;
 mod status;
 mod validate;
+mod warnings;

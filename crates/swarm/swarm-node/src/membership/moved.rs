@@ -1,122 +1,212 @@
-//! Notices that this node has another address than it advertises, and enters the swarm with the new one: after another DHCP lease, on
-//! another network, in a virtual machine that was moved. Containers keep running.
+//! Notices that this node has lost its address, and enters the swarm with a new one: after another
+//! DHCP lease, on another network, in a virtual machine that was moved. Containers keep running.
 //!
-//! A node keeps advertising an address that the user has chosen, such as `--advertise-addr 10.0.0.1`.
+//! A node keeps an address that the user has given, and stays on an interface that the user has
+//! named. A node that chose for itself changes the interface only if a manager answers there.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine_types::{Error, Result};
 use netstate::{ADDRESS_CHECK, address_change, has_address};
-use swarm::ca::{Identity, UnlockKey};
-use tracing::{error, info};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
 
-use super::state_file::{self, StateFile};
-use crate::addresses::{self, Interface};
+use super::state_file;
+use crate::addresses::{self, Addresses, Chooser, Followed, Interface};
 use crate::node::{LocalNode, Member};
 
 /// The longest wait for an address change. The node may have joined another swarm meanwhile, with another address.
 const MEMBER_CHECK: Duration = Duration::from_secs(5);
+/// How long a manager has to accept a connection from another interface.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs as long as the node exists.
 pub async fn follow_address(node: Weak<LocalNode>) {
-    // The interface that has had the advertised address.
-    let (mut interface, mut found_for) = (None, None);
-    // The identity of a member that could not enter the swarm again yet.
-    let mut moving: Option<Identity> = None;
+    // The member that has had all its addresses at the last check.
+    let mut complete = Weak::new();
+    let mut reported = None;
     loop {
-        tokio::time::sleep(ADDRESS_CHECK).await;
+        sleep(ADDRESS_CHECK).await;
         let Some(node) = node.upgrade() else { return };
-        if let Some(identity) = &moving {
-            let unlock_key = identity.unlock_key();
-            if node.resume_moved(unlock_key.as_ref()).await.is_ok() {
-                moving = None;
+        let Some(member) = node.member() else {
+            continue;
+        };
+        let Some((old, interface)) = member.missing_address() else {
+            if !complete.ptr_eq(&Arc::downgrade(&member)) {
+                complete = Arc::downgrade(&member);
+                node.use_addresses(&member, reported.take().is_some()).await;
             }
-            continue;
-        }
-        let Some(member) = node.member().filter(|m| m.addresses.dynamic) else {
-            continue;
-        };
-        let own = member.addresses.advertise.ip();
-        if found_for == Some(own) && has_address(own) {
+            let own = member.addresses.local;
             drop((member, node));
-            let _ = tokio::time::timeout(MEMBER_CHECK, address_change(own)).await;
-            continue;
-        }
-        let Ok(present) = addresses::interfaces() else {
+            let _ = timeout(MEMBER_CHECK, address_change(own)).await;
             continue;
         };
-        if let Some(found) = present.iter().find(|i| i.ip == own) {
-            (interface, found_for) = (Some(found.name.clone()), Some(own));
-            continue;
-        }
-        let status = member.agent.status().borrow().clone();
-        let mut managers = status.managers.iter().map(|manager| &manager.addr);
-        let advertised = member.addresses.advertise.to_string();
-        let manager = managers.find(|addr| **addr != advertised);
-        let Some(new) = successor(own, interface.as_deref(), &present, manager) else {
-            continue;
-        };
-        info!(old = %own, %new, "this node's address has changed");
-        if let Err(error) = node.move_member(&member, new).await {
-            error!(%error, "cannot enter the swarm with this node's new address yet");
-            moving = Some(member.identity.clone());
+        complete = Weak::new();
+        if let Some(new) = successor(&member).await {
+            info!(%old, advertise = %new.advertise, data_path = %new.data_path, "this node's address has changed");
+            reported = None;
+            node.restart_member(&member, new).await;
+        } else if reported.replace(old) != Some(old) {
+            warn!(address = %old, interface, "this node has lost its address: waiting for it");
         }
     }
 }
 
-/// Chooses the address that took the place of `old`: one on the same interface, else the one from which a manager is reached, else the
-/// only one.
-fn successor(
-    old: IpAddr,
-    interface: Option<&str>,
-    present: &[Interface],
-    manager: Option<&String>,
-) -> Option<IpAddr> {
-    let is_usable = |ip: &IpAddr| ip.is_ipv4() == old.is_ipv4() && !addresses::is_link_local(*ip);
-    let same = present
-        .iter()
-        .find(|i| Some(i.name.as_str()) == interface && is_usable(&i.ip));
-    let by_route = || addresses::source_address(manager?).ok();
-    let found = same.map(|i| i.ip).or_else(by_route);
-    let found = found.or_else(|| addresses::only_address(present).ok());
-    found.filter(|ip| is_usable(ip) && !ip.is_loopback())
+impl Member {
+    /// Returns an address of this host that the node needs and that is gone, with its interface.
+    pub fn missing_address(&self) -> Option<(IpAddr, Option<&str>)> {
+        let Addresses {
+            listen,
+            advertise,
+            data_path,
+            local,
+            ..
+        } = self.addresses;
+        let needed = [
+            (data_path, self.followed.data_path.as_deref()),
+            (advertise.ip(), self.followed.advertise.as_deref()),
+            (listen.ip(), self.followed.listen.as_deref()),
+        ];
+        // Any other address may be a router's.
+        needed
+            .into_iter()
+            .find(|(ip, name)| (name.is_some() || *ip == local) && !has_address(*ip))
+    }
+}
+
+/// Notes which interface has the address of a node whose interface is not known by name.
+pub fn note_interface(followed: &mut Followed, addresses: &Addresses, present: &[Interface]) {
+    if addresses.dynamic
+        && followed.chosen_by != Chooser::User
+        && let Some(found) = present.iter().find(|i| i.ip == addresses.local)
+    {
+        followed.advertise = Some(found.name.clone());
+        followed.data_path = Some(found.name.clone());
+    }
+}
+
+/// Replaces each address that is gone by the one that its interface has now.
+pub fn on_same_interfaces(old: Addresses, followed: &Followed, present: &[Interface]) -> Addresses {
+    let follow = |ip: IpAddr, name: &Option<String>| {
+        let same = present.iter().find(|i| i.ip == ip);
+        let mut on_interface = present.iter().filter(|i| Some(&i.name) == name.as_ref());
+        let found = same.or_else(|| on_interface.find(|i| can_replace(i.ip, ip)));
+        found.map_or(ip, |i| i.ip)
+    };
+    let mut new = old;
+    new.listen.set_ip(follow(old.listen.ip(), &followed.listen));
+    new.advertise
+        .set_ip(follow(old.advertise.ip(), &followed.advertise));
+    new.data_path = follow(old.data_path, &followed.data_path);
+    if old.local == old.data_path {
+        new.local = new.data_path;
+    } else if old.local == old.listen.ip() {
+        new.local = new.listen.ip();
+    }
+    new
+}
+
+fn can_replace(new: IpAddr, old: IpAddr) -> bool {
+    new.is_ipv4() == old.is_ipv4() && !addresses::is_link_local(new) && !new.is_loopback()
+}
+
+/// Chooses the addresses that take the place of the member's. Returns `None` if it has to wait.
+async fn successor(member: &Member) -> Option<Addresses> {
+    let old = member.addresses;
+    let followed = &member.followed;
+    let present = addresses::interfaces().ok()?;
+    let mut new = on_same_interfaces(old, followed, &present);
+    if new != old {
+        return Some(new);
+    }
+    let is_free = followed.chosen_by == Chooser::Node;
+    let lacks_interface = old.dynamic && followed.advertise.is_none();
+    if !is_free && !lacks_interface {
+        return None;
+    }
+    let mut managers = member.agent.status().borrow().managers.clone();
+    managers.retain(|manager| manager.addr != old.advertise.to_string());
+    let ip = if !managers.is_empty() {
+        // A route is not enough: without a VPN, the default route takes the managers' addresses.
+        let manager = &managers[rand::random_range(0..managers.len())];
+        let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(&manager.addr)).await;
+        connected.ok()?.ok()?.local_addr().ok()?.ip()
+    } else if is_free {
+        addresses::only_address(&present).ok()?
+    } else {
+        return None;
+    };
+    new.advertise.set_ip(ip);
+    new.data_path = ip;
+    new.local = ip;
+    (new != old && can_replace(ip, old.local)).then_some(new)
 }
 
 impl LocalNode {
-    async fn move_member(self: &Arc<Self>, member: &Arc<Member>, new: IpAddr) -> Result<()> {
-        let _transition = self.transition.lock().await;
-        if !self.member().is_some_and(|now| Arc::ptr_eq(&now, member)) {
-            return Ok(());
+    pub(super) async fn set_vtep(&self, addresses: &Addresses, followed: &Followed) {
+        let vtep = addresses.data_path;
+        if vtep != addresses.local {
+            return self.networks.set_vtep(Some(vtep)).await;
         }
-        let stored = state_file::load(&self.config.dir)?;
-        let stored = stored.ok_or_else(|| Error::system("the node's addresses are not stored"))?;
-        let port = member.addresses.advertise.port();
-        let moved = StateFile {
-            advertise_addr: SocketAddr::new(new, port).to_string(),
-            data_path_addr: new.to_string(),
-            local_addr: new.to_string(),
-            ..stored
+        let named = match followed.chosen_by {
+            Chooser::User => followed.data_path.as_deref(),
+            Chooser::Node | Chooser::Unknown => None,
         };
-        state_file::save(&self.config.dir, &moved)?;
+        self.networks.set_own_vtep(vtep, named).await;
+    }
+
+    /// Catches up on what a member could not do if it started without its addresses.
+    async fn use_addresses(self: &Arc<Self>, member: &Arc<Member>, has_waited: bool) {
+        if has_waited {
+            info!("this node has its address again");
+            let lacks_gossip = !member.addresses.listen.ip().is_unspecified()
+                && member.context.gossip.lock().await.is_none();
+            let lacks_interface = member.addresses.dynamic && member.followed.advertise.is_none();
+            if lacks_gossip || lacks_interface {
+                return self.restart_member(member, member.addresses).await;
+            }
+        }
+        let _transition = self.transition.lock().await;
+        if self.is_current(member) {
+            self.set_vtep(&member.addresses, &member.followed).await;
+        }
+    }
+
+    async fn restart_member(self: &Arc<Self>, member: &Arc<Member>, addresses: Addresses) {
+        let transition = self.transition.lock().await;
+        if !self.is_current(member) {
+            return;
+        }
+        if let Err(error) = self.store_addresses(member, &addresses) {
+            error!(%error, "cannot store this node's new address: trying again");
+            drop(transition);
+            return sleep(MEMBER_CHECK).await;
+        }
         self.stop_member(member).await;
         // The others keep what they know of this node's containers for a moment, until it is back.
         if let Some(gossip) = member.context.gossip.lock().await.take() {
-            gossip.leave().await;
+            gossip.agent.leave().await;
         }
         self.set_inactive(String::new());
-        self.resume(false, member.identity.unlock_key().as_ref())
-            .await
+        let unlock_key = member.identity.unlock_key();
+        if let Err(error) = self.resume(false, unlock_key.as_ref()).await {
+            error!(%error, "cannot enter the swarm with this node's new address yet");
+            self.keep_resuming(&error, unlock_key);
+        }
     }
 
-    /// Tries again to enter the swarm, unless somebody else has made the node join or leave one meanwhile.
-    async fn resume_moved(self: &Arc<Self>, unlock_key: Option<&UnlockKey>) -> Result<()> {
-        let _transition = self.transition.lock().await;
-        match self.member().is_none() && self.has_stored_membership() {
-            true => self.resume(false, unlock_key).await,
-            false => Ok(()),
-        }
+    fn store_addresses(&self, member: &Member, addresses: &Addresses) -> Result<()> {
+        let stored = state_file::load(&self.config.dir)?;
+        let stored = stored.ok_or_else(|| Error::system("the node's addresses are not stored"))?;
+        let moved = stored.with_addresses(addresses, member.followed.clone());
+        state_file::save(&self.config.dir, &moved)
+    }
+
+    fn is_current(&self, member: &Arc<Member>) -> bool {
+        self.member().is_some_and(|now| Arc::ptr_eq(&now, member))
     }
 }
 
@@ -125,29 +215,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_on_the_same_interface_is_preferred() {
-        let present = |rows: &[(&str, &str)]| -> Vec<Interface> {
-            let row = |(name, ip): &(&str, &str)| Interface {
-                name: (*name).into(),
-                ip: ip.parse().unwrap(),
-            };
-            rows.iter().map(row).collect()
-        };
-        let old = "10.1.0.1".parse().unwrap();
-        let find = |interface, rows: &[(&str, &str)]| {
-            let found = successor(old, interface, &present(rows), None);
-            found.map(|ip| ip.to_string())
-        };
-        let two = [
-            ("lo", "127.0.0.1"),
+    fn address_is_only_replaced_by_one_of_its_interface() {
+        let present = [
             ("eth1", "10.2.0.1"),
-            ("eth0", "fe80::1"),
+            ("eth0", "fd00::1"),
             ("eth0", "169.254.0.9"),
             ("eth0", "10.1.0.7"),
         ];
-        assert_eq!(find(Some("eth0"), &two).as_deref(), Some("10.1.0.7"));
-        assert_eq!(find(Some("wlan0"), &two), None);
-        assert_eq!(find(Some("wlan0"), &two[..2]).as_deref(), Some("10.2.0.1"));
-        assert_eq!(find(Some("eth0"), &two[..1]), None);
+        let present = present.map(|(name, ip)| Interface {
+            name: name.into(),
+            ip: ip.parse().unwrap(),
+        });
+        let old = Addresses {
+            listen: "0.0.0.0:2377".parse().unwrap(),
+            advertise: "192.0.2.1:2377".parse().unwrap(),
+            data_path: "10.1.0.1".parse().unwrap(),
+            local: "10.1.0.1".parse().unwrap(),
+            dynamic: false,
+        };
+        for (name, expected) in [("eth0", "10.1.0.7"), ("vpn0", "10.1.0.1")] {
+            let followed = Followed {
+                data_path: Some(name.into()),
+                ..Followed::default()
+            };
+            let ip = expected.parse().unwrap();
+            let expected = Addresses {
+                data_path: ip,
+                local: ip,
+                ..old
+            };
+            assert_eq!(on_same_interfaces(old, &followed, &present), expected);
+        }
     }
 }

@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::warn;
 
-use super::moved::follow_address;
+use super::moved::{follow_address, note_interface, on_same_interfaces};
 use super::role::Role;
 use super::state_file::{self, StateFile};
-use crate::addresses::Addresses;
+use crate::addresses::{self, Addresses};
 use crate::config::Config;
 use crate::control_plane::{SwarmControlPlane, reclaim_addresses};
 use crate::encryption::encrypt_tunnels;
@@ -109,6 +109,9 @@ impl LocalNode {
                 state_file::path(dir).display()
             ))
         })?;
+        let followed = state.interfaces.clone();
+        let addresses = on_same_interfaces(addresses, &followed, &addresses::interfaces()?);
+        let state = state.with_addresses(&addresses, followed);
         let identity = Identity::unlock(dir, unlock_key);
         if let Err(swarm::ca::Error::Locked) = identity {
             warn!("this manager is locked: unlock it with `docker swarm unlock`");
@@ -182,9 +185,11 @@ impl LocalNode {
             identity,
             manager,
             addresses,
+            mut state,
             ..
         } = new;
-        state_file::save(&self.config.dir, &new.state)?;
+        note_interface(&mut state.interfaces, &addresses, &addresses::interfaces()?);
+        state_file::save(&self.config.dir, &state)?;
         let (forget, forgotten) = tokio::sync::mpsc::unbounded_channel();
         let context = Arc::new(NodeContext::new(
             self.engine.clone(),
@@ -192,7 +197,7 @@ impl LocalNode {
             self.config.exec_root.clone(),
             forget,
         ));
-        self.networks.set_vtep(Some(addresses.data_path)).await;
+        self.set_vtep(&addresses, &state.interfaces).await;
         let agent_config = agent::Config {
             dir: self.config.dir.clone(),
             managers: new.managers,
@@ -244,6 +249,7 @@ impl LocalNode {
         self.set_membership(Membership::Active(Arc::new(Member {
             identity,
             addresses,
+            followed: state.interfaces,
             manager,
             agent,
             context,

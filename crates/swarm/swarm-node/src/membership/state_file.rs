@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::addresses::Addresses;
+use crate::addresses::{Addresses, Followed};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -18,6 +18,8 @@ pub struct StateFile {
     /// See `Addresses::dynamic`. Docker's file does not have it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dynamic_addr: bool,
+    /// Docker's file does not have it.
+    pub interfaces: Followed,
     pub default_address_pool: Option<Vec<String>>,
     pub subnet_size: u32,
     pub data_path_port: u32,
@@ -29,14 +31,15 @@ impl disk::json::Record for StateFile {
 }
 
 impl StateFile {
-    pub(crate) fn new(addresses: &Addresses) -> Self {
+    pub(crate) fn with_addresses(self, addresses: &Addresses, interfaces: Followed) -> Self {
         Self {
             local_addr: addresses.local.to_string(),
             listen_addr: addresses.listen.to_string(),
             advertise_addr: addresses.advertise.to_string(),
             data_path_addr: addresses.data_path.to_string(),
             dynamic_addr: addresses.dynamic,
-            ..Default::default()
+            interfaces,
+            ..self
         }
     }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use engine_types::swarm as api;
 use swarm_wire::pb;
 
+use super::warnings::warnings;
 use crate::convert::cluster_info;
 use crate::node::{Cluster, Membership};
 
@@ -27,6 +28,7 @@ impl Cluster {
         info.node_id.clone_from(&member.identity.node_id);
         info.node_addr = member.addresses.advertise.ip().to_string();
         info.error = status.error;
+        info.warnings = Some(warnings(&member));
         info.remote_managers = Some(
             status
                 .managers
