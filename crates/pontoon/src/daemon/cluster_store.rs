@@ -26,6 +26,10 @@ pub async fn start(
         },
         options: settings.options.clone(),
     };
+    let address = settings.advertise.ip();
+    if !address.is_unspecified() && netstate::has_address(address) {
+        networks.set_own_vtep(address, settings.interface()).await;
+    }
     Ok(Member::start(config, store, networks.clone(), stand_in.clone()).await)
 }
 

@@ -1,10 +1,12 @@
 //! `--cluster-store`, with the rules and errors of dockerd 20.10.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 
 use super::options::Options;
+
+const MAX_INTERFACE_NAME: usize = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterStore {
@@ -17,13 +19,19 @@ pub struct ClusterStore {
 }
 
 impl ClusterStore {
+    /// The interface that `--cluster-advertise` names.
+    pub fn interface(&self) -> Option<&str> {
+        let (name, _) = self.advertise_text.rsplit_once(':')?;
+        self.advertise_text
+            .parse::<SocketAddr>()
+            .is_err()
+            .then_some(name)
+    }
+
     /// The same settings with the address that the advertised interface has now, if it has lost its former one.
     pub fn moved(&self) -> Option<Self> {
-        let (old, is_fixed) = (
-            self.advertise.ip(),
-            self.advertise_text.parse::<SocketAddr>().is_ok(),
-        );
-        if is_fixed || !old.is_unspecified() && netstate::has_address(old) {
+        let old = self.advertise.ip();
+        if self.interface().is_none() || !old.is_unspecified() && netstate::has_address(old) {
             return None;
         }
         let advertise = parse_advertise(&self.advertise_text).ok()?;
@@ -77,10 +85,9 @@ fn parse_advertise(text: &str) -> Result<SocketAddr> {
         .clone()
         .find(IpAddr::is_ipv4)
         .or_else(|| addresses.next());
-    // At boot, DHCP may not have answered yet.
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    let exists = rustix::net::netdevice::name_to_index(socket, name).is_ok();
-    let address = address.or(exists.then_some(Ipv4Addr::UNSPECIFIED.into()));
+    // At boot, DHCP may not have answered yet, and a VPN may not have created its interface.
+    let is_name = name.len() <= MAX_INTERFACE_NAME && name.contains(char::is_alphabetic);
+    let address = address.or(is_name.then_some(Ipv4Addr::UNSPECIFIED.into()));
     let address = address.with_context(|| {
         format!("invalid cluster advertise IP address or interface name ({text})")
     })?;

@@ -3,9 +3,10 @@
 use lab::Host;
 
 use crate::common::container::{address, can_ping, run};
+use crate::common::etcd::Etcd;
 use crate::common::swarm::create_overlay;
 use crate::common::vpn::{count_leaks, start_vpn};
-use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, wait_until};
 
 fn warnings(host: &Host) -> String {
     host.ok("docker info -f '{{.Warnings}}'")
@@ -66,5 +67,42 @@ fn nodes_wait_for_their_vpn_and_send_nothing_beside_it() {
     assert_eq!(leaks.map(|read| read()), ["packets 0"; 2]);
     assert!(!warnings(h1).contains("waits"));
     drop(vpns);
+    lab.assert_clean();
+}
+
+#[test]
+fn hosts_of_a_store_wait_for_their_vpn() {
+    if skip_on_docker("Docker does not start without the interface") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = &lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    let store = format!("--cluster-store=etcd://{}:2379", etcd.host.addr);
+    for host in [h1, h2] {
+        start_daemon(host, &[&store, "--cluster-advertise=vpn0:2376"]);
+        host.import_busybox().unwrap();
+        wait_until(60, "the host waits", || warnings(host).contains("waiting"));
+    }
+    let vpn1 = start_vpn(h1, h2, 1);
+    let vpn2 = start_vpn(h2, h1, 2);
+    let leaks = count_leaks(h2);
+    for host in [h1, h2] {
+        wait_until(60, "the host is registered", || {
+            !warnings(host).contains("waiting")
+        });
+    }
+    h1.ok("docker network create -d overlay app");
+    run(h1, "c1", "--network app");
+    run(h2, "c2", "--network app");
+    wait_for_pings(h1, h2);
+
+    drop(vpn2);
+    h2.restart_daemon().unwrap();
+    assert!(!can_ping(h2, "c2", &address(h1, "c1", "app")));
+    let vpn2 = start_vpn(h2, h1, 2);
+    wait_for_pings(h1, h2);
+    assert_eq!(leaks(), "packets 0");
+    drop((vpn1, vpn2, etcd));
     lab.assert_clean();
 }
