@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use netstate::{ADDRESS_CHECK, Row, has_address};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep};
 use tracing::{info, warn};
 
 use crate::cloud::{self, CloudError};
 use crate::config::{Backend, NetworkConfig};
 use crate::env::EngineSettings;
 use crate::error::Error;
-use crate::interfaces::{self, InterfaceRules};
+use crate::interfaces::{self, InterfaceError, InterfaceRules};
 use crate::key::KeyPair;
 use crate::kubernetes::{Kubernetes, KubernetesSettings};
 use crate::lease::{Leases, Subnets};
@@ -84,7 +84,7 @@ impl Agent {
         let (site, subnets, source) = match &settings.source {
             Source::Etcd { stores, ttl } => {
                 let (store, config) = store::wait_for_config(stores, &state).await?;
-                let site = host.find_site(config, settings.public).await?;
+                let site = host.wait_for_site(config, settings.public).await?;
                 let previous = settings.previous.as_ref().map(EngineSettings::subnets);
                 let leases =
                     StoreLeases::acquire(store, site.clone(), previous, *ttl, &state).await?;
@@ -92,7 +92,7 @@ impl Agent {
             }
             Source::Kubernetes(wanted) => {
                 let (cluster, public) = Kubernetes::join(wanted, settings.public, &state).await?;
-                let site = host.find_site(cluster.config.clone(), public).await?;
+                let site = host.wait_for_site(cluster.config.clone(), public).await?;
                 (site, cluster.subnets, Connected::Kubernetes(cluster))
             }
         };
@@ -183,6 +183,7 @@ impl Host<'_> {
         }
         let mut cloud = interval_at(Instant::now() + CLOUD_CHECK, CLOUD_CHECK);
         let mut site = sites.borrow().clone();
+        let mut is_waiting = false;
         loop {
             tokio::select! {
                 Ok(()) = leases.changed() => {}
@@ -190,8 +191,13 @@ impl Host<'_> {
                 _ = address_check.tick() => {
                     let public = *public.borrow();
                     let moved = self.follow_address(&site, subnets, public).await;
-                    let failed = |error: &Error| self.state.set_waiting(Some(format!("this host cannot use its new address: {error}")));
-                    let Ok(Some(moved)) = moved.inspect_err(failed) else { continue };
+                    match &moved {
+                        Err(error) => self.state.set_waiting(Some(format!("this host has no usable address: {error}"))),
+                        Ok(_) if is_waiting => self.state.set_waiting(None),
+                        Ok(_) => {}
+                    }
+                    is_waiting = moved.is_err();
+                    let Ok(Some(moved)) = moved else { continue };
                     site = moved;
                     sites.send_replace(site.clone());
                     // Which hosts are on its link, for one, may have changed.
@@ -238,10 +244,35 @@ impl Host<'_> {
         if public == *former_public && site.local.underlay == *underlay {
             return Ok(None);
         }
+        // While a VPN restarts, the same rules may find the interface of the default route.
+        let is_public =
+            |ip| [public.v4.map(IpAddr::from), public.v6.map(IpAddr::from)].contains(&Some(ip));
+        let is_chosen = self.settings.interface.is_chosen()
+            || underlay.addresses.iter().any(|own| is_public(own.addr()));
+        if is_chosen && public == *former_public && site.local.underlay.link != underlay.link {
+            return Err(Error::InterfaceGone(underlay.link.clone()));
+        }
         self.set_up(&site, subnets).await?;
         let addresses = &site.local.underlay.addresses;
         info!(?addresses, public = %site.attributes.public_ip, "this host's address has changed");
         Ok(Some(site))
+    }
+
+    /// At boot, the chosen interface may come later than the agent.
+    async fn wait_for_site(
+        &self,
+        config: NetworkConfig,
+        public: PublicAddresses,
+    ) -> Result<Arc<Site>, Error> {
+        loop {
+            match self.find_site(config.clone(), public).await {
+                Err(Error::Interface(error @ InterfaceError::NoMatch)) => {
+                    self.state.set_waiting(Some(error.to_string()));
+                }
+                found => return found,
+            }
+            sleep(ADDRESS_CHECK).await;
+        }
     }
 
     async fn find_site(

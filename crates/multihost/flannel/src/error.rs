@@ -17,7 +17,7 @@ pub enum Error {
     Interface(#[from] InterfaceError),
     #[error("cannot use the WireGuard key in {}", .0.display())]
     Key(PathBuf, #[source] std::io::Error),
-    #[error("interface {0} does not exist any more")]
+    #[error("interface {0} is gone or has no address")]
     InterfaceGone(String),
     #[error(transparent)]
     Site(#[from] SiteError),

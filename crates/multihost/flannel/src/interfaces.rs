@@ -20,6 +20,13 @@ pub struct InterfaceRules {
     pub public: Option<IpAddr>,
 }
 
+impl InterfaceRules {
+    /// Whether the user has chosen the interface.
+    pub(crate) fn is_chosen(&self) -> bool {
+        !self.names.is_empty() || !self.patterns.is_empty() || self.can_reach.is_some()
+    }
+}
+
 #[derive(Debug, Error)]
 pub enum InterfaceError {
     #[error("cannot list the host's interfaces")]
@@ -84,7 +91,7 @@ fn find_in<'a>(
     if let Some(found) = found {
         return Ok(found);
     }
-    if !rules.names.is_empty() || !rules.patterns.is_empty() || rules.can_reach.is_some() {
+    if rules.is_chosen() {
         return Err(InterfaceError::NoMatch);
     }
     let default = || {

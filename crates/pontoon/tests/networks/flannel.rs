@@ -11,6 +11,7 @@ use crate::common::container::{
 };
 use crate::common::etcd::Etcd;
 use crate::common::timers::measure_paths_often;
+use crate::common::vpn::start_vpn;
 use crate::common::{
     Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, skip_on_docker, start_daemon,
     wait_until,
@@ -622,6 +623,33 @@ fn a_host_keeps_its_subnet_at_a_new_address() {
     });
     assert_eq!(leases(&etcd), agents.iter().map(Agent::key).collect());
     drop((agents, etcd));
+    lab.assert_clean();
+}
+
+#[test]
+fn an_agent_waits_for_its_vpn() {
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = &lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    configure(
+        &etcd,
+        &json!({"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}),
+    );
+    let vpn1 = start_vpn(h1, h2, 1);
+    let vpn2 = start_vpn(h2, h1, 2);
+    let agents = [h1, h2].map(|host| Agent::start(host, &etcd, "--iface-can-reach=198.19.78.9"));
+    let ping = format!("ping -c1 -w1 {}", agents[1].take_address());
+    wait_until(60, "the hosts reach each other", || {
+        h1.sh(&ping).status == 0
+    });
+    drop(vpn2);
+    let is_waiting = || agents[1].ask("doctor").stdout.contains("vpn0 is gone");
+    wait_until(60, "the agent waits", is_waiting);
+    let vpn2 = start_vpn(h2, h1, 2);
+    wait_until(60, "the agent goes on", || {
+        h1.sh(&ping).status == 0 && !is_waiting()
+    });
+    drop((agents, vpn1, vpn2, etcd));
     lab.assert_clean();
 }
 
