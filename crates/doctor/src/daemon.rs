@@ -30,7 +30,9 @@ pub fn check_warnings(report: &mut Report, info: &Value) {
         let text = warning.as_str().unwrap_or_default();
         let text = text.trim_start_matches("WARNING: ");
         let (cause, advice) = text.split_once(". ").unwrap_or((text, ""));
-        if of_swarm.is_some_and(|all| all.contains(warning)) {
+        if cause.starts_with("subnet ") {
+            report.warning("routing", cause, advice);
+        } else if of_swarm.is_some_and(|all| all.contains(warning)) {
             report.warning("swarm", cause, advice);
         }
     }

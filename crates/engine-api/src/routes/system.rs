@@ -8,6 +8,7 @@ use axum::routing::get;
 use engine_types::Error;
 use engine_types::system::DeviceInfo;
 use futures_util::StreamExt;
+use std::collections::BTreeSet;
 
 use crate::backend::Api;
 use crate::body;
@@ -73,7 +74,9 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     };
     info.discovered_devices = devices.map(device).collect();
     info.swarm = backend.cluster.info().await;
-    let mut warnings = backend.networks.waiting();
+    // A manager reports the overlaps on its own host, too.
+    let mut warnings = BTreeSet::from_iter(backend.networks.overlap_warnings());
+    warnings.extend(backend.networks.waiting());
     warnings.extend(info.swarm.warnings.iter().flatten().cloned());
     for warning in warnings {
         info.warnings.get_or_insert_default().push(warning);

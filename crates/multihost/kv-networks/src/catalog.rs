@@ -109,13 +109,15 @@ impl Catalog {
         found.ok_or_else(|| Error::not_found(format!("network {term} not found")))
     }
 
-    /// Adds a network with free subnets and VNIs. Default subnets do not overlap `avoid`.
+    /// Adds a network with free subnets and VNIs. Default subnets do not overlap `avoid`, nor
+    /// `host_networks` if there is a choice.
     pub fn add(
         &mut self,
         id: &str,
         name: &str,
         options: &CreateOptions,
         avoid: &[IpNet],
+        host_networks: &[IpNet],
     ) -> Result<()> {
         if self.0.values().any(|network| network.name == name) {
             return Err(Error::conflict(format!(
@@ -133,6 +135,7 @@ impl Catalog {
             // A store has no id of its own to derive a prefix from.
             pools: &[DefaultPool::swarm(), DefaultPool::unique_local(id)],
             avoid,
+            host_networks,
             // Others may still be removing the network that had the lowest free one.
             first_vni: last_vni.saturating_add(1),
         };

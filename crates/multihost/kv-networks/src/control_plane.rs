@@ -83,7 +83,12 @@ impl ControlPlane for StoreControlPlane {
         self.check_registered().await?;
         let id = id::random()?;
         let avoid = self.0.networks.excluded_subnets();
-        let add = |catalog: &mut Catalog| catalog.add(&id, name, &options, avoid);
+        let mut host_networks = self.0.networks.host_networks();
+        for host in self.0.hosts.list().await?.into_values() {
+            host_networks.push(host.address.into());
+            host_networks.extend(host.networks);
+        }
+        let add = |catalog: &mut Catalog| catalog.add(&id, name, &options, avoid, &host_networks);
         let (version, catalog) = Catalog::update(&*self.0.store, add).await?;
         self.0.set_catalog(version, catalog, false);
         Ok(id)

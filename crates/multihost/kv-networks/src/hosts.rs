@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engine_types::{Error, Result};
+use ipnet::IpNet;
 use kv::{Entry, Expected, Lease, Store};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,9 @@ pub struct Host {
     /// The kernel's boot id, which tells a host with a new address from a clone.
     #[serde(default)]
     pub boot: String,
+    /// The host's own networks when its daemon started, which default subnets avoid.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<IpNet>,
 }
 
 impl disk::json::Record for Host {

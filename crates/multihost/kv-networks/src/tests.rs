@@ -239,6 +239,7 @@ fn host(id: &str, last: u8) -> Host {
         id: id.into(),
         address: [192, 0, 2, last].into(),
         boot: format!("boot {last}"),
+        networks: Vec::new(),
     }
 }
 
@@ -331,13 +332,13 @@ fn networks_get_subnets_and_vnis_of_their_own() {
         ..CreateOptions::default()
     };
     catalog
-        .add("1", "one", &CreateOptions::default(), &[])
+        .add("1", "one", &CreateOptions::default(), &[], &[])
         .unwrap();
     catalog
-        .add("2", "two", &with_subnet("10.0.1.0/24", true), &[])
+        .add("2", "two", &with_subnet("10.0.1.0/24", true), &[], &[])
         .unwrap();
     catalog
-        .add("3", "three", &CreateOptions::default(), &[])
+        .add("3", "three", &CreateOptions::default(), &[], &[])
         .unwrap();
     let subnets = |id: &str| {
         let subnets = catalog.0[id].subnets.iter();
@@ -348,12 +349,12 @@ fn networks_get_subnets_and_vnis_of_their_own() {
     assert_eq!(subnets("2")[0], "10.0.1.0/24 10.0.1.1 4097");
     assert!(subnets("2")[1].ends_with("::1 0"), "{:?}", subnets("2"));
     assert_eq!(subnets("3"), ["10.0.2.0/24 10.0.2.1 4098"]);
-    let again = catalog.add("4", "one", &CreateOptions::default(), &[]);
+    let again = catalog.add("4", "one", &CreateOptions::default(), &[], &[]);
     assert_eq!(
         again.unwrap_err().message,
         "network with name one already exists"
     );
-    let overlap = catalog.add("4", "four", &with_subnet("10.0.0.0/16", false), &[]);
+    let overlap = catalog.add("4", "four", &with_subnet("10.0.0.0/16", false), &[], &[]);
     assert_eq!(
         overlap.unwrap_err().message,
         "Pool overlaps with other one on this address space"
@@ -362,7 +363,7 @@ fn networks_get_subnets_and_vnis_of_their_own() {
         options: Some([("encrypted".into(), String::new())].into()),
         ..CreateOptions::default()
     };
-    let refused = catalog.add("4", "four", &encrypted, &[]).unwrap_err();
+    let refused = catalog.add("4", "four", &encrypted, &[], &[]).unwrap_err();
     assert!(refused.message.contains("cannot be encrypted"), "{refused}");
     assert_eq!(catalog.0.len(), 3);
 }
@@ -375,7 +376,7 @@ fn stores_do_not_share_an_ipv6_prefix() {
     };
     let [one, other] = ["1", "2"].map(|id| {
         let mut catalog = Catalog::default();
-        catalog.add(id, "first", &options, &[]).unwrap();
+        catalog.add(id, "first", &options, &[], &[]).unwrap();
         catalog.0[id].subnets[1].subnet
     });
     assert_ne!(one, other);
@@ -393,7 +394,7 @@ async fn list_of_networks_keeps_the_fields_of_newer_hosts_and_refuses_their_form
     };
     let add = |id| {
         Catalog::update(&store, move |list| {
-            list.add(id, id, &CreateOptions::default(), &[])
+            list.add(id, id, &CreateOptions::default(), &[], &[])
         })
     };
     put(&newer).await;
@@ -417,7 +418,7 @@ fn lost_networks_come_back_unless_a_newer_one_is_in_their_place() {
         let mut catalog = Catalog::default();
         for name in names {
             catalog
-                .add(name, name, &CreateOptions::default(), &[])
+                .add(name, name, &CreateOptions::default(), &[], &[])
                 .unwrap();
         }
         catalog

@@ -117,12 +117,10 @@ impl ControlPlane for MeshControlPlane {
 
     async fn create(&self, name: &str, options: CreateOptions) -> Result<String> {
         let node = self.node()?;
-        let mut avoid = cnm::routes();
-        avoid.extend(&self.excluded);
         let mut hosts = node.connected();
         hosts.insert(node.id);
         let hosts: Vec<_> = hosts.into_iter().collect();
-        let network = new_network(name, options, &node.records(), &avoid, MTU)?;
+        let network = new_network(name, options, &node.records(), &self.excluded, MTU)?;
         let id = network.id.clone();
         let added = node.change(|own| own.add_network(network, &hosts));
         added.await.map_err(failed)?;

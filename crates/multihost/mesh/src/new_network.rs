@@ -13,7 +13,7 @@ use crate::records::Records;
 /// Prefix length of subnets that the user has not chosen: enough for each of a hundred hosts to have a part.
 const SUBNET_SIZE: u8 = 20;
 
-/// `avoid`: subnets that the host uses for something else. `mtu`: that of the tunnel between hosts.
+/// `avoid`: subnets that the administrator excludes. `mtu`: that of the tunnel between hosts.
 pub fn new_network(
     name: &str,
     options: CreateOptions,
@@ -29,9 +29,13 @@ pub fn new_network(
     // Hosts that are separated should choose differently, so the searches begin at random places.
     let base = Ipv4Net::new_assert([10, rand::random(), 0, 0].into(), 16).into();
     let anywhere = DefaultPool { base, ..all };
+    let mut host_networks = cnm::routes();
+    let endpoints = records.members().flat_map(|(_, host)| &host.endpoints);
+    host_networks.extend(endpoints.map(|endpoint| IpNet::from(endpoint.ip())));
     let policy = Policy {
         pools: &[anywhere, all, DefaultPool::unique_local(&id)],
         avoid,
+        host_networks: &host_networks,
         first_vni: rand::random_range(vxlan::VNIS),
     };
     let existing = records.live_networks().map(|(_, record)| &record.network);

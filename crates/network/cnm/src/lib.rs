@@ -80,7 +80,7 @@ pub use config::{Config, DefaultBridge};
 pub use control_plane::{ControlPlane, SharedNetwork, Subnet};
 pub use controller::{
     AttachRequest, ConnectRequest, Controller, Interface, Metrics, SandboxInfo, Traffic, drift,
-    hold_healing,
+    hold_healing, overlap_warning,
 };
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;

@@ -19,9 +19,7 @@ pub enum Error {
     /// The subnets of a default pool would be larger than the pool, or their prefix longer than an address.
     #[error("invalid pools size: {0}")]
     PoolSize(u8),
-    #[error(
-        "all free subnets of the default address pools are excluded (--exclude-subnet) or in use on this host"
-    )]
+    #[error("all free subnets of the default address pools are excluded (--exclude-subnet)")]
     PoolsAvoided,
     #[error("plugin {0} not supported: networks that hosts share need the default IPAM driver")]
     Driver(String),

@@ -27,4 +27,4 @@ pub mod vxlan;
 pub use addresses::Addresses;
 pub use error::Error;
 pub use plan::{Plan, PlannedSubnet, Policy, Request, SubnetRequest, Taken, plan_network};
-pub use pools::{DefaultPool, Pools};
+pub use pools::{DefaultPool, Pools, overlap};

@@ -48,6 +48,8 @@ pub struct Policy<'a> {
     pub pools: &'a [DefaultPool],
     /// Subnets to leave out of the default pools. The user may still choose them.
     pub avoid: &'a [IpNet],
+    /// The hosts' own networks. Default subnets overlap them only if the pools leave no choice.
+    pub host_networks: &'a [IpNet],
     /// Where the search for free VNIs begins.
     pub first_vni: u32,
 }
@@ -84,10 +86,7 @@ pub fn plan_network(request: &Request, taken: &Taken, policy: &Policy) -> Result
     subnets.iter().try_for_each(|s| pools.claim(s.subnet))?;
     for (v6, enabled) in [(false, request.ipv4), (true, request.ipv6)] {
         if enabled && !subnets.iter().any(|s| s.subnet.addr().is_ipv6() == v6) {
-            let Ok(free) = pools.take_default(v6, policy.avoid) else {
-                pools.take_default(v6, &[])?;
-                return Err(Error::PoolsAvoided);
-            };
+            let free = default_subnet(&mut pools, v6, policy)?;
             subnets.push(SubnetRequest::default().plan(free, None)?);
         }
     }
@@ -95,6 +94,23 @@ pub fn plan_network(request: &Request, taken: &Taken, policy: &Policy) -> Result
     let chosen = request.options.and_then(|o| o.get(vxlan::IDS_OPTION));
     let chosen = vxlan::parse_ids(chosen.map_or("", String::as_str))?;
     assign_vnis(subnets, &chosen, taken.vnis.clone(), policy.first_vni)
+}
+
+/// Takes a subnet of the default pools. A route such as `10.0.0.0/8` can cover them all: then the
+/// widest of the hosts' networks are given up first.
+fn default_subnet(pools: &mut Pools, v6: bool, policy: &Policy) -> Result<IpNet, Error> {
+    let mut hosts = policy.host_networks.to_vec();
+    loop {
+        let avoid = [policy.avoid, &hosts].concat();
+        if let Ok(free) = pools.take_default(v6, &avoid) {
+            return Ok(free);
+        }
+        let Some(widest) = hosts.iter().map(IpNet::prefix_len).min() else {
+            pools.take_default(v6, &[])?;
+            return Err(Error::PoolsAvoided);
+        };
+        hosts.retain(|network| network.prefix_len() > widest);
+    }
 }
 
 /// Gives each subnet a VNI, as Docker's nodes expect. A network with IPv6 gets a single one, so

@@ -146,7 +146,8 @@ fn first_free(pool: &DefaultPool, taken: impl Fn(&IpNet) -> Option<IpNet>) -> Op
     None
 }
 
-fn overlap(a: &IpNet, b: &IpNet) -> bool {
+/// Whether two subnets have an address in common.
+pub fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
 

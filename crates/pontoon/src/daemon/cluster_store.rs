@@ -23,6 +23,7 @@ pub async fn start(
             id: system.id.clone(),
             address: settings.advertise.ip(),
             boot: cnm::boot_id()?,
+            networks: networks.host_networks(),
         },
         options: settings.options.clone(),
     };

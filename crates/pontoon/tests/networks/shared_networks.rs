@@ -108,6 +108,8 @@ fn all_control_planes_plan_networks_alike() {
     let mut differences = Differences::default();
     for (plane, host, flags) in planes {
         let flags: Vec<_> = flags.iter().chain(&excluded).map(String::as_str).collect();
+        // A route that covers the whole pool does not keep networks from being created.
+        host.ok("ip route add 10.0.0.0/8 dev eth0");
         start_daemon(host, &flags);
         if plane == "swarm" {
             let refused =

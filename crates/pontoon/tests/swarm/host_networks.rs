@@ -4,9 +4,11 @@ use lab::Host;
 
 use crate::common::container::{address, can_ping, run};
 use crate::common::etcd::Etcd;
-use crate::common::swarm::create_overlay;
+use crate::common::swarm::{create_overlay, swarm_init, swarm_join};
 use crate::common::vpn::{count_leaks, start_vpn};
-use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, wait_until};
+use crate::common::{
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
+};
 
 fn warnings(host: &Host) -> String {
     host.ok("docker info -f '{{.Warnings}}'")
@@ -18,6 +20,13 @@ fn wait_for_warning(host: &Host, text: &str) {
     let doctor = format!("{} doctor", binary().display());
     wait_until(60, "doctor tells", || {
         host.sh(&doctor).stdout.contains(text)
+    });
+}
+
+fn assert_subnet(host: &Host, network: &str, expected: &str) {
+    let inspect = "docker network inspect -f '{{range .IPAM.Config}}{{.Subnet}}{{end}}'";
+    eventually_eq(60, expected.to_owned(), || {
+        host.ok(&format!("{inspect} {network}"))
     });
 }
 
@@ -71,13 +80,15 @@ fn nodes_wait_for_their_vpn_and_send_nothing_beside_it() {
 }
 
 #[test]
-fn hosts_of_a_store_wait_for_their_vpn() {
+fn hosts_of_a_store_wait_for_their_vpn_and_avoid_their_own_networks() {
     if skip_on_docker("Docker does not start without the interface") {
         return;
     }
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = &lab.hosts();
     let etcd = Etcd::start(&lab.outside());
+    h1.ok("ip address add 10.0.0.2/24 dev eth0");
+    h2.ok("ip address add 10.0.1.2/24 dev eth0");
     let store = format!("--cluster-store=etcd://{}:2379", etcd.host.addr);
     for host in [h1, h2] {
         start_daemon(host, &[&store, "--cluster-advertise=vpn0:2376"]);
@@ -93,6 +104,7 @@ fn hosts_of_a_store_wait_for_their_vpn() {
         });
     }
     h1.ok("docker network create -d overlay app");
+    assert_subnet(h1, "app", "10.0.2.0/24");
     run(h1, "c1", "--network app");
     run(h2, "c2", "--network app");
     wait_for_pings(h1, h2);
@@ -104,5 +116,29 @@ fn hosts_of_a_store_wait_for_their_vpn() {
     wait_for_pings(h1, h2);
     assert_eq!(leaks(), "packets 0");
     drop((vpn1, vpn2, etcd));
+    lab.assert_clean();
+}
+
+#[test]
+fn default_subnets_avoid_the_nodes_networks_and_later_overlaps_are_shown() {
+    if skip_on_docker("Docker does not look at the nodes' networks") {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = &lab.hosts();
+    h1.ok("ip address add 10.0.0.2/24 dev eth0");
+    swarm_init(h1);
+    assert_subnet(h1, "ingress", "10.0.1.0/24");
+    assert!(!warnings(h1).contains("overlaps"));
+
+    h2.ok("ip address add 10.0.1.2/24 dev eth0 && ip route add 10.0.2.0/23 dev eth0");
+    swarm_join(h2, h1);
+    wait_for_warning(h1, "network ingress overlaps 10.0.1.0/24 of node h2");
+    wait_for_warning(h2, "network ingress overlaps 10.0.1.0/24 of this host");
+    h1.ok("docker network create -d overlay att");
+    assert_subnet(h1, "att", "10.0.4.0/24");
+
+    h2.ok("ip route add 10.0.4.0/25 dev eth0");
+    wait_for_warning(h1, "network att overlaps 10.0.4.0/25 of node h2");
     lab.assert_clean();
 }

@@ -44,5 +44,6 @@ pub mod template;
 mod testing;
 mod tls;
 
+pub use allocator::host_networks;
 pub use ext::task_name;
 pub use orchestrator::is_up_to_date;

@@ -35,7 +35,7 @@ fn parse_route_v6(line: &str) -> Option<IpNet> {
 }
 
 /// Reads a line of `/proc/net/route`. Destination and mask are hexadecimal, in the machine's byte order.
-fn parse_route(line: &str) -> Option<IpNet> {
+pub(crate) fn parse_route(line: &str) -> Option<IpNet> {
     let fields: Vec<_> = line.split_whitespace().collect();
     let address = |i: usize| {
         let number = u32::from_str_radix(fields.get(i)?, 16).ok()?;

@@ -23,6 +23,7 @@ fn plan(subnets: &[&str], taken: &Taken, avoid: &[&str], first_vni: u32) -> Resu
     let policy = Policy {
         pools: &[DefaultPool::swarm()],
         avoid: &nets(avoid),
+        host_networks: &[],
         first_vni,
     };
     plan_network(&request, taken, &policy)
@@ -64,5 +65,30 @@ fn search_for_vnis_stays_in_the_range_and_starts_over() {
         let plan = plan(&["10.1.0.0/24", "10.2.0.0/24"], &taken, &[], first_vni).unwrap();
         let vnis: Vec<_> = plan.subnets.iter().filter_map(|s| s.vni).collect();
         assert_eq!((vnis, plan.next_vni), (expected.into(), expected[1] + 1));
+    }
+}
+
+#[test]
+fn widest_networks_of_hosts_are_given_up_first() {
+    let request = Request {
+        ipam_driver: "",
+        ipv4: true,
+        ipv6: false,
+        subnets: Vec::new(),
+        options: None,
+    };
+    for (hosts, expected) in [
+        (["10.0.0.0/16", "10.1.0.7/32"], "10.1.1.0/24"),
+        (["10.0.0.0/8", "10.0.1.7/32"], "10.0.2.0/24"),
+        (["10.0.0.0/9", "10.128.0.0/9"], "10.0.1.0/24"),
+    ] {
+        let policy = Policy {
+            pools: &[DefaultPool::swarm()],
+            avoid: &nets(&["10.0.0.0/24"]),
+            host_networks: &nets(&hosts),
+            first_vni: 0,
+        };
+        let plan = plan_network(&request, &Taken::default(), &policy).unwrap();
+        assert_eq!(plan.subnets[0].subnet.to_string(), expected);
     }
 }

@@ -36,7 +36,10 @@ impl Cluster {
         swarm::control::check_cluster_spec(&spec).map_err(|status| {
             errors::from_status(status).context("error updating cluster settings")
         })?;
+        let mut host_networks = self.node.networks.host_networks();
+        host_networks.push(addresses.local.into());
         let init = manager::Init {
+            host_networks,
             spec,
             default_addr_pool: pools,
             subnet_size: request.subnet_size,

@@ -1,10 +1,18 @@
 //! The warnings of `docker info` about the nodes' own networks. Each has a sentence with the cause,
 //! and then the remedy.
 
+use std::collections::BTreeSet;
+
+use raft_store::State;
+
 use crate::node::Member;
 
 pub fn warnings(member: &Member) -> Vec<String> {
-    Vec::from_iter(missing_address(member))
+    let mut warnings = Vec::from_iter(missing_address(member));
+    if let Some(manager) = member.manager.get() {
+        warnings.extend(overlaps(member, &manager.view()));
+    }
+    warnings
 }
 
 fn missing_address(member: &Member) -> Option<String> {
@@ -14,4 +22,44 @@ fn missing_address(member: &Member) -> Option<String> {
         "WARNING: this node waits for its address {address}, and its containers reach no other \
          node. Bring {interface} up, or join the swarm again with another --advertise-addr"
     ))
+}
+
+/// Names one node for each subnet of an overlay network that overlaps the nodes' own networks.
+fn overlaps(member: &Member, state: &State) -> Vec<String> {
+    let mut hosts = vec![(
+        "this host".to_owned(),
+        member.context.networks.host_networks(),
+    )];
+    let mut seen = BTreeSet::new();
+    for node in state
+        .nodes
+        .values()
+        .filter(|node| node.id != member.identity.node_id)
+    {
+        let name = node.description.as_ref().map_or(&node.id, |d| &d.hostname);
+        let mut own = swarm::host_networks(node);
+        // Most nodes have the same networks.
+        own.retain(|network| seen.insert(*network));
+        hosts.push((format!("node {}", name.escape_debug()), own));
+    }
+    let mut warnings = Vec::new();
+    for network in state.networks.values() {
+        if network
+            .driver_state
+            .as_ref()
+            .is_none_or(|driver| driver.name != "overlay")
+        {
+            continue;
+        }
+        let annotations = network.spec.as_ref().and_then(|s| s.annotations.as_ref());
+        let name = annotations.map_or(&network.id, |a| &a.name);
+        let configs = network.ipam.iter().flat_map(|ipam| &ipam.configs);
+        for subnet in configs.filter_map(|config| config.subnet.parse().ok()) {
+            let found = hosts
+                .iter()
+                .find_map(|(host, own)| cnm::overlap_warning(name, subnet, host, own));
+            warnings.extend(found);
+        }
+    }
+    warnings
 }

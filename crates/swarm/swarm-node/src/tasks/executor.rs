@@ -43,6 +43,7 @@ impl Executor for NodeExecutor {
         plugins.sort_by(|a, b| (&a.r#type, &a.name).cmp(&(&b.r#type, &b.name)));
         let labels = self.config.engine_labels.load();
         let labels = labels.iter();
+        let host_networks = self.context.networks.host_networks();
         pb::NodeDescription {
             hostname: self.context.hostname.clone(),
             platform: Some(platform()),
@@ -64,6 +65,7 @@ impl Executor for NodeExecutor {
             tls_info: None,
             fips: false,
             csi_info: Vec::new(),
+            host_networks: host_networks.iter().map(IpNet::to_string).collect(),
         }
     }
 

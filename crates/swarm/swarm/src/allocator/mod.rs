@@ -13,6 +13,7 @@ mod absent_workers;
 mod address_check;
 mod addresses;
 mod fixed;
+mod host_networks;
 mod network_check;
 mod networks;
 mod nodes;
@@ -37,6 +38,7 @@ use subnets::{Holder, Networks};
 pub(crate) use address_check::check_addresses;
 pub(crate) use addresses::attachment_addresses;
 pub(crate) use fixed::reserved as reserved_addresses;
+pub use host_networks::host_networks;
 pub(crate) use network_check::{check_first_network, check_network};
 pub(crate) use subnets::request as network_request;
 

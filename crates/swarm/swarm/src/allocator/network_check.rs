@@ -4,6 +4,7 @@ use ipnet::IpNet;
 use raft_store::State;
 use swarm_wire::pb;
 
+use super::host_networks::of_all_nodes;
 use super::subnets::Networks;
 use crate::ext::NetworkExt;
 
@@ -18,7 +19,7 @@ pub fn check_network(
         ..Default::default()
     };
     allocate_all(state, avoid)
-        .allocate(&network, avoid)
+        .allocate(&network, avoid, &[])
         .map(drop)
 }
 
@@ -30,7 +31,7 @@ pub fn check_first_network(
 ) -> Result<(), ipam::Error> {
     let mut networks = Networks::default();
     networks.set_pools(cluster);
-    networks.allocate(network, avoid).map(drop)
+    networks.allocate(network, avoid, &[]).map(drop)
 }
 
 /// Returns the networks with their subnets and gateways, without any other address.
@@ -46,7 +47,7 @@ pub fn allocate_all(state: &State, avoid: &[IpNet]) -> Networks {
         networks.reserve(network);
     }
     for network in pending {
-        if let Err(reason) = networks.allocate(network, avoid) {
+        if let Err(reason) = networks.allocate(network, avoid, &of_all_nodes(state)) {
             tracing::debug!(
                 network = network.id,
                 %reason,

@@ -4,6 +4,7 @@ use ipnet::IpNet;
 use raft_store::Error;
 
 use super::Allocator;
+use super::host_networks::of_all_nodes;
 use crate::ext::NetworkExt;
 use crate::pass::Pass;
 
@@ -31,7 +32,10 @@ impl Allocator {
             if network.is_allocated() {
                 continue;
             }
-            match self.networks.allocate(network, avoid) {
+            match self
+                .networks
+                .allocate(network, avoid, &of_all_nodes(&state))
+            {
                 Ok(allocated) => pass.update(allocated)?,
                 Err(reason) => {
                     tracing::warn!(network = network.id, %reason, "failed to allocate a network");

@@ -74,11 +74,12 @@ impl Networks {
     }
 
     /// Returns a new network with its subnets, gateways and VNIs, which are in use from now on.
-    /// Default subnets do not overlap `avoid`.
+    /// Default subnets do not overlap `avoid`, nor `host_networks` if there is a choice.
     pub fn allocate(
         &mut self,
         network: &pb::Network,
         avoid: &[IpNet],
+        host_networks: &[IpNet],
     ) -> Result<pb::Network, ipam::Error> {
         let spec = network.spec.clone().unwrap_or_default();
         let mut options = spec.driver_config.clone().unwrap_or_default().options;
@@ -91,6 +92,7 @@ impl Networks {
             let policy = Policy {
                 pools: &self.pools,
                 avoid,
+                host_networks,
                 first_vni: self.next_vni,
             };
             let plan = plan_network(&request(&spec), &self.taken(), &policy)?;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ipam::{DefaultPool, vxlan};
+use ipnet::IpNet;
 use raft_store::{Start, Tx};
 use swarm_wire::pb;
 
@@ -32,6 +33,8 @@ pub struct Init {
     pub subnet_size: u32,
     pub data_path_port: u32,
     pub availability: i32,
+    /// The ingress network gets its subnet before the node's agent reports these.
+    pub host_networks: Vec<IpNet>,
 }
 
 /// Creates the cluster, and returns the first node's identity.
@@ -140,6 +143,10 @@ fn with_defaults(mut spec: pb::ClusterSpec) -> pb::ClusterSpec {
 }
 
 fn manager_node(id: &str, init: &Init, certificate: pb::Certificate) -> pb::Node {
+    let description = pb::NodeDescription {
+        host_networks: init.host_networks.iter().map(IpNet::to_string).collect(),
+        ..Default::default()
+    };
     pb::Node {
         id: id.to_owned(),
         role: pb::NodeRole::Manager.into(),
@@ -150,6 +157,7 @@ fn manager_node(id: &str, init: &Init, certificate: pb::Certificate) -> pb::Node
             ..Default::default()
         }),
         certificate: Some(certificate),
+        description: (!init.host_networks.is_empty()).then_some(description),
         vxlanudp_port: non_zero_or(init.data_path_port, vxlan::DEFAULT_PORT.into()),
         ..Default::default()
     }

@@ -35,6 +35,7 @@ pub fn init_with(heartbeat: Duration) -> Init {
         default_addr_pool: Vec::new(),
         subnet_size: 0,
         data_path_port: 0,
+        host_networks: Vec::new(),
         availability: 0,
     }
 }

@@ -52,6 +52,7 @@ impl Swarm {
             default_addr_pool: Vec::new(),
             subnet_size: 0,
             data_path_port: 0,
+            host_networks: Vec::new(),
             availability: 0,
         };
         let (manager, identity) = Manager::init(config, init).await.unwrap();

@@ -1,0 +1,69 @@
+//! The host's own IPv4 networks, which overlay networks should not overlap.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::net::IpAddr;
+use std::ops::Range;
+
+use ipnet::IpNet;
+
+use super::Controller;
+use crate::model::GATEWAY_BRIDGE;
+use crate::network::host_subnets::parse_route;
+
+/// A router may have a million routes.
+const MAX_ROUTES: usize = 4096;
+/// Other hosts get the list, so it is short.
+const MAX_NETWORKS: usize = 128;
+/// Wider routes are parts of a VPN's default route. Routes to single addresses come and go.
+const PREFIX_LENGTHS: Range<u8> = 8..32;
+
+impl Controller {
+    /// Returns this host's tunnel address and the destinations of its routes. Of its own bridges,
+    /// only `docker_gwbridge` counts, which containers of overlay networks are on.
+    pub fn host_networks(&self) -> Vec<IpNet> {
+        let file = File::open("/proc/thread-self/net/route").into_iter();
+        let lines = file.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
+        let mut routes: BTreeSet<_> = lines
+            .take(MAX_ROUTES)
+            .filter_map(|line| parse_route(&line))
+            .filter(|route| PREFIX_LENGTHS.contains(&route.prefix_len()))
+            .collect();
+        let state = self.0.state();
+        let bridges = state
+            .all_networks()
+            .filter(|n| n.driver == "bridge" && n.name != GATEWAY_BRIDGE);
+        for pool in bridges.flat_map(|network| &network.pools) {
+            routes.remove(&pool.subnet);
+        }
+        let own = state.host.vtep.filter(IpAddr::is_ipv4).map(IpNet::from);
+        routes.into_iter().take(MAX_NETWORKS).chain(own).collect()
+    }
+
+    /// The warnings of `docker info` about this host's overlay networks that overlap its own.
+    pub fn overlap_warnings(&self) -> Vec<String> {
+        let own = self.host_networks();
+        let state = self.0.state();
+        let mut warnings = Vec::new();
+        for network in state.all_networks().filter(|n| n.driver == "overlay") {
+            let subnets = network.pools.iter().map(|pool| pool.subnet);
+            warnings
+                .extend(subnets.filter_map(|subnet| {
+                    overlap_warning(&network.name, subnet, "this host", &own)
+                }));
+        }
+        warnings
+    }
+}
+
+/// Warns if a network's subnet overlaps one of a host's `own`. `pontoon doctor` knows the warning by
+/// its first word.
+pub fn overlap_warning(network: &str, subnet: IpNet, host: &str, own: &[IpNet]) -> Option<String> {
+    let other = own.iter().find(|other| ipam::overlap(other, &subnet))?;
+    Some(format!(
+        "WARNING: subnet {subnet} of network {network} overlaps {other} of {host}: its containers \
+         and machines with these addresses do not reach each other. Create the network again with \
+         another --subnet"
+    ))
+}
