@@ -142,3 +142,36 @@ fn default_subnets_avoid_the_nodes_networks_and_later_overlaps_are_shown() {
     wait_for_warning(h1, "network att overlaps 10.0.4.0/25 of node h2");
     lab.assert_clean();
 }
+
+#[test]
+fn worker_behind_nat_is_told_the_address_that_the_manager_sees() {
+    if skip_on_docker("Docker says nothing") {
+        return;
+    }
+    let lab = TestLab::new(&[1, 1]);
+    let [h1, h2] = &lab.hosts();
+    let public = "198.18.200.2";
+    h1.ok(&format!(
+        "nsenter --net={} nft 'add table ip home; \
+         add chain ip home out {{ type nat hook postrouting priority 100; }}; \
+         add rule ip home out ip saddr {} snat to {public}'",
+        h1.netns().with_file_name("router").display(),
+        h2.addr
+    ));
+    swarm_init(h1);
+    let token = h1.ok("docker swarm join-token -q worker");
+    let join = format!("docker swarm join --token {token} {}:2377", h1.addr);
+    let remedy = format!("--advertise-addr {public}");
+    let refused = h2.sh(&join).stderr;
+    assert!(
+        refused.contains("behind NAT") && refused.contains(&remedy),
+        "{refused}"
+    );
+    assert_eq!(h1.ok("docker node ls -q | wc -l"), "1");
+
+    swarm_join(h2, h1);
+    wait_for_warning(h2, &format!("the managers see it at {public}"));
+    h2.ok(&format!("docker swarm leave && {join} {remedy}"));
+    assert!(!warnings(h2).contains("NAT"));
+    lab.assert_clean();
+}

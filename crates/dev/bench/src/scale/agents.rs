@@ -45,7 +45,7 @@ pub async fn join(
             stage: stage.clone(),
         });
         joining.spawn(async move {
-            let identity = Identity::request(&dir, &managers, &token, 0).await?;
+            let identity = Identity::request(&dir, &managers, &token, 0, None).await?;
             let config = agent::Config {
                 dir,
                 managers,

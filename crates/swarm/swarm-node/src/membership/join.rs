@@ -5,12 +5,13 @@ use std::sync::Arc;
 use engine_types::{Error, Result, swarm as api};
 use swarm::ca::Identity;
 use swarm::manager::Manager;
+use swarm_wire::pb;
 use tracing::info;
 
 use super::start::{JOIN_TIMEOUT, NewMember};
 use super::state_file::{self, StateFile};
 use super::validate::remote_addrs;
-use crate::addresses::{self, Addresses, Followed};
+use crate::addresses::{self, Addresses, Chooser, Followed};
 use crate::convert::NODE_AVAILABILITY;
 use crate::errors;
 use crate::node::{Cluster, LocalNode, Membership};
@@ -31,7 +32,12 @@ impl Cluster {
             self.node.config.default_advertise_addr.as_deref(),
             |_| addresses::source_address(&manager.clone()?),
         )?;
+        let path = (followed.chosen_by == Chooser::Node).then(|| pb::JoinPath {
+            node_ip: addresses.local.to_string(),
+            manager_addr: manager.unwrap_or_default(),
+        });
         let join = Join {
+            path,
             token: request.join_token,
             addresses,
             followed,
@@ -69,15 +75,22 @@ struct Join {
     token: String,
     addresses: Addresses,
     followed: Followed,
+    path: Option<pb::JoinPath>,
     availability: i32,
 }
 
 impl Join {
     async fn run(self, node: &Arc<LocalNode>) -> Result<()> {
         let dir = &node.config.dir;
-        let identity = Identity::request(dir, &self.managers, &self.token, self.availability)
-            .await
-            .map_err(errors::from_ca)?;
+        let identity = Identity::request(
+            dir,
+            &self.managers,
+            &self.token,
+            self.availability,
+            self.path,
+        )
+        .await
+        .map_err(errors::from_ca)?;
         info!(node = identity.node_id, "joined the swarm");
         let manager = if identity.is_manager() {
             let config = node.manager_config(&self.addresses);

@@ -2,13 +2,14 @@
 //! and then the remedy.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use raft_store::State;
 
 use crate::node::Member;
 
 pub fn warnings(member: &Member) -> Vec<String> {
-    let mut warnings = Vec::from_iter(missing_address(member));
+    let mut warnings = Vec::from_iter(missing_address(member).or_else(|| nat(member)));
     if let Some(manager) = member.manager.get() {
         warnings.extend(overlaps(member, &manager.view()));
     }
@@ -21,6 +22,26 @@ fn missing_address(member: &Member) -> Option<String> {
     Some(format!(
         "WARNING: this node waits for its address {address}, and its containers reach no other \
          node. Bring {interface} up, or join the swarm again with another --advertise-addr"
+    ))
+}
+
+/// Compares the address that the managers see with those that this node has or advertises.
+fn nat(member: &Member) -> Option<String> {
+    let status = member.agent.status().borrow().clone();
+    let seen: IpAddr = status.node?.status?.addr.parse().ok()?;
+    let advertised = member.addresses.advertise.ip();
+    let is_known = seen.is_unspecified()
+        || [advertised, member.addresses.data_path].contains(&seen)
+        || netstate::has_address(seen);
+    // The leader records the address that a manager advertises, not the one that it sees.
+    if is_known || !status.connected || member.manager.get().is_some() {
+        return None;
+    }
+    Some(format!(
+        "WARNING: this node advertises {advertised}, but the managers see it at {seen}: behind NAT, \
+         other nodes do not reach its containers. Forward 7946/tcp, 7946/udp and the data path port \
+         (4789/udp by default) to it and join again with --advertise-addr {seen}, or connect the \
+         nodes by a VPN"
     ))
 }
 

@@ -26,12 +26,13 @@ const RETRY: Duration = Duration::from_secs(2);
 
 impl Identity {
     /// Joins a swarm, as a worker or a manager: that depends on the token. Fetches the root CA, checks it against the token, requests a certificate, and stores all of it
-    /// in `dir`.
+    /// in `dir`. With the `path` to the first of `remotes`, the leader refuses a node behind NAT.
     pub async fn request(
         dir: &Path,
         remotes: &[String],
         token: &str,
         availability: i32,
+        mut path: Option<pb::JoinPath>,
     ) -> Result<Self, Error> {
         let parsed = JoinToken::parse(token)?;
         if parsed.fips {
@@ -46,6 +47,9 @@ impl Identity {
             )));
         }
         let (remote, root_pem) = find_root(remotes, &parsed).await?;
+        if remotes.first() != Some(&remote) {
+            path = None;
+        }
         let request = Request::create()?;
         let guest = tls::without_certificate(&root_pem)?;
         let client = NodeCaClient::new(connect(&remote, guest, CA).await?);
@@ -53,6 +57,7 @@ impl Identity {
             csr: request.csr_pem.clone(),
             token: token.to_owned(),
             availability,
+            path,
             ..Default::default()
         };
         let cert_pem = issue(client, asked).await?;

@@ -4,6 +4,7 @@
 //! SwarmKit stores a pending request, which a loop signs later. Here the request is signed at once and stored as issued in one
 //! transaction, so a node finds its certificate the first time it asks.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::ca::external::ExternalCa;
 use crate::ca::root::{DEFAULT_EXPIRY, RootCa};
 use crate::ca::{Error, LimitedToken, MANAGER, UnlockKey, WORKER, expired, token};
 use crate::id::new_id;
-use crate::manager::access::{ANY_NODE, MANAGERS, authorize};
+use crate::manager::access::{ANY_NODE, MANAGERS, authorize, peer};
 use crate::manager::grpc_store::{ClusterStore, store_status};
 use crate::tls::Live;
 
@@ -67,10 +68,31 @@ impl Certificates {
         Ok(issued_certificate(cluster, node_id, role, csr, signed))
     }
 
+    /// Refuses a node that would advertise an address behind NAT: it would get tasks that nobody
+    /// reaches. Through a load balancer in front of the managers, the source address means nothing.
+    fn check_path(&self, path: &pb::JoinPath, seen: IpAddr) -> Result<(), Status> {
+        let group = self.cluster.store.status();
+        let is_direct = group
+            .borrow()
+            .members
+            .values()
+            .any(|m| m.addr == path.manager_addr);
+        match path.node_ip.parse::<IpAddr>() {
+            Ok(own) if is_direct && own != seen => Err(Status::failed_precondition(format!(
+                "this node is behind NAT: its address is {own}, but the manager sees {seen}, so other \
+                 nodes would not reach its containers. Forward 7946/tcp, 7946/udp and the data path \
+                 port (4789/udp by default) to it and join with --advertise-addr {seen}, or connect \
+                 the nodes by a VPN. To join all the same, use --advertise-addr {own}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Issues a certificate to a new node that presents a join token.
     async fn issue_new(
         &self,
         request: pb::IssueNodeCertificateRequest,
+        seen: IpAddr,
     ) -> Result<pb::IssueNodeCertificateResponse, Status> {
         let cluster = self.cluster.cluster()?;
         let tokens = cluster
@@ -97,6 +119,9 @@ impl Certificates {
         } else {
             limited.as_ref().ok_or_else(invalid)?.role
         };
+        if let Some(path) = &request.path {
+            self.check_path(path, seen)?;
+        }
         let node_id = new_id();
         let signed = self.sign(&cluster, &node_id, role, request.csr);
         let certificate = signed.await?;
@@ -225,6 +250,7 @@ impl pb::node_ca_server::NodeCa for Certificates {
         &self,
         request: Request<pb::IssueNodeCertificateRequest>,
     ) -> Result<Response<pb::IssueNodeCertificateResponse>, Status> {
+        let seen = peer(request.extensions())?.addr.ip().to_canonical();
         let known = authorize(&self.cluster, request.extensions(), ANY_NODE);
         let request = request.into_inner();
         if request.csr.is_empty() || request.csr.len() > MAX_CSR {
@@ -237,7 +263,7 @@ impl pb::node_ca_server::NodeCa for Certificates {
                     check_approval(&self.cluster, node_id, &request.csr).await?;
                     self.renew(node_id.to_owned(), request.csr).await?
                 }
-                None => self.issue_new(request).await?,
+                None => self.issue_new(request, seen).await?,
             },
         };
         Ok(Response::new(response))

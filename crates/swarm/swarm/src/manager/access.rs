@@ -85,7 +85,7 @@ fn check(
     Ok(caller)
 }
 
-pub(super) fn peer(extensions: &Extensions) -> Result<&TlsClient, Status> {
+pub(crate) fn peer(extensions: &Extensions) -> Result<&TlsClient, Status> {
     extensions
         .get()
         .ok_or_else(|| denied("no peer info".into()))

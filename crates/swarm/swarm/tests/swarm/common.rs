@@ -86,7 +86,7 @@ impl Swarm {
 
     pub async fn join(&self) -> Node {
         let dir = tempfile::tempdir().unwrap();
-        let identity = Identity::request(dir.path(), &[self.addr()], &self.token(), 0)
+        let identity = Identity::request(dir.path(), &[self.addr()], &self.token(), 0, None)
             .await
             .unwrap();
         Node::start(self, dir, identity, FakeExecutor::default()).await

@@ -81,7 +81,7 @@ async fn join_with_a_wrong_token_fails_and_leaves_nothing() {
     let swarm = Swarm::new().await;
     let dir = tempfile::tempdir().unwrap();
     let join = async |token: String| {
-        let error = Identity::request(dir.path(), &[swarm.addr()], &token, 0)
+        let error = Identity::request(dir.path(), &[swarm.addr()], &token, 0, None)
             .await
             .err()
             .unwrap();
@@ -126,7 +126,7 @@ async fn limited_token_lets_in_as_many_nodes_as_it_says() {
 
     let join = async || {
         let dir = tempfile::tempdir().unwrap();
-        let joined = Identity::request(dir.path(), &[swarm.addr()], &token, 0).await;
+        let joined = Identity::request(dir.path(), &[swarm.addr()], &token, 0, None).await;
         joined
             .map(|identity| identity.is_manager())
             .map_err(|error| error.to_string())
@@ -150,7 +150,7 @@ async fn join_fails_with_docker_s_error_if_no_manager_answers() {
     let token = swarm::ca::token::generate(b"some root");
     let dir = tempfile::tempdir().unwrap();
     let begun = tokio::time::Instant::now();
-    let error = Identity::request(dir.path(), std::slice::from_ref(&addr), &token, 0)
+    let error = Identity::request(dir.path(), std::slice::from_ref(&addr), &token, 0, None)
         .await
         .err()
         .unwrap();

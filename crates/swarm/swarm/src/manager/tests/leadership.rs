@@ -58,7 +58,7 @@ impl TaskController for FakeContainer {
 async fn join(swarm: &Swarm, dir: &TempDir) -> Agent {
     let cluster = swarm.manager.0.cluster.cluster().unwrap();
     let tokens = cluster.root_ca.clone().unwrap().join_tokens.unwrap();
-    let identity = Identity::request(dir.path(), &[swarm.addr()], &tokens.worker, 0)
+    let identity = Identity::request(dir.path(), &[swarm.addr()], &tokens.worker, 0, None)
         .await
         .unwrap();
     let config = agent::Config {
@@ -103,7 +103,7 @@ pub(super) async fn second(swarm: &Swarm, dir: &TempDir) -> Manager {
     let cluster = swarm.manager.0.cluster.cluster().unwrap();
     let tokens = cluster.root_ca.clone().unwrap().join_tokens.unwrap();
     let managers = [swarm.addr()];
-    let identity = Identity::request(dir.path(), &managers, &tokens.manager, 0);
+    let identity = Identity::request(dir.path(), &managers, &tokens.manager, 0, None);
     let config = Config {
         dir: dir.path().to_owned(),
         listen: LOOPBACK,
