@@ -85,12 +85,12 @@ fn engine(page: &mut Page, backend: &Backend) {
     page.gauge(
         "engine_daemon_engine_cpus_cpus",
         "CPUs of the host",
-        system.cpus,
+        crate::system::cpus(),
     );
     page.gauge(
         "engine_daemon_engine_memory_bytes",
         "Memory of the host",
-        system.memory,
+        crate::system::memory(),
     );
     let events = engine.events();
     page.counter(

@@ -1,5 +1,7 @@
 //! The engine itself: ping, version, info, events.
 
+use std::collections::BTreeSet;
+
 use axum::Router;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -8,7 +10,6 @@ use axum::routing::get;
 use engine_types::Error;
 use engine_types::system::DeviceInfo;
 use futures_util::StreamExt;
-use std::collections::BTreeSet;
 
 use crate::backend::Api;
 use crate::body;

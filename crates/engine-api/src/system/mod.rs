@@ -1,4 +1,4 @@
-//! What `GET /info` and `GET /version` report about the engine and its host, collected once at startup.
+//! What `GET /info` and `GET /version` report about the engine and its host.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -62,12 +62,11 @@ pub struct SystemInfo {
     pub settings: Settings,
     /// A UUID, kept in the data root.
     pub id: String,
+    /// The name at the start, which the host keeps in a cluster store.
     pub hostname: String,
     pub kernel: String,
     pub operating_system: String,
     pub os_version: String,
-    pub cpus: usize,
-    pub memory: i64,
     pub cgroups: Cgroups,
 }
 
@@ -82,12 +81,10 @@ impl SystemInfo {
         let line = |path| std::fs::read_to_string(path).map(|s| s.trim().to_owned());
         Ok(Self {
             id: engine_id(&settings.data_root)?,
-            hostname: line("/proc/sys/kernel/hostname")?,
+            hostname: cnm::host_name(),
             kernel: line("/proc/sys/kernel/osrelease")?,
             operating_system: field("PRETTY_NAME"),
             os_version: field("VERSION_ID"),
-            cpus: std::thread::available_parallelism()?.get(),
-            memory: total_memory(&line("/proc/meminfo")?),
             cgroups: Cgroups::detect(Path::new("/sys/fs/cgroup")),
             settings,
         })
@@ -148,10 +145,10 @@ impl SystemInfo {
             architecture: std::env::consts::ARCH.into(),
             index_server_address: "https://index.docker.io/v1/".into(),
             registry_config: self.registries(),
-            n_cpu: self.cpus,
-            mem_total: self.memory,
+            n_cpu: cpus(),
+            mem_total: memory(),
             docker_root_dir: settings.data_root.display().to_string(),
-            name: self.hostname.clone(),
+            name: cnm::host_name(),
             labels,
             generic_resources: Some(settings.generic_resources.clone()).filter(|r| !r.is_empty()),
             server_version: settings.version.clone(),
@@ -242,6 +239,15 @@ impl SystemInfo {
     }
 }
 
+/// A virtual machine can get more CPUs and memory while it runs.
+pub(crate) fn cpus() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+pub(crate) fn memory() -> i64 {
+    total_memory(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -257,7 +263,7 @@ mod tests {
         let second = SystemInfo::gather(settings()).unwrap();
         assert_eq!(first.id.len(), 36);
         assert_eq!(first.id, second.id);
-        assert!(first.memory > 0 && first.cpus > 0 && !first.kernel.is_empty());
+        assert!(memory() > 0 && !first.kernel.is_empty());
     }
 
     #[test]

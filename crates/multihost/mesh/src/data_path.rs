@@ -103,9 +103,12 @@ impl DataPath {
     pub async fn update(&self) -> Result<()> {
         let mut current = self.current.lock().await;
         let endpoints = self.own_endpoints(&current.peers);
-        let describe = self
-            .node
-            .change(|own| own.describe(|host| host.endpoints = endpoints));
+        let describe = self.node.change(|own| {
+            own.describe(|host| {
+                host.endpoints = endpoints;
+                host.name = cnm::host_name();
+            })
+        });
         describe.await?;
         let records = self.node.records();
         let own = self.node.own_address();

@@ -33,7 +33,6 @@ pub struct Config {
     pub password_file: PathBuf,
     /// Keeps the packet keys while the daemon restarts. It belongs on a file system in memory.
     pub key_file: PathBuf,
-    pub host_name: String,
     pub tunnel: tunnel::Supervisor,
     pub stand_in: stand_in::StandIn,
 }
@@ -65,7 +64,6 @@ impl Mesh {
             hosts: config.hosts,
             key_file: config.key_file,
             secret,
-            host_name: config.host_name,
             tunnel: Arc::new(config.tunnel),
             stand_in: config.stand_in,
             networks,

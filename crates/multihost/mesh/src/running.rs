@@ -31,7 +31,6 @@ pub struct Surroundings {
     /// Hosts to join the mesh through, each with its port.
     pub hosts: Vec<String>,
     pub secret: Secret,
-    pub host_name: String,
     pub tunnel: Arc<tunnel::Supervisor>,
     pub stand_in: stand_in::StandIn,
     pub networks: cnm::Controller,
@@ -63,7 +62,7 @@ impl Running {
         let introduce = |own: &mut Member| {
             let free = own.free_number(random);
             own.describe(|host| {
-                host.name.clone_from(&around.host_name);
+                host.name = cnm::host_name();
                 host.started = now.as_nanos() as u64;
                 host.public_key = Some(public_key);
                 if host.number == 0 {

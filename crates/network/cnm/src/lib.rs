@@ -57,6 +57,7 @@ mod endpoint_settings;
 mod events;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod host_name;
 pub mod import;
 mod ingress;
 mod locks;
@@ -84,6 +85,7 @@ pub use controller::{
 };
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;
+pub use host_name::host_name;
 pub use locks::NetworkHold;
 pub use network::default_bridge::check_config;
 pub use network::host_subnets::routes;

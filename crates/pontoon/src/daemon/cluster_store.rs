@@ -90,7 +90,9 @@ pub async fn follow(
     if let Some(member) = member.take() {
         member.shutdown().await;
     }
-    let system = backend.system.load();
+    let mut system = SystemInfo::clone(&backend.system.load());
     *member = Some(start(moved, &system, &backend.networks, stand_in).await?);
+    system.settings.cluster_store = Some((moved.location.to_string(), moved.advertise.to_string()));
+    backend.system.store(system.into());
     Ok(())
 }

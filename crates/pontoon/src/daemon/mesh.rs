@@ -34,10 +34,6 @@ pub async fn start(
         hosts: wanted.hosts.clone(),
         password_file: wanted.password_file.clone(),
         key_file,
-        host_name: rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned(),
         tunnel: tunnel::supervise(socket, arguments),
         stand_in: stand_in.clone(),
     };

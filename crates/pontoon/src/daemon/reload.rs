@@ -81,10 +81,10 @@ impl Reload<'_> {
         self.log_level.set(&settings.log_level)?;
         self.backend.engine.reload(engine_config(&settings));
         self.swarm_labels.store(settings.labels.clone().into());
-        let (id, name) = (system.id.clone(), system.hostname.clone());
+        let id = system.id.clone();
         self.backend.system.store(system.into());
         let mut attributes = attributes(&settings);
-        attributes.insert("name".into(), name);
+        attributes.insert("name".into(), cnm::host_name());
         let events = self.backend.engine.events();
         events.publish("daemon", "reload", &id, attributes, "local");
         self.settings = settings;

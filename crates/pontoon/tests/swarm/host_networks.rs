@@ -138,8 +138,12 @@ fn default_subnets_avoid_the_nodes_networks_and_later_overlaps_are_shown() {
     h1.ok("docker network create -d overlay att");
     assert_subnet(h1, "att", "10.0.4.0/24");
 
+    // The node also reports a new host name.
+    let daemon = h2.daemon_pid().unwrap();
+    h2.ok(&format!("nsenter --uts --target {daemon} hostname renamed"));
+    assert_eq!(h2.ok("docker info -f '{{.Name}}'"), "renamed");
     h2.ok("ip route add 10.0.4.0/25 dev eth0");
-    wait_for_warning(h1, "network att overlaps 10.0.4.0/25 of node h2");
+    wait_for_warning(h1, "network att overlaps 10.0.4.0/25 of node renamed");
     lab.assert_clean();
 }
 

@@ -7,8 +7,10 @@ use engine_types::{Result, id};
 use netstate::KernelNetwork;
 use peers::{NameRecord, RemoteEndpoint};
 
+use super::tunnels::has_bridge_netfilter;
 use crate::config::Config;
 use crate::driver::Host;
+use crate::host_name::host_name;
 use crate::model::{Network, Sandbox};
 use crate::ports::Ports;
 use crate::state::{Drivers, IngressPorts, Networks, State};
@@ -31,7 +33,7 @@ pub(super) fn load_state(
             socket_balancing: kernel.has_socket_balancing(),
             egress_chains: kernel.has_egress_chains(),
             bridge_chains: kernel.has_bridge_chains(),
-            bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
+            bridge_netfilter: has_bridge_netfilter(),
             fast_path: match (config.fast_path, kernel.has_fast_path()) {
                 (false, _) => Err("the daemon runs with --fast-path=off"),
                 (true, false) => Err("this kernel cannot attach eBPF programs to links"),
@@ -44,10 +46,7 @@ pub(super) fn load_state(
             port_relay: config.port_relay.is_some(),
         },
         zone: config.zone().to_owned(),
-        hostname: rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned(),
+        hostname: host_name(),
         filtering: BTreeMap::new(),
         service_labels: BTreeMap::new(),
         networks: Networks::default(),

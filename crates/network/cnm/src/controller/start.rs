@@ -13,7 +13,7 @@ use super::names::follow_names;
 use super::policy_filter::{follow_filters, update_filters};
 use super::remove_network::remove_local;
 use super::retry::retry_refused;
-use super::tunnels::{kernel_esp, tunnel_source};
+use super::tunnels::{follow_bridge_netfilter, kernel_esp, tunnel_source};
 use crate::config::Config;
 use crate::context::Context;
 use crate::desired::network_rows;
@@ -70,6 +70,7 @@ impl Controller {
         let refused = context.refused.added.clone();
         tokio::spawn(retry_refused(Arc::downgrade(&context), refused));
         tokio::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
+        tokio::spawn(follow_bridge_netfilter(Arc::downgrade(&context)));
         tokio::spawn(follow_filters(
             Arc::downgrade(&context),
             context.policies.needed.clone(),

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
+use std::path::Path;
+use std::sync::Weak;
+use std::time::Duration;
 
 use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Ns};
@@ -16,6 +19,8 @@ use crate::service::update::update_services;
 use crate::state::State;
 use crate::store::{Records, TUNNEL_SOURCE, VTEP, warn_if_delayed};
 
+/// How often to look whether `br_netfilter` was loaded or removed.
+const MODULE_CHECK: Duration = Duration::from_secs(10);
 /// The kinds of links that VPNs create.
 const VPN_KINDS: [&str; 2] = ["tun", "wireguard"];
 
@@ -123,6 +128,28 @@ pub(super) async fn kernel_esp(kernel: &dyn KernelNetwork, vtep: Option<IpAddr>)
     }
     let has_esp = netstate::run_in(kernel, &Ns::Host, netstate::has_esp).await;
     has_esp.map_err(Error::system)
+}
+
+pub(super) fn has_bridge_netfilter() -> bool {
+    Path::new("/proc/sys/net/bridge").exists()
+}
+
+/// Updates the overlay networks when the module `br_netfilter` comes or goes.
+pub(super) async fn follow_bridge_netfilter(context: Weak<Context>) {
+    loop {
+        tokio::time::sleep(MODULE_CHECK).await;
+        let Some(context) = context.upgrade() else {
+            return;
+        };
+        let is_loaded = has_bridge_netfilter();
+        if context.state().host.bridge_netfilter == is_loaded {
+            continue;
+        }
+        let changed = change_tunnels(&context, |state| state.host.bridge_netfilter = is_loaded);
+        if let Err(error) = changed.await {
+            tracing::warn!(%error, "cannot adapt overlay networks to br_netfilter");
+        }
+    }
 }
 
 /// Changes a setting of all tunnels, and applies the rows that follow from it.

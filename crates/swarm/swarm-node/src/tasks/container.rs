@@ -52,7 +52,7 @@ impl ContainerTask {
         }
         self.create_networks().await?;
         let node = pb::NodeDescription {
-            hostname: self.context.hostname.clone(),
+            hostname: cnm::host_name(),
             platform: Some(platform()),
             ..Default::default()
         };

@@ -16,7 +16,6 @@ use crate::peer_exchange::GossipSlot;
 pub struct NodeContext {
     pub engine: Engine,
     pub networks: Controller,
-    pub hostname: String,
     pub exec_root: PathBuf,
     pub attachments: Attachments,
     /// Attachments that containers use, but that the managers no longer know.
@@ -34,11 +33,9 @@ impl NodeContext {
         exec_root: PathBuf,
         forgotten: mpsc::UnboundedSender<Attachment>,
     ) -> Self {
-        let uname = rustix::system::uname();
         Self {
             engine,
             networks,
-            hostname: uname.nodename().to_string_lossy().into_owned(),
             exec_root,
             attachments: Attachments::default(),
             forgotten,

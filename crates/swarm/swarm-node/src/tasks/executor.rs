@@ -45,7 +45,7 @@ impl Executor for NodeExecutor {
         let labels = labels.iter();
         let host_networks = self.context.networks.host_networks();
         pb::NodeDescription {
-            hostname: self.context.hostname.clone(),
+            hostname: cnm::host_name(),
             platform: Some(platform()),
             resources: Some(pb::Resources {
                 nano_cpus: std::thread::available_parallelism()
