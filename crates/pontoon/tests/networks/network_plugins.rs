@@ -1,6 +1,6 @@
 //! Third-party network and IPAM drivers that are plugins.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::common::background::Background;
 use crate::common::container::{address, can_ping, inspect, resolve, run};
@@ -510,16 +510,14 @@ fn hanging_or_dead_plugin_blocks_only_its_own_networks() {
     let mut hanging = Background::start(&h1, "docker run --rm --network net busybox true");
     let mut creating = Background::start(&h1, &format!("docker network create -d {name} net2"));
     std::thread::sleep(Duration::from_millis(500));
-    let start = Instant::now();
     run(&h1, "c2", "--network other");
     run(&h1, "c3", "--network other");
     assert!(can_ping(&h1, "c2", "c3"));
     h1.ok("docker network ls && docker info && docker network inspect net && docker rm -f c2 c3");
-    assert!(
-        start.elapsed() < Duration::from_secs(15),
-        "{:?}",
-        start.elapsed()
-    );
+    // Nothing of that has waited for a call to the plugin to time out.
+    for command in [&mut removing, &mut hanging, &mut creating] {
+        assert_eq!(command.status(), None, "{}", command.output());
+    }
     wait_until(55, "both commands time out", || {
         hanging.status().is_some() && creating.status().is_some()
     });
