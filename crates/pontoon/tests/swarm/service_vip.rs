@@ -88,6 +88,12 @@ fn no_connection_fails_during_scaling_and_updates() {
     let lab = lab_with_service();
     let hosts = lab.all_hosts();
     let manager = &hosts[0];
+    // Without a health check, a new task gets connections before it listens.
+    manager.ok(
+        "docker service update -d --update-parallelism 0 --health-cmd 'nc 127.0.0.1 80 </dev/null' \
+         --health-start-period 30s --health-start-interval 200ms web",
+    );
+    eventually_eq(40, "completed".to_string(), || update_state(manager, "web"));
     wait_until(5, "all tasks resolve", || {
         resolve(&hosts[2], "c2", "tasks.web").len() == 3
     });
