@@ -32,7 +32,18 @@ impl Host {
     pub fn spawn_dockerd(&self, flags: &[&str]) -> Result<()> {
         // One cgroup driver everywhere: cgroup parents are paths then.
         let driver = ["--exec-opt", "native.cgroupdriver=cgroupfs"];
-        self.spawn(vec!["dockerd".into()], &[&driver, flags].concat())
+        let spawn = || self.spawn(vec!["dockerd".into()], &[&driver, flags].concat());
+        // dockerd gives containerd 15 s, in which an emulated machine may not even have read it.
+        for _ in 0..3 {
+            match spawn() {
+                Err(error)
+                    if error
+                        .to_string()
+                        .ends_with("waiting for containerd to start") => {}
+                started => return started,
+            }
+        }
+        spawn()
     }
 
     fn spawn(&self, mut argv: Vec<String>, flags: &[&str]) -> Result<()> {
