@@ -141,6 +141,8 @@ impl ServiceExt for pb::Service {
 pub trait NodeExt {
     fn availability(&self) -> pb::node_spec::Availability;
     fn state(&self) -> pb::node_status::State;
+    /// Whether it is down or its daemon is away, so that it stops no task.
+    fn is_silent(&self) -> bool;
     /// Whether it is down or drained, so that its tasks have to move to other nodes.
     fn evicts_tasks(&self) -> bool;
     /// Whether this task of it has to move. A daemon that is away keeps only those that have started.
@@ -163,6 +165,11 @@ impl NodeExt for pb::Node {
         self.status
             .as_ref()
             .map_or(pb::node_status::State::Unknown, pb::NodeStatus::state)
+    }
+
+    fn is_silent(&self) -> bool {
+        use pb::node_status::State;
+        matches!(self.state(), State::Down | State::Disconnected)
     }
 
     fn evicts_tasks(&self) -> bool {

@@ -132,10 +132,10 @@ pub fn for_task(
 }
 
 /// Whether a new task may already get the address of another one: either it will not start before the other one has stopped, or
-/// that one is on a node that is down.
+/// that one is on a silent node.
 fn may_share(state: &State, new: &pb::Task, old: &pb::Task) -> bool {
     let starts_later = new.desired_state() == TaskState::Ready && new.slot == old.slot;
     let node = state.nodes.get(&old.node_id);
-    let is_down = node.is_some_and(|node| node.state() == pb::node_status::State::Down);
-    !old.should_run() && (starts_later || is_down)
+    let is_silent = node.is_some_and(|node| node.is_silent());
+    !old.should_run() && (starts_later || is_silent)
 }

@@ -136,7 +136,7 @@ impl Allocator {
                 );
                 self.pending.nodes.insert(node.id.clone());
                 // The fixed addresses of its tasks are free now.
-                self.networks.released |= node.state() == pb::node_status::State::Down;
+                self.networks.released |= node.is_silent();
             }
             Object::Secret(_)
             | Object::Config(_)

@@ -101,8 +101,20 @@ impl Progress {
         slots: &BTreeMap<Key, Tasks>,
     ) {
         for (key, mut active) in std::mem::take(&mut self.active) {
-            if !slots.contains_key(&key) {
+            let Some(slot) = slots.get(&key) else {
                 continue;
+            };
+            // A task that was moved off a silent node never reports, so its replacement counts.
+            if let Active::Starting(id) = &mut active
+                && let Some(task) = state.tasks.get(id)
+                && !task.should_run()
+                && !task.has_stopped()
+                && let Some(next) = slot
+                    .iter()
+                    .find(|next| next.should_run() && next.spec == task.spec)
+            {
+                id.clone_from(&next.id);
+                self.created.entry(next.id.clone()).or_default();
             }
             if let Active::Starting(id) = &active {
                 let task = state.tasks.get(id);

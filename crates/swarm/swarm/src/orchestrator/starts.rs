@@ -89,12 +89,7 @@ fn predecessor_is_stopping(state: &State, tasks: &Tasks) -> bool {
 
 pub fn is_stopping(state: &State, task: &pb::Task) -> bool {
     let node = state.nodes.get(&task.node_id);
-    let is_up = node.is_some_and(|node| match node.state() {
-        pb::node_status::State::Down => false,
-        // Nobody waits for a task that the daemon did not begin to start before it went away.
-        pb::node_status::State::Disconnected => task.observed() >= pb::TaskState::Starting,
-        _ => true,
-    });
+    let is_up = node.is_some_and(|node| !node.is_silent());
     !task.should_run() && !task.has_stopped() && is_up
 }
 

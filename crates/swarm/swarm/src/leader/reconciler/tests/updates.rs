@@ -188,3 +188,28 @@ fn changed_pontoon_labels_replace_the_tasks() {
         assert_eq!((after.len(), after != before), (2, replaced), "{label}");
     }
 }
+
+#[test]
+fn update_does_not_wait_for_a_silent_node() {
+    use pb::node_status::State;
+
+    for state in [State::Down, State::Disconnected] {
+        let mut sim = Simulation::new(1);
+        sim.service("web", 2, |spec| {
+            spec.update = Some(pb::UpdateConfig {
+                parallelism: 1,
+                ..Default::default()
+            });
+        });
+        sim.run();
+        sim.update_service("web", |spec| set_image(spec, "b"));
+        sim.settle();
+        sim.node("n2", |_| {});
+        sim.set_node_state("n1", state);
+        let begin = sim.now;
+        sim.run();
+        assert_eq!(update_state(&sim, "web"), Some(UpdateState::Completed));
+        assert_eq!(sim.per_node("web"), [("n2".to_owned(), 2)].into());
+        assert!(sim.now < begin + Duration::from_secs(60), "{state:?}");
+    }
+}
