@@ -62,6 +62,12 @@ pub async fn check(report: &mut Report, host: &str) {
         }
     }
     for node in nodes.iter().flatten().filter(|node| is_other(&node["ID"])) {
+        if node["Status"]["State"] == "disconnected" {
+            let name = node["Description"]["Hostname"].as_str().unwrap_or_default();
+            let advice =
+                "start it before that node's away-grace is over, or its tasks are replaced";
+            report.problem(CHECK, format!("the daemon of {name} is away"), advice);
+        }
         let address = node["Status"]["Addr"]
             .as_str()
             .and_then(|text| text.parse::<IpAddr>().ok());

@@ -90,7 +90,7 @@ impl Gossip {
         self.handle.with(|agent, _| agent.stats())
     }
 
-    /// Whether an active node at one of these addresses runs Docker.
+    /// Whether the last node at one of these addresses was Docker's.
     pub fn has_docker_at(&self, addrs: &[SocketAddr]) -> bool {
         self.handle.with(|agent, _| agent.has_docker_at(addrs))
     }

@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::published::{Published, publish};
 use crate::settings::{GOSSIP_PORT, Settings};
 
-/// Number of nodes that a stand-in joins through.
+/// Number of nodes that a stand-in joins through, besides the managers.
 const CONTACTS: usize = 4;
 /// A stand-in stays at least this long. Otherwise some node might hear of the next daemon first,
 /// and take the stand-in for that daemon's successor.
@@ -32,12 +32,13 @@ pub struct Role {
 }
 
 impl Role {
-    pub(crate) async fn of(agent: &Gossip, gossip: Settings) -> Self {
+    pub(crate) async fn of(agent: &Gossip, gossip: Settings, managers: Vec<SocketAddr>) -> Self {
         let peers = agent.cluster_peers().await.into_iter();
         let others = peers
             .filter(|peer| peer.addr != gossip.advertise)
             .take(CONTACTS);
-        let contacts = others.map(|peer| (peer.addr, GOSSIP_PORT).into()).collect();
+        let mut contacts = managers;
+        contacts.extend(others.map(|peer| SocketAddr::new(peer.addr, GOSSIP_PORT)));
         Self { gossip, contacts }
     }
 }

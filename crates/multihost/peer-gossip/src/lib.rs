@@ -78,12 +78,13 @@ impl PeerGossip {
         let stand_in = self.stand_in.clone();
         self.tasks.spawn(async move {
             let role = || async {
+                let managers = managers.borrow().clone();
                 // Docker's leader would replace the tasks, and both copies would get connections.
-                if agent.has_docker_at(&managers.borrow()) {
+                if agent.has_docker_at(&managers) {
                     return None;
                 }
                 let settings = settings.borrow().clone();
-                Some(Role::of(&agent, settings).await)
+                Some(Role::of(&agent, settings, managers).await)
             };
             stand_in.keep_ready(&networks, role).await;
         });

@@ -1,4 +1,4 @@
-//! What a gossip agent is started with, in the daemon and in its stand-in.
+//! The settings of a gossip agent, in the daemon and in its stand-in.
 
 use std::net::{IpAddr, SocketAddr};
 

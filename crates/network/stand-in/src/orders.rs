@@ -7,7 +7,7 @@ use std::time::Duration;
 use peers::LocalEndpoints;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Orders<R> {
     pub role: R,
     /// How long the daemon may be away.

@@ -72,7 +72,7 @@ async fn stand_in<R: DeserializeOwned>(
     let message = loop {
         if since.elapsed() >= orders.grace {
             warn!(
-                "the daemon has been away for longer than --away-grace: other hosts drop this host's containers"
+                "no daemon has rejoined the cluster within --away-grace: other hosts drop this host's containers"
             );
             break None;
         }

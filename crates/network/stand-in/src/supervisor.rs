@@ -1,6 +1,7 @@
 //! Manages the process from the daemon's side.
 
 use std::ffi::OsString;
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,10 +21,23 @@ const ROLE_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 20;
 
 /// When this is dropped, the process takes over.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct StandIn {
     supervisor: Arc<sidecar::Supervisor<Option<Orders<Value>>, ()>>,
-    grace: Arc<Mutex<Duration>>,
+    /// Held while a message is sent.
+    wanted: Arc<Mutex<Wanted>>,
+}
+
+struct Wanted {
+    role: Option<Value>,
+    grace: Duration,
+}
+
+/// Leaves out the role, which has keys or passwords.
+impl fmt::Debug for StandIn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StandIn").finish_non_exhaustive()
+    }
 }
 
 impl StandIn {
@@ -32,18 +46,20 @@ impl StandIn {
         let socket = exec_root.join("stand-in.sock");
         Self {
             supervisor: Arc::new(sidecar::Supervisor::start("stand-in", socket, arguments)),
-            grace: Arc::new(Mutex::new(grace)),
+            wanted: Arc::new(Mutex::new(Wanted { role: None, grace })),
         }
     }
 
     /// Returns when the process announces nothing any more. It forgets its role.
     pub async fn relieve(&self) {
+        let mut wanted = self.wanted.lock().await;
+        wanted.role = None;
         self.configure(None).await;
     }
 
     /// Makes sure that nobody stands in for this daemon.
     pub async fn disable(&self) {
-        *self.grace.lock().await = Duration::ZERO;
+        self.wanted.lock().await.grace = Duration::ZERO;
         self.relieve().await;
     }
 
@@ -55,27 +71,38 @@ impl StandIn {
         role: impl Fn() -> F,
     ) {
         let mut endpoints = networks.local_endpoints();
-        let mut sent_role = None;
-        let mut has_changed = false;
+        let mut has_changed = true;
         loop {
-            let role = role()
-                .await
-                .and_then(|role| serde_json::to_value(role).ok());
-            let grace = self.grace.lock().await;
+            let role = role().await.map(serde_json::to_value).transpose();
+            let role = role.unwrap_or_else(|error| {
+                warn!(%error, "cannot describe the stand-in's role");
+                None
+            });
+            let former = std::mem::replace(&mut self.wanted.lock().await.role, role.clone());
             let start = Instant::now();
-            if !grace.is_zero() && (has_changed || role != sent_role) {
-                sent_role.clone_from(&role);
-                let orders = role.map(|role| Orders {
-                    role,
-                    grace: *grace,
-                    endpoints: LocalEndpoints::clone(&endpoints.borrow_and_update()),
-                    namespaces: networks.endpoint_namespaces(),
-                });
-                self.configure(orders).await;
+            if role.is_none() && former.is_some() {
+                self.relieve().await;
+            } else if has_changed || role != former {
+                self.update(networks).await;
             }
-            drop(grace);
             sleep(ROLE_INTERVAL.min(start.elapsed() * PAUSE_FACTOR)).await;
             has_changed = timeout(ROLE_INTERVAL, endpoints.changed()).await.is_ok();
+        }
+    }
+
+    /// Sends this host's endpoints now, if this daemon has a role for the process.
+    pub async fn update(&self, networks: &cnm::Controller) {
+        let wanted = self.wanted.lock().await;
+        if let Some(role) = &wanted.role
+            && !wanted.grace.is_zero()
+        {
+            let orders = Orders {
+                role: role.clone(),
+                grace: wanted.grace,
+                endpoints: LocalEndpoints::clone(&networks.local_endpoints().borrow()),
+                namespaces: networks.endpoint_namespaces(),
+            };
+            self.configure(Some(orders)).await;
         }
     }
 

@@ -60,6 +60,7 @@ pub async fn reload(
     }
     if let Some(former) = member.take() {
         former.leave().await;
+        stand_in.relieve().await;
     }
     let system = backend.system.load();
     *member = Some(start(settings, &system, &backend.networks, stand_in).await?);

@@ -220,6 +220,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         stand_in.disable().await;
         engine.stop_for_shutdown().await;
     }
+    stand_in.update(&reload.backend.networks).await;
     if let Some(member) = reload.cluster_store {
         member.shutdown().await;
     }

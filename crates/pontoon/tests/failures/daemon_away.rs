@@ -8,7 +8,7 @@ use crate::common::container::{can_ping, pid, resolve, run};
 use crate::common::mesh::{PASSWORD, join_mesh, mesh_flags};
 use crate::common::swarm::{CREATE_SERVICE, network_names, task_on, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, skip_on_docker, start_pontoon, wait_until,
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_pontoon, wait_until,
 };
 
 fn wait_for_state(manager: &Host, state: &str) {
@@ -53,6 +53,10 @@ fn a_node_keeps_the_tasks_that_run_and_gets_no_new_ones() {
         "{CREATE_SERVICE} --name new --replicas 2 busybox sleep 1d"
     ));
     wait_for_state(&h1, "disconnected");
+    wait_until(60, "the doctor names the node", || {
+        let report = h1.sh(&format!("{} doctor", binary().display())).stdout;
+        report.contains("the daemon of h2 is away")
+    });
     wait_for_replicas(50, &h1, "new", "2/2");
     for name in ["tasks.dies", "tasks.removed"] {
         wait_for_addresses(&h1, name, 1);

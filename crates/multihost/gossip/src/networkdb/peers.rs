@@ -32,8 +32,11 @@ impl NetworkDb {
     }
 
     pub fn has_docker_at(&self, addrs: &[SocketAddr]) -> bool {
-        let mut classic = self.classic.iter().filter_map(|name| self.peers.get(name));
-        classic.any(|peer| !peer.confirms && addrs.contains(&peer.addr))
+        addrs.iter().any(|addr| {
+            let there = self.peers.values().filter(|peer| peer.addr == *addr);
+            let last = there.max_by_key(|peer| (peer.up, peer.since));
+            last.is_some_and(|peer| !peer.confirms)
+        })
     }
 
     pub fn failed_peers(&self) -> impl Iterator<Item = SocketAddr> {

@@ -45,7 +45,8 @@ pub(super) async fn run(cluster: ClusterStore, background: Background) {
     }
 }
 
-/// Between two rotations, every node has to learn the new key. One that does not hear from the managers for so long counts as down.
+/// Between two rotations, every node has to learn the new key. One that does not hear from the
+/// managers for so long is cut off, also if only its daemon is away: revoking a key comes first.
 fn pause(state: &State, cluster_id: &str) -> Duration {
     let cluster = state.clusters.get(cluster_id);
     match cluster.is_some_and(|cluster| network_keys::has_revoked(cluster)) {

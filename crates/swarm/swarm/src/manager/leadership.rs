@@ -69,7 +69,7 @@ impl Leadership {
     }
 
     /// The leader's work, if this manager leads.
-    pub fn here(&self) -> Option<Arc<Leader>> {
+    pub fn local_leader(&self) -> Option<Arc<Leader>> {
         self.leader.borrow().clone()
     }
 

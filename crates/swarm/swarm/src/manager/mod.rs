@@ -232,7 +232,7 @@ impl Manager {
     /// Notes that the hosts of these nodes answer while their daemons are away. If this manager
     /// leads, returns what must get no more connections: ids of such nodes, and names of their tasks.
     pub fn note_away_nodes(&self, nodes: &BTreeSet<String>) -> BTreeSet<String> {
-        let leader = self.0.leadership.here();
+        let leader = self.0.leadership.local_leader();
         let to_stop = leader.map(|leader| leader.dispatcher.note_away_nodes(nodes));
         to_stop.unwrap_or_default()
     }

@@ -75,7 +75,7 @@ async fn store(cluster: &ClusterStore, sessions: &Sessions, event: Event) {
         log_failed_write!(
             error,
             node.id = node_id,
-            "failed to store that a node is down"
+            "failed to store the state of a silent node"
         );
     }
     sessions.notify(node_id);
