@@ -2,7 +2,7 @@
 
 use lab::Host;
 
-use crate::common::container::{address, can_ping, run};
+use crate::common::container::{address, can_ping, resolve, run};
 use crate::common::etcd::Etcd;
 use crate::common::swarm::{create_overlay, swarm_init, swarm_join};
 use crate::common::vpn::{count_leaks, start_vpn};
@@ -69,6 +69,10 @@ fn nodes_wait_for_their_vpn_and_send_nothing_beside_it() {
     assert!(!can_ping(h2, "c2", &a1));
     wait_for_warning(h2, "waits for its address 198.19.78.2");
 
+    // The worker returns at another address, while the manager still has its former entries.
+    wait_until(60, "the manager has given up the worker", || {
+        resolve(h1, "c1", "c2").is_empty()
+    });
     let vpns = [start_vpn(h1, h2, 1), start_vpn(h2, h1, 22)];
     wait_for_pings(h1, h2);
     let addresses = [h1, h2].map(|host| host.ok("docker info -f '{{.Swarm.NodeAddr}}'"));

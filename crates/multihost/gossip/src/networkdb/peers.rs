@@ -93,6 +93,7 @@ impl NetworkDb {
                 up: true,
                 left: false,
                 since: now,
+                first_seen: now,
                 attachments: BTreeMap::new(),
             };
             self.peers.insert(name.to_owned(), peer);

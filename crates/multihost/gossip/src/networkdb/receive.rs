@@ -12,6 +12,8 @@ use crate::wire::networkdb::{BulkSyncMessage, Change, Envelope, TableEvent, open
 const MAX_QUEUE_ON_SYNC: usize = 500;
 /// Maximum nesting of compounds and bulk syncs. Docker never nests more than three levels.
 const MAX_DEPTH: u8 = 4;
+/// How long a node may have been gone when it is found to have failed.
+const FAILURE_DELAY: Duration = Duration::from_secs(10);
 
 impl NetworkDb {
     /// Handles one gossip message from a datagram, a stream or a push/pull.
@@ -121,7 +123,7 @@ impl NetworkDb {
             reap_at: deletes.then(|| now + residual),
         };
         let old = network.entries.get(&new.id);
-        if old.is_some_and(|old| !new.is_newer_than(old)) {
+        if old.is_some_and(|old| !self.supersedes(&new, old)) {
             return;
         }
         if deletes && let Some(own) = old.filter(|old| *old.owner == self.name && !old.deleted()) {
@@ -149,6 +151,22 @@ impl NetworkDb {
         {
             network.rebroadcast(&event);
         }
+    }
+
+    /// Whether `new` takes the place of `old`.
+    fn supersedes(&self, new: &Entry, old: &Entry) -> bool {
+        self.has_moved(old, new) || (new.is_newer_than(old) && !self.has_moved(new, old))
+    }
+
+    /// Whether an entry has passed from a failed node to one that is new since then. Their times
+    /// say nothing: a host that returns at another address has a new name and a new clock.
+    fn has_moved(&self, from: &Entry, to: &Entry) -> bool {
+        if !self.failed.contains(&*from.owner) || from.deleted() || to.deleted() {
+            return false;
+        }
+        let owners = self.peers.get(&*from.owner).zip(self.peers.get(&*to.owner));
+        owners
+            .is_some_and(|(old, new)| new.is_active() && new.first_seen + FAILURE_DELAY > old.since)
     }
 
     /// Handles an event that names this node as the owner. If it is newer than what this node has, another node kept the

@@ -155,6 +155,7 @@ pub struct Peer {
     pub left: bool,
     /// When `up` or `left` last changed.
     pub since: Instant,
+    pub first_seen: Instant,
     /// By network id.
     pub attachments: BTreeMap<String, Attachment>,
 }
