@@ -12,7 +12,7 @@ use crate::nftables::messages;
 use crate::nftables::plan::{self, Plan, Work};
 use crate::nftables::read::{self, ObservedTable};
 use crate::row::key::Key;
-use crate::row::nft::{Base, BaseKind, Chain, Family, Hook, Table};
+use crate::row::nft::{Base, BaseKind, Chain, Family, Hook, Rule, Statement, Table};
 use crate::row::{Ns, Row};
 
 /// The row whose message the kernel refused, if there is one, and its answer.
@@ -145,9 +145,19 @@ impl Kernel {
                 device: (family == Family::Netdev).then(|| "lo".into()),
             }),
         };
+        // In the family `bridge`, `meta` is a module of its own, which may be missing.
+        let rule = Rule {
+            table: table.clone(),
+            chain: chain.name.clone(),
+            order: 1,
+            body: vec![Statement::MatchMark { value: 1, mask: 1 }],
+        };
+        let add_rule = messages::add_rule(&rule, None, &self.mark, |_| None)
+            .map_err(|e| Error::new(what, e))?;
         let messages = messages::transaction([
             messages::add_table(&table),
             messages::add_chain(&chain),
+            add_rule,
             messages::delete_table(&table),
         ]);
         let namespace = self.namespaces.get(&Ns::Host)?;

@@ -213,7 +213,7 @@ impl Reconciler {
     pub fn has_bridge_chains(&mut self) -> bool {
         let probe = self.kernel.probe_chain(Family::Bridge, Hook::Forward);
         if let Err(error) = &probe {
-            tracing::info!(%error, "the kernel lacks CONFIG_NF_TABLES_BRIDGE: with br_netfilter, overlay containers cannot reach each other's published ports on this host");
+            tracing::info!(%error, "the kernel lacks CONFIG_NF_TABLES_BRIDGE or the module nft_meta_bridge: with br_netfilter, overlay containers cannot reach each other's published ports on this host");
         }
         probe.is_ok()
     }
