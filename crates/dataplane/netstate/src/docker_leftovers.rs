@@ -78,10 +78,16 @@ pub fn remove_docker_leftovers(
 /// Frees the subnets of a stopped dockerd's networks: removes its bridges that have no ports, and
 /// the rules that would masquerade or drop our containers' packets. dockerd creates both again when
 /// it starts. `docker0` and `docker_gwbridge` stay, because our networks use them as they are.
-pub fn release_docker_bridges() -> io::Result<()> {
+///
+/// `has_firewall` says whether our own rules replace Docker's, for IPv6 (`true`) or IPv4.
+pub fn release_docker_bridges(has_firewall: impl Fn(bool) -> bool) -> io::Result<()> {
+    let sockets = fs::read("/proc/thread-self/net/unix")?;
+    if has_dockerd_socket(&String::from_utf8_lossy(&sockets)) {
+        return Ok(());
+    }
     let mut socket = Socket::open(Protocol::Route)?;
     let all = all_links(&mut socket)?;
-    let mut stale_rules = Vec::new();
+    let mut unused = Vec::new();
     for bridge in &all {
         let name = &bridge.name;
         // The bridges of the daemon and of `pontoon plugin` have an alias.
@@ -97,27 +103,53 @@ pub fn release_docker_bridges() -> io::Result<()> {
                 bridge = name,
                 "removed an unused bridge that Docker has left"
             );
-            stale_rules.push(("nat", format!(" ! -o {name} -j ")));
-        } else {
-            stale_rules.push(("filter", format!("-A DOCKER ! -i {name} -o {name} -j DROP")));
         }
+        unused.push(name.as_str());
     }
-    if stale_rules.is_empty() {
+    if unused.is_empty() {
         return Ok(());
     }
-    let deletions = iptables_commands(|table, listing| {
-        let is_stale = |rule: &&str| {
-            stale_rules
-                .iter()
-                .any(|(of, text)| *of == table && rule.contains(text))
-        };
-        let stale = listing.lines().filter(is_stale);
+    let deletions = iptables_commands(|_, listing| {
+        let stale = listing.lines().filter(|rule| is_stale(rule, &unused));
         stale.map(|rule| rule.replacen("-A", "-D", 1)).collect()
     })?;
     for (iptables, table, commands) in deletions {
-        iptables.change(table, &commands)?;
+        if has_firewall(iptables == Iptables::V6) {
+            iptables.change(table, &commands)?;
+        }
     }
     Ok(())
+}
+
+/// Whether dockerd has one of a network namespace's Unix sockets. This also finds a dockerd with
+/// another name, or in another PID namespace.
+fn has_dockerd_socket(sockets: &str) -> bool {
+    sockets
+        .lines()
+        .any(|line| line.contains("/libnetwork/") && line.ends_with(".sock"))
+}
+
+/// Whether Docker wrote a rule for an unused bridge, and the rule would hit our containers. SNAT
+/// rules stay: administrators write them too, and nothing would bring theirs back.
+fn is_stale(rule: &str, unused: &[&str]) -> bool {
+    let words: Vec<&str> = rule.split(' ').collect();
+    match words[..] {
+        [
+            "-A",
+            "POSTROUTING",
+            "-s",
+            _,
+            "!",
+            "-o",
+            to,
+            "-j",
+            "MASQUERADE",
+        ] => to.starts_with("br-") && unused.contains(&to),
+        ["-A", "DOCKER", "!", "-i", from, "-o", to, "-j", "DROP"] => {
+            from == to && unused.contains(&to)
+        }
+        _ => false,
+    }
 }
 
 fn all_links(socket: &mut Socket) -> io::Result<Vec<link::ObservedLink>> {
@@ -257,6 +289,14 @@ fn removals(table: &str, listing: &str, bridges: &[String]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_running_dockerd_is_known_by_its_socket() {
+        let has = |path| has_dockerd_socket(&format!("0: 2 0 10000 0001 01 4711 {path}\n"));
+        assert!(has("/var/run/docker/libnetwork/0123456789ab.sock"));
+        // systemd holds this socket while dockerd is stopped.
+        assert!(!has("/run/docker.sock"));
+    }
 
     #[test]
     fn only_dockers_own_rules_are_removed() {

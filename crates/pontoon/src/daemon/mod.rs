@@ -108,7 +108,9 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;
     instance_lock::check_dockerd()?;
     instance_lock::check_other_containers(data_root, exec_root)?;
-    if let Err(error) = tokio::task::spawn_blocking(netstate::release_docker_bridges).await? {
+    let firewall = settings.firewall.clone();
+    let release = move || netstate::release_docker_bridges(|v6| firewall.is_on(v6));
+    if let Err(error) = tokio::task::spawn_blocking(release).await? {
         warn!(%error, "cannot remove the unused bridges that Docker has left, or their rules");
     }
     let balanced_cgroup =

@@ -23,10 +23,24 @@ fn a_subnet_of_dockers_works_or_is_refused() {
     // A container has stayed, as with `--live-restore`. The rule is that of Docker 28 and later.
     h1.ok(&format!("ip link add veth-left master {in_use} type veth"));
     h1.ok("iptables -A DOCKER ! -i docker0 -o docker0 -j DROP");
+    // An administrator's rule has to stay, and so has a rule that none of Pontoon's replaces.
+    let snat = format!("POSTROUTING -t nat -s 172.28.1.200 ! -o {unused} -j SNAT --to 192.0.2.1");
+    let drop_ipv6 = "DOCKER ! -i docker0 -o docker0 -j DROP";
+    h1.ok(&format!("iptables -A {snat}"));
+    h1.sh("ip6tables -N DOCKER");
+    h1.ok(&format!("ip6tables -A {drop_ipv6}"));
 
     let [data, exec] = ["p", "px"].map(|name| h1.dir().join(name).display().to_string());
-    h1.spawn_pontoon(&binary(), &["--data-root", &data, "--exec-root", &exec])
-        .unwrap();
+    let flags = [
+        "--data-root",
+        &data,
+        "--exec-root",
+        &exec,
+        "--ip6tables=false",
+    ];
+    h1.spawn_pontoon(&binary(), &flags).unwrap();
+    h1.ok(&format!("iptables -D {snat}"));
+    h1.ok(&format!("ip6tables -D {drop_ipv6}"));
     h1.import_busybox().unwrap();
     h1.ok(&create(1));
     let outside = lab.outside();
