@@ -31,7 +31,9 @@ const MAX_EXTERNAL_BYTES: usize = 400 << 10;
 
 /// How long a read waits for an election, and after what time it asks again.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-const READ_RETRY: Backoff = Backoff::new(Duration::from_millis(200), READ_TIMEOUT);
+const READ_RETRY: Backoff = Backoff::new(Duration::from_secs(2), READ_TIMEOUT);
+/// How often a waiting read looks for a new leader.
+const LEADER_POLL: Duration = Duration::from_millis(50);
 /// How long a request waits while there is a leader. Raft notices a lost leader within 20 s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const BUSY_RETRY: Duration = Duration::from_millis(50);
@@ -174,31 +176,38 @@ impl Store {
             let (reply, mut answer) = oneshot::channel();
             let id = random_id();
             let mut reply = Some(reply);
-            let mut status = self.status();
             let mut backoff = READ_RETRY;
             loop {
-                let leader = status.borrow().leader;
+                let before = self.leader_and_applied_term();
                 self.send(Input::Read {
                     id,
                     reply: reply.take(),
                 })?;
                 // A question is lost without a leader, and until a new one has committed an entry.
-                // Each one costs a round of heartbeats, so a leader that is only slow is asked less
-                // and less often.
+                // Otherwise it is rarely repeated: each one costs a round of heartbeats, and
+                // Docker's leader sends only one message in each round trip.
+                let new_leader = async {
+                    while self.leader_and_applied_term() == before {
+                        tokio::time::sleep(LEADER_POLL).await;
+                    }
+                };
                 tokio::select! {
                     biased;
                     done = &mut answer => {
                         done.map_err(|_| closed())??;
                         return Ok(self.view());
                     }
-                    true = async { status.wait_for(|s| s.leader != leader).await.is_ok() } => {
-                        backoff.reset();
-                    }
+                    () = new_leader => backoff.reset(),
                     () = tokio::time::sleep(backoff.pause()) => {}
                 }
             }
         };
         self.while_there_is_a_leader(READ_TIMEOUT, asked).await
+    }
+
+    fn leader_and_applied_term(&self) -> (u64, u64) {
+        let leader = self.0.status.borrow().leader;
+        (leader, self.0.shared.lock().last.term)
     }
 
     /// Waits for a request that needs the leader. Once the time for an `election` is over, it fails
