@@ -1,5 +1,6 @@
 //! Falls back to stop-first in a slot whose new task needs what the old task holds: a host port, a
-//! reservation, a node's last place for a replica, or a network's last address.
+//! reservation, a node's last place for a replica, or a network's last address. Passes over a slot
+//! for which the service's other tasks leave no room.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::pass::Pass;
 pub fn unblock(
     pass: &mut Pass,
     service: &str,
-    progress: &Progress,
+    progress: &mut Progress,
     mut fits_without: impl FnMut(&pb::Task, &[Arc<pb::Task>]) -> bool,
 ) -> Result<(), Error> {
     let state = pass.state().clone();
@@ -34,9 +35,16 @@ pub fn unblock(
     }
     let mut slots = slots::all(&state, service);
     for new in waiting {
-        let mut old = slots.remove(&slots::key(service, new)).unwrap_or_default();
+        let key = slots::key(service, new);
+        let mut old = slots.remove(&key).unwrap_or_default();
         old.retain(|task| task.id != new.id && task.should_run());
         if old.is_empty() || !fits_without(new, &old) {
+            if progress.unplaced.contains(&key) && is_surplus(&state, new, &mut fits_without) {
+                progress.active.remove(&key);
+                for task in old {
+                    pass.set_desired(&task.id, pb::TaskState::Shutdown)?;
+                }
+            }
             continue;
         }
         tracing::info!(
@@ -50,6 +58,20 @@ pub fn unblock(
         break;
     }
     Ok(())
+}
+
+/// Whether a waiting task would fit in the place of each running task of its service. Only then can
+/// the update go on without it: a spec that fits nowhere must not replace the tasks that run.
+fn is_surplus(
+    state: &State,
+    new: &pb::Task,
+    mut fits_without: impl FnMut(&pb::Task, &[Arc<pb::Task>]) -> bool,
+) -> bool {
+    let mut running = state
+        .service_tasks(&new.service_id)
+        .filter(|task| task.should_run() && task.observed() == pb::TaskState::Running)
+        .peekable();
+    running.peek().is_some() && running.all(|task| fits_without(new, std::slice::from_ref(task)))
 }
 
 /// Whether a task is stopping, or an updated task is starting. Either may make room for the waiting

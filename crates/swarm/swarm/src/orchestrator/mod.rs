@@ -124,12 +124,21 @@ impl Orchestrator {
     /// Stops old tasks that keep the new tasks of updates from starting. `fits_without` tells
     /// whether a new task would get its addresses and a node once the old ones have ended.
     pub fn unblock_updates(
-        &self,
+        &mut self,
         pass: &mut Pass,
         mut fits_without: impl FnMut(&pb::Task, &[Arc<pb::Task>]) -> bool,
     ) -> Result<(), Error> {
-        for (service, progress) in &self.memory.updates {
+        let mut advanced = Vec::new();
+        for (service, progress) in &mut self.memory.updates {
+            let active = progress.active.len();
             blocked_update::unblock(pass, service, progress, &mut fits_without)?;
+            if progress.active.len() < active {
+                advanced.push(service.clone());
+            }
+        }
+        // Passing over a slot may write nothing, so no change would continue the update.
+        for service in advanced {
+            self.memory.set_next_run(&service, Some(pass.now));
         }
         Ok(())
     }

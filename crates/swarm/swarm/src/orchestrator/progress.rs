@@ -21,6 +21,8 @@ pub struct Progress {
     pub active: BTreeMap<Key, Active>,
     /// Slots whose update has at least started.
     pub started: BTreeSet<Key>,
+    /// Slots that were waiting for a node or an address already when their update started.
+    pub unplaced: BTreeSet<Key>,
     /// All slots are updated; failures count until this time.
     pub watched_until: Option<SystemTime>,
     pub finished: bool,
@@ -42,6 +44,7 @@ impl Progress {
             failed: BTreeSet::new(),
             active: BTreeMap::new(),
             started: BTreeSet::new(),
+            unplaced: BTreeSet::new(),
             watched_until: None,
             finished: false,
         }

@@ -104,6 +104,9 @@ fn advance(
             continue;
         };
         progress.started.insert((*key).clone());
+        if tasks.iter().all(|t| t.observed() < pb::TaskState::Assigned) {
+            progress.unplaced.insert((*key).clone());
+        }
         let starting = update_slot(pass, service, key, tasks, config.order())?;
         if let Some((task, created)) = starting {
             if created {

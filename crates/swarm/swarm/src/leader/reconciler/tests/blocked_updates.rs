@@ -2,8 +2,9 @@
 
 use swarm_wire::pb;
 use swarm_wire::pb::update_config::UpdateOrder;
+use swarm_wire::pb::update_status::UpdateState;
 
-use super::super::sim::{Simulation, image, join, publish, set_image};
+use super::super::sim::{Simulation, image, join, publish, set_image, set_replicas};
 use crate::ext::TaskExt;
 
 /// Something of which the swarm has enough for two tasks.
@@ -122,6 +123,46 @@ fn old_tasks_stay_if_the_new_ones_fit_nowhere() {
         sim.run();
         assert_eq!(images(&sim), ["a", "a"], "{scarce:?}");
         sim.check_leaks();
+    }
+}
+
+#[test]
+fn update_passes_over_replicas_that_never_fitted() {
+    for scarce in [Scarce::HostPort, Scarce::Memory, Scarce::Replicas] {
+        for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+            let mut sim = full_swarm(scarce, order);
+            sim.update_service("web", |spec| set_replicas(spec, 4));
+            sim.run();
+            sim.update_service("web", |spec| {
+                set_image(spec, "b");
+                spec.update.get_or_insert_default().parallelism = 1;
+            });
+            sim.run();
+            assert_eq!(images(&sim), ["b", "b"], "{scarce:?} {order:?}");
+            let status = sim.state.services["web"].update_status.as_ref().unwrap();
+            assert_eq!(
+                status.state(),
+                UpdateState::Completed,
+                "{scarce:?} {order:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn repeated_updates_that_fit_nowhere_stop_only_one_task() {
+    let mut sim = full_swarm(Scarce::HostPort, UpdateOrder::StopFirst);
+    for name in ["b", "c"] {
+        sim.update_service("web", |spec| {
+            set_image(spec, name);
+            spec.update.get_or_insert_default().parallelism = 1;
+            placement(spec).platforms = vec![pb::Platform {
+                os: "windows".into(),
+                ..Default::default()
+            }];
+        });
+        sim.run();
+        assert_eq!(images(&sim), ["a"]);
     }
 }
 
