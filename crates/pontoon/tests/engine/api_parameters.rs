@@ -38,6 +38,10 @@ fn parameters_of_images_take_effect() {
             .contains(&parent)
     };
     commit(&parent, "child");
+    let dangling = commit("child", "");
+    commit(&dangling, "");
+    let pruned = h1.ok("docker image prune -f");
+    assert!(pruned.contains(&dangling), "{pruned}");
     assert!(lists_parent("-a") && !lists_parent(""));
     let images = call(&h1, "GET /images/json?shared-size=1", "");
     assert!(images[0]["SharedSize"].as_i64() > Some(0), "{images}");

@@ -216,8 +216,21 @@ impl Engine {
         let images = &self.inner.images;
         let mut items = Vec::new();
         let mut sizes = BTreeMap::new();
+        let mut candidates = Vec::new();
         for image in images.all() {
-            let file = image.parsed()?;
+            candidates.push((image.parsed()?, image));
+        }
+        // A child has a longer history than its parent, and goes first.
+        candidates.sort_by_key(|(file, _)| std::cmp::Reverse(file.history.len()));
+        let parents_before = images.parents();
+        for (file, image) in candidates {
+            // A parent without a name is not listed as dangling, so it stays while it has a child.
+            if parents_before.contains(&image.id)
+                && !images.is_named(&image.id)
+                && images.parents().contains(&image.id)
+            {
+                continue;
+            }
             let labels = labels(&file);
             let tags = images.references(&image.id);
             let wanted = (all || tags.is_empty())
