@@ -44,6 +44,6 @@ pub mod template;
 mod testing;
 mod tls;
 
-pub use allocator::host_networks;
+pub use allocator::{HOST_NETWORKS_LABEL, host_networks, host_networks_label};
 pub use ext::task_name;
 pub use orchestrator::is_up_to_date;

@@ -49,7 +49,8 @@ fn description(d: Option<&pb::NodeDescription>) -> swarm::NodeDescription {
     let Some(d) = d else {
         return swarm::NodeDescription::default();
     };
-    let engine = d.engine.clone().unwrap_or_default();
+    let mut engine = d.engine.clone().unwrap_or_default();
+    engine.labels.remove(::swarm::HOST_NETWORKS_LABEL);
     let platform = d.platform.clone().unwrap_or_default();
     let resources = d.resources.clone().unwrap_or_default();
     swarm::NodeDescription {

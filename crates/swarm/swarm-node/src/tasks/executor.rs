@@ -59,13 +59,13 @@ impl Executor for NodeExecutor {
                 labels: labels
                     .map(|l| l.split_once('=').unwrap_or((l.as_str(), "")))
                     .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                    .chain([swarm::host_networks_label(&host_networks)])
                     .collect(),
                 plugins,
             }),
             tls_info: None,
             fips: false,
             csi_info: Vec::new(),
-            host_networks: host_networks.iter().map(IpNet::to_string).collect(),
         }
     }
 

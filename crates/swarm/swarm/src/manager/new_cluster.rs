@@ -144,7 +144,10 @@ fn with_defaults(mut spec: pb::ClusterSpec) -> pb::ClusterSpec {
 
 fn manager_node(id: &str, init: &Init, certificate: pb::Certificate) -> pb::Node {
     let description = pb::NodeDescription {
-        host_networks: init.host_networks.iter().map(IpNet::to_string).collect(),
+        engine: Some(pb::EngineDescription {
+            labels: [crate::allocator::host_networks_label(&init.host_networks)].into(),
+            ..Default::default()
+        }),
         ..Default::default()
     };
     pb::Node {
