@@ -60,7 +60,9 @@ impl Controller {
 /// Warns if a network's subnet overlaps one of a host's `own`. `pontoon doctor` knows the warning by
 /// its first word.
 pub fn overlap_warning(network: &str, subnet: IpNet, host: &str, own: &[IpNet]) -> Option<String> {
-    let other = own.iter().find(|other| ipam::overlap(other, &subnet))?;
+    let overlapping = own.iter().filter(|other| ipam::overlap(other, &subnet));
+    // A route to 10.0.0.0/8 must not hide the LAN.
+    let other = overlapping.max_by_key(|other| (other.prefix_len() < 32, other.prefix_len()))?;
     Some(format!(
         "WARNING: subnet {subnet} of network {network} overlaps {other} of {host}: its containers \
          and machines with these addresses do not reach each other. Create the network again with \

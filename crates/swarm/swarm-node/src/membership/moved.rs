@@ -152,8 +152,9 @@ impl LocalNode {
             return self.networks.set_vtep(Some(vtep)).await;
         }
         let named = match followed.chosen_by {
-            Chooser::User => followed.data_path.as_deref(),
-            Chooser::Node | Chooser::Unknown => None,
+            // Older releases did not store whether the user named the interface.
+            Chooser::User | Chooser::Unknown => followed.data_path.as_deref(),
+            Chooser::Node => None,
         };
         self.networks.set_own_vtep(vtep, named).await;
     }
@@ -188,7 +189,7 @@ impl LocalNode {
         self.stop_member(member).await;
         // The others keep what they know of this node's containers for a moment, until it is back.
         if let Some(gossip) = member.context.gossip.lock().await.take() {
-            gossip.agent.leave().await;
+            gossip.leave().await;
         }
         self.set_inactive(String::new());
         let unlock_key = member.identity.unlock_key();

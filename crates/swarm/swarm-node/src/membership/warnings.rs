@@ -21,7 +21,8 @@ fn missing_address(member: &Member) -> Option<String> {
     let interface = interface.unwrap_or("its interface");
     Some(format!(
         "WARNING: this node waits for its address {address}, and its containers reach no other \
-         node. Bring {interface} up, or join the swarm again with another --advertise-addr"
+         node. Bring {interface} up, or join the swarm again with another --advertise-addr. On the \
+         only manager, use `docker swarm init --force-new-cluster` for that"
     ))
 }
 
@@ -35,6 +36,11 @@ fn nat(member: &Member) -> Option<String> {
         || netstate::has_address(seen);
     // The leader records the address that a manager advertises, not the one that it sees.
     if is_known || !status.connected || member.manager.get().is_some() {
+        return None;
+    }
+    // The managers see the path of the session. The tunnels may take a VPN instead.
+    let source = crate::addresses::source_address(&status.managers.first()?.addr).ok()?;
+    if source != member.addresses.data_path {
         return None;
     }
     Some(format!(
