@@ -89,8 +89,11 @@ fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
             .status
             == 0
     };
-    h2.kill_daemon().unwrap();
     lab.network().partition(&["h2"]).unwrap();
+    h2.kill_daemon().unwrap();
+    // The manager's connection to the node is still open.
+    let logs = h1.sh("docker service logs db").stderr;
+    assert!(logs.contains("is not available"), "{logs}");
     wait_for_state(&h1, "down");
     assert!(has_stand_in());
     lab.network().heal().unwrap();

@@ -9,6 +9,7 @@
 
 mod broker;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_store::State;
@@ -19,7 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::broker::{Broker, Targets};
 use super::background::Background;
-use crate::ext::TaskExt;
+use crate::ext::{NodeExt, TaskExt};
 use crate::manager::access::caller;
 use crate::manager::grpc_store::ClusterStore;
 use crate::manager::state_watcher::StateWatcher;
@@ -60,6 +61,7 @@ impl Logs {
         let watcher = self.cluster.watch();
         let (sink, lines) = mpsc::channel(BUFFER);
         let targets = targets(&self.cluster.view(), &selector, options.follow);
+        let nodes = targets.nodes.clone();
         let (id, closed) =
             self.broker
                 .open(selector.clone(), options.clone(), targets, sink.clone());
@@ -70,10 +72,24 @@ impl Logs {
                 () = logs.background.stopping() => {}
                 () = sink.closed() => {}
                 () = logs.follow_tasks(&id, watcher, &selector), if options.follow => {}
+                () = logs.skip_silent_nodes(&id, &nodes), if !options.follow => {}
             }
             logs.broker.close(&id);
         });
         Ok(lines)
+    }
+
+    /// Ends the wait for nodes that miss their heartbeats. Their connections stay open much longer.
+    async fn skip_silent_nodes(&self, id: &str, nodes: &BTreeSet<String>) {
+        loop {
+            tokio::time::sleep(QUIET).await;
+            let state = self.cluster.view();
+            for node in nodes {
+                if state.nodes.get(node).is_none_or(|node| node.is_silent()) {
+                    self.broker.finish_node(id, node, Some("is not available"));
+                }
+            }
+        }
     }
 
     /// Subscribes at further nodes when selected tasks are scheduled there. Returns when no more lines can come.
