@@ -41,6 +41,8 @@ const PUSH_PULL_SCALE: f64 = 32.0;
 /// Where datagrams are blocked, syncs over streams carry all news. A node then does this many in
 /// each push/pull interval.
 const STREAM_SYNCS: u32 = 10;
+/// With this many open streams, no more datagrams are repeated over one.
+const MAX_STREAMS_FOR_DATAGRAMS: usize = 32;
 /// How often to try to reach failed nodes and absent managers. Docker does it every 1 s and 60 s.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of simultaneous joins to one address.
@@ -69,6 +71,8 @@ pub struct Agent {
     schedule: GossipSchedule,
     next_push_pull: Instant,
     next_stream_sync: Instant,
+    /// Nodes that only streams have reached, and until when they count as such.
+    without_datagrams: BTreeMap<SocketAddr, Instant>,
     next_reconnect: Instant,
     rejected_packets: u64,
     rejected_streams: u64,
@@ -95,6 +99,7 @@ impl Agent {
             schedule: GossipSchedule::new(now),
             next_push_pull: now + PUSH_PULL_INTERVAL.mul_f64(rng.random()),
             next_stream_sync: now,
+            without_datagrams: BTreeMap::new(),
             next_reconnect: now,
             rejected_packets: 0,
             rejected_streams: 0,
@@ -221,6 +226,7 @@ impl Agent {
         if self.next_reconnect <= now {
             self.next_reconnect = now + RECONNECT_INTERVAL.mul_f64(self.rng.random_range(0.9..1.1));
             self.reconnect();
+            self.without_datagrams.retain(|_, until| *until > now);
         }
         self.process_actions(now);
     }
@@ -240,6 +246,15 @@ impl Agent {
         if self.transmits.is_empty() {
             if let Some(datagram) = self.db.poll_datagram() {
                 self.send_user(&datagram.to, &datagram.payload);
+                // A stopping task waits only two seconds for the others to hear of it.
+                for to in datagram.to {
+                    if self.without_datagrams.contains_key(&to)
+                        && self.streams.len() < MAX_STREAMS_FOR_DATAGRAMS
+                    {
+                        let payload = datagram.payload.clone();
+                        self.connect(to, Exchange::User { payload });
+                    }
+                }
             }
             while let Some(request) = self.db.poll_stream_request() {
                 self.open_requested_stream(request);
@@ -312,6 +327,8 @@ impl Agent {
                 addr,
                 is_suspect,
             } => {
+                self.without_datagrams
+                    .insert(addr, now + PUSH_PULL_INTERVAL);
                 // The digests that start a sync do not arrive. A suspect cannot wait: only a
                 // push/pull lets it refute the suspicion.
                 if is_suspect || self.next_stream_sync <= now {

@@ -302,6 +302,10 @@ impl Swim {
         if probe.stream_acked {
             tracing::warn!(
                 node = probe.target,
+                addr = self
+                    .members
+                    .get(&probe.target)
+                    .map(|member| member.alive.addr.to_string()),
                 "node answers over TCP but not over UDP: a firewall may block port 7946/udp"
             );
             self.improve_health();

@@ -474,6 +474,11 @@ fn a_cluster_forms_and_recovers_without_any_datagram() {
         }
         converge_within(&mut sim, bound, "after the joins");
         assert_members(&sim, "after the joins");
+        if bound == secs(30) {
+            sim.run(secs(15));
+            sim.set(0, NETWORKS[0], "pushed", "10.0.0.8");
+            converge_within(&mut sim, secs(1), "a push between Pontoon's nodes");
+        }
 
         sim.partition(|host| u8::from(host == 5));
         sim.crash(3);
