@@ -135,7 +135,8 @@ fn default_subnets_avoid_the_nodes_networks_and_later_overlaps_are_shown() {
     assert_subnet(h1, "ingress", "10.0.1.0/24");
     assert!(!warnings(h1).contains("overlaps"));
 
-    h2.ok("ip address add 10.0.1.2/24 dev eth0 && ip route add 10.0.2.0/23 dev eth0");
+    h2.ok("ip address add 10.0.1.2/24 dev eth0 && ip route add 10.0.2.0/24 dev eth0");
+    h2.ok("docker network create --subnet 10.0.3.0/24 local");
     swarm_join(h2, h1);
     wait_for_warning(h1, "network ingress overlaps 10.0.1.0/24 of node h2");
     wait_for_warning(h2, "network ingress overlaps 10.0.1.0/24 of this host");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
 use ipnet::IpNet;
@@ -18,10 +18,12 @@ const MAX_ROUTES: usize = 4096;
 const MAX_NETWORKS: usize = 128;
 /// Wider routes are parts of a VPN's default route. Routes to single addresses come and go.
 const PREFIX_LENGTHS: Range<u8> = 8..32;
+const USUAL_POOL: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 0)), 8);
 
 impl Controller {
     /// Returns this host's tunnel address and the destinations of its routes. Of its own bridges,
-    /// only `docker_gwbridge` counts, which containers of overlay networks are on.
+    /// only `docker_gwbridge` and those in the overlay networks' usual pool count: the others come and
+    /// go too often to be reported.
     pub fn host_networks(&self) -> Vec<IpNet> {
         let file = File::open("/proc/thread-self/net/route").into_iter();
         let lines = file.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
@@ -35,7 +37,9 @@ impl Controller {
             .all_networks()
             .filter(|n| n.driver == "bridge" && n.name != GATEWAY_BRIDGE);
         for pool in bridges.flat_map(|network| &network.pools) {
-            routes.remove(&pool.subnet);
+            if !USUAL_POOL.contains(&pool.subnet) {
+                routes.remove(&pool.subnet);
+            }
         }
         let own = state.host.vtep.filter(IpAddr::is_ipv4).map(IpNet::from);
         routes.into_iter().take(MAX_NETWORKS).chain(own).collect()
