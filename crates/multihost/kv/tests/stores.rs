@@ -256,13 +256,17 @@ async fn consul_takes_a_token_and_outlives_an_agent_without_servers() {
         )
         .unwrap()
     };
+    // A server that has just started may not enforce its ACLs yet.
+    wait_for("a write without the token is refused", async || {
+        let written = open(None).put("a", b"", Expected::Anything, None).await;
+        matches!(written, Err(Error::Refused(_)))
+    })
+    .await;
     let store = open(Some(TOKEN));
     wait_for("the token is known", async || {
         store.lease(Duration::from_secs(10)).await.is_ok()
     })
     .await;
-    let refused = open(None).put("a", b"", Expected::Anything, None).await;
-    assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
     let _lease = store.lease(Duration::from_secs(10)).await.unwrap();
     let url = format!("http://{}/v1/session/list?token={TOKEN}", server.address);
     let sessions = Command::new("curl")
