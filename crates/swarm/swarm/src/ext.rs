@@ -143,6 +143,8 @@ pub trait NodeExt {
     fn state(&self) -> pb::node_status::State;
     /// Whether it is down or its daemon is away, so that it stops no task.
     fn is_silent(&self) -> bool;
+    /// Whether another task may use the addresses of this one before it has stopped.
+    fn forfeits_addresses(&self, task: &pb::Task) -> bool;
     /// Whether it is down or drained, so that its tasks have to move to other nodes.
     fn evicts_tasks(&self) -> bool;
     /// Whether this task of it has to move. A daemon that is away keeps only those that have started.
@@ -170,6 +172,11 @@ impl NodeExt for pb::Node {
     fn is_silent(&self) -> bool {
         use pb::node_status::State;
         matches!(self.state(), State::Down | State::Disconnected)
+    }
+
+    fn forfeits_addresses(&self, task: &pb::Task) -> bool {
+        self.state() == pb::node_status::State::Down
+            || (self.is_silent() && task.observed() < pb::TaskState::Starting)
     }
 
     fn evicts_tasks(&self) -> bool {

@@ -132,10 +132,10 @@ pub fn for_task(
 }
 
 /// Whether a new task may already get the address of another one: either it will not start before the other one has stopped, or
-/// that one is on a silent node.
+/// that one is on a node that is down.
 fn may_share(state: &State, new: &pb::Task, old: &pb::Task) -> bool {
     let starts_later = new.desired_state() == TaskState::Ready && new.slot == old.slot;
     let node = state.nodes.get(&old.node_id);
-    let is_silent = node.is_some_and(|node| node.is_silent());
-    !old.should_run() && (starts_later || is_silent)
+    let is_forfeited = node.is_some_and(|node| node.forfeits_addresses(old));
+    !old.should_run() && (starts_later || is_forfeited)
 }

@@ -114,7 +114,7 @@ impl Progress {
                 && !task.has_stopped()
                 && let Some(next) = slot
                     .iter()
-                    .find(|next| next.should_run() && next.spec == task.spec)
+                    .find(|next| next.should_run() && next.spec_version == self.version)
             {
                 id.clone_from(&next.id);
                 self.created.entry(next.id.clone()).or_default();
@@ -122,7 +122,9 @@ impl Progress {
             if let Active::Starting(id) = &active {
                 let task = state.tasks.get(id);
                 if task.is_none_or(|task| {
-                    task.observed() == pb::TaskState::Running || task.has_stopped()
+                    task.observed() == pb::TaskState::Running
+                        || task.has_stopped()
+                        || !task.should_run()
                 }) {
                     active = Active::Delay(now + delay);
                 }

@@ -106,7 +106,11 @@ fn waits_for_node(tasks: &Tasks, new: &pb::Task) -> bool {
 fn waits_for_address(state: &State, tasks: &Tasks, new: &pb::Task) -> bool {
     let addresses = attachment_addresses(&new.networks);
     tasks.iter().any(|other| {
-        let is_other = other.id != new.id && is_stopping(state, other);
-        is_other && !addresses.is_disjoint(&attachment_addresses(&other.networks))
+        let node = state.nodes.get(&other.node_id);
+        let is_held =
+            !other.has_stopped() && node.is_some_and(|node| !node.forfeits_addresses(other));
+        !other.should_run()
+            && is_held
+            && !addresses.is_disjoint(&attachment_addresses(&other.networks))
     })
 }

@@ -32,6 +32,7 @@ use self::session_stream::must_disconnect;
 use self::sessions::Sessions;
 use self::status_reports::Reports;
 use super::background::{Background, end_stream};
+use crate::allocator::attachment_addresses;
 use crate::ext::{NodeExt, TaskExt};
 use crate::id::new_id;
 use crate::manager::access::{Caller, caller};
@@ -105,7 +106,8 @@ impl Dispatcher {
             } else {
                 let stopping = state
                     .node_tasks(id)
-                    .filter(|task| !task.should_run() && !task.has_stopped());
+                    .filter(|task| !task.should_run() && !task.has_stopped())
+                    .filter(|task| !has_waiting_successor(&state, task));
                 to_stop.extend(stopping.map(|task| crate::task_name(task)));
             }
         }
@@ -165,6 +167,16 @@ impl Dispatcher {
             .and_then(|member| member.addr.parse::<SocketAddr>().ok())
             .map_or(caller.addr, |advertised| advertised.ip())
     }
+}
+
+/// Whether a new task waits for this one's fixed address. Until it starts, the old one has to serve.
+fn has_waiting_successor(state: &State, old: &pb::Task) -> bool {
+    let addresses = attachment_addresses(&old.networks);
+    state.service_tasks(&old.service_id).any(|new| {
+        new.slot == old.slot
+            && new.should_run()
+            && !addresses.is_disjoint(&attachment_addresses(&new.networks))
+    })
 }
 
 /// A node that is silent for so long is down.
