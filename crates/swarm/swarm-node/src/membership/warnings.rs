@@ -22,7 +22,7 @@ fn missing_address(member: &Member) -> Option<String> {
     Some(format!(
         "WARNING: this node waits for its address {address}, and its containers reach no other \
          node. Bring {interface} up, or join the swarm again with another --advertise-addr. On the \
-         only manager, use `docker swarm init --force-new-cluster` for that"
+         only manager without --swarm-store, use `docker swarm init --force-new-cluster --advertise-addr`"
     ))
 }
 
