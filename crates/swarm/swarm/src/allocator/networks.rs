@@ -28,6 +28,8 @@ impl Allocator {
                 created.map(|at| (at.seconds, at.nanos)),
             )
         });
+        // What others have released is for successors first: see `retry_waiting`.
+        let released = self.networks.take_released();
         for network in networks {
             if network.is_allocated() {
                 continue;
@@ -44,7 +46,7 @@ impl Allocator {
             }
         }
         // Retry in this pass what may have waited for a network.
-        if self.networks.take_released() {
+        if std::mem::replace(&mut self.networks.released, released) {
             self.pending.services.append(&mut self.failed.services);
             self.pending.tasks.append(&mut self.failed.tasks);
             self.pending.nodes.append(&mut self.failed.nodes);
