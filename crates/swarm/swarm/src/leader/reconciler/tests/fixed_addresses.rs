@@ -97,6 +97,21 @@ fn successor_is_prepared_while_the_old_task_stops() {
 }
 
 #[test]
+fn address_stays_with_a_task_whose_daemon_is_away() {
+    let mut sim = simulation(1);
+    sim.service("db", 1, |spec| join_at(spec, "net", "10.0.1.20"));
+    sim.run();
+    sim.node("n2", |_| {});
+    sim.set_node_state("n1", Reachable::Disconnected);
+    sim.update_service("db", |spec| set_image(spec, "b"));
+    sim.run();
+    assert_eq!(addresses(&sim, "db"), slots([]));
+    sim.set_node_state("n1", Reachable::Down);
+    sim.run();
+    assert_eq!(addresses(&sim, "db"), slots([(1, "10.0.1.20")]));
+}
+
+#[test]
 fn running_service_can_fix_its_present_address() {
     let mut sim = simulation(2);
     sim.service("db", 1, |spec| join(spec, "net"));
