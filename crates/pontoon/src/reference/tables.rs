@@ -35,6 +35,8 @@ pub const OPTIONS: &[[&str; 4]] = &[
      "`audit` drops nothing, and reports what would be dropped."],
     ["pontoon.expired-certificate", "label of a node, set by Pontoon", "none; `waiting`, `approved`",
      "The node's certificate has expired, and it asks for a new one: see [`pontoon swarm approve`](#pontoon-swarm-approve)."],
+    ["pontoon.host-networks", "label of an engine, set by Pontoon", "subnets, separated by commas",
+     "The host's own networks, which default subnets avoid. Only Docker's managers and older releases show it."],
     ["pontoon.join-token.ID", "label of the swarm, set by Pontoon", "none; role, expiry, uses left and hash",
      "A token of [`pontoon swarm token create`](#pontoon-swarm-token-create)."],
     ["pontoon.revoked-network-keys", "label of the swarm, set by Pontoon", "none; a Lamport time",
