@@ -8,6 +8,7 @@
 //!   pontoon network clear     remove what a stopped daemon left in the kernel                         commands::clear
 //!   pontoon flows             list who talks to whom                                                  commands::flows
 //!   pontoon policy suggest    print the labels that allow just that                                   commands::policy
+//!   pontoon policy ls         list the rules of each service                                          commands::policy_ls
 //!   pontoon ui                show it as a map in a browser                                           commands::ui
 //!   pontoon attach, detach    connect a container to a bridge or interface of the host                commands::attach
 //!   pontoon mesh              list the hosts of a mesh, and remove one                                commands::mesh

@@ -24,6 +24,9 @@
 // The kernel also gets what the maps do not name: broadcasts, ARP, containers that were not announced, hosts with IPv6, and
 // packets that are longer than one that it has sent to the same host (it tells their sender if they are too long).
 //
+// Fragments between hosts always go through the kernel. Its path has more queues, so a fragment on
+// the fast path would overtake the earlier ones of its datagram.
+//
 // # Encrypted networks
 //
 // Their VXLAN sockets are in a namespace of their own, where the uplink is the TUN device of the process that encrypts. Their
@@ -189,9 +192,12 @@ static __always_inline bool is_valid(__u64 since, __u64 now)
 	return now < since + VALID;
 }
 
-// Completes a flow from the IP packet at `start`. Returns false if there is none.
-static __always_inline bool read_flow(struct __sk_buff *skb, __u32 start, struct flow *flow)
+enum content { UNREADABLE, WHOLE, FRAGMENT };
+
+// Completes a flow from the IP packet at `start`.
+static __always_inline enum content read_flow(struct __sk_buff *skb, __u32 start, struct flow *flow)
 {
+	enum content content = WHOLE;
 	union {
 		struct iphdr v4;
 		struct ipv6hdr v6;
@@ -202,17 +208,37 @@ static __always_inline bool read_flow(struct __sk_buff *skb, __u32 start, struct
 		__builtin_memcpy(flow->addresses, &ip.v4.saddr, 8);
 		// Only the first fragment has ports.
 		if (ip.v4.frag_off & bpf_htons(0x1fff))
-			return true;
+			return FRAGMENT;
+		if (ip.v4.frag_off & bpf_htons(0x2000))
+			content = FRAGMENT;
 		start += ip.v4.ihl * 4;
 	} else if (flow->frame.type == bpf_htons(ETH_P_IPV6) && !bpf_skb_load_bytes(skb, start, &ip, sizeof(ip.v6))) {
 		flow->protocol = ip.v6.nexthdr;
 		__builtin_memcpy(flow->addresses, &ip.v6.saddr, 32);
 		start += sizeof(ip.v6);
+		// A fragment header may follow these extension headers.
+		if (flow->protocol == IPPROTO_HOPOPTS || flow->protocol == IPPROTO_ROUTING || flow->protocol == IPPROTO_DSTOPTS)
+			return FRAGMENT;
+		if (flow->protocol == IPPROTO_FRAGMENT) {
+			struct {
+				__u8 next, reserved;
+				__be16 offset;
+				__be32 id;
+			} header;
+
+			if (bpf_skb_load_bytes(skb, start, &header, sizeof(header)) || header.offset & bpf_htons(0xfff8))
+				return FRAGMENT;
+			content = FRAGMENT;
+			flow->protocol = header.next;
+			start += sizeof(header);
+		}
 	} else {
-		return false;
+		return UNREADABLE;
 	}
 	bool has_ports = flow->protocol == IPPROTO_TCP || flow->protocol == IPPROTO_UDP || flow->protocol == IPPROTO_SCTP;
-	return !has_ports || !bpf_skb_load_bytes(skb, start, flow->ports, sizeof(flow->ports));
+	if (has_ports && bpf_skb_load_bytes(skb, start, flow->ports, sizeof(flow->ports)))
+		return UNREADABLE;
+	return content;
 }
 
 // Whether the kernel has just let another packet of this flow pass.
@@ -223,15 +249,28 @@ static __always_inline bool is_allowed(const struct flow *flow, __u64 now)
 	return since && is_valid(*since, now);
 }
 
+// Completes a flow from the IP packet at `start`, and decides whether that takes the fast path.
+static __always_inline bool admit(struct __sk_buff *skb, __u32 start, struct flow *flow, __u64 now)
+{
+	enum content content = read_flow(skb, start, flow);
+
+	if (content == UNREADABLE || !is_allowed(flow, now))
+		return false;
+	// The flow's next packet has to follow the fragments through the kernel's queues.
+	if (content == FRAGMENT)
+		bpf_map_delete_elem(&flows, flow);
+	return content == WHOLE;
+}
+
 // Notes that the kernel has let a packet of this flow pass.
-static __always_inline void allow(const struct flow *flow, __u64 now)
+static __always_inline void allow(const struct flow *flow, enum content content, __u64 now)
 {
 	struct flow any = { .host = flow->host, .direction = flow->direction };
 	__u32 first = 0, *is_suspended = bpf_map_lookup_elem(&suspended, &first);
 
 	if (!is_suspended || *is_suspended)
 		return;
-	if (!is_allowed(flow, now))
+	if (content == WHOLE && !is_allowed(flow, now))
 		bpf_map_update_elem(&flows, flow, &now, BPF_ANY);
 	if (!is_allowed(&any, now))
 		bpf_map_update_elem(&flows, &any, &now, BPF_ANY);

@@ -47,7 +47,7 @@ static __always_inline int take(struct __sk_buff *skb, __u32 link_len)
 	if (!from || !to || !to->port || (tunnel->ip.tos & 3) == 3)
 		return NEXT;
 	struct flow flow = { .host = from->host, .direction = RECEIVED, .frame = frame, .vni = vni };
-	if (!read_flow(skb, link_len + OVERHEAD, &flow) || !is_allowed(&flow, bpf_ktime_get_ns()))
+	if (!admit(skb, link_len + OVERHEAD, &flow, bpf_ktime_get_ns()))
 		return NEXT;
 
 	__u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO;
@@ -86,9 +86,10 @@ static __always_inline int learn(struct __sk_buff *skb, __u32 link_len)
 	__be32 to = tunnel->ip.daddr;
 	__u64 now = bpf_ktime_get_ns();
 	struct flow flow = { .host = to, .direction = SENT, .frame = tunnel->frame, .vni = vni };
-	if (!read_flow(skb, link_len + OVERHEAD, &flow))
+	enum content content = read_flow(skb, link_len + OVERHEAD, &flow);
+	if (content == UNREADABLE)
 		return NEXT;
-	allow(&flow, now);
+	allow(&flow, content, now);
 
 	struct route new = {
 		.since = now,

@@ -78,7 +78,7 @@ SEC("classifier") int send(struct __sk_buff *skb)
 	if (!host || !route || !is_valid(route->since, now))
 		return NEXT;
 	struct flow flow = { .host = to->host, .direction = SENT, .frame = frame, .vni = vni };
-	if (!read_flow(skb, ETH_HLEN, &flow) || !is_allowed(&flow, now) || bpf_skb_load_bytes(skb, ETH_HLEN + 1, &tos, 1))
+	if (!admit(skb, ETH_HLEN, &flow, now) || bpf_skb_load_bytes(skb, ETH_HLEN + 1, &tos, 1))
 		return NEXT;
 	__u32 longest = longest_packet(skb, ETH_HLEN);
 	if (!longest || longest > route->longest)
@@ -138,8 +138,9 @@ SEC("classifier") int note_sender(struct __sk_buff *skb)
 
 	if (from && !from->port) {
 		struct flow flow = { .host = from->host, .direction = RECEIVED, .frame = *frame, .vni = network->vni };
-		if (read_flow(skb, ETH_HLEN, &flow))
-			allow(&flow, bpf_ktime_get_ns());
+		enum content content = read_flow(skb, ETH_HLEN, &flow);
+		if (content != UNREADABLE)
+			allow(&flow, content, bpf_ktime_get_ns());
 	}
 	return NEXT;
 }

@@ -9,7 +9,9 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#define TCP_FIN 0x01
 #define TCP_SYN 0x02
+#define TCP_RST 0x04
 #define TCP_ACK 0x10
 // Packets with more IPv6 extension headers count as malformed.
 #define EXTENSION_HEADERS 4
@@ -26,12 +28,15 @@ struct packet {
 	// An echo's identifier counts as the port of who asks.
 	__be16 from_port, to_port;
 	__be32 id;	// identifies the fragments of a packet
+	__u32 seq, ack;	// TCP's
 	__u32 payload;	// where the header of `protocol` begins
 	__be16 stamp;	// IPv4's identification, or the end of IPv6's flow label
 	__u8 protocol;	// `IPPROTO_ICMP` also for ICMPv6
 	__u8 kind;	// TCP's flags, or ICMP's type
 	__u8 fragment;
-	bool is_bare_ack;
+	__u8 tos;	// or IPv6's traffic class
+	bool is_syn, is_bare_ack;
+	bool is_unreachable; // an ICMP error that says so, and is not about the MTU
 };
 
 // Copies a header from the packet. Returns false if that is too short. Where it can, it saves the call of a helper.
@@ -63,6 +68,7 @@ static __always_inline bool read_ipv4(struct __sk_buff *skb, __u32 start, struct
 	packet->to = mapped(ip.daddr);
 	packet->id = packet->stamp = ip.id;
 	packet->protocol = ip.protocol;
+	packet->tos = ip.tos;
 	packet->payload = start + ip.ihl * 4;
 	if (ip.frag_off & bpf_htons(0x3fff))
 		packet->fragment = ip.frag_off & bpf_htons(0x1fff) ? LATER_FRAGMENT : FIRST_FRAGMENT;
@@ -84,6 +90,7 @@ static __always_inline bool read_ipv6(struct __sk_buff *skb, __u32 start, struct
 	__builtin_memcpy(&packet->from, &ip.saddr, 16);
 	__builtin_memcpy(&packet->to, &ip.daddr, 16);
 	__builtin_memcpy(&packet->stamp, &ip.flow_lbl[1], 2);
+	packet->tos = ip.priority << 4 | ip.flow_lbl[0] >> 4;
 	// It would be taken for an IPv4 address.
 	struct address from = mapped(packet->from.words[3]), to = mapped(packet->to.words[3]);
 	if (is_same(&from, &packet->from) || is_same(&to, &packet->to))
@@ -116,6 +123,7 @@ static __always_inline bool read_packet(struct __sk_buff *skb, __u32 start, bool
 	union {
 		__be16 words[7];
 		__u8 bytes[14];
+		__be32 longs[3];
 	} head = {};
 
 	if (!(v6 ? read_ipv6(skb, start, packet) : read_ipv4(skb, start, packet)))
@@ -125,9 +133,12 @@ static __always_inline bool read_packet(struct __sk_buff *skb, __u32 start, bool
 	if (packet->fragment == LATER_FRAGMENT || !(has_ports || protocol == IPPROTO_ICMP))
 		return true;
 	if (protocol == IPPROTO_TCP && !is_quoted) {
-		if (bpf_skb_load_bytes(skb, packet->payload, &head, sizeof(head)))
+		if (bpf_skb_load_bytes(skb, packet->payload, &head, sizeof(head.bytes)))
 			return false;
 		packet->kind = head.bytes[13];
+		packet->seq = bpf_ntohl(head.longs[1]);
+		packet->ack = bpf_ntohl(head.longs[2]);
+		packet->is_syn = (packet->kind & (TCP_SYN | TCP_ACK | TCP_RST)) == TCP_SYN;
 		packet->is_bare_ack = packet->kind == TCP_ACK && skb->len <= packet->payload + (head.bytes[12] >> 4) * 4;
 	} else if (bpf_skb_load_bytes(skb, packet->payload, &head, 8)) {
 		return false;
@@ -138,6 +149,7 @@ static __always_inline bool read_packet(struct __sk_buff *skb, __u32 start, bool
 		return true;
 	}
 	packet->kind = head.bytes[0];
+	packet->is_unreachable = v6 ? packet->kind == 1 : packet->kind == 3 && head.bytes[1] != 4;
 	// Never 0, so that a request is not taken for the reply to one in the other direction.
 	__be16 asker = head.words[2] | bpf_htons(0x8000);
 	if (packet->kind == (v6 ? 128 : 8))
@@ -154,4 +166,10 @@ static __always_inline bool is_icmp_error(const struct packet *packet, bool v6)
 	if (packet->protocol != IPPROTO_ICMP || packet->fragment)
 		return false;
 	return v6 ? type >= 1 && type <= 4 : type == 3 || type == 11 || type == 12;
+}
+
+// Whether a packet can be the first of a connection.
+static __always_inline bool can_open(const struct packet *packet)
+{
+	return packet->protocol != IPPROTO_TCP || packet->is_syn;
 }

@@ -12,7 +12,8 @@
 //   `subnets`   rules, address           ─► the most specific subnet of these rules
 //   `grants`    rules, group or subnet, protocol, port ─► allowed
 //
-// So the number of rules does not matter. The verdict is kept in `connections`, and is checked again ten times a second.
+// So the number of rules does not matter. The verdict is kept with the connection
+// (`policy_connections.h`), and is checked again ten times a second.
 //
 // # Proof of identity
 //
@@ -21,126 +22,50 @@
 // follow from addresses, the sender's filter writes a stamp into a field of the IP header that has
 // no meaning to the receiver.
 #include "packet.h"
+#include "policy_maps.h"
+#include "policy_connections.h"
 
 #include <linux/pkt_cls.h>
 
 #define NEXT TC_ACT_UNSPEC
 #define DROP TC_ACT_SHOT
-// Keys must not have padding.
-#define COMPACT __attribute__((packed, aligned(4)))
 
-#define SECOND 1000000000ull
 #define RECHECK (SECOND / 10)
-// How long a connection lives without packets. TCP connections live until the map needs room.
-#define IDLE (180 * SECOND)
 // How long a first fragment's verdict applies to later fragments, and how long a proof of identity
 // covers packets that have none. GSO changes the stamp of all segments but the first.
 #define FOLLOW (2 * SECOND)
-#define FIRST_EPHEMERAL_PORT 32768
+// In place of the time: for an open connection, a name's record may have expired.
+#define ANY_TIME 0
+// The TOS or traffic class of the probes of `network explain`.
+#define PROBE_TOS 0x1c
 
-// The daemon has the same numbers.
-enum direction { IN, OUT };
-enum mode { OFF, AUDIT, ENFORCE };
-enum fault { NONE, NO_RULE, SPOOFED, MALFORMED };
+// The things that a packet adds to its flow.
+enum event { BYTES = 1, OPENED = 2, ANSWERED = 4, REFUSED = 8 };
 
-struct mac {
-	__u16 words[3];
+// The owner of the other side's address, as far as one packet shows it.
+struct peer {
+	__u64 id, group; // 0 for a stranger
+	bool is_proved;	 // always for a packet to a member
 };
-struct frame {
-	struct mac to, from;
-	__be16 type;
-};
 
-#define MAP(name, kind, flags, entries, key_type, value_type) \
-	struct {                                              \
-		__uint(type, BPF_MAP_TYPE_##kind);            \
-		__uint(map_flags, flags);                     \
-		__uint(max_entries, entries);                 \
-		__type(key, key_type);                        \
-		__type(value, value_type);                    \
-	} name SEC(".maps")
-
-// The cookie of the namespace.
-MAP(own, ARRAY, 0, 1, __u32, __u64);
-
-struct link {
-	__u64 netns, index;
+// The variables for one packet. On the stack, the verifier of Linux 6.1 would follow each combination
+// of their values, and give up.
+struct scratch {
+	struct packet packet;
+	struct flow flow;
+	struct tuple tuple;
+	struct peer peer;
+	struct packet quoted;
 };
-struct endpoint {
-	__u64 id, network;
-	__u64 rules[2];		      // by direction; 0 allows all
-	// IPv4 and IPv6. Further source addresses are in the map `subnets`, under the endpoint's
-	// id.
-	struct address addresses[2];
-	struct mac mac;
-	__be16 stamp;		      // 0 for none
-	__u8 mode, source_mode;	      // for its rules, and for the check of its source addresses
-	__u8 padding[6];
-};
-MAP(endpoints, HASH, BPF_F_NO_PREALLOC, 1 << 14, struct link, struct endpoint);
+MAP(scratch, PERCPU_ARRAY, 0, 1, __u32, struct scratch);
 
-struct place {
-	__u64 network;
-	struct address address;
-};
-struct member {
-	__u64 id, group;
-	struct mac mac; // 0 for any
-	__be16 stamp;	// 0 for any
-};
-MAP(members, HASH, BPF_F_NO_PREALLOC, 1 << 17, struct place, struct member);
-
-struct subnet {
-	__u32 prefix_len;
-	__u64 rules;
-	struct address address;
-} COMPACT;
-MAP(subnets, LPM_TRIE, BPF_F_NO_PREALLOC, 1 << 18, struct subnet, __u64);
-
-struct grant {
-	__u32 prefix_len;
-	__u64 rules, who;
-	__be16 protocol, port;
-} COMPACT;
-MAP(grants, LPM_TRIE, BPF_F_NO_PREALLOC, 1 << 20, struct grant, __u8);
-
-struct tuple {
-	__u64 endpoint;
-	struct address peer;
-	__be32 ports; // the endpoint's and the peer's, or the id of fragments
-	__u16 protocol, is_fragment;
-};
-struct connection {
-	__u64 member;	  // the peer's id; 0 for a stranger
-	__u64 checked[2]; // by the direction of the packet
-	__u64 proved;
-	__be16 port;	  // the server's
-	__u8 opener;	  // the direction of its first packet
-	__u8 fault;
-	__u8 padding[4];
-};
-MAP(connections, LRU_HASH, 0, 1 << 16, struct tuple, struct connection);
-
-// All connections between an endpoint and a peer to one port. The daemon empties the map every second.
-struct flow {
-	__u64 endpoint, member;
-	struct address peer;
-	__be16 port;
-	__u8 protocol, opener, fault, is_dropped;
-	__u16 padding;
-};
-struct totals {
-	__u64 connections, bytes[2]; // by direction
-};
-MAP(seen, HASH, BPF_F_NO_PREALLOC, 1 << 14, struct flow, struct totals);
-// Packets for which `seen` had no room.
-MAP(unseen, ARRAY, 0, 1, __u32, __u64);
-
-// Counts a packet, and returns what becomes of it.
-static __always_inline int finish(struct __sk_buff *skb, enum direction direction, struct flow *flow, __u8 mode, bool is_new)
+// Counts a packet, and returns what becomes of it. Faulty packets are always counted.
+static __always_inline int finish(struct __sk_buff *skb, enum direction direction, struct flow *flow, __u8 mode, __u32 events)
 {
 	__u32 first = 0;
 
+	if (!events && !flow->fault)
+		return NEXT;
 	flow->is_dropped = flow->fault && mode == ENFORCE;
 	struct totals *totals = bpf_map_lookup_elem(&seen, flow);
 	if (!totals) {
@@ -149,9 +74,14 @@ static __always_inline int finish(struct __sk_buff *skb, enum direction directio
 		totals = bpf_map_lookup_elem(&seen, flow);
 	}
 	if (totals) {
-		__sync_fetch_and_add(&totals->bytes[direction], skb->len - ETH_HLEN);
-		if (is_new)
+		if (events & BYTES)
+			__sync_fetch_and_add(&totals->bytes[direction], skb->len - ETH_HLEN);
+		if (events & OPENED)
 			__sync_fetch_and_add(&totals->connections, 1);
+		if (events & ANSWERED)
+			__sync_fetch_and_add(&totals->answered, 1);
+		if (events & REFUSED)
+			__sync_fetch_and_add(&totals->refused, 1);
 	} else {
 		__u64 *lost = bpf_map_lookup_elem(&unseen, &first);
 		if (lost)
@@ -164,7 +94,12 @@ static __always_inline int finish(struct __sk_buff *skb, enum direction directio
 static __always_inline int refuse(struct __sk_buff *skb, enum direction direction, struct flow *flow, __u8 mode, enum fault fault)
 {
 	flow->fault = fault;
-	return mode == OFF ? NEXT : finish(skb, direction, flow, mode, true);
+	return mode == OFF ? NEXT : finish(skb, direction, flow, mode, BYTES | OPENED);
+}
+
+static __always_inline bool passes(const struct endpoint *endpoint, __u8 fault)
+{
+	return !fault || endpoint->mode != ENFORCE;
 }
 
 static __always_inline bool is_same_mac(const struct mac *a, const struct mac *b)
@@ -205,20 +140,41 @@ static __always_inline bool owns(const struct endpoint *endpoint, const struct a
 	return subnet && (!member || member->id == member->group);
 }
 
-static __always_inline bool is_granted(__u64 rules, __u64 who, __u8 protocol, __be16 port)
+static __always_inline bool is_granted(__u64 rules, __u64 who, __u16 protocol, __be16 port)
 {
 	struct grant grant = { 64 + 64 + 32, rules, who, bpf_htons(protocol), port };
 
 	return bpf_map_lookup_elem(&grants, &grant);
 }
 
+#include "policy_names.h"
+
 // `group` is 0 for a peer that has none, or has not proved it.
-static __always_inline __u8 judge(__u64 rules, __u64 group, const struct address *peer, __u8 protocol, __be16 port)
+static __always_inline bool allows(__u64 rules, __u64 group, const struct address *peer, __u16 protocol, __be16 port)
 {
 	if (!rules || (group && is_granted(rules, group, protocol, port)))
-		return NONE;
+		return true;
 	__u64 *subnet = subnet_of(rules, peer);
-	return subnet && is_granted(rules, *subnet, protocol, port) ? NONE : NO_RULE;
+	return subnet && is_granted(rules, *subnet, protocol, port);
+}
+
+// Applies the rules to a flow. `name` keeps the DNS name that has allowed its connection, which so
+// outlives the name's record, but not the name's rule.
+static __always_inline __u8 judge(const struct endpoint *endpoint, const struct flow *flow, __u64 group, __u64 *name, __u64 now)
+{
+	__u64 rules = flow->opener == IN ? endpoint->rules[IN] : endpoint->rules[OUT];
+
+	if (allows(rules, group, &flow->peer, flow->protocol, flow->port))
+		return NONE;
+	if (flow->opener == IN)
+		return NO_RULE;
+	if (*name && is_granted(rules, *name, flow->protocol, flow->port))
+		return NONE;
+	__u64 granted = granted_name(endpoint, &flow->peer, flow->protocol, flow->port, now);
+	if (!granted)
+		return NO_RULE;
+	*name = granted;
+	return NONE;
 }
 
 // Fragments need different ids, so they have only half a stamp.
@@ -227,11 +183,12 @@ static __always_inline __be16 stamp_mask(const struct packet *packet, bool v6)
 	return packet->fragment && !v6 ? bpf_htons(0xff00) : 0xffff;
 }
 
+// Of a TCP connection, only the SYN has a stamp.
 static __always_inline bool proves(const struct member *member, const struct frame *frame, const struct packet *packet, bool v6)
 {
 	struct mac any = {};
 
-	if (member->stamp && (member->stamp ^ packet->stamp) & stamp_mask(packet, v6))
+	if (member->stamp && can_open(packet) && (member->stamp ^ packet->stamp) & stamp_mask(packet, v6))
 		return false;
 	return is_same_mac(&member->mac, &any) || is_same_mac(&member->mac, &frame->from);
 }
@@ -247,25 +204,48 @@ static __always_inline void stamp(struct __sk_buff *skb, const struct packet *pa
 	}
 }
 
-static __always_inline struct tuple tuple_of(const struct endpoint *endpoint, const struct packet *packet, enum direction direction)
+static __always_inline void set_verdict(struct flow *flow, const struct verdict *verdict)
 {
-	__u32 own_port = direction == IN ? packet->to_port : packet->from_port;
-	__u32 peer_port = direction == IN ? packet->from_port : packet->to_port;
-
-	return (struct tuple){ endpoint->id, direction == IN ? packet->from : packet->to, own_port << 16 | peer_port, packet->protocol, 0 };
+	flow->member = verdict->member;
+	flow->port = verdict->port;
+	flow->opener = verdict->opener;
+	flow->fault = verdict->fault;
+	flow->is_probe = verdict->is_probe;
 }
 
-// Whether this is an ICMP error about a packet of an allowed connection.
-static __always_inline bool is_related(struct __sk_buff *skb, const struct endpoint *endpoint, const struct packet *packet, bool v6,
-				       enum direction direction)
+static __always_inline struct verdict verdict_of(const struct flow *flow)
 {
-	struct packet quoted = {};
+	return (struct verdict){ flow->member, flow->port, flow->opener, flow->fault, flow->is_probe, {} };
+}
 
-	if (!is_icmp_error(packet, v6) || !read_packet(skb, packet->payload + 8, v6, true, &quoted))
+// Whether this is an ICMP error about a packet of an allowed connection. Counts the connection as
+// refused if the error is its first answer.
+static __always_inline bool is_related(struct __sk_buff *skb, const struct endpoint *endpoint, bool v6,
+				       enum direction direction, struct scratch *variables)
+{
+	const struct packet *packet = &variables->packet;
+	struct flow *flow = &variables->flow;
+	struct tuple *tuple = &variables->tuple;
+	struct packet *quoted = &variables->quoted;
+	bool is_tracked;
+
+	if (!is_icmp_error(packet, v6))
 		return false;
-	struct tuple tuple = tuple_of(endpoint, &quoted, direction == IN ? OUT : IN);
-	struct connection *connection = bpf_map_lookup_elem(&connections, &tuple);
-	return connection && (!connection->fault || endpoint->mode != ENFORCE) && (direction == IN || is_same(&packet->to, &tuple.peer));
+	*quoted = (struct packet){};
+	if (!read_packet(skb, packet->payload + 8, v6, true, quoted))
+		return false;
+	*tuple = tuple_of(endpoint, quoted, !direction);
+	struct connection *connection = find_connection(tuple, bpf_ktime_get_ns(), &is_tracked);
+	if (!connection || !passes(endpoint, connection->verdict.fault) || (direction == OUT && !is_same(&packet->to, &tuple->peer)))
+		return false;
+	if (packet->is_unreachable && awaits_answer(connection, direction) && !connection->has_reset[direction]) {
+		connection->has_reset[direction] = true;
+		set_verdict(flow, &connection->verdict);
+		flow->peer = tuple->peer;
+		flow->protocol = tuple->protocol;
+		finish(skb, direction, flow, endpoint->mode, REFUSED);
+	}
+	return true;
 }
 
 // Whether this is neighbour discovery, MLD or IGMP that stays on the link. The map `subnets` has
@@ -299,101 +279,217 @@ static __always_inline bool is_spoofed(struct __sk_buff *skb, const struct endpo
 	return v6 && packet->kind == 136 && (bpf_skb_load_bytes(skb, packet->payload + 8, claimed, 16) || !owns(endpoint, claimed));
 }
 
-// Decides about the first packet of a connection, or the first one that is seen.
-static __always_inline void open(const struct endpoint *endpoint, const struct member *member, bool is_proved, const struct packet *packet,
-				 enum direction direction, const struct address *peer, bool is_under_way, struct connection *connection)
+static __always_inline struct peer peer_of(const struct endpoint *endpoint, const struct frame *frame, const struct packet *packet, bool v6,
+					   enum direction direction)
 {
-	// TCP that began before the filter, or was forgotten: its server is the side without an
-	// ephemeral port. Such a packet opens no socket, but could carry data to a stranger.
-	bool is_reply = is_under_way && bpf_ntohs(packet->from_port) < FIRST_EPHEMERAL_PORT &&
-			bpf_ntohs(packet->to_port) >= FIRST_EPHEMERAL_PORT && (direction == IN || member || !endpoint->rules[OUT]);
-	bool is_in = (direction == IN) != is_reply;
+	struct member *member = member_at(endpoint, direction == IN ? &packet->from : &packet->to);
 
-	connection->member = member ? member->id : 0;
-	connection->opener = is_in ? IN : OUT;
-	connection->port = is_reply ? packet->from_port : packet->protocol == IPPROTO_ICMP ? 0 : packet->to_port;
-	__u64 group = member && (!is_in || is_proved || is_under_way) ? member->group : 0;
-	connection->fault = judge(is_in ? endpoint->rules[IN] : endpoint->rules[OUT], group, peer, packet->protocol, connection->port);
+	if (!member)
+		return (struct peer){};
+	return (struct peer){ member->id, member->group, direction == OUT || proves(member, frame, packet, v6) };
 }
 
-// Applies changed rules and members to a connection. Returns false if its peer's address has changed hands.
-static __always_inline bool recheck(const struct endpoint *endpoint, const struct member *member, bool is_proved, const struct packet *packet,
-				    enum direction direction, const struct address *peer, __u64 now, struct connection *connection)
+// Handles the first packet of a connection. `former` is one with the same ports. Returns events.
+static __always_inline __u32 open(const struct endpoint *endpoint, const struct peer *peer, const struct tuple *tuple,
+				  const struct connection *former, bool is_tracked, __u64 now, struct flow *flow)
 {
+	struct connection new = { .checked = { now, now }, .proved = peer->is_proved ? now : 0, .expires = now + IDLE };
+	__u32 events = BYTES | OPENED;
+
+	flow->fault = judge(endpoint, flow, peer->is_proved ? peer->group : 0, &new.name, now);
+	// Of ICMP, only an echo request has a reply.
+	bool has_reply = tuple->protocol != IPPROTO_ICMP || (flow->opener == IN ? tuple->peer_port : tuple->own_port);
+	if (!passes(endpoint, flow->fault) || !has_reply)
+		return events;
+	new.verdict = verdict_of(flow);
+	// A late or forged SYN must neither turn an open connection round nor make it expire.
+	if (former && former->expires == NEVER) {
+		if (former->verdict.opener != flow->opener)
+			return events;
+		new.expires = NEVER;
+	}
+	if (is_tracked) {
+		bpf_map_update_elem(&tracked, tuple, &new, BPF_ANY);
+		return events;
+	}
+	enum room room = room_of(endpoint->id);
+	if (room == FOR_NONE && tuple->protocol == IPPROTO_TCP && endpoint->mode == ENFORCE)
+		flow->fault = TABLE_FULL;
+	else if (room != FOR_ALL || !add_tracked(tuple, &new))
+		bpf_map_update_elem(&brief, tuple, &new, BPF_ANY);
+	return events;
+}
+
+// Applies changed rules and members to a connection, and to `flow`, which has its verdict.
+static __always_inline void recheck(const struct endpoint *endpoint, const struct peer *peer, enum direction direction, __u64 now,
+				    struct connection *connection, struct flow *flow)
+{
+	bool has_left = flow->member && flow->member != peer->id;
+	bool needs_proof = peer->id && flow->opener == IN && flow->protocol != IPPROTO_TCP;
+
 	// Late packets to a container that has ended keep their verdict, so that they are not
 	// reported as a new flow.
-	if (connection->member && (!member || member->id != connection->member))
-		return !member && direction == OUT;
-	bool is_in = connection->opener == IN;
-	bool needs_proof = is_in && packet->protocol != IPPROTO_TCP;
-	if (is_proved)
+	if (has_left && !peer->id && direction == OUT)
+		return;
+	if (direction == IN && peer->is_proved)
 		connection->proved = now;
-	// Without a proof, the next packet is looked at, too.
-	if (is_proved || !member || !needs_proof || direction == OUT)
-		connection->checked[direction] = now;
 	__u64 last_in = direction == IN ? now : connection->checked[IN];
-	__u64 group = member && (!needs_proof || last_in < connection->proved + FOLLOW) ? member->group : 0;
-	connection->member = member ? member->id : 0;
-	connection->fault = judge(is_in ? endpoint->rules[IN] : endpoint->rules[OUT], group, peer, packet->protocol, connection->port);
+	__u64 group = peer->group;
+	if (needs_proof && last_in >= connection->proved + FOLLOW)
+		group = 0;
+	// The new owner of the client's address has not opened this connection.
+	if (has_left && flow->opener == IN)
+		group = 0;
+	flow->member = peer->id;
+	flow->fault = judge(endpoint, flow, group, &connection->name, ANY_TIME);
+	// The connection keeps its member, whose host may only have been cut off.
+	if (has_left)
+		return;
+	connection->verdict.member = flow->member;
+	connection->verdict.fault = flow->fault;
+	// Without a proof, the next packet is looked at, too.
+	if (peer->is_proved || !needs_proof)
+		connection->checked[direction] = now;
+	if (flow->protocol != IPPROTO_TCP && passes(endpoint, flow->fault))
+		connection->expires = now + IDLE;
+}
+
+// Updates the state of a connection by one of its packets. Returns events.
+static __always_inline __u32 follow(const struct endpoint *endpoint, const struct packet *packet, enum direction direction,
+				    const struct tuple *tuple, bool is_tracked, __u64 now, struct connection *connection, struct flow *flow)
+{
+	bool is_tcp = tuple->protocol == IPPROTO_TCP;
+	// Empty ACKs are not counted: they are up to half of all packets, and both directions'
+	// counters share a cache line.
+	__u32 events = packet->is_bare_ack ? 0 : BYTES;
+
+	if (connection->is_uncounted) {
+		connection->is_uncounted = false;
+		events |= connection->is_answered ? OPENED | ANSWERED : OPENED;
+	}
+	if (!passes(endpoint, flow->fault))
+		return events;
+	if (awaits_answer(connection, direction)) {
+		if (!is_tcp || !(packet->kind & TCP_RST)) {
+			connection->is_answered = true;
+			events |= ANSWERED;
+		} else if (!connection->has_reset[direction]) {
+			events |= REFUSED;
+		}
+	}
+	if (is_tcp && !follow_tcp(tuple, connection, is_tracked, packet, direction, now) && endpoint->mode == ENFORCE)
+		flow->fault = TABLE_FULL;
+	return events;
+}
+
+// Handles a TCP segment of no known connection. It opens none. If its sender could connect to that
+// port, the segment and an RST in reply pass: so the clients of a restarted server learn of that.
+static __always_inline bool passes_as_stray(const struct endpoint *endpoint, const struct peer *peer, const struct packet *packet,
+					    enum direction direction, struct tuple *tuple, __u64 now, const struct flow *flow)
+{
+	tuple->note = STRAY;
+	tuple->direction = !direction;
+	if (packet->kind & TCP_RST && find_note(tuple, now))
+		return true;
+	if (!allows(endpoint->rules[direction], peer->is_proved ? peer->group : 0, &flow->peer, IPPROTO_TCP, flow->port))
+		return false;
+	tuple->direction = direction;
+	add_note(tuple, verdict_of(flow), now + FOLLOW);
 	return true;
 }
 
-static __always_inline int track(struct __sk_buff *skb, const struct endpoint *endpoint, const struct frame *frame,
-				 const struct packet *packet, bool v6, enum direction direction, struct flow *flow)
+// Handles a fragment that has overtaken the first one, which alone has the ports. It is of no use
+// without that one, and passes if the peer has a connection or could open one to any port.
+static __always_inline bool passes_as_early(const struct endpoint *endpoint, const struct peer *peer, enum direction direction,
+					    struct tuple *tuple, __u64 now, const struct flow *flow)
 {
-	struct tuple tuple = tuple_of(endpoint, packet, direction);
-	bool is_tcp = packet->protocol == IPPROTO_TCP, is_later = packet->fragment == LATER_FRAGMENT;
-	bool is_syn = is_tcp && (packet->kind & (TCP_SYN | TCP_ACK)) == TCP_SYN;
+	to_contact(tuple, flow->protocol);
+	struct verdict *contact = find_note(tuple, now);
+	if (contact && contact->member == peer->id)
+		return true;
+	return allows(endpoint->rules[direction], peer->is_proved ? peer->group : 0, &flow->peer, SOME_PORT | flow->protocol, 0);
+}
+
+static __always_inline bool is_blocked_reply(const struct endpoint *endpoint, const struct connection *connection, enum direction direction)
+{
+	return !connection->is_uncounted && connection->verdict.opener != direction && !passes(endpoint, connection->verdict.fault);
+}
+
+// Sets the verdict in `flow` for a packet with ports. Returns events.
+static __always_inline __u32 track(const struct endpoint *endpoint, const struct frame *frame, bool v6,
+				   enum direction direction, struct scratch *variables)
+{
+	const struct packet *packet = &variables->packet;
+	struct flow *flow = &variables->flow;
+	struct tuple *tuple = &variables->tuple;
+	struct peer *peer = &variables->peer;
 	__u64 now = bpf_ktime_get_ns();
-	struct connection new = {}, *connection = NULL;
+	__u32 events = 0;
+	bool is_tracked;
 
-	if (is_later)
-		tuple = (struct tuple){ endpoint->id, tuple.peer, packet->id, direction, true };
-	if (!is_syn)
-		connection = bpf_map_lookup_elem(&connections, &tuple);
-	if (connection && now > connection->checked[direction] + RECHECK) {
-		__u64 in = connection->checked[IN], out = connection->checked[OUT], last = in > out ? in : out;
-		if (is_later ? now > last + FOLLOW : !is_tcp && now > last + IDLE) {
-			connection = NULL;
-		} else if (!is_later) {
-			struct member *member = member_at(endpoint, &tuple.peer);
-			bool is_proved = direction == IN && member && proves(member, frame, packet, v6);
-			if (!recheck(endpoint, member, is_proved, packet, direction, &tuple.peer, now, connection))
-				connection = NULL;
-		}
+	*tuple = tuple_of(endpoint, packet, direction);
+	struct connection *connection = find_connection(tuple, now, &is_tracked);
+	bool is_known = connection && !packet->is_syn;
+	if (is_known && now <= connection->checked[direction] + RECHECK && !packet->fragment) {
+		set_verdict(flow, &connection->verdict);
+		return follow(endpoint, packet, direction, tuple, is_tracked, now, connection, flow);
 	}
-	bool is_new = !connection;
-	if (connection) {
-		new = *connection;
+	*peer = peer_of(endpoint, frame, packet, v6, direction);
+	// The new owner of an address begins a new connection.
+	if (is_known && can_open(packet) && peer->id && connection->verdict.member && connection->verdict.member != peer->id)
+		is_known = false;
+	flow->member = peer->id;
+	flow->port = packet->protocol == IPPROTO_ICMP ? 0 : packet->to_port;
+	// A flow of datagrams that is forbidden now gives way to one that a rule allows in the other direction.
+	if (is_known && can_open(packet) && is_blocked_reply(endpoint, connection, direction) && endpoint->rules[direction])
+		is_known = !allows(endpoint->rules[direction], peer->is_proved ? peer->group : 0, &flow->peer, flow->protocol, flow->port);
+	if (is_known) {
+		set_verdict(flow, &connection->verdict);
+		recheck(endpoint, peer, direction, now, connection, flow);
+		events = follow(endpoint, packet, direction, tuple, is_tracked, now, connection, flow);
+	} else if (can_open(packet)) {
+		flow->is_probe = packet->tos == PROBE_TOS;
+		events = open(endpoint, peer, tuple, connection, is_tracked, now, flow);
+	} else if (passes_as_stray(endpoint, peer, packet, direction, tuple, now, flow)) {
+		return 0;
 	} else {
-		struct member *member = member_at(endpoint, &tuple.peer);
-		bool is_proved = direction == IN && member && proves(member, frame, packet, v6);
-		open(endpoint, member, is_proved, packet, direction, &tuple.peer, is_tcp && !is_syn && !is_later, &new);
-		new.checked[IN] = new.checked[OUT] = now;
-		new.proved = is_proved ? now : 0;
+		flow->fault = NO_CONNECTION;
+		events = BYTES | OPENED;
 	}
-	// Dropped packets push nobody's connection out of the map.
-	bool passes = !new.fault || endpoint->mode != ENFORCE;
-	if (passes && is_new && !is_later)
-		bpf_map_update_elem(&connections, &tuple, &new, BPF_ANY);
-	if (passes && packet->fragment == FIRST_FRAGMENT) {
-		tuple = (struct tuple){ endpoint->id, tuple.peer, packet->id, direction, true };
-		new.checked[direction] = now;
-		bpf_map_update_elem(&connections, &tuple, &new, BPF_ANY);
+	if (passes(endpoint, flow->fault) && (packet->fragment || flow->protocol != IPPROTO_TCP)) {
+		to_contact(tuple, flow->protocol);
+		add_note(tuple, verdict_of(flow), now + IDLE);
 	}
-	bool is_multicast = bpf_ntohs(frame->to.words[0]) & 0x100;
-	if (direction == OUT && endpoint->stamp && (new.member || is_multicast) && (!is_tcp || (is_syn && !packet->fragment)))
-		stamp(skb, packet, v6, endpoint->stamp);
-	// Empty ACKs are not counted: they are up to half of all packets, and both directions' counters share a cache line.
-	if (packet->is_bare_ack && !is_new && !new.fault)
-		return NEXT;
+	if (packet->fragment) {
+		to_fragments(tuple, packet, v6, direction);
+		add_note(tuple, verdict_of(flow), now + FOLLOW);
+	}
+	return events;
+}
 
-	flow->member = new.member;
-	flow->peer = tuple.peer;
-	flow->port = new.port;
-	flow->opener = new.opener;
-	flow->fault = new.fault;
-	return finish(skb, direction, flow, endpoint->mode, is_new);
+// Sets the verdict in `flow` for a fragment that is not the first. Returns events.
+static __always_inline __u32 track_fragment(const struct endpoint *endpoint, const struct frame *frame, bool v6,
+					    enum direction direction, struct scratch *variables)
+{
+	const struct packet *packet = &variables->packet;
+	struct flow *flow = &variables->flow;
+	struct tuple *tuple = &variables->tuple;
+	struct peer *peer = &variables->peer;
+	__u64 now = bpf_ktime_get_ns();
+
+	*tuple = (struct tuple){ .endpoint = endpoint->id, .peer = flow->peer };
+	to_fragments(tuple, packet, v6, direction);
+	struct verdict *first = find_note(tuple, now);
+	if (first) {
+		set_verdict(flow, first);
+		return BYTES;
+	}
+	*peer = peer_of(endpoint, frame, packet, v6, direction);
+	flow->member = peer->id;
+	if (passes_as_early(endpoint, peer, direction, tuple, now, flow))
+		return 0;
+	flow->fault = NO_CONNECTION;
+	return BYTES | OPENED;
 }
 
 static __always_inline int filter(struct __sk_buff *skb, enum direction direction)
@@ -402,35 +498,45 @@ static __always_inline int filter(struct __sk_buff *skb, enum direction directio
 	__u64 *netns = bpf_map_lookup_elem(&own, &first);
 	struct link link = { netns ? *netns : 0, skb->ifindex };
 	struct endpoint *endpoint = bpf_map_lookup_elem(&endpoints, &link);
+	struct scratch *variables = bpf_map_lookup_elem(&scratch, &first);
 	struct frame frame;
 
-	if (!endpoint || !LOAD(skb, 0, &frame))
+	if (!endpoint || !variables || !LOAD(skb, 0, &frame))
 		return DROP;
-	struct flow flow = { .endpoint = endpoint->id, .opener = direction };
+	struct flow *flow = &variables->flow;
+	*flow = (struct flow){ .endpoint = endpoint->id, .opener = direction };
 	bool checks_source = direction == OUT && endpoint->source_mode != OFF;
 	if (frame.type == bpf_htons(ETH_P_ARP)) {
 		__be32 sender = 0;
 		if (!checks_source)
 			return NEXT;
 		bpf_skb_load_bytes(skb, ETH_HLEN + 14, &sender, sizeof(sender));
-		flow.peer = mapped(sender);
-		if (is_same_mac(&frame.from, &endpoint->mac) && owns(endpoint, &flow.peer))
+		flow->peer = mapped(sender);
+		if (is_same_mac(&frame.from, &endpoint->mac) && owns(endpoint, &flow->peer))
 			return NEXT;
-		return refuse(skb, direction, &flow, endpoint->source_mode, SPOOFED);
+		return refuse(skb, direction, flow, endpoint->source_mode, SPOOFED);
 	}
 
 	bool v6 = frame.type == bpf_htons(ETH_P_IPV6);
-	struct packet packet = {};
-	if (!(v6 || frame.type == bpf_htons(ETH_P_IP)) || !read_packet(skb, ETH_HLEN, v6, false, &packet)) {
+	struct packet *packet = &variables->packet;
+	*packet = (struct packet){};
+	if (!(v6 || frame.type == bpf_htons(ETH_P_IP)) || !read_packet(skb, ETH_HLEN, v6, false, packet)) {
 		__u8 mode = direction == OUT ? endpoint->source_mode : endpoint->rules[IN] ? endpoint->mode : OFF;
-		return refuse(skb, direction, &flow, mode, MALFORMED);
+		return refuse(skb, direction, flow, mode, MALFORMED);
 	}
-	if (checks_source && (is_spoofed(skb, endpoint, &packet, v6, &flow.peer) || !is_same_mac(&frame.from, &endpoint->mac)))
-		return refuse(skb, direction, &flow, endpoint->source_mode, SPOOFED);
-	if (is_link_control(endpoint, &packet, v6) || is_related(skb, endpoint, &packet, v6, direction))
+	if (checks_source && (is_spoofed(skb, endpoint, packet, v6, &flow->peer) || !is_same_mac(&frame.from, &endpoint->mac)))
+		return refuse(skb, direction, flow, endpoint->source_mode, SPOOFED);
+	if (is_link_control(endpoint, packet, v6) || is_related(skb, endpoint, v6, direction, variables))
 		return NEXT;
-	flow.protocol = packet.protocol;
-	return track(skb, endpoint, &frame, &packet, v6, direction, &flow);
+	flow->protocol = packet->protocol;
+	flow->peer = direction == IN ? packet->from : packet->to;
+	__u32 events = packet->fragment == LATER_FRAGMENT ? track_fragment(endpoint, &frame, v6, direction, variables) :
+							   track(endpoint, &frame, v6, direction, variables);
+	bool is_multicast = bpf_ntohs(frame.to.words[0]) & 0x100;
+	bool takes_stamp = packet->protocol != IPPROTO_TCP || (packet->is_syn && !packet->fragment);
+	if (direction == OUT && endpoint->stamp && (flow->member || is_multicast) && takes_stamp)
+		stamp(skb, packet, v6, endpoint->stamp);
+	return finish(skb, direction, flow, endpoint->mode, events);
 }
 
 // Runs on packets that the outer end sends. Both programs must keep the prefix `guard_`: daemons of

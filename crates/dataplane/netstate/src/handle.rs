@@ -282,8 +282,15 @@ impl NetState {
     }
 
     /// Returns what the [policy filters](crate::PolicyFilter) have counted since the last call.
+    /// Call it regularly: it also removes the connections that have ended from their table.
     pub async fn take_flows(&self) -> Result<SeenFlows, Error> {
         self.call(Reconciler::take_flows).await?
+    }
+
+    /// Returns the id of the [map of resolved addresses](crate::ResolvedAddresses). The map comes
+    /// with the first policy filter, and goes with the last.
+    pub async fn resolved_map(&self) -> Result<Option<u32>, Error> {
+        self.call(Reconciler::resolved_map).await?
     }
 
     pub fn stats(&self) -> Stats {

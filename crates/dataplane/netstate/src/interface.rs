@@ -34,6 +34,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     /// See [`NetState::recent_traffic`].
     async fn recent_traffic(&self, devices: Vec<(Ns, String)>) -> Result<RecentTraffic, Error>;
     async fn take_flows(&self) -> Result<SeenFlows, Error>;
+    async fn resolved_map(&self) -> Result<Option<u32>, Error>;
     fn stats(&self) -> Stats;
     async fn compare(&self) -> Result<Comparison, Error>;
     async fn pause_healing(&self, time: Duration) -> Result<(), Error>;
@@ -88,6 +89,9 @@ impl KernelNetwork for NetState {
     }
     async fn take_flows(&self) -> Result<SeenFlows, Error> {
         Self::take_flows(self).await
+    }
+    async fn resolved_map(&self) -> Result<Option<u32>, Error> {
+        Self::resolved_map(self).await
     }
     fn stats(&self) -> Stats {
         Self::stats(self)

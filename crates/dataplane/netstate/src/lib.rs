@@ -84,6 +84,7 @@ mod netlink;
 mod netns;
 mod nftables;
 mod observe;
+mod open_connections;
 mod own_address;
 mod path_mtu;
 mod reconciler;
@@ -92,12 +93,15 @@ mod report;
 mod route_lookup;
 mod row;
 mod rtnetlink;
+mod sock_diag;
 mod sysctl;
 mod tun;
 mod wireguard;
 mod xfrm;
 
-pub use bpf::{SPOOFED_MAC_MARK, TUN_OFFLOAD_MARK, attach_tun_offload};
+pub use bpf::{
+    NameGrant, ResolvedAddresses, SPOOFED_MAC_MARK, TUN_OFFLOAD_MARK, attach_tun_offload,
+};
 pub use bridge_subnets::bridges_holding;
 pub use conntrack::delete::ConntrackFilter;
 pub use conntrack::lookup::ConntrackLookup;
@@ -117,8 +121,8 @@ pub use own_address::{ADDRESS_CHECK, address_change, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use rendezvous::assign_slots;
 pub use report::{
-    Comparison, Difference, FastPathUse, Fault, FoundLink, RecentTraffic, SeenFlow, SeenFlows,
-    Stats, Traffic,
+    Comparison, Difference, FastPathUse, Fault, FoundLink, PROBE_TOS, RecentTraffic, SeenFlow,
+    SeenFlows, Stats, Traffic,
 };
 pub use route_lookup::{ChosenRoute, route_to};
 pub use row::{

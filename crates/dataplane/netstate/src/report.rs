@@ -84,6 +84,9 @@ pub struct SeenFlows {
     pub lost: u64,
 }
 
+/// The TOS or traffic class that marks a probe in flows: DSCP 7, from the pool for local use.
+pub const PROBE_TOS: u8 = 0x1c;
+
 /// The connections between a filtered endpoint and a peer to one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenFlow {
@@ -100,6 +103,12 @@ pub struct SeenFlow {
     pub is_dropped: bool,
     /// Each packet that is dropped without a connection counts as one.
     pub connections: u64,
+    /// Connections whose server has replied.
+    pub answered: u64,
+    /// Connections whose first reply was an RST or ICMP's "unreachable".
+    pub refused: u64,
+    /// The first packet had [`PROBE_TOS`].
+    pub is_probe: bool,
     /// Of IP packets.
     pub received_bytes: u64,
     pub sent_bytes: u64,
@@ -112,4 +121,8 @@ pub enum Fault {
     Spoofed,
     /// Or neither IP nor ARP.
     Malformed,
+    /// A TCP segment without SYN, or a later fragment, that belongs to no known connection.
+    NoConnection,
+    /// The endpoint or the host has too many open connections.
+    TableFull,
 }

@@ -5,6 +5,7 @@
 //! * `POST /pontoon/drift/hold?seconds=N`: stops repairs for that time; 0 resumes them
 //! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS&port=PORT&node=HOSTNAME`: diagnosis of the connectivity between them
 //! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm
+//! * `GET /pontoon/policies`: the effective rules of each service and container
 //! * `POST /pontoon/attach?container=CONTAINER&to=HOST-INTERFACE&address=ADDRESS&gateway=ADDRESS&name=NAME&mac=MAC`
 //! * `POST /pontoon/detach?container=CONTAINER&interface=NAME`
 //! * `GET` and `POST /pontoon/join-tokens?role=ROLE&seconds=N&uses=N`: lists join tokens that end, and makes one
@@ -31,6 +32,7 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/drift/hold", post(hold))
         .route("/pontoon/explain", get(explain))
         .route("/pontoon/traffic", get(traffic))
+        .route("/pontoon/policies", get(policies))
         .route("/pontoon/tunnels", get(tunnels))
         .route("/pontoon/attach", post(attach))
         .route("/pontoon/detach", post(detach))
@@ -99,6 +101,10 @@ async fn traffic(State(api): State<Api>, params: Params) -> Reply {
         }
     }
     ok(&traffic)
+}
+
+async fn policies(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.policies().await?)
 }
 
 async fn tunnels(State(api): State<Api>) -> Reply {

@@ -62,6 +62,7 @@ pub mod import;
 mod ingress;
 mod locks;
 pub mod model;
+mod name_policy;
 mod network;
 pub mod plugin;
 mod policies;

@@ -1,6 +1,7 @@
 //! The interface to the crate `resolver-process`, which runs the containers' resolvers, also while the daemon is stopped.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use async_trait::async_trait;
 use dns::{Stats, Upstream};
 use serde::{Deserialize, Serialize};
 
+pub use crate::name_policy::NamePolicy;
 pub use crate::resolv_conf::RESOLVER;
 pub use crate::zone::Zone;
 
@@ -24,6 +26,10 @@ pub struct Names {
     pub zones: BTreeMap<String, Zone>,
     /// By container.
     pub resolvers: BTreeMap<String, Arc<Resolver>>,
+    /// The id of the [map](netstate::ResolvedAddresses) that resolvers with a policy fill.
+    pub resolved_map: Option<u32>,
+    /// Containers and addresses that [`Served::resolved`] is to describe.
+    pub asked: Vec<(String, IpAddr)>,
 }
 
 /// The settings of a sandbox's resolver.
@@ -36,6 +42,21 @@ pub struct Resolver {
     pub networks: Vec<(String, BTreeMap<String, String>)>,
     pub upstreams: Vec<Upstream>,
     pub ndots_set: bool,
+    /// The policy filter's ids of the sandbox's endpoints, by which its flows are found.
+    #[serde(skip)]
+    pub endpoints: Vec<u64>,
+    pub policy: Option<NamePolicy>,
+}
+
+/// A container's lookups that have returned one address.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Resolved {
+    /// The latest name, and then those that were looked up at about the same time.
+    pub names: Vec<String>,
+    /// All these answers are too old for new connections.
+    pub has_expired: bool,
+    /// The ids of the patterns that allow new connections to the address.
+    pub patterns: Vec<u64>,
 }
 
 /// Where a resolver listens in its sandbox.
@@ -53,4 +74,6 @@ pub struct Served {
     /// Since the last answer.
     #[serde(default)]
     pub failures: dns::Failures,
+    /// In the order of [`Names::asked`].
+    pub resolved: Vec<Resolved>,
 }

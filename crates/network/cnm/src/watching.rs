@@ -12,6 +12,8 @@ use tokio::time::Instant;
 use crate::desired::{Known, NetworkFilters};
 use crate::state::party;
 
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The policy filters that the kernel has.
 #[derive(Default)]
 pub(crate) struct AppliedFilters {
@@ -25,8 +27,6 @@ pub(crate) struct Applied {
     pub filters: NetworkFilters,
     /// When a policy was last seen on the network.
     pub needed: Option<Instant>,
-    /// The kernel has refused the last change.
-    pub is_stale: bool,
 }
 
 #[derive(Default)]
@@ -36,6 +36,42 @@ pub(crate) struct Watching {
     pub period: Option<(Instant, Instant)>,
     /// Round trips to other hosts, and when they were measured.
     pub round_trips: (BTreeMap<IpAddr, Duration>, Option<Instant>),
+    /// Flows that wait for their servers' DNS names, by serial number.
+    pub unnamed: BTreeMap<u64, UnnamedFlow>,
+    pub last_serial: u64,
+    /// When the log last said that a container's connection table is full.
+    warned: BTreeMap<String, Instant>,
+}
+
+/// A flow from a container with a resolver to an outside server.
+pub(crate) struct UnnamedFlow {
+    pub container: String,
+    pub server: IpAddr,
+    pub flow: Flow,
+}
+
+impl Watching {
+    /// Records a flow that a policy filter has counted.
+    pub fn record(&mut self, flow: Flow) {
+        let container = &flows::observer(&flow.key).container;
+        if flow.key.reason == flows::TABLE_FULL && self.is_warning_due(container, Instant::now()) {
+            tracing::warn!(
+                %container,
+                network = %flow.key.network,
+                "the connection table is full, so the policy filter drops new connections: close idle ones, or spread them over more hosts"
+            );
+        }
+        self.recorder.add(flow);
+    }
+
+    fn is_warning_due(&mut self, container: &str, now: Instant) -> bool {
+        self.warned.retain(|_, last| now < *last + WARNING_INTERVAL);
+        if self.warned.contains_key(container) {
+            return false;
+        }
+        self.warned.insert(container.into(), now);
+        true
+    }
 }
 
 /// Seconds since 1970.
@@ -55,12 +91,16 @@ pub(crate) fn totals(connections: u64, sent_bytes: u64, received_bytes: u64) -> 
         received_bytes,
         first_seen: now,
         last_seen: now,
+        ..Totals::default()
     }
 }
 
 impl AppliedFilters {
     fn known(&self, id: u64) -> Option<&Known> {
-        let present = self.networks.values().map(|applied| &applied.filters.known);
+        let present = self
+            .networks
+            .values()
+            .map(|applied| applied.filters.known());
         present
             .chain(&self.departed)
             .find_map(|known| known.get(&id))
@@ -101,8 +141,16 @@ impl AppliedFilters {
                 seen.peer
             ),
             Some(Fault::Malformed) => "malformed, or neither IP nor ARP".into(),
+            Some(Fault::NoConnection) => "part of no known connection".into(),
+            Some(Fault::TableFull) => flows::TABLE_FULL.into(),
         };
-        let protocol = match seen.protocol {
+        // A stray packet's port may be a client's. Without a protocol and a port, such packets
+        // share one record, and no release's `policy suggest` makes a rule of them.
+        let (number, port) = match seen.fault {
+            Some(Fault::NoConnection) => (0, 0),
+            _ => (seen.protocol, seen.port),
+        };
+        let protocol = match number {
             0 => String::new(),
             1 => "icmp".into(),
             6 => "tcp".into(),
@@ -118,21 +166,27 @@ impl AppliedFilters {
         let key = FlowKey {
             network: known.network.name.clone(),
             protocol,
-            port: seen.port,
+            port,
             verdict,
             reason,
+            is_probe: seen.is_probe,
             ..FlowKey::default()
+        };
+        let counted = |sent_bytes, received_bytes| Totals {
+            answered: seen.answered,
+            refused: seen.refused,
+            ..totals(seen.connections, sent_bytes, received_bytes)
         };
         Some(if seen.is_incoming {
             Flow {
                 key: FlowKey {
                     from: peer,
                     to: own,
-                    port: known.target(seen.protocol, seen.port),
+                    port: known.target(number, port),
                     seen_by: Side::Server,
                     ..key
                 },
-                totals: totals(seen.connections, seen.received_bytes, seen.sent_bytes),
+                totals: counted(seen.received_bytes, seen.sent_bytes),
             }
         } else {
             Flow {
@@ -141,8 +195,24 @@ impl AppliedFilters {
                     to: peer,
                     ..key
                 },
-                totals: totals(seen.connections, seen.sent_bytes, seen.received_bytes),
+                totals: counted(seen.sent_bytes, seen.received_bytes),
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_table_is_logged_once_a_minute_for_each_container() {
+        let mut watching = Watching::default();
+        let start = Instant::now();
+        let due =
+            [("a", 0), ("b", 1), ("a", 59), ("a", 60), ("b", 60)].map(|(container, seconds)| {
+                watching.is_warning_due(container, start + Duration::from_secs(seconds))
+            });
+        assert_eq!(due, [true, true, false, true, false]);
     }
 }

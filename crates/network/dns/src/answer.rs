@@ -5,8 +5,10 @@ use std::net::IpAddr;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
+use crate::failures;
+use crate::gate::Permission;
 use crate::view::View;
-use crate::wire::{self, Malformed, Query, Response, qtype, rcode};
+use crate::wire::{self, Malformed, Query, Resolution, Response, qtype, rcode, service_owner};
 
 /// TTL of our own answers, in seconds. Docker uses 600, so that its users may get dead addresses for ten minutes. Our names
 /// are up to date within two seconds of any change, and a client's cache should not outlive that by much. Asking again takes
@@ -72,7 +74,7 @@ pub(crate) fn answer_or_parse<'a>(
     rng: &mut StdRng,
     out: &mut Vec<u8>,
 ) -> Decision<'a> {
-    let parsed = match Query::parse(query) {
+    let mut parsed = match Query::parse(query) {
         Ok(parsed) => parsed,
         Err(Malformed::Ignore) => return Decision::Ignore,
         Err(Malformed::Answer(rcode)) => {
@@ -86,7 +88,14 @@ pub(crate) fn answer_or_parse<'a>(
         return Decision::Answered;
     }
     let Some(records) = own_records(&parsed, view) else {
-        return Decision::Forward(parsed);
+        let Some(rcode) = refusal(&parsed, view) else {
+            if view.gate.as_ref().is_some_and(|gate| gate.is_enforced()) {
+                parsed.keep_only_question();
+            }
+            return Decision::Forward(parsed);
+        };
+        Response::new(out, &parsed, limit, rcode).finish();
+        return Decision::Answered;
     };
     let mut response = Response::new(out, &parsed, limit, rcode::NOERROR);
     match records {
@@ -140,9 +149,31 @@ fn own_records(query: &Query<'_>, view: &View) -> Option<Records> {
         })
 }
 
-/// Returns `web` for the SRV name `_http._tcp.web`.
-fn service_owner(name: &str) -> Option<&str> {
-    let (port, rest) = name.split_once('.')?;
-    let (protocol, owner) = rest.split_once('.')?;
-    (port.starts_with('_') && protocol.starts_with('_')).then_some(owner)
+/// Asks the view's gate about an outside name. Returns the rcode if the query must not be forwarded.
+fn refusal(query: &Query<'_>, view: &View) -> Option<u8> {
+    let gate = view.gate.as_ref()?;
+    let mut name = query.name.as_deref().unwrap_or_default();
+    if query.qtype == qtype::SRV && gate.permit(name) != Permission::Allowed {
+        name = wire::srv_domain(name).unwrap_or(name);
+    }
+    let rcode = match gate.permit(name) {
+        Permission::Allowed => return None,
+        Permission::Audited => None,
+        Permission::Refused => Some(rcode::REFUSED),
+        Permission::NoSuchName => Some(rcode::NXDOMAIN),
+    };
+    failures::note_forbidden(&view.sandbox, name, rcode.is_some());
+    rcode
+}
+
+/// Shows the view's gate a response about an outside name, before the client gets it.
+pub(crate) fn admit(view: &View, response: &mut Vec<u8>) {
+    let Some(gate) = &view.gate else { return };
+    let Some(resolution) = Resolution::of(response) else {
+        return;
+    };
+    if let Err(error) = gate.admit(&resolution) {
+        tracing::debug!(%error, name = resolution.name, "cannot allow the addresses of a name");
+        wire::turn_into_servfail(response);
+    }
 }

@@ -8,14 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire;
 
-/// The most lookups that are kept between two calls of [`take_failures`].
+/// The room for lookups that all sandboxes share between two calls of [`take_failures`].
 const MAX_KEPT: usize = 512;
+/// A sandbox can have this many lookups kept, even if others have used up the shared room.
+const RESERVED: usize = 16;
 /// How long after such a call lookups are kept.
 const WANTED_FOR: Duration = Duration::from_secs(5);
 
 static KEPT: Mutex<Kept> = Mutex::new(Kept {
     wanted_until: None,
     counts: BTreeMap::new(),
+    sizes: BTreeMap::new(),
     lost: 0,
 });
 
@@ -23,6 +26,8 @@ static KEPT: Mutex<Kept> = Mutex::new(Kept {
 struct Kept {
     wanted_until: Option<Instant>,
     counts: BTreeMap<FailedLookup, u64>,
+    /// The number of entries in `counts`, by sandbox.
+    sizes: BTreeMap<String, usize>,
     lost: u64,
 }
 
@@ -31,7 +36,17 @@ pub struct FailedLookup {
     /// See [`View::sandbox`](crate::View::sandbox).
     pub sandbox: String,
     pub name: String,
-    pub reason: String,
+    pub cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Cause {
+    NoAnswer,
+    NoSuchName,
+    /// The sandbox's [gate](crate::Gate) has refused the name.
+    Forbidden,
+    /// The gate would have refused it, but only reports.
+    Audited,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -45,6 +60,18 @@ pub struct Failures {
 impl Kept {
     fn is_wanted(&self, now: Instant) -> bool {
         self.wanted_until.is_some_and(|until| now < until)
+    }
+
+    fn add(&mut self, lookup: FailedLookup) {
+        let size = self.sizes.entry(lookup.sandbox.clone()).or_default();
+        if let Some(count) = self.counts.get_mut(&lookup) {
+            *count += 1;
+        } else if self.counts.len() < MAX_KEPT || *size < RESERVED {
+            *size += 1;
+            self.counts.insert(lookup, 1);
+        } else {
+            self.lost += 1;
+        }
     }
 
     fn take(&mut self, now: Instant) -> Failures {
@@ -72,32 +99,56 @@ pub fn take_failures() -> Failures {
 }
 
 pub(crate) fn note(sandbox: &str, reply: &[u8]) {
-    let reason = match reply.get(3).map(|flags| flags & 0xf) {
-        Some(2) => "no name server answered",
-        Some(3) => "no such name",
-        Some(5) => "the name server refused",
+    let cause = match reply.get(3).map(|flags| flags & 0xf) {
+        Some(2) => Cause::NoAnswer,
+        Some(3) => Cause::NoSuchName,
         _ => return,
     };
+    keep(sandbox, cause, || wire::question_name(reply));
+}
+
+pub(crate) fn note_forbidden(sandbox: &str, name: &str, is_refused: bool) {
+    let cause = if is_refused {
+        Cause::Forbidden
+    } else {
+        Cause::Audited
+    };
+    keep(sandbox, cause, || Some(name.to_owned()));
+}
+
+fn keep(sandbox: &str, cause: Cause, name: impl FnOnce() -> Option<String>) {
     let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
     let is_wanted = kept.is_wanted(Instant::now());
-    let Some(name) = is_wanted.then(|| wire::question_name(reply)).flatten() else {
+    let Some(name) = is_wanted.then(name).flatten() else {
         return;
     };
     let lookup = FailedLookup {
         sandbox: sandbox.into(),
         name,
-        reason: reason.into(),
+        cause,
     };
-    if kept.counts.len() < MAX_KEPT || kept.counts.contains_key(&lookup) {
-        *kept.counts.entry(lookup).or_default() += 1;
-    } else {
-        kept.lost += 1;
-    }
+    kept.add(lookup);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_sandbox_does_not_hide_the_failures_of_another() {
+        let mut kept = Kept::default();
+        for (sandbox, names) in [("noisy", MAX_KEPT + 5), ("quiet", 1)] {
+            for name in 0..names {
+                kept.add(FailedLookup {
+                    sandbox: sandbox.into(),
+                    name: name.to_string(),
+                    cause: Cause::Forbidden,
+                });
+            }
+        }
+        assert!(kept.counts.keys().any(|lookup| lookup.sandbox == "quiet"));
+        assert_eq!(kept.lost, 5);
+    }
 
     #[test]
     fn old_failures_are_not_reported() {
@@ -107,7 +158,7 @@ mod tests {
             let lookup = FailedLookup {
                 sandbox: "web".into(),
                 name: "db".into(),
-                reason: "no such name".into(),
+                cause: Cause::NoSuchName,
             };
             kept.counts.insert(lookup, 1);
             now += Duration::from_secs(pause);

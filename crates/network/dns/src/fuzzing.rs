@@ -7,6 +7,8 @@ use crate::wire::{self, Query};
 
 /// Whether `reply` answers `query`, which must be a query that [`crate::answer()`] forwards.
 pub fn is_reply_to(query: &[u8], reply: &[u8]) -> bool {
+    // The resolver reads the addresses of each reply, too.
+    std::hint::black_box(wire::Resolution::of(reply));
     wire::is_reply_to(query, reply)
 }
 

@@ -9,6 +9,7 @@
 //!
 //! * [`answer()`] answers for the names in a [`View`]. It is a pure function.
 //! * [`Cache`] keeps replies of upstreams. It belongs to one list of servers, asked from one namespace.
+//! * A [`Gate`] can refuse an outside name, and sees each answer before the client does.
 //! * `Forwarder` and `Attempts` decide which upstream is asked when. They use neither sockets nor a clock.
 //! * [`Resolver`] owns the sockets: one task per sandbox, without buffers while idle. It reads the name tables without
 //!   locks.
@@ -36,6 +37,7 @@ mod failures;
 mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod gate;
 mod resolver;
 mod scratch;
 mod stats;
@@ -48,9 +50,11 @@ mod zone;
 
 pub use answer::{Outcome, TTL, Transport, answer};
 pub use cache::{Cache, Caches};
-pub use failures::{FailedLookup, Failures, take_failures};
+pub use failures::{Cause, FailedLookup, Failures, take_failures};
+pub use gate::{Gate, Permission};
 pub use resolver::Resolver;
 pub use stats::{Stats, stats};
 pub use upstream::{Dial, Interface, Upstream, open_tcp, open_udp};
 pub use view::{NetworkView, View};
+pub use wire::{Resolution, srv_domain};
 pub use zone::{Listing, SharedZone, Zone};

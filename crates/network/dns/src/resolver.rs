@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::answer::{Decision, Transport, answer_or_parse};
+use crate::answer::{Decision, Transport, admit, answer_or_parse};
 use crate::batch;
 use crate::forward::Forwarder;
 use crate::scratch::{Scratch, with_scratch};
@@ -163,6 +163,7 @@ impl Server {
                 let shared = query.write_forwarded(question);
                 let limit = query.udp_limit();
                 if shared && view.cache.answer(now, question, &query, limit, response) {
+                    admit(&view, response);
                     replies.push(client, response);
                 } else if let Ok(client) = client.try_into() {
                     let question = (&question[..], shared);
@@ -192,10 +193,12 @@ impl Server {
             self.upstream_socket(transmit.upstream).send(transmit.bytes);
         }
         with_scratch(|scratch| {
-            while let Some(reply) = self.forwarder.poll_event() {
+            let view = self.view.load();
+            while let Some(mut reply) = self.forwarder.poll_event() {
+                admit(&view, &mut reply.bytes);
                 scratch.replies.push(reply.client.into(), &reply.bytes);
             }
-            scratch.replies.send(&self.udp, &self.view.load().sandbox);
+            scratch.replies.send(&self.udp, &view.sandbox);
         });
     }
 

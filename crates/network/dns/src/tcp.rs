@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::answer::{Decision, Transport, answer_or_parse};
+use crate::answer::{Decision, Transport, admit, answer_or_parse};
 use crate::attempts::Attempts;
 use crate::stats;
 use crate::upstream::{Dial, Upstream};
@@ -33,7 +33,10 @@ pub(crate) async fn serve(
         let view = view.load_full();
         match answer_or_parse(&query, &view, Transport::Tcp, &mut rng, &mut out) {
             Decision::Answered => {}
-            Decision::Forward(query) => forward(&query, &view, &dial, &mut out).await,
+            Decision::Forward(query) => {
+                forward(&query, &view, &dial, &mut out).await;
+                admit(&view, &mut out);
+            }
             Decision::Ignore => return Ok(()),
         }
         stats::count([&out[..]].into_iter());

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::cache::Cache;
+use crate::gate::Gate;
 use crate::upstream::Upstream;
 use crate::zone::{SharedZone, Zone};
 
@@ -20,6 +21,7 @@ pub struct View {
     pub cache: Arc<Cache>,
     /// Whether the user set `ndots`. If so, single-label names are not forwarded.
     pub ndots_set: bool,
+    pub gate: Option<Arc<dyn Gate>>,
 }
 
 /// One network of a sandbox.

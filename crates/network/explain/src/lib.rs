@@ -94,7 +94,8 @@ async fn run_steps(
     {
         return Ok(());
     }
-    let resolved = names::resolve(report, kernel, &source, &ns, asked).await;
+    let is_refused = target.is_none() && networks.refuses_lookup(from.id, asked);
+    let resolved = names::resolve(report, kernel, &source, &ns, asked, is_refused).await;
     let address = match &target {
         Some(target) => names::address_of_container(report, &source, target, asked, &resolved),
         None => names::address_of_name(report, &source, asked, &resolved),
@@ -111,7 +112,9 @@ async fn run_steps(
     route::check_firewall(
         report,
         &route,
-        networks.decisions(from.id, route.address, protocol, number),
+        networks
+            .decisions(from.id, route.address, protocol, number)
+            .await,
     );
     encryption::check(report, networks, &route).await;
     let ends: Vec<_> = [ns]

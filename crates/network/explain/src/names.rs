@@ -11,12 +11,14 @@ use crate::report::{Report, list};
 use crate::resolver_query;
 
 /// Resolves `asked` as a program in the source container would. An address resolves to itself.
+/// `is_refused` says that the container's policy has no rule for this name.
 pub(crate) async fn resolve(
     report: &mut Report,
     kernel: &dyn KernelNetwork,
     source: &Sandbox,
     ns: &Ns,
     asked: &str,
+    is_refused: bool,
 ) -> BTreeSet<IpAddr> {
     if let Ok(address) = asked.parse() {
         report.skipped("name", format!("{asked} is an address"));
@@ -41,6 +43,10 @@ pub(crate) async fn resolve(
             );
             return found;
         }
+        Ok(Ok(_)) if is_refused && asked.contains('.') => (
+            format!("the resolver of {name} refuses {asked}: no rule in pontoon.allow.to has this name"),
+            format!("add \"{asked} on PORT\" to the label pontoon.allow.to of {name}"),
+        ),
         Ok(Ok(_)) => (
             format!("the resolver of {name} knows no address of {asked}"),
             format!(

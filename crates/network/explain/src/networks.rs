@@ -19,7 +19,15 @@ pub trait Networks: Send + Sync {
     /// route. `None` if there is neither.
     fn route(&self, container: &str, to: IpAddr) -> Option<Route>;
     /// What the policies of that sandbox and of the address's owner say to a connection; nothing if they have none.
-    fn decisions(&self, container: &str, to: IpAddr, protocol: u8, port: u16) -> Vec<Decision>;
+    async fn decisions(
+        &self,
+        container: &str,
+        to: IpAddr,
+        protocol: u8,
+        port: u16,
+    ) -> Vec<Decision>;
+    /// Whether that sandbox's policy refuses lookups of this outside name.
+    fn refuses_lookup(&self, container: &str, name: &str) -> bool;
     /// How packets of an encrypted network get to another host. The error says why they do not.
     async fn encryption(&self, host: IpAddr) -> Result<Encryption>;
 }

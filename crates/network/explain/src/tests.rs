@@ -70,6 +70,9 @@ impl KernelNetwork for FakeKernel {
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, netstate::Traffic>, Error> {
         unreachable!()
     }
+    async fn resolved_map(&self) -> Result<Option<u32>, Error> {
+        unreachable!()
+    }
     async fn take_flows(&self) -> Result<netstate::SeenFlows, Error> {
         unreachable!()
     }
@@ -100,7 +103,10 @@ impl Networks for FakeNetworks {
     fn route(&self, _: &str, _: IpAddr) -> Option<Route> {
         self.route.clone()
     }
-    fn decisions(&self, _: &str, _: IpAddr, _: u8, _: u16) -> Vec<crate::Decision> {
+    fn refuses_lookup(&self, _: &str, _: &str) -> bool {
+        false
+    }
+    async fn decisions(&self, _: &str, _: IpAddr, _: u8, _: u16) -> Vec<crate::Decision> {
         Vec::new()
     }
     async fn encryption(&self, _: IpAddr) -> engine_types::Result<Encryption> {

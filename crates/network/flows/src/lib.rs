@@ -8,16 +8,18 @@
 //! This crate does no I/O. `cnm` reads the kernel's counters and names their addresses; `swarm-node` asks the other nodes.
 #![forbid(unsafe_code)]
 
+mod eviction;
 mod merge;
+mod notes;
 mod recorder;
+mod remote_tasks;
 mod suggest;
+mod totals;
 
 pub use merge::merge;
-pub use recorder::{Pair, Recorder};
-pub use suggest::{Kind, Suggestion, suggest};
-
-/// The protocol of a flow of failed lookups.
-pub const LOOKUP: &str = "lookup";
+pub use recorder::{LOOKUP, Pair, Recorder, TABLE_FULL};
+pub use suggest::{Kind, Label, Suggestion, observer, suggest};
+pub use totals::is_refused;
 
 #[cfg(test)]
 mod testing {
@@ -41,6 +43,12 @@ mod testing {
         }
     }
 
+    pub fn to_domain(from: &str, domain: &str, address: &str) -> Flow {
+        let mut flow = flow(from, address, 443, 0);
+        flow.key.to.domain = domain.into();
+        flow
+    }
+
     pub fn flow(from: &str, to: &str, port: u16, last_seen: u64) -> Flow {
         Flow {
             key: FlowKey {
@@ -53,6 +61,8 @@ mod testing {
             },
             totals: Totals {
                 connections: 1,
+                answered: 1,
+                refused: 0,
                 sent_bytes: 10,
                 received_bytes: 20,
                 first_seen: last_seen,

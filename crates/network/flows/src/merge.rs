@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use engine_types::traffic::{FlowKey, Side, Traffic, Verdict};
 
+use crate::eviction::evict;
+use crate::remote_tasks::complete_remote_tasks;
+
 const MAX_FLOWS: usize = 50_000;
 
 /// A flow between two containers is seen on both sides. The server's record has the last word, so the client's is left out, unless
@@ -18,6 +21,7 @@ pub fn merge(reports: impl IntoIterator<Item = Traffic>) -> Traffic {
         all.lost_records = all.lost_records.saturating_add(report.lost_records);
         all.lost_packets = all.lost_packets.saturating_add(report.lost_packets);
     }
+    complete_remote_tasks(&mut all);
     // A client that uses a service's address does not know the task.
     let same = |key: &FlowKey, to: &str| {
         (
@@ -26,6 +30,7 @@ pub fn merge(reports: impl IntoIterator<Item = Traffic>) -> Traffic {
             to.to_owned(),
             key.protocol.clone(),
             key.port,
+            key.is_probe,
         )
     };
     let of_servers = all
@@ -48,9 +53,8 @@ pub fn merge(reports: impl IntoIterator<Item = Traffic>) -> Traffic {
             || !of_servers.contains(&same(key, to))
     });
     all.flows.sort_by_key(|flow| flow.totals.last_seen);
-    let excess = all.flows.len().saturating_sub(MAX_FLOWS);
-    all.flows.drain(..excess);
-    all.lost_records = all.lost_records.saturating_add(excess as u64);
+    let evicted = evict(&mut all.flows, MAX_FLOWS);
+    all.lost_records = all.lost_records.saturating_add(evicted);
     all
 }
 

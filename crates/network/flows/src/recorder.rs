@@ -4,6 +4,14 @@ use std::collections::BTreeMap;
 
 use engine_types::traffic::{Flow, FlowKey, Party, Side, Totals, Verdict};
 
+use crate::eviction::evict;
+use crate::totals::add;
+
+/// The protocol of a flow of failed lookups.
+pub const LOOKUP: &str = "lookup";
+/// The reason of a flow whose connections the policy filter had no room for.
+pub const TABLE_FULL: &str = "the connection table is full";
+
 const MAX_FLOWS: usize = 10_000;
 const MAX_PAIRS: usize = 2000;
 
@@ -27,7 +35,7 @@ pub struct Recorder {
 
 impl Recorder {
     pub fn add(&mut self, Flow { key, totals }: Flow) {
-        let name = |party: &Party| match (is_named(party), party.is_outside) {
+        let name = |party: &Party| match (party.is_workload(), party.is_outside) {
             (true, _) => party.name().to_owned(),
             (false, true) => "outside".to_owned(),
             (false, false) => "unknown".to_owned(),
@@ -40,13 +48,26 @@ impl Recorder {
             seen_by: key.seen_by,
         };
         add(&mut self.pairs, pair, totals);
-        make_room(&mut self.pairs, MAX_PAIRS, |_| true);
         add(&mut self.flows, key, totals);
-        // Neither the clients of a published port nor a port scan push out what a suggested policy needs.
-        let is_needed = |key: &FlowKey| {
-            key.verdict <= Verdict::Audited && is_named(&key.from) && is_named(&key.to)
-        };
-        self.lost_records += make_room(&mut self.flows, MAX_FLOWS, is_needed);
+        self.make_room();
+    }
+
+    /// Frees an eighth of a table that is full, so that the cost of sorting is shared by many flows.
+    fn make_room(&mut self) {
+        if self.pairs.len() > MAX_PAIRS {
+            let mut pairs = Vec::from_iter(std::mem::take(&mut self.pairs));
+            pairs.sort_by_key(|(_, totals)| totals.last_seen);
+            self.pairs.extend(pairs.into_iter().skip(MAX_PAIRS / 8));
+        }
+        if self.flows.len() > MAX_FLOWS {
+            let flows = std::mem::take(&mut self.flows).into_iter();
+            let mut flows = Vec::from_iter(flows.map(|(key, totals)| Flow { key, totals }));
+            self.lost_records += evict(&mut flows, MAX_FLOWS - MAX_FLOWS / 8);
+            self.flows = flows
+                .into_iter()
+                .map(|flow| (flow.key, flow.totals))
+                .collect();
+        }
     }
 
     /// The flows that were seen at this time or later.
@@ -66,36 +87,6 @@ impl Recorder {
     pub fn pairs(&self) -> &BTreeMap<Pair, Totals> {
         &self.pairs
     }
-}
-
-fn is_named(party: &Party) -> bool {
-    !party.service.is_empty() || !party.container.is_empty()
-}
-
-fn add<K: Ord>(all: &mut BTreeMap<K, Totals>, key: K, new: Totals) {
-    let totals = all.entry(key).or_insert(Totals {
-        first_seen: new.first_seen,
-        ..Totals::default()
-    });
-    totals.connections += new.connections;
-    totals.sent_bytes += new.sent_bytes;
-    totals.received_bytes += new.received_bytes;
-    totals.last_seen = new.last_seen;
-}
-
-/// If there are too many entries, removes an eighth: the oldest, but those that are needed last. Returns how many.
-fn make_room<K: Ord>(
-    all: &mut BTreeMap<K, Totals>,
-    most: usize,
-    is_needed: impl Fn(&K) -> bool,
-) -> u64 {
-    if all.len() <= most {
-        return 0;
-    }
-    let mut entries: Vec<_> = std::mem::take(all).into_iter().collect();
-    entries.sort_by_key(|(key, totals)| (is_needed(key), totals.last_seen));
-    all.extend(entries.into_iter().skip(most / 8));
-    (most / 8) as u64
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use packet_types::Ports;
-use peers::Identity;
 
 use crate::rules::{Rules, Who};
 
@@ -48,8 +47,11 @@ impl Rules {
         self.subnets(border).collect()
     }
 
-    /// Whether [`Self::by_subnet`] has more than this number of entries.
-    pub(crate) fn exceeds(&self, mut entries: usize) -> bool {
+    /// Whether [`Self::by_subnet`] and [`Self::by_pattern`] have more than this number of entries.
+    pub(crate) fn exceeds(&self, entries: usize) -> bool {
+        let Some(mut entries) = entries.checked_sub(self.pattern_entries()) else {
+            return true;
+        };
         self.subnets(&Border::default()).any(|(_, ports)| {
             let exceeds = ports.len() > entries;
             entries = entries.saturating_sub(ports.len());
@@ -93,19 +95,6 @@ impl Rules {
             }
             (subnet, ports)
         })
-    }
-
-    /// Returns the ports that are allowed by service, container or label, for each of these groups that has any.
-    pub fn by_group(&self, groups: &BTreeMap<u64, &Identity>) -> BTreeMap<u64, BTreeSet<Ports>> {
-        let mut allowed = BTreeMap::<u64, BTreeSet<Ports>>::new();
-        for rule in &self.0 {
-            for (group, identity) in groups {
-                if rule.who.iter().any(|who| who.names(identity)) {
-                    allowed.entry(*group).or_default().extend(&rule.ports);
-                }
-            }
-        }
-        allowed
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use peers::Identity;
 use sha2::{Digest as _, Sha256};
 
-const STACK: &str = "com.docker.stack.namespace";
+pub(crate) const STACK: &str = "com.docker.stack.namespace";
 const SERVICE: &str = "com.docker.swarm.service.name";
 const PROJECT: &str = "com.docker.compose.project";
 const COMPOSE_SERVICE: &str = "com.docker.compose.service";

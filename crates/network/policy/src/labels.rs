@@ -8,15 +8,9 @@ use ipnet::IpNet;
 use peers::Protection;
 
 use crate::identity::stack;
+use crate::keys::{ADDRESSES, FROM, MODE, PREFIXES, TO, policy_key};
 use crate::rules::{Rules, parse_subnet};
 
-/// Keys that begin with one of these two and a dot add rules.
-pub const FROM: &str = "pontoon.allow.from";
-pub const TO: &str = "pontoon.allow.to";
-const ADDRESSES: &str = "pontoon.allow.addresses";
-pub const MODE: &str = "pontoon.policy";
-/// An unknown key with one of these prefixes is refused as a mistake.
-const PREFIXES: [&str; 2] = ["pontoon.allow", MODE];
 /// The most pairs of a subnet and a range of ports, for each direction.
 const MAX_ENTRIES: usize = 32_768;
 /// The longest value.
@@ -68,9 +62,11 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Takes the place of a policy that cannot be read.
-    pub fn closed() -> Self {
+    /// Takes the place of a policy that cannot be read. Audit mode still drops nothing.
+    pub fn closed(labels: &Labels) -> Self {
+        let is_audit = labels.get(MODE).is_some_and(|mode| mode == "audit");
         Self {
+            mode: is_audit.then_some(Protection::Audit),
             from: Some(Rules::default()),
             to: Some(Rules::default()),
             ..Self::default()
@@ -84,13 +80,18 @@ impl Policy {
             let added = policy.add(key, value, stack, &origin);
             added.map_err(|why| Error::invalid(format!("invalid {origin}: {why}")))?;
         }
+        if let Some((name, _)) = policy.from.iter().flat_map(Rules::patterns).next() {
+            return Err(Error::invalid(format!(
+                "invalid {kind} {FROM}: a DNS name such as {name} works only in {TO}: name a service, a container or a subnet"
+            )));
+        }
         if [&policy.from, &policy.to]
             .into_iter()
             .flatten()
             .any(|rules| rules.exceeds(MAX_ENTRIES))
         {
             return Err(Error::invalid(format!(
-                "the policy is too large: it has more than {MAX_ENTRIES} pairs of a subnet and a range of ports"
+                "the policy is too large: it has more than {MAX_ENTRIES} pairs of a subnet or DNS name and a range of ports"
             )));
         }
         Ok(policy)
@@ -119,7 +120,12 @@ impl Policy {
             (MODE, "audit") => self.mode = Some(Protection::Audit),
             (MODE, "enforce") => self.mode = Some(Protection::Enforce),
             (MODE, _) => return Err("want audit or enforce".into()),
-            _ => return Err(format!("want {FROM}, {TO}, {ADDRESSES} or {MODE}")),
+            _ => {
+                let meant = policy_key(key).unwrap_or(FROM);
+                return Err(format!(
+                    "want {FROM}, {TO}, {ADDRESSES} or {MODE}: did you mean {meant}?"
+                ));
+            }
         }
         Ok(())
     }
@@ -136,6 +142,14 @@ impl Policy {
             own.0.extend_from_slice(shared);
         }
         self.mode = self.mode.or(network.mode);
+        self
+    }
+
+    /// Returns a container's policy on the interfaces that lead outside for these networks: the
+    /// ingress network and `docker_gwbridge`. Its default is the strictest of the networks' modes.
+    pub fn beside(mut self, networks: impl Iterator<Item = Self>) -> Self {
+        let modes = networks.map(|network| network.mode.unwrap_or(Protection::Enforce));
+        self.mode = self.mode.or(modes.max());
         self
     }
 
@@ -196,6 +210,26 @@ mod tests {
                 .message
                 .contains("not a label")
         );
+    }
+
+    #[test]
+    fn interfaces_to_the_outside_audit_if_all_networks_do() {
+        let audit = Policy::of_labels(&labels(&[(MODE, "audit")])).unwrap();
+        let plain = Policy::default();
+        let mode = |own: &[(&str, &str)], networks: &[&Policy]| {
+            let own = Policy::of_labels(&labels(own)).unwrap();
+            own.beside(networks.iter().copied().cloned()).protection()
+        };
+        let rule = (TO, "none");
+        assert_eq!(mode(&[rule], &[&audit]), Protection::Audit);
+        assert_eq!(mode(&[rule], &[&audit, &plain]), Protection::Enforce);
+        assert_eq!(mode(&[rule], &[]), Protection::Enforce);
+        assert_eq!(
+            mode(&[rule, (MODE, "enforce")], &[&audit]),
+            Protection::Enforce
+        );
+        let unreadable = Policy::closed(&labels(&[(TO, "?"), (MODE, "audit")]));
+        assert_eq!(unreadable.protection(), Protection::Audit);
     }
 
     #[test]

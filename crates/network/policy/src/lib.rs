@@ -10,11 +10,26 @@
 #![forbid(unsafe_code)]
 
 mod compile;
+mod domain;
+mod groups;
 mod identity;
+mod inventory;
+mod keys;
 mod labels;
+mod mistakes;
+mod name_rules;
 mod rules;
+mod service_name;
 
 pub use compile::Border;
+pub use domain::patterns_of;
+pub use groups::{Group, Task};
 pub use identity::{group, id, identity};
-pub use labels::{FROM, Labels, MODE, Policy, TO, has_policy};
+pub use inventory::{Inventory, ListedNetwork, Subject};
+pub use keys::{FROM, MODE, TO};
+pub use labels::{Labels, Policy, has_policy};
+pub use mistakes::{
+    enforces_nothing, has_rules, label_mistakes, network_mistakes, refuse, short_name_warnings,
+};
 pub use rules::{Peer, Rule, Rules};
+pub use service_name::{name_service, stack_by_aliases};

@@ -7,13 +7,15 @@ use ipnet::IpNet;
 use packet_types::Ports;
 use peers::Identity;
 
+use crate::domain::{looks_like_domain, parse_domain};
 use crate::identity::{id, is_selectable};
+use crate::service_name::ServiceName;
 
 const MAX_RULES: usize = 4096;
 const PROTOCOLS: [(&str, u8); 3] = [("tcp", 6), ("udp", 17), ("sctp", 132)];
 pub(crate) const ICMP: u8 = 1;
 const WANT_WHO: &str =
-    "want service NAME, container NAME, label KEY=VALUE, a subnet, outside or any";
+    "want service NAME, container NAME, label KEY=VALUE, a subnet, a DNS name, outside or any";
 
 /// Rules for one direction. A connection is allowed if any of them allows it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -23,9 +25,11 @@ pub struct Rules(pub(crate) Vec<Rule>);
 pub struct Rule {
     pub(crate) who: Vec<Who>,
     pub(crate) ports: Vec<Ports>,
-    text: String,
+    /// See [`Rules::naming_services`].
+    pub(crate) service_subnets: Vec<IpNet>,
+    pub(crate) text: String,
     /// Where the user wrote it: `label pontoon.allow.from`.
-    origin: String,
+    pub(crate) origin: String,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -33,8 +37,9 @@ pub(crate) enum Who {
     Any,
     Outside,
     Subnet(IpNet),
-    /// As written, and with the name of the rule's own stack before it.
-    Service([String; 2]),
+    /// A pattern of DNS names.
+    Domain(String),
+    Service(ServiceName),
     Container(String),
     Label(u64),
 }
@@ -51,10 +56,10 @@ pub struct Peer<'a> {
 impl Who {
     pub(crate) fn names(&self, identity: &Identity) -> bool {
         match self {
-            Self::Service(names) => names.contains(&identity.service),
+            Self::Service(name) => name.matches(identity),
             Self::Container(name) => !identity.is_task && *name == identity.container,
             Self::Label(hash) => identity.labels.binary_search(hash).is_ok(),
-            Self::Any | Self::Outside | Self::Subnet(_) => false,
+            Self::Any | Self::Outside | Self::Subnet(_) | Self::Domain(_) => false,
         }
     }
 
@@ -88,6 +93,7 @@ impl Rules {
             self.0.push(Rule {
                 who,
                 ports,
+                service_subnets: Vec::new(),
                 text: text.into(),
                 origin: origin.into(),
             });
@@ -167,7 +173,11 @@ fn parse_who<'a>(words: &mut impl Iterator<Item = &'a str>, stack: &str) -> Resu
         .ok_or_else(|| format!("it ends with a comma: {WANT_WHO}"))?;
     let mut name = || {
         let name = words.next().ok_or_else(|| format!("{word} needs a name"))?;
-        let is_valid = name
+        let bare = match name.strip_prefix('/') {
+            Some(bare) if word == "service" && !bare.is_empty() => bare,
+            _ => name,
+        };
+        let is_valid = bare
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b));
         let invalid = || {
@@ -181,15 +191,7 @@ fn parse_who<'a>(words: &mut impl Iterator<Item = &'a str>, stack: &str) -> Resu
         "any" => Ok(Who::Any),
         "outside" => Ok(Who::Outside),
         "none" => Err("none has to be the whole value".into()),
-        "service" => {
-            let name = name()?;
-            let in_stack = if stack.is_empty() {
-                name.clone()
-            } else {
-                format!("{stack}_{name}")
-            };
-            Ok(Who::Service([name, in_stack]))
-        }
+        "service" => Ok(Who::Service(ServiceName::new(&name()?, stack))),
         "container" => name().map(Who::Container),
         "label" => match words.next().and_then(|label| label.split_once('=')) {
             Some((key, _)) if !is_selectable(key) => Err(format!(
@@ -198,6 +200,7 @@ fn parse_who<'a>(words: &mut impl Iterator<Item = &'a str>, stack: &str) -> Resu
             Some((key, value)) if !key.is_empty() => Ok(Who::Label(id(&[key, value]))),
             _ => Err("label needs KEY=VALUE".into()),
         },
+        _ if looks_like_domain(word) => parse_domain(word).map(Who::Domain),
         _ if word.starts_with(|c: char| c.is_ascii_digit())
             || word.parse::<IpAddr>().is_ok()
             || word.contains('/') =>
@@ -263,6 +266,7 @@ mod tests {
             ("app:80", "unknown word"),
             ("service app:80", "ports follow \"on\""),
             ("service", "service needs a name"),
+            ("service /", "not the name of a service"),
             ("service app 80", "unexpected \"80\""),
             ("service app on", "a port is missing"),
             ("service app on 80 443", "a comma between ports"),
@@ -312,9 +316,9 @@ mod tests {
                 .map(|rule| rule.text.split(' ').next().unwrap())
         };
         assert_eq!(decide("shop_app", &[], "10.0.0.2", 6, 80), Some("service"));
-        assert_eq!(decide("app", &[], "10.0.0.2", 17, 53), Some("service"));
+        assert_eq!(decide("shop_app", &[], "10.0.0.2", 17, 53), Some("service"));
         assert_eq!(decide("blog_app", &[], "10.0.0.2", 6, 80), None);
-        assert_eq!(decide("app", &[], "10.0.0.2", 17, 80), None);
+        assert_eq!(decide("shop_app", &[], "10.0.0.2", 17, 80), None);
         assert_eq!(decide("", &[], "fd00::2", ICMP, 0), Some("fd00::/8"));
         assert_eq!(
             decide("", &[id(&["a", "b=c"])], "10.0.0.2", 112, 0),

@@ -9,6 +9,7 @@ use cnm::resolvers::{Ports, Resolver as Settings, Served};
 use dns::{Caches, NetworkView, Resolver, SharedZone, View, Zone};
 use rustix::process::Pid;
 
+use crate::gates::Gates;
 use crate::sockets::{Dialer, Inherited};
 use crate::update::Parts;
 
@@ -19,6 +20,7 @@ pub struct Running {
     /// By container.
     sandboxes: BTreeMap<String, Sandbox>,
     caches: Caches,
+    gates: Gates,
     inherited: Inherited,
 }
 
@@ -46,6 +48,7 @@ impl Running {
 
     /// Adds, changes and removes zones and resolvers.
     pub fn set(&mut self, names: Parts) -> Served {
+        self.gates.set(&names);
         let is_complete = names.removed.is_none();
         match names.removed {
             Some(ids) => ids.iter().for_each(|id| {
@@ -92,7 +95,10 @@ impl Running {
         }
         self.inherited = Inherited::default();
         let stats = dns::stats();
+        let asked = names.asked.iter();
+        let resolved = asked.map(|(container, address)| self.gates.describe(container, *address));
         Served {
+            resolved: resolved.collect(),
             started,
             stats,
             failures: dns::take_failures(),
@@ -165,6 +171,7 @@ impl Running {
             upstreams: settings.upstreams.clone(),
             cache: cache.unwrap_or_default(),
             ndots_set: settings.ndots_set,
+            gate: self.gates.get(container),
         }
     }
 }

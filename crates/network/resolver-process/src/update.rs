@@ -1,6 +1,7 @@
 //! The daemon's messages to the process: all names, or only the changes.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use cnm::resolvers::{Names, Resolver, Zone};
@@ -18,6 +19,8 @@ pub struct Parts {
     pub(crate) resolvers: BTreeMap<String, Arc<Resolver>>,
     /// Ids of networks and containers. If given, the other fields have only what has changed, and the rest stays.
     pub(crate) removed: Option<Vec<String>>,
+    pub(crate) resolved_map: Option<u32>,
+    pub(crate) asked: Vec<(String, IpAddr)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,6 +80,8 @@ impl Parts {
             .keys()
             .filter(|id| !new.resolvers.contains_key(*id));
         Self {
+            resolved_map: new.resolved_map,
+            asked: new.asked.clone(),
             zones: zones.collect(),
             resolvers: resolvers
                 .map(|(id, resolver)| (id.clone(), resolver.clone()))

@@ -55,6 +55,14 @@ fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
     let text = why(&there);
     assert!(text.contains("packets take the fast path"), "{text}");
 
+    // Fragments stay in order only if all take one path. Each request and reply has three.
+    let before = through_devices(h1);
+    h1.ok(&format!(
+        "nsenter -n -t {c1} ping -q -c20 -i0.002 -w60 -s3000 {there}"
+    ));
+    let fragments = through_devices(h1) - before;
+    assert!(fragments >= 120, "the kernel got {fragments} fragments");
+
     let limit = "INPUT -p udp --dport 4789 -m limit --limit 5000/s -j ACCEPT";
     h1.ok(&format!("iptables-nft -A {limit}"));
     wait_until(3, "a limit sees all packets", || !is_fast());

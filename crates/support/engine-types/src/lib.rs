@@ -23,6 +23,7 @@ mod go;
 pub mod id;
 pub mod image;
 pub mod network;
+pub mod policies;
 pub mod pontoon;
 pub mod ports;
 pub mod reference;

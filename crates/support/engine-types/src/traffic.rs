@@ -11,6 +11,8 @@ pub struct Traffic {
     pub flows: Vec<Flow>,
     /// Nodes that gave no answer: they are down, or run Docker or an older release.
     pub silent: Vec<String>,
+    /// The report comes from a swarm's worker, which cannot ask the other nodes.
+    pub is_from_worker: bool,
     /// Records that were given up to make room, and packets that were not counted for lack of room.
     pub lost_records: u64,
     pub lost_packets: u64,
@@ -24,6 +26,8 @@ pub struct Node {
     pub address: String,
     /// How long it has recorded all flows.
     pub recording_seconds: u64,
+    /// The node counts answered and refused connections, and marks probes. Older releases do not.
+    pub counts_answers: bool,
     pub paths: Vec<Path>,
 }
 
@@ -66,14 +70,21 @@ pub struct Party {
     pub node: String,
     /// For a failed lookup, the name that was asked for.
     pub address: String,
+    /// The DNS name that the client has resolved to this outside address; empty if none is known.
+    pub domain: String,
     /// It is no container of the flow's network.
     pub is_outside: bool,
 }
 
 impl Party {
-    /// The service, or else the container, or else the address.
+    /// Whether this is a known container or service, and not just an address or a DNS name.
+    pub fn is_workload(&self) -> bool {
+        !self.service.is_empty() || !self.container.is_empty()
+    }
+
+    /// The service, or else the container, or else the DNS name, or else the address.
     pub fn name(&self) -> &str {
-        let names = [&self.service, &self.container];
+        let names = [&self.service, &self.container, &self.domain];
         names
             .into_iter()
             .find(|name| !name.is_empty())
@@ -104,6 +115,8 @@ pub struct FlowKey {
     /// Why they were not allowed.
     pub reason: String,
     pub seen_by: Side,
+    /// The packets were marked like the probes of `pontoon network explain`.
+    pub is_probe: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -137,6 +150,10 @@ pub enum Side {
 pub struct Totals {
     /// Each attempt counts.
     pub connections: u64,
+    /// Connections whose server has replied, or that were open before the recording began.
+    pub answered: u64,
+    /// Connections that got a TCP reset or an ICMP "unreachable" instead of a reply.
+    pub refused: u64,
     /// Bytes of IP packets, from the client and to it.
     pub sent_bytes: u64,
     pub received_bytes: u64,

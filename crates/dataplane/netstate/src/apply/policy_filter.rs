@@ -14,6 +14,7 @@ use crate::netns::within;
 use crate::report::SeenFlows;
 use crate::row::key::{Item, Key};
 use crate::row::{FilterKey, FilteredEndpoint, Link, LinkKind, Ns, PolicyFilter, Row};
+use crate::sock_diag::OpenConnections;
 
 /// The outer end of a veth pair: its namespace and name.
 type LinkName = (Ns, String);
@@ -82,6 +83,8 @@ impl Batch<'_> {
             {
                 // The link must stay down without its filter, whatever the mode of the batch.
                 self.kernel.attach_filter(endpoint, desired)?;
+                self.kernel
+                    .adopt(endpoint, &OpenConnections::new(), desired)?;
             }
         }
         Ok(())
@@ -97,7 +100,7 @@ impl Kernel {
     ) -> Result<(), Error> {
         match (old, new) {
             (_, Some(PolicyFilter::Endpoint(endpoint))) => {
-                self.attach_filter(endpoint, desired)?;
+                self.filter_running_link(endpoint, desired)?;
                 self.place_again(&endpoint.ns, &endpoint.link, desired)
             }
             (Some(PolicyFilter::Endpoint(endpoint)), None) => {
@@ -150,6 +153,77 @@ impl Kernel {
         within(self.namespaces.get(ns)?.fd(), both)
             .flatten()
             .map_err(failed)
+    }
+
+    /// Attaches or updates the filter of a link that may have connections.
+    fn filter_running_link(
+        &mut self,
+        endpoint: &FilteredEndpoint,
+        desired: &Desired,
+    ) -> Result<(), Error> {
+        let Some(index) = self.index_of(&endpoint.ns, &endpoint.link)? else {
+            return Ok(());
+        };
+        let connections = &self.policy_filters(desired)?.connections;
+        if connections.is_adopted(endpoint.id).map_err(failed)?
+            && self.filter_programs(&endpoint.ns, index)?.len() == 2
+        {
+            return self.attach_filter(endpoint, desired);
+        }
+        // The programs are loaded first, so that few connections begin between the two readings.
+        let netns = self.netns_cookie(&endpoint.ns).map_err(failed)?;
+        self.policy_filters(desired)?
+            .programs(netns)
+            .map_err(failed)?;
+        let before = self.open_connections(endpoint).unwrap_or_default();
+        self.adopt(endpoint, &before, desired)?;
+        self.attach_filter(endpoint, desired)?;
+        match self.open_connections(endpoint) {
+            Ok(after) => self.adopt(endpoint, &after, desired)?,
+            Err(error) => {
+                tracing::warn!(%error, "a policy would drop a container's older connections: has the kernel the module tcp_diag?")
+            }
+        }
+        Ok(())
+    }
+
+    fn adopt(
+        &mut self,
+        endpoint: &FilteredEndpoint,
+        open: &OpenConnections,
+        desired: &Desired,
+    ) -> Result<(), Error> {
+        let connections = &self.policy_filters(desired)?.connections;
+        let left_out = connections.adopt(endpoint.id, open).map_err(failed)?;
+        if left_out > 0 {
+            tracing::warn!(
+                link = endpoint.link,
+                left_out,
+                "the policy filter has no room for all connections of a container"
+            );
+        }
+        Ok(())
+    }
+
+    /// Removes connections that have ended from the filters' table, if that is due.
+    pub fn sweep_connections(&mut self, desired: &Desired) -> Result<(), Error> {
+        let Some(filters) = &mut self.policy_filters else {
+            return Ok(());
+        };
+        let now = crate::bpf::now();
+        let Some(crowded) = filters.connections.sweep(now).map_err(failed)? else {
+            return Ok(());
+        };
+        for (_, filter) in declared(desired) {
+            if let PolicyFilter::Endpoint(endpoint) = filter
+                && endpoint.id == crowded
+            {
+                let open = self.open_connections(endpoint)?;
+                let connections = &self.policy_filters(desired)?.connections;
+                connections.retain(crowded, &open, now).map_err(failed)?;
+            }
+        }
+        Ok(())
     }
 
     /// Does nothing while the link does not exist.

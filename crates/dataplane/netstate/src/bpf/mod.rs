@@ -2,8 +2,10 @@
 //!
 //! * `balance`: load balancing in sockets
 //! * `connected_udp`: moves connected UDP sockets off backends that are gone
+//! * `connections`: fills and sweeps the policy filter's conntrack
 //! * `fast_path`: packets between hosts, past bridge and VXLAN device
 //! * `policy_filter`: which packets a container sends and receives
+//! * `policy_names`: the addresses that rules about DNS names allow
 //! * `link`: attaches programs to links
 //! * `object`: loads the compiled programs and their maps
 //! * `service_maps`: the maps of services and their backends
@@ -14,6 +16,7 @@
 
 mod balance;
 mod connected_udp;
+mod connections;
 #[cfg(test)]
 mod crafted_packets;
 mod fast_path;
@@ -22,6 +25,7 @@ mod link;
 mod map_layouts;
 mod object;
 pub mod policy_filter;
+mod policy_names;
 mod service_maps;
 mod sys;
 mod tun_offload;
@@ -29,4 +33,6 @@ mod tun_offload;
 pub use balance::{Balancer, NetnsCookie};
 pub use fast_path::{FastPath, Place, SPOOFED_MAC_MARK, Tunnel};
 pub use link::{Direction, LinkProgram, Slot};
+pub use policy_names::{NameGrant, ResolvedAddresses};
+pub use sys::now;
 pub use tun_offload::{TUN_OFFLOAD_MARK, attach_tun_offload};

@@ -11,9 +11,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::IpNet;
 
 use super::balance::NetnsCookie;
+use super::connections::Connections;
 use super::link::{Direction, LinkProgram};
 use super::object::{File, Loaded, Source, kernel_name};
-use super::service_maps::{parse_address, sixteen_bytes};
+use super::service_maps::{parse_address, sixteen_bytes, word, words};
 use super::sys::{self, Map};
 use crate::report::{Fault, SeenFlow, SeenFlows};
 use crate::row::{FilteredEndpoint, PolicyFilter, Ports, Proof};
@@ -22,6 +23,9 @@ pub(super) static OBJECT: &File = &File(*include_bytes!(concat!(
     env!("OUT_DIR"),
     "/policy_filter.o"
 )));
+
+/// Added to the protocol of a grant that says that some port is allowed. Fragments show no port.
+const SOME_PORT: u32 = 0x100;
 
 /// The maps that rows fill, in the order in which entries are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +53,7 @@ pub struct PolicyFilters {
     programs: BTreeMap<NetnsCookie, [LinkProgram; 2]>,
     /// The count in the map `unseen` when it was last read.
     unseen: u64,
+    pub connections: Connections,
 }
 
 impl PolicyFilters {
@@ -66,6 +71,7 @@ impl PolicyFilters {
         }
         maps.remove("own");
         Ok(Self {
+            connections: Connections::new(&maps)?,
             maps,
             programs: BTreeMap::new(),
             unseen: 0,
@@ -97,6 +103,11 @@ impl PolicyFilters {
             self.programs.insert(netns, both);
         }
         Ok(self.programs.get(&netns).ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    /// Returns the id of the map that the resolvers fill.
+    pub fn resolved_map(&self) -> io::Result<u32> {
+        self.map("resolved")?.id()
     }
 
     /// Closes the programs of a namespace that has no filtered link any more.
@@ -150,17 +161,9 @@ impl PolicyFilters {
     }
 }
 
-fn word(bytes: &[u8], index: usize) -> Option<u64> {
-    Some(u64::from_ne_bytes(*bytes.as_chunks().0.get(index)?))
-}
-
-fn words<const N: usize>(words: [u64; N]) -> Vec<u8> {
-    words.into_iter().flat_map(u64::to_ne_bytes).collect()
-}
-
 /// Reads `struct flow` and `struct totals`.
 pub(super) fn seen_flow(key: &[u8], totals: &[u8]) -> Option<SeenFlow> {
-    let &[high, low, protocol, opener, fault, is_dropped] = key.get(32..38)? else {
+    let &[high, low, protocol, opener, fault, is_dropped, is_probe] = key.get(32..39)? else {
         return None;
     };
     let faults = [
@@ -168,6 +171,8 @@ pub(super) fn seen_flow(key: &[u8], totals: &[u8]) -> Option<SeenFlow> {
         Some(Fault::NoRule),
         Some(Fault::Spoofed),
         Some(Fault::Malformed),
+        Some(Fault::NoConnection),
+        Some(Fault::TableFull),
     ];
     Some(SeenFlow {
         endpoint: word(key, 0)?,
@@ -181,6 +186,9 @@ pub(super) fn seen_flow(key: &[u8], totals: &[u8]) -> Option<SeenFlow> {
         connections: word(totals, 0)?,
         received_bytes: word(totals, 1)?,
         sent_bytes: word(totals, 2)?,
+        answered: word(totals, 3)?,
+        refused: word(totals, 4)?,
+        is_probe: is_probe != 0,
     })
 }
 
@@ -263,7 +271,15 @@ fn subnet_key(rules: u64, subnet: IpNet) -> (Vec<u8>, u64) {
 }
 
 fn add_grants(entries: &mut Entries, rules: u64, who: u64, ports: &BTreeSet<Ports>) {
-    for (bits, start) in ports.iter().flat_map(|ports| prefixes(*ports)) {
+    let some_port = ports.iter().filter_map(|ports| match ports {
+        Ports::Range(protocol, ..) => Some((16, (SOME_PORT | u32::from(*protocol)) << 16)),
+        _ => None,
+    });
+    for (bits, start) in ports
+        .iter()
+        .flat_map(|ports| prefixes(*ports))
+        .chain(some_port)
+    {
         let key = [
             &(128 + bits).to_ne_bytes()[..],
             &words([rules, who]),

@@ -60,3 +60,11 @@ pub fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     let octets: [u8; 16] = bytes.try_into().ok()?;
     Some(Ipv6Addr::from(octets).to_canonical())
 }
+
+pub fn word(bytes: &[u8], index: usize) -> Option<u64> {
+    Some(u64::from_ne_bytes(*bytes.as_chunks().0.get(index)?))
+}
+
+pub fn words<const N: usize>(words: [u64; N]) -> Vec<u8> {
+    words.into_iter().flat_map(u64::to_ne_bytes).collect()
+}

@@ -19,6 +19,7 @@ const PROG_FD_BY_ID: libc::c_int = 13;
 const MAP_FD_BY_ID: libc::c_int = 14;
 const INFO_BY_FD: libc::c_int = 15;
 const PROG_QUERY: libc::c_int = 16;
+const MAP_READ_BATCH: libc::c_int = 24;
 const MAP_TAKE_BATCH: libc::c_int = 25;
 
 /// Allows others to attach programs to the same cgroup.
@@ -140,6 +141,13 @@ impl Map {
         }
     }
 
+    /// Returns the number by which other processes can open this map.
+    pub fn id(&self) -> io::Result<u32> {
+        let mut info = Fields::new();
+        read_info(&self.fd, &mut info)?;
+        Ok(info.read_u32(4))
+    }
+
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(Self {
             fd: self.fd.try_clone()?,
@@ -183,7 +191,16 @@ impl Map {
     }
 
     /// Removes all entries of a hash map, and calls `each` with their keys and values.
-    pub fn drain(&self, mut each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
+    pub fn drain(&self, each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
+        self.batches(MAP_TAKE_BATCH, each)
+    }
+
+    /// Calls `each` with the keys and values of a hash map.
+    pub fn for_each(&self, each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
+        self.batches(MAP_READ_BATCH, each)
+    }
+
+    fn batches(&self, command: libc::c_int, mut each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
         const AT_ONCE: usize = 512;
         let (mut keys, mut values) = (
             vec![0u8; AT_ONCE * self.key],
@@ -198,7 +215,7 @@ impl Map {
                 .pointer(16, keys.as_mut_ptr())
                 .pointer(24, values.as_mut_ptr());
             let mut attr = attr.u32(32, AT_ONCE as u32).fd(36, &self.fd);
-            let is_last = match call(MAP_TAKE_BATCH, &mut attr) {
+            let is_last = match call(command, &mut attr) {
                 Ok(_) => false,
                 Err(error) if is_absent(&error) => true,
                 Err(error) => return Err(error),
@@ -380,19 +397,21 @@ pub fn maps(program: &OwnedFd) -> io::Result<Vec<(String, (Shape, Map))>> {
         .pointer(56, ids.as_mut_ptr());
     read_info(program, &mut info)?;
     let count = (info.read_u32(52) as usize).min(MAX_MAPS);
-    let maps = ids[..count].iter().map(|id| {
-        let fd = by_id(MAP_FD_BY_ID, *id)?;
-        // `struct bpf_map_info`
-        let mut info = Fields::new();
-        read_info(&fd, &mut info)?;
-        let shape = Shape {
-            kind: info.read_u32(0),
-            key: info.read_u32(8),
-            value: info.read_u32(12),
-            entries: info.read_u32(16),
-            flags: info.read_u32(20),
-        };
-        Ok((info.read_name(24), (shape, Map::of(fd, shape))))
-    });
-    maps.collect()
+    ids[..count].iter().copied().map(map).collect()
+}
+
+/// Opens a map by its id, and returns it with its name.
+pub fn map(id: u32) -> io::Result<(String, (Shape, Map))> {
+    let fd = by_id(MAP_FD_BY_ID, id)?;
+    // `struct bpf_map_info`
+    let mut info = Fields::new();
+    read_info(&fd, &mut info)?;
+    let shape = Shape {
+        kind: info.read_u32(0),
+        key: info.read_u32(8),
+        value: info.read_u32(12),
+        entries: info.read_u32(16),
+        flags: info.read_u32(20),
+    };
+    Ok((info.read_name(24), (shape, Map::of(fd, shape))))
 }

@@ -12,6 +12,8 @@ pub const GET_STATS: u16 = 0x105;
 
 pub const ORIGINAL: u16 = 1;
 pub const REPLY: u16 = 2;
+pub const STATUS: u16 = 3;
+pub const PROTOCOL_INFO: u16 = 4;
 pub const ID: u16 = 12;
 pub const FILTER: u16 = 25;
 

@@ -183,7 +183,7 @@ pub fn delete(socket: &mut Socket, filters: &[ConntrackFilter]) -> Result<usize,
 }
 
 /// The number of tracked connections in the socket's namespace.
-fn count(socket: &mut Socket) -> Result<u32, Nack> {
+pub(super) fn count(socket: &mut Socket) -> Result<u32, Nack> {
     let answer = socket.request(Msg::new(GET_STATS, 0, &[0; NFGENMSG]))?;
     let body = answer.as_ref().and_then(|(_, body)| body.get(NFGENMSG..));
     let entries = body.and_then(|body| attr(body, STATS_ENTRIES));

@@ -66,7 +66,7 @@ fn put_reply_tuple(msg: &mut Msg, source: SocketAddr, destination: SocketAddr) {
 }
 
 /// Source and destination of a tuple.
-fn parse_tuple(tuple: &[u8]) -> Option<(SocketAddr, SocketAddr)> {
+pub(super) fn parse_tuple(tuple: &[u8]) -> Option<(SocketAddr, SocketAddr)> {
     let (addresses, ports) = (attr(tuple, TUPLE_IP)?, attr(tuple, TUPLE_PROTOCOL)?);
     let side = |v4: u16, v6: u16, port: u16| {
         let ip = attr(addresses, v4).or_else(|| attr(addresses, v6))?;

@@ -33,6 +33,7 @@ pub enum Protocol {
     Netfilter,
     Generic,
     Xfrm,
+    SockDiag,
 }
 
 /// A refused request: the error number and the kernel's explanation, if it gave one.
@@ -258,6 +259,7 @@ pub(super) fn open_socket(protocol: Protocol, groups: u32) -> Result<(OwnedFd, u
         Protocol::Netfilter => Some(netlink::NETFILTER),
         Protocol::Generic => Some(netlink::GENERIC),
         Protocol::Xfrm => Some(netlink::XFRM),
+        Protocol::SockDiag => Some(netlink::SOCK_DIAG),
     };
     let fd = rustix::net::socket_with(
         AddressFamily::NETLINK,

@@ -371,7 +371,16 @@ impl Reconciler {
     }
 
     pub fn take_flows(&mut self) -> Result<SeenFlows, Error> {
+        if let Err(error) = self.kernel.sweep_connections(&self.desired) {
+            tracing::warn!(%error, "cannot remove ended connections from the policy filters");
+        }
         self.kernel.take_flows()
+    }
+
+    pub fn resolved_map(&mut self) -> Result<Option<u32>, Error> {
+        let filters = self.kernel.policy_filters.as_ref();
+        let id = filters.map(|filters| filters.resolved_map()).transpose();
+        id.map_err(|error| Error::new("the policy filters' map of resolved addresses", error))
     }
 
     pub fn take_over_link(&mut self, name: &str) -> Result<(), Error> {

@@ -43,11 +43,16 @@ pub struct FilteredEndpoint {
     /// The outer end of the container's veth pair.
     pub ns: Ns,
     pub link: String,
+    /// The namespace whose sockets show the connections that are older than the filter.
+    pub container: Option<Ns>,
     pub id: u64,
     pub network: u64,
     pub mac: Mac,
     /// At most one of each family.
     pub addresses: Vec<IpAddr>,
+    /// Its service's addresses. The container translates them without conntrack, and marks the
+    /// sockets of such connections.
+    pub virtual_ips: Vec<IpAddr>,
     /// Written into its packets, as the [`Proof`] of who sends them.
     pub stamp: Option<u16>,
     /// Rules for connections to it and from it; `None` allows all.

@@ -93,7 +93,7 @@ impl Engine {
             .filter(|key| !own_labels.contains_key(*key))
             .cloned()
             .collect();
-        let warnings = self.check(&mut record)?;
+        let mut warnings = self.check(&mut record)?;
         self.check_endpoints(&endpoints)?;
         self.resolve_joined(&mut record.host_config)?;
         record.networks = match managed {
@@ -108,6 +108,10 @@ impl Engine {
         inner
             .networks
             .check_policy(&own_labels, is_private, record.networks.keys())?;
+        warnings.extend(
+            self.check_policy_labels(name.unwrap_or_default(), &record)
+                .await?,
+        );
 
         let id = id::random()?;
         if record.config.hostname.is_empty() {

@@ -75,6 +75,7 @@ impl Engine {
             self.watch_exit(container);
             health::spawn(self, container);
         }
+        self.log_policy_mistakes();
         for container in containers.iter().filter(|c| c.process().is_none()) {
             inner.remember_global_networks(container);
             // The receiver may not have all of its log.

@@ -5,5 +5,6 @@ mod connect;
 mod explain;
 mod inspect;
 mod legacy_links;
+mod policies;
 pub(crate) mod reference;
 mod sandbox;

@@ -67,6 +67,10 @@ impl Controller {
         if name.trim().is_empty() {
             return Err(Error::invalid("invalid name: name is empty"));
         }
+        policy::refuse(&policy::network_mistakes(
+            &options.options.clone().unwrap_or_default(),
+            &options.labels.clone().unwrap_or_default(),
+        ))?;
         add_defaults(&context.config.network_options, &mut options)?;
         plugin::find_driver(context, &options.driver).await?;
         let id = match Owner::of(context, &options)? {

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::Controller;
 use crate::desired::{decisions, route};
 use crate::model::{Mode, Sandbox, Scope};
+use crate::sandbox::resolver::ask_resolvers;
 use crate::state::State;
 
 impl Controller {
@@ -104,17 +105,37 @@ impl Networks for Controller {
         route(&state, find_sandbox(&state, container)?, to)
     }
 
-    fn decisions(
+    fn refuses_lookup(&self, container: &str, name: &str) -> bool {
+        let state = self.0.state();
+        let name = name.trim_end_matches('.').to_lowercase();
+        find_sandbox(&state, container)
+            .and_then(|sandbox| {
+                state
+                    .resolvers
+                    .get(&sandbox.spec.container_id)?
+                    .policy
+                    .as_ref()
+            })
+            .is_some_and(|policy| policy.is_enforced && !policy.allows(&name))
+    }
+
+    async fn decisions(
         &self,
         container: &str,
         to: IpAddr,
         protocol: u8,
         port: u16,
     ) -> Vec<explain::Decision> {
+        let asked = find_sandbox(&self.0.state(), container)
+            .map(|sandbox| (sandbox.spec.container_id.clone(), to));
+        let resolved = ask_resolvers(&self.0, Vec::from_iter(asked))
+            .await
+            .pop()
+            .unwrap_or_default();
         let state = self.0.state();
         let source = find_sandbox(&state, container);
         source
-            .map(|source| decisions(&state, source, to, protocol, port))
+            .map(|source| decisions(&state, source, to, &resolved, protocol, port))
             .unwrap_or_default()
     }
 

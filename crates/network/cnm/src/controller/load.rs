@@ -122,14 +122,9 @@ fn load_remote(state: &mut State, store: &Records) -> Result<()> {
     }
     for (key, identity) in store.all(IDENTITIES)? {
         match in_use(&key) {
-            Some((network, endpoint)) => drop(
-                state
-                    .remote
-                    .entry(network.clone())
-                    .or_default()
-                    .identities
-                    .insert(endpoint.into(), identity),
-            ),
+            Some((network, endpoint)) => {
+                state.set_identity(network, &endpoint, Some(identity));
+            }
             None => drop(unused.insert(key)),
         }
     }

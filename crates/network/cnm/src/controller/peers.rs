@@ -51,6 +51,9 @@ impl Controller {
                 }
                 is_new
             });
+            for (endpoint, _) in &peers {
+                state.mark_remote_member(network, endpoint);
+            }
             (state.is_in_use(network).then_some(changed), gone)
         };
         if peers.is_empty() {
@@ -91,20 +94,8 @@ impl Controller {
         mut identities: Changes<Arc<Identity>>,
     ) -> bool {
         let mut state = self.0.state();
-        let known = &mut state
-            .remote
-            .entry(network.to_owned())
-            .or_default()
-            .identities;
-        identities.retain(|(endpoint, identity)| match identity {
-            Some(identity) => {
-                known
-                    .insert(endpoint.as_str().into(), identity.clone())
-                    .as_ref()
-                    != Some(identity)
-            }
-            None => known.remove(endpoint.as_str()).is_some(),
-        });
+        identities
+            .retain(|(endpoint, identity)| state.set_identity(network, endpoint, identity.clone()));
         drop(state);
         store(&self.0, IDENTITIES, network, &identities);
         !identities.is_empty()

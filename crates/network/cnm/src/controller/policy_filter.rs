@@ -3,25 +3,31 @@
 //!
 //! A network without a policy has no policy filters, unless flows are being recorded.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine_types::Result;
+use netstate::PolicyFilter;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::flow_names::{name_flows, record_or_queue};
 use crate::context::Context;
-use crate::desired::{difference, endpoint_owner, network_filters};
 use crate::model::Filtering;
 use crate::sandbox::resolver::tell_resolvers;
 use crate::state::State;
-use crate::watching::{Applied, AppliedFilters};
+use crate::watching::AppliedFilters;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Policy filters and identities stay this long after a network's last policy, whose task may just
 /// be being replaced.
 const LINGER: Duration = Duration::from_secs(60);
+/// The most members that one update adds or removes only for the sake of flows. Other changes of the
+/// network wait no longer than for these.
+const MEMBERS_AT_ONCE: usize = 512;
+/// A network is large if other hosts have more named endpoints on it.
+const LARGE_NETWORK: usize = 1000;
 
 /// Brings the filters of these networks up to date. A new endpoint's filter has to come before its
 /// link.
@@ -52,6 +58,40 @@ pub(super) async fn keep_filters<'a>(
     }
 }
 
+/// Repeats [`keep_filters`] until these networks have all their members, or the kernel refuses some.
+/// Other changes get their turn in between.
+pub(super) async fn complete_filters(context: &Context, networks: &[String]) {
+    for network in networks {
+        loop {
+            keep_filters(context, [network], None).await;
+            let all = context.policies.lock_filters().await;
+            let filters = all.networks.get(network).map(|applied| &applied.filters);
+            if !filters.is_some_and(|filters| filters.is_behind() && filters.pending.is_empty()) {
+                break;
+            }
+        }
+    }
+}
+
+/// Declares or removes empty rules. While they exist, the kernel has the filters' maps, so the
+/// container's resolver can fill in its addresses before the host's first filter.
+pub(super) async fn hold_maps(context: &Context, container: &str, is_held: bool) {
+    let owner = format!("guard/maps/{container}");
+    let rules = PolicyFilter::Rules {
+        id: policy::id(&[&owner]),
+        subnets: BTreeMap::new(),
+        groups: BTreeMap::new(),
+    };
+    let rows = if is_held {
+        vec![rules.into()]
+    } else {
+        Vec::new()
+    };
+    if let Err(error) = context.set_rows(vec![(owner, rows)]).await {
+        tracing::warn!(container, %error, "cannot create or release the maps of the policy filters");
+    }
+}
+
 /// Returns what a network's filters should do now.
 fn wanted(
     state: &State,
@@ -63,7 +103,7 @@ fn wanted(
         .network(id)
         .ok()
         .filter(|network| state.filtered_ns(network).is_some())?;
-    let filtering = state.needed_filtering(network);
+    let filtering = state.cached_filtering(network);
     if filtering.is_some() {
         *needed = Some(Instant::now());
     }
@@ -80,64 +120,38 @@ async fn update(
     id: &str,
     settled: Option<&str>,
 ) -> Result<()> {
-    let nothing = Applied::default();
     let is_watched = context.policies.is_watched();
-    let former = filters.networks.get(id).unwrap_or(&nothing);
-    let mut needed = former.needed;
-    let (filtering, next) = {
-        let state = context.state();
+    let mut needed = filters.networks.get(id).and_then(|applied| applied.needed);
+    let (filtering, network) = {
+        let mut state = context.state();
         let filtering = wanted(&state, id, &mut needed, is_watched);
         if filtering.is_none() && !filters.networks.contains_key(id) {
             return Ok(());
         }
-        let network = state.network(id).ok().zip(filtering);
-        let next = network.map(|(network, filtering)| {
-            network_filters(&state, network, filtering, &former.filters.known)
-        });
-        let mut next = next.unwrap_or_default();
-        let is_leaving = |(container, endpoint): (&str, &str)| {
-            let present = state
-                .sandboxes
-                .get(container)
-                .and_then(|sandbox| sandbox.endpoint_on(id));
-            settled != Some(container) && present.is_none_or(|present| present.id != endpoint)
+        // Policies need all members at once. So does a daemon that starts with `--flows`: it finds
+        // the kernel's maps by the filters in its first rows.
+        let limit = if filtering > Some(Filtering::Watch) || context.config.flows {
+            usize::MAX
+        } else {
+            MEMBERS_AT_ONCE
         };
-        let leaving = former
-            .filters
-            .rows
-            .iter()
-            .filter(|(owner, _)| endpoint_owner(owner).is_some_and(is_leaving));
-        let leaving: Vec<_> = leaving
-            .map(|(owner, rows)| (owner.clone(), rows.clone()))
-            .collect();
-        if !leaving.is_empty() {
-            // Keep the rules of an endpoint that is leaving: without them, its last packets would
-            // be reported as dropped.
-            for (owner, rows) in former
-                .filters
-                .rows
-                .iter()
-                .filter(|(owner, _)| owner.starts_with("guard/rules/"))
-            {
-                next.rows
-                    .entry(owner.clone())
-                    .or_insert_with(|| rows.clone());
-            }
-        }
-        next.rows.extend(leaving);
-        (filtering, next)
+        let changes = state.networks.take_filter_changes(id, filtering.is_some());
+        let applied = filters.networks.entry(id.to_owned()).or_default();
+        applied.needed = needed;
+        applied.filters.mark(&state, id, filtering, changes);
+        applied.filters.update(&state, id, settled, limit);
+        (filtering, &mut applied.filters)
     };
-    let changes = difference(former.filters.rows.clone(), next.rows.clone());
-    if next.rows.is_empty() {
+    filters.departed[0].extend(network.take_departed());
+    let changes = Vec::from_iter(network.pending.clone());
+    let is_empty = network.is_empty();
+    if is_empty && !changes.is_empty() {
         // The kernel's counters go with the last filter.
         collect(context, filters).await;
     }
     context.policies.needed.notify_one();
     let result = context.set_rows(changes).await;
-    let applied = filters.networks.entry(id.to_owned()).or_default();
     let is_protected = needed.is_some();
-    applied.needed = needed;
-    applied.is_stale = result.is_err();
     match result {
         Ok(()) => {}
         Err(error) if is_protected => return Err(error.context("cannot enforce the policies")),
@@ -147,14 +161,10 @@ async fn update(
             return Ok(());
         }
     }
-    let former = std::mem::replace(&mut applied.filters, next);
-    let departed = former
-        .known
-        .into_iter()
-        .filter(|(id, _)| !applied.filters.known.contains_key(id));
-    filters.departed[0].extend(departed);
-    if applied.filters.rows.is_empty() {
+    if is_empty && filtering.is_none() {
         filters.networks.remove(id);
+    } else if let Some(applied) = filters.networks.get_mut(id) {
+        applied.filters.pending.clear();
     }
     set_filtering(context, id, filtering);
     Ok(())
@@ -173,6 +183,11 @@ fn set_filtering(context: &Context, id: &str, filtering: Option<Filtering>) {
     let Ok(network) = state.network(id) else {
         return;
     };
+    // Each host would get an identity for each task at once. Flows can do with the tasks' names.
+    let remote = state.remote.get(id);
+    let skips_tasks = former.is_none()
+        && filtering == Some(Filtering::Watch)
+        && remote.is_some_and(|remote| remote.names().len() > LARGE_NETWORK);
     context.local_endpoints.send_if_modified(|all| {
         if !all.networks.contains_key(id) {
             return false;
@@ -182,7 +197,9 @@ fn set_filtering(context: &Context, id: &str, filtering: Option<Filtering>) {
             .entry(id.to_owned())
             .or_default();
         for (sandbox, endpoint) in state.endpoints_on(id) {
-            if let Some(announced) = announced.get_mut(&endpoint.id) {
+            if let Some(announced) = announced.get_mut(&endpoint.id)
+                && !(skips_tasks && sandbox.active && endpoint.service.is_some())
+            {
                 announced.identity = state.announced_identity(sandbox, network);
             }
         }
@@ -190,19 +207,10 @@ fn set_filtering(context: &Context, id: &str, filtering: Option<Filtering>) {
     });
 }
 
-/// Records what the filters have counted.
+/// Takes what the filters have counted. Flows to outside servers then wait for [`name_flows`].
 pub(super) async fn collect(context: &Context, filters: &AppliedFilters) {
     match context.kernel.take_flows().await {
-        Ok(seen) => {
-            let recorder = &mut context.policies.watching().recorder;
-            recorder.lost_packets += seen.lost;
-            for flow in &seen.flows {
-                match filters.name(flow) {
-                    Some(flow) => recorder.add(flow),
-                    None => recorder.lost_records += 1,
-                }
-            }
-        }
+        Ok(seen) => record_or_queue(context, filters, &seen),
         Err(error) => tracing::warn!(%error, "cannot read flows"),
     }
 }
@@ -220,7 +228,7 @@ pub(super) async fn follow_filters(context: Weak<Context>, needed: Arc<Notify>) 
             return;
         };
         let is_watched = context.policies.is_watched();
-        let outdated: BTreeSet<String> = {
+        let outdated: Vec<String> = {
             let mut filters = context.policies.lock_filters().await;
             collect(&context, &filters).await;
             filters.departed = [Default::default(), std::mem::take(&mut filters.departed[0])];
@@ -228,12 +236,19 @@ pub(super) async fn follow_filters(context: Weak<Context>, needed: Arc<Notify>) 
             let state = context.state();
             let networks = filters.networks.iter_mut().filter_map(|(id, applied)| {
                 let wanted = wanted(&state, id, &mut applied.needed, is_watched);
-                (applied.is_stale || wanted != state.filtering.get(id).copied()).then(|| id.clone())
+                let is_stale = applied.filters.is_behind() || !applied.filters.pending.is_empty();
+                (is_stale || wanted != state.filtering.get(id).copied()).then(|| id.clone())
             });
             networks.collect()
         };
-        keep_filters(&context, &outdated, None).await;
-        if is_watched {
+        complete_filters(&context, &outdated).await;
+        name_flows(&context).await;
+        let has_name_rules = context
+            .state()
+            .resolvers
+            .values()
+            .any(|resolver| resolver.policy.is_some());
+        if is_watched || has_name_rules {
             // The resolvers' answer has the failed lookups.
             tell_resolvers(&context).await;
         }

@@ -7,7 +7,7 @@ use policy::{Labels, Policy};
 use super::Controller;
 use super::connect::detach;
 use super::peer_exchange::announce_endpoints;
-use super::policy_filter::keep_filters;
+use super::policy_filter::{hold_maps, keep_filters};
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
 use crate::model::{Endpoint, Mode, Network, Sandbox, SandboxSpec};
@@ -247,6 +247,9 @@ async fn amend(
     change: impl FnOnce(&mut Sandbox),
 ) -> Result<()> {
     let _lock = context.lock_sandbox(container).await;
+    let has_name_rules;
+    let needs_maps;
+    let switches_resolver;
     let networks: Vec<String> = {
         let mut state = context.state();
         let before = state.sandbox(container)?;
@@ -255,13 +258,37 @@ async fn amend(
         if sandbox == *before {
             return Ok(());
         }
+        has_name_rules = state.name_rules(&sandbox).is_some();
+        needs_maps = has_name_rules && state.name_rules(before).is_none();
+        switches_resolver = state.needs_resolver(before) != state.needs_resolver(&sandbox);
         let endpoints = sandbox.endpoints.iter();
         let networks = endpoints.map(|e| e.network.clone()).collect();
         warn_if_delayed(context.store.set(SANDBOXES, container, Some(&sandbox)));
         state.set_sandbox(container, Some(sandbox));
         networks
     };
+    if needs_maps {
+        hold_maps(context, container, true).await;
+    }
+    if switches_resolver {
+        // On the default bridge, only rules about DNS names need a resolver.
+        let scope = TransitionScope {
+            container,
+            networks: networks.clone(),
+            force: false,
+        };
+        if let Err(error) = transition(context, scope, |_, sandbox| Ok(sandbox)).await {
+            tracing::error!(container, %error, "cannot change the name server of a container for its new policy");
+        }
+    } else if has_name_rules {
+        // The addresses that the container has looked up come before the rules that need them.
+        update_resolver(context, container);
+        tell_resolvers(context).await;
+    }
     keep_filters(context, &networks, None).await;
+    if needs_maps {
+        hold_maps(context, container, false).await;
+    }
     update_services(context, &networks).await;
     for network in &networks {
         context.state().refresh_zone(network);

@@ -10,10 +10,11 @@ use engine_types::{Error, Result};
 use path_probe::Tunnels as _;
 use peers::Protection;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Controller;
-use super::policy_filter::{collect, keep_filters};
+use super::flow_names::name_flows;
+use super::policy_filter::{collect, complete_filters};
 use crate::context::Context;
 use crate::model::Sandbox;
 use crate::sandbox::resolver::tell_resolvers;
@@ -22,6 +23,8 @@ use crate::watching::now;
 
 /// The most hosts that paths are reported to.
 const MAX_PATHS: usize = 32;
+/// How long a report waits for the DNS names of the latest flows.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Controller {
@@ -30,6 +33,8 @@ impl Controller {
         let context = &self.0;
         let since = watch(context).await?;
         collect(context, &*context.policies.lock_filters().await).await;
+        // Flows whose names come too late are in the next report.
+        let _ = timeout(NAMES_TIMEOUT, name_flows(context)).await;
         let paths = self.paths();
         let state = context.state();
         let node = Node {
@@ -40,6 +45,7 @@ impl Controller {
                 .map(|vtep| vtep.to_string())
                 .unwrap_or_default(),
             recording_seconds: since.elapsed().as_secs(),
+            counts_answers: true,
             paths,
         };
         let endpoints = state
@@ -53,9 +59,9 @@ impl Controller {
             nodes: vec![node],
             endpoints,
             flows: recorder.since(seconds.map_or(0, |seconds| now().saturating_sub(seconds))),
-            silent: Vec::new(),
             lost_records: recorder.lost_records,
             lost_packets: recorder.lost_packets,
+            ..Traffic::default()
         })
     }
 
@@ -105,7 +111,7 @@ async fn watch(context: &Context) -> Result<Instant> {
     let was_watched = context.policies.extend_watch();
     if !was_watched {
         let networks: Vec<String> = context.state().networks.keys().cloned().collect();
-        keep_filters(context, &networks, None).await;
+        complete_filters(context, &networks).await;
         tell_resolvers(context).await;
         context.policies.needed.notify_one();
     }
@@ -137,7 +143,7 @@ fn endpoint(state: &State, sandbox: &Sandbox) -> Option<Endpoint> {
         .collect();
     let protection = networks
         .iter()
-        .map(|network| policy_of(sandbox, network).protection())
+        .map(|network| policy_of(state, sandbox, network).protection())
         .max();
     let policy = match protection.filter(|_| !sandbox.is_ingress())? {
         Protection::None => "",

@@ -18,9 +18,10 @@ use std::net::IpAddr;
 use engine_types::Result;
 use netstate::{Ns, OwnerRows};
 
+use super::flow_names::name_flows;
 use super::gateway_bridge::ensure_gateway_bridge;
 use super::peer_exchange::announce_endpoints;
-use super::policy_filter::{keep_filters, update_filters};
+use super::policy_filter::{collect, keep_filters, update_filters};
 use crate::context::Context;
 use crate::desired::{
     ChangedServices, Rows, changed_peer_rows, difference, ended_connections, sandbox_rows,
@@ -131,7 +132,7 @@ async fn join_plugins(context: &Context, container: &str, before: Option<&Sandbo
     let mut state = context.state();
     if let Some(mut sandbox) = state.sandboxes.get(container).cloned() {
         settle_gateway_endpoint(&mut state, &mut sandbox)?;
-        state.sandboxes.insert(container.to_owned(), sandbox);
+        state.set_sandbox(container, Some(sandbox));
     }
     Ok(())
 }
@@ -163,10 +164,17 @@ async fn prepare_host(context: &Context, container: &str) -> Result<()> {
         if let Some(sandbox) = state.sandboxes.get_mut(container) {
             sandbox.mappings = mappings;
         }
+        state.mark_filters(container);
         state.needs_resolver(&sandbox)
     };
     if needs_resolver {
         start_resolver(context, container).await?;
+    }
+    let has_name_rules = context.state().name_rules(&sandbox).is_some();
+    if has_name_rules {
+        // A new endpoint needs the addresses that the container has looked up before its link.
+        update_resolver(context, container);
+        tell_resolvers(context).await;
     }
     write_files(context, &sandbox)
 }
@@ -194,7 +202,17 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
             end_connections_to(context, network, &gone).await;
         }
     }
+    if after.is_none() {
+        let filters = context.policies.lock_filters().await;
+        if !filters.networks.is_empty() {
+            collect(context, &filters).await;
+        }
+    }
     settle_filters(context, scope).await;
+    if after.is_none() {
+        // The sandbox's last flows get their DNS names from its resolver, which ends below.
+        name_flows(context).await;
+    }
     plugin::leave_removed(context, before, after, false).await;
     {
         let mut state = context.state();

@@ -8,13 +8,16 @@ use peers::{Identity, Protection};
 use policy::{FROM, Peer, Rules, TO};
 
 use crate::model::Sandbox;
+use crate::resolvers::Resolved;
 use crate::state::{State, party, policy_of};
 
 /// The decisions of the source's policy and of the destination's, for those that have one.
+/// `resolved` has the source's lookups of the address.
 pub(crate) fn decisions(
     state: &State,
     source: &Sandbox,
     to: IpAddr,
+    resolved: &Resolved,
     protocol: u8,
     port: u16,
 ) -> Vec<Decision> {
@@ -32,7 +35,7 @@ pub(crate) fn decisions(
         .find(|(_, other)| other.has(&to));
     let target = match local {
         Some((sandbox, _)) => {
-            let policy = policy_of(sandbox, network);
+            let policy = policy_of(state, sandbox, network);
             let identity = Identity {
                 protection: policy.protection(),
                 ..state.identity(sandbox)
@@ -54,11 +57,20 @@ pub(crate) fn decisions(
         identity,
         is_outside: border.is_outside(address.into()),
     };
-    let connection = Connection { protocol, port };
+    let connection = Connection {
+        protocol,
+        port,
+        resolved: target.is_none().then_some(resolved),
+    };
     let mut decisions = Vec::new();
-    let policy = policy_of(source, network);
+    let policy = policy_of(state, source, network);
     if let Some(rules) = &policy.to {
         let server = peer(to, target.as_ref().map(|(identity, _)| &**identity));
+        // A rule about a service's address also allows its tasks.
+        let as_service = service_address(state, &network.id, to)
+            .map(|address| Peer { address, ..server })
+            .filter(|service| rules.decide(*service, protocol, port).is_some());
+        let server = as_service.unwrap_or(server);
         decisions.push(connection.decide(&own, TO, rules, policy.protection(), server));
     }
     if let (Some((server, policy)), Some(from)) = (&target, endpoint.address(to.is_ipv6()))
@@ -76,12 +88,24 @@ pub(crate) fn decisions(
     decisions
 }
 
-struct Connection {
+/// Returns the address of the service whose task has the address `task`.
+fn service_address(state: &State, network: &str, task: IpAddr) -> Option<IpAddr> {
+    if let Some((_, local)) = state.endpoints_on(network).find(|(_, e)| e.has(&task)) {
+        return local.service.as_ref()?.virtual_ip_like(task);
+    }
+    let remote = state.remote.get(network)?;
+    let record = remote.names().get(remote.peers.owner(task.into())?)?;
+    record.service.virtual_ip_like(task)
+}
+
+struct Connection<'a> {
+    /// The lookups of the server's address. DNS names do not count for a container.
+    resolved: Option<&'a Resolved>,
     protocol: u8,
     port: u16,
 }
 
-impl Connection {
+impl Connection<'_> {
     /// Applies the rules that `owner` has in its `label`.
     fn decide(
         &self,
@@ -92,15 +116,25 @@ impl Connection {
         peer: Peer<'_>,
     ) -> Decision {
         let name = party(owner).name().to_owned();
-        if let Some(rule) = rules.decide(peer, self.protocol, self.port) {
+        let resolved = if peer.is_outside { self.resolved } else { None };
+        let by_name = || rules.decide_by_pattern(&resolved?.patterns, self.protocol, self.port);
+        if let Some(rule) = rules
+            .decide(peer, self.protocol, self.port)
+            .or_else(by_name)
+        {
             return Decision::Passes(format!("{name} allows it: {rule}"));
         }
         let who = match peer.identity {
             Some(identity) if identity.service.is_empty() => {
                 format!("container {}", identity.container)
             }
-            Some(identity) => format!("service {}", identity.service),
-            None => peer.address.to_string(),
+            Some(identity) => policy::name_service(identity, &owner.stack),
+            None => {
+                let domain = resolved
+                    .filter(|resolved| !resolved.has_expired)
+                    .and_then(|resolved| resolved.names.first());
+                domain.cloned().unwrap_or_else(|| peer.address.to_string())
+            }
         };
         let (port, hint) = match self.protocol {
             6 => (self.port.to_string(), ""),
@@ -117,9 +151,11 @@ impl Connection {
         if protection == Protection::Audit {
             return Decision::Passes(format!("{text}; in audit mode it passes all the same"));
         }
-        Decision::Dropped {
-            text,
-            advice: format!("{hint}add \"{who} on {port}\" to the label {label} of {name}"),
+        let mut advice = format!("{hint}add \"{who} on {port}\" to the label {label} of {name}");
+        let is_domain = resolved.is_some_and(|resolved| resolved.names.contains(&who));
+        if owner.is_task && (is_domain || who.starts_with("service /")) {
+            advice += ", once all nodes are upgraded";
         }
+        Decision::Dropped { text, advice }
     }
 }

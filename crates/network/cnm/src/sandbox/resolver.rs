@@ -1,23 +1,26 @@
 //! The resolver of a sandbox at 127.0.0.11: what it answers from.
 
 use std::cmp::Reverse;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dns::{FailedLookup, Upstream};
+use dns::{Cause, FailedLookup, Upstream};
 use engine_types::traffic::{Flow, FlowKey, Party, Verdict};
 use engine_types::{Error, Result};
+use policy::{Peer, Rules};
 
 use super::files::resolv_conf;
 use crate::context::Context;
 use crate::model::{Sandbox, Scope};
 use crate::resolv_conf::{RESOLVER, ResolvConf};
-use crate::resolvers::{Names, Resolver, Served};
+use crate::resolvers::{Names, Resolved, Resolver, Served};
 use crate::state::{State, parse_links, party};
 use crate::watching::totals;
 
 const DNS: u16 = 53;
+const TCP: u8 = 6;
+const UDP: u8 = 17;
 /// How often the host's `resolv.conf` is read.
 const HOST_FILE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -33,7 +36,7 @@ pub(crate) async fn start_resolver(context: &Context, container: &str) -> Result
             "cannot start the sandbox's resolver at {RESOLVER}: {error}"
         ))
     };
-    let mut served = serve(context)
+    let mut served = serve(context, Vec::new())
         .await
         .map_err(|error| failed(error.message))?;
     let started = served.started.remove(container).transpose();
@@ -60,17 +63,37 @@ pub(crate) fn update_resolver(context: &Context, container: &str) {
 
 /// Returns once all resolvers answer from the present zones and settings.
 pub(crate) async fn tell_resolvers(context: &Context) -> dns::Stats {
-    let served = serve(context).await.inspect_err(|error| {
+    let served = serve(context, Vec::new()).await.inspect_err(|error| {
         tracing::error!(%error, "the containers' resolvers keep their former names");
     });
     served.unwrap_or_default().stats
 }
 
-async fn serve(context: &Context) -> Result<Served> {
+/// Asks the resolvers of these containers which lookups have returned these addresses. The result
+/// is in the same order, or empty if the resolvers do not answer.
+pub(crate) async fn ask_resolvers(
+    context: &Context,
+    asked: Vec<(String, IpAddr)>,
+) -> Vec<Resolved> {
+    let served = serve(context, asked).await.inspect_err(|error| {
+        tracing::warn!(%error, "cannot read the containers' lookups");
+    });
+    served.unwrap_or_default().resolved
+}
+
+async fn serve(context: &Context, asked: Vec<(String, IpAddr)>) -> Result<Served> {
     let Some(resolvers) = context.resolvers.lock().await else {
         return Ok(Served::default());
     };
-    let names = names(&context.state());
+    let mut names = names(&context.state());
+    names.asked = asked;
+    let has_policies = names
+        .resolvers
+        .values()
+        .any(|resolver| resolver.policy.is_some());
+    if has_policies {
+        names.resolved_map = context.kernel.resolved_map().await.map_err(Error::system)?;
+    }
     let served = resolvers.serve(names).await?;
     let mut state = context.state();
     for (container, ports) in &served.started {
@@ -79,9 +102,11 @@ async fn serve(context: &Context) -> Result<Served> {
         }
     }
     let mut watching = context.policies.watching();
-    if watching.period.is_some() {
+    if watching.period.is_some() || has_policies {
         watching.recorder.lost_packets += served.failures.lost;
-        for (lookup, count) in &served.failures.lookups {
+    }
+    for (lookup, count) in &served.failures.lookups {
+        if watching.period.is_some() || matches!(lookup.cause, Cause::Forbidden | Cause::Audited) {
             watching.recorder.add(failed_lookup(&state, lookup, *count));
         }
     }
@@ -96,6 +121,13 @@ fn failed_lookup(state: &State, lookup: &FailedLookup, count: u64) -> Flow {
             ..Party::default()
         },
     };
+    let no_rule = format!("no rule in {} of {}", policy::TO, from.name());
+    let (verdict, reason) = match lookup.cause {
+        Cause::NoAnswer => (Verdict::Failed, "no name server answered".into()),
+        Cause::NoSuchName => (Verdict::Failed, "no such name".into()),
+        Cause::Forbidden => (Verdict::Dropped, no_rule),
+        Cause::Audited => (Verdict::Audited, no_rule),
+    };
     let key = FlowKey {
         from,
         to: Party {
@@ -104,8 +136,8 @@ fn failed_lookup(state: &State, lookup: &FailedLookup, count: u64) -> Flow {
             ..Party::default()
         },
         protocol: flows::LOOKUP.into(),
-        verdict: Verdict::Failed,
-        reason: lookup.reason.clone(),
+        verdict,
+        reason,
         ..FlowKey::default()
     };
     Flow {
@@ -173,10 +205,27 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
     // are asked from the sandbox itself, and may be on its own networks.
     let may_ask = !conf.from_host || state.has_default_route(sandbox);
     let upstreams = conf.upstreams.iter().filter(|_| may_ask);
+    let rules = state.name_rules(sandbox);
+    let policy = rules.as_ref().map(|(rules, protection)| {
+        let search = ResolvConf::parse(&conf.text).search;
+        state.name_policy(sandbox, rules, *protection, &search)
+    });
+    // Under enforced rules about names, an outside server is asked from the host unless a rule
+    // allows it. Such a rule would let the container ask the server for any name.
+    let needs_host = |server: IpAddr| {
+        let Some(((rules, _), policy)) = rules.as_ref().zip(policy.as_ref()) else {
+            return false;
+        };
+        policy.is_enforced
+            && state.has_default_route(sandbox)
+            && policy.is_outside(server)
+            && !is_on_bridge(state, server)
+            && !allows_queries(rules, server)
+    };
     let upstreams = upstreams.map(|server| Upstream {
         addr: SocketAddr::new(server.ip, DNS),
         interface: server.interface,
-        from_host: conf.from_host,
+        from_host: conf.from_host || needs_host(server.ip),
     });
     Some(Resolver {
         netns: context.kernel.netns_path(&sandbox.ns()?),
@@ -184,5 +233,32 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
         networks: networks.collect(),
         upstreams: upstreams.collect(),
         ndots_set: conf.ndots_set,
+        endpoints: sandbox
+            .endpoints
+            .iter()
+            .map(|endpoint| policy::id(&[&endpoint.id]))
+            .collect(),
+        policy,
     })
+}
+
+/// Whether the address is for a container of a bridge network. The host reaches it, even if the
+/// sandbox is isolated from it.
+fn is_on_bridge(state: &State, address: IpAddr) -> bool {
+    state
+        .networks
+        .values()
+        .filter(|entry| entry.network.driver == "bridge")
+        .flat_map(|entry| &entry.network.pools)
+        .any(|pool| pool.subnet.contains(&address) && pool.gateway != Some(address))
+}
+
+/// Whether outgoing rules allow queries to a name server outside the sandbox's networks.
+fn allows_queries(rules: &Rules, address: IpAddr) -> bool {
+    let server = Peer {
+        address,
+        identity: None,
+        is_outside: true,
+    };
+    rules.decide(server, UDP, DNS).is_some() && rules.decide(server, TCP, DNS).is_some()
 }

@@ -5,10 +5,12 @@
 mod addresses;
 mod contents;
 mod drivers;
+mod filter_changes;
 mod gateway;
 mod ingress_ports;
 mod legacy_links;
 mod lookup;
+mod name_rules;
 mod names;
 mod networks;
 mod peers;
@@ -28,7 +30,7 @@ pub(crate) use lookup::unresolved;
 pub(crate) use names::dns_names;
 #[cfg(test)]
 pub(crate) use networks::NetworkEntry;
-pub(crate) use networks::Networks;
+pub(crate) use networks::{FilterChanges, Networks};
 pub(crate) use policies::{party, policy_of};
 pub(crate) use pools::choose_gateways;
 pub(crate) use service_tracker::{DesiredRows, OutOfDate, ServiceChanges, ServiceKey};

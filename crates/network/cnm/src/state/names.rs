@@ -36,7 +36,8 @@ impl State {
     pub fn needs_resolver(&self, sandbox: &Sandbox) -> bool {
         let mut networks = sandbox.endpoints.iter().map(|e| self.network(&e.network));
         let may_have_one = sandbox.ns().is_some() && !sandbox.is_ingress();
-        may_have_one && networks.any(|n| n.is_ok_and(|n| self.has_names(n)))
+        let has_names = networks.any(|n| n.is_ok_and(|n| self.has_names(n)));
+        may_have_one && (has_names || self.name_rules(sandbox).is_some())
     }
 
     /// The names of an endpoint of this host, as long as its container can be found by them.

@@ -1,13 +1,14 @@
 //! This host's networks. They change only together with the store.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ipam::Addresses;
 
 use super::service_tracker::ServiceTracker;
-use crate::model::{Network, Pool};
+use crate::model::{Filtering, Network, Pool};
 use crate::store::StoredNetwork;
 use crate::zone::{Named, Zone};
 
@@ -24,9 +25,32 @@ pub(crate) struct NetworkEntry {
     /// Endpoints whose names in `zone` may be out of date; `None` for all.
     pub renamed: Option<BTreeSet<Arc<str>>>,
     pub services: ServiceTracker,
+    /// `None` while the network has no policy filters, or if all of them may be out of date.
+    filter_changes: Option<FilterChanges>,
+    /// The job that the network's policies give its filters. It is empty after they have changed.
+    pub needed_filtering: OnceLock<Option<Filtering>>,
     /// Held while endpoints or peers of an on-demand network change, so that nobody adds rows of a peer to a network that is
     /// being removed from the kernel.
     pub lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The parts of a network whose policy filters or members may be out of date.
+#[derive(Default)]
+pub(crate) struct FilterChanges {
+    /// Containers on this host.
+    pub containers: BTreeSet<String>,
+    /// Endpoints on other hosts.
+    pub endpoints: BTreeSet<Arc<str>>,
+    /// Services' addresses.
+    pub services: BTreeSet<IpAddr>,
+}
+
+impl FilterChanges {
+    pub fn extend(&mut self, more: Self) {
+        self.containers.extend(more.containers);
+        self.endpoints.extend(more.endpoints);
+        self.services.extend(more.services);
+    }
 }
 
 impl Deref for Networks {
@@ -51,6 +75,7 @@ impl Networks {
                 let added = network.pools.iter().skip(entry.addresses.len());
                 entry.addresses.extend(added.map(address_space));
                 entry.network = network;
+                entry.needed_filtering.take();
             }
             _ => drop(self.0.insert(id, NetworkEntry::new(network))),
         }
@@ -58,6 +83,23 @@ impl Networks {
 
     pub fn services_mut(&mut self, id: &str) -> Option<&mut ServiceTracker> {
         Some(&mut self.0.get_mut(id)?.services)
+    }
+
+    pub fn filter_changes_mut(&mut self, id: &str) -> Option<&mut FilterChanges> {
+        self.0.get_mut(id)?.filter_changes.as_mut()
+    }
+
+    /// Returns the changes since the last call. The next ones are tracked only if `is_filtered`.
+    pub fn take_filter_changes(&mut self, id: &str, is_filtered: bool) -> Option<FilterChanges> {
+        let next = is_filtered.then(FilterChanges::default);
+        std::mem::replace(&mut self.0.get_mut(id)?.filter_changes, next)
+    }
+
+    /// Notes that the strictest policy on a network may have changed.
+    pub fn forget_filtering(&mut self, id: &str) {
+        if let Some(entry) = self.0.get_mut(id) {
+            entry.needed_filtering.take();
+        }
     }
 
     /// Notes that the names of an endpoint may have changed.
@@ -94,6 +136,8 @@ impl NetworkEntry {
             zone: Zone::default(),
             renamed: None,
             services: ServiceTracker::default(),
+            filter_changes: None,
+            needed_filtering: OnceLock::new(),
             lock: Arc::default(),
         }
     }

@@ -19,19 +19,25 @@ fn own_policy(sandbox: &Sandbox) -> Policy {
     if !sandbox.spec.has_policy() {
         return Policy::default();
     }
-    Policy::of_labels(&sandbox.spec.all_labels()).unwrap_or_else(|_| Policy::closed())
+    let labels = sandbox.spec.all_labels();
+    Policy::of_labels(&labels).unwrap_or_else(|_| Policy::closed(&labels))
 }
 
 fn network_policy(network: &Network) -> Policy {
     if !has_policy(&network.options) {
         return Policy::default();
     }
-    Policy::of_network(&network.options, &network.labels).unwrap_or_else(|_| Policy::closed())
+    Policy::of_network(&network.options, &network.labels)
+        .unwrap_or_else(|_| Policy::closed(&network.options))
 }
 
 /// The policy of a sandbox's endpoint on a network.
-pub(crate) fn policy_of(sandbox: &Sandbox, network: &Network) -> Policy {
-    own_policy(sandbox).on(&network_policy(network))
+pub(crate) fn policy_of(state: &State, sandbox: &Sandbox, network: &Network) -> Policy {
+    let policy = own_policy(sandbox).on(&network_policy(network));
+    if !network.is_transit() {
+        return policy;
+    }
+    policy.beside(state.own_networks(sandbox).map(network_policy))
 }
 
 /// An endpoint as flows name it, without an address.
@@ -46,6 +52,13 @@ pub(crate) fn party(identity: &Identity) -> Party {
 }
 
 impl State {
+    /// Returns a sandbox's networks, without those that only lead outside.
+    pub fn own_networks<'a>(&'a self, sandbox: &'a Sandbox) -> impl Iterator<Item = &'a Network> {
+        let endpoints = sandbox.endpoints.iter();
+        let networks = endpoints.filter_map(|endpoint| self.network(&endpoint.network).ok());
+        networks.filter(|network| !network.is_transit())
+    }
+
     pub fn filtered_ns(&self, network: &Network) -> Option<Ns> {
         self.driver(network).ok()?.filtered_ns(network)
     }
@@ -68,13 +81,9 @@ impl State {
         let own = self
             .endpoints_on(&network.id)
             .filter(|(sandbox, _)| sandbox.spec.has_policy());
-        let own = own.map(|(sandbox, _)| policy_of(sandbox, network).protection());
-        let remote = self
-            .remote
-            .get(&network.id)
-            .into_iter()
-            .flat_map(|remote| remote.identities.values());
-        let all = own.chain(remote.map(|identity| identity.protection));
+        let own = own.map(|(sandbox, _)| policy_of(self, sandbox, network).protection());
+        let remote = self.remote.get(&network.id);
+        let all = own.chain(remote.map(|remote| remote.strictest_protection()));
         let mut strictest = network_policy(network).protection();
         for protection in all {
             strictest = strictest.max(protection);
@@ -104,7 +113,7 @@ impl State {
         let rules = own.from.as_ref().map(ToString::to_string);
         let identity = Identity {
             stamps: filtering > Filtering::Watch,
-            protection: own.on(&network_policy(network)).protection(),
+            protection: policy_of(self, sandbox, network).protection(),
             rules: rules.map(|text| {
                 if text.len() > MAX_ANNOUNCED_RULES {
                     String::new()
@@ -126,6 +135,8 @@ impl State {
             Some(Arc::new(Identity {
                 container: record.name.clone(),
                 service: record.service.name.clone(),
+                stack: policy::stack_by_aliases(&record.service.name, &record.service.aliases)
+                    .into(),
                 is_task: !record.service.name.is_empty(),
                 node: remote.peers.get(endpoint)?.vtep.to_string(),
                 ..Identity::default()

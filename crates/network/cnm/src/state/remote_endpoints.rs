@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use peers::{Identity, NameRecord, PeerTable};
+use peers::{Identity, NameRecord, PeerTable, Protection};
 
 use super::service_tracker::ServiceKey;
 
@@ -9,8 +9,10 @@ use super::service_tracker::ServiceKey;
 #[derive(Default)]
 pub(crate) struct RemoteEndpoints {
     pub peers: PeerTable,
-    /// By endpoint.
+    /// By endpoint. Only [`Self::set_identity`] changes them.
     pub identities: BTreeMap<Arc<str>, Arc<Identity>>,
+    /// The number of identities with each protection.
+    protections: BTreeMap<Protection, usize>,
     names: BTreeMap<Arc<str>, Arc<NameRecord>>,
     tasks: BTreeMap<ServiceKey, BTreeSet<Arc<str>>>,
 }
@@ -41,6 +43,26 @@ impl RemoteEndpoints {
             .chain(self.names.keys())
             .chain(self.identities.keys())
             .collect()
+    }
+
+    pub fn strictest_protection(&self) -> Protection {
+        let strictest = self.protections.iter().rfind(|(_, count)| **count > 0);
+        strictest.map_or(Protection::None, |(protection, _)| *protection)
+    }
+
+    /// Sets or (`None`) removes an endpoint's identity. Returns whether it has changed.
+    pub fn set_identity(&mut self, endpoint: &str, identity: Option<Arc<Identity>>) -> bool {
+        if self.identities.get(endpoint) == identity.as_ref() {
+            return false;
+        }
+        if let Some(former) = self.identities.remove(endpoint) {
+            *self.protections.entry(former.protection).or_insert(1) -= 1;
+        }
+        if let Some(identity) = identity {
+            *self.protections.entry(identity.protection).or_default() += 1;
+            self.identities.insert(endpoint.into(), identity);
+        }
+        true
     }
 
     /// Sets or (`None`) removes an endpoint's names. Returns the keys whose tasks may have changed, or `None` if nothing has.

@@ -1,4 +1,4 @@
-//! Replaces sandboxes and names, and marks the services whose rows follow from them.
+//! Replaces sandboxes and names, and marks the services and filters whose rows follow from them.
 
 use std::sync::Arc;
 
@@ -12,10 +12,12 @@ impl State {
     /// Replaces the sandbox of a container, or removes it.
     pub fn set_sandbox(&mut self, container: &str, sandbox: Option<Sandbox>) {
         let after = sandbox.clone();
+        self.mark_filters(container);
         let before = match sandbox {
             Some(sandbox) => self.sandboxes.insert(container.to_owned(), sandbox),
             None => self.sandboxes.remove(container),
         };
+        self.mark_filters(container);
         for (one, other) in [(&before, &after), (&after, &before)] {
             for endpoint in one.iter().flat_map(|sandbox| &sandbox.endpoints) {
                 let network = &endpoint.network;
@@ -41,11 +43,14 @@ impl State {
 
     /// Sets or removes the names of an endpoint on another host. Returns whether anything has changed.
     pub fn set_names(&mut self, network: &str, endpoint: &str, record: Option<NameRecord>) -> bool {
+        // The endpoint may leave one service and join another.
+        self.mark_remote_member(network, endpoint);
         let remote = self.remote.entry(network.to_owned()).or_default();
         let endpoint = Arc::from(endpoint);
         let Some(changed) = remote.set_names(&endpoint, record) else {
             return false;
         };
+        self.mark_remote_member(network, &endpoint);
         self.networks.mark_renamed(network, endpoint);
         if let Some(services) = self.networks.services_mut(network) {
             services.mark(changed);

@@ -4,6 +4,8 @@ mod attached_interfaces;
 mod bridge;
 mod concurrent_changes;
 mod crashes;
+mod filter_rows;
+mod name_rules;
 mod networks;
 mod proxy_relay;
 mod random_changes;
@@ -51,6 +53,8 @@ pub struct FakeKernel {
     /// Owners of all batches so far, in order.
     pub sent: Mutex<Vec<String>>,
     pub forgotten: Mutex<Vec<netstate::ConntrackFilter>>,
+    /// Flows that the next reading returns.
+    pub flows: Mutex<netstate::SeenFlows>,
     /// Differences that a comparison returns.
     pub differences: Mutex<Vec<netstate::Difference>>,
 }
@@ -101,8 +105,11 @@ impl KernelNetwork for FakeKernel {
         self.step().await;
         Ok(())
     }
+    async fn resolved_map(&self) -> Result<Option<u32>, netstate::Error> {
+        Ok(self.has("PolicyFilter(").then_some(1))
+    }
     async fn take_flows(&self) -> Result<netstate::SeenFlows, netstate::Error> {
-        Ok(Default::default())
+        Ok(std::mem::take(&mut *self.flows.lock().unwrap()))
     }
     async fn remove_leftovers(&self) -> Result<usize, netstate::Error> {
         self.step().await;
@@ -248,6 +255,9 @@ impl Driver for Noted {
             "{} {} {:?}",
             network.name, endpoint.ifname, endpoint.ipv4
         ))]
+    }
+    fn filtered_ns(&self, _network: &Network) -> Option<Ns> {
+        ["bridge", "overlay"].contains(&self.0).then_some(Ns::Host)
     }
     fn ports(&self) -> Option<&dyn PublishesPorts> {
         Some(self)

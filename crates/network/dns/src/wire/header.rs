@@ -5,9 +5,11 @@ pub(crate) const HEADER: usize = 12;
 
 pub(crate) mod qtype {
     pub const A: u16 = 1;
+    pub const CNAME: u16 = 5;
     pub const SOA: u16 = 6;
     pub const PTR: u16 = 12;
     pub const AAAA: u16 = 28;
+    pub const SRV: u16 = 33;
     pub const OPT: u16 = 41;
     pub const ANY: u16 = 255;
 }

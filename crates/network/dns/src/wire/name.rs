@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::header::HEADER;
+use super::header::{HEADER, u16_at};
 
 /// Maximum length of an encoded name, including the root label.
 const MAX_NAME: usize = 255;
@@ -58,6 +58,40 @@ pub(super) fn skip_name(bytes: &[u8], mut at: usize) -> Option<usize> {
             _ => return None,
         }
     }
+}
+
+/// Returns `web` for the SRV name `_http._tcp.web`.
+pub(crate) fn service_owner(name: &str) -> Option<&str> {
+    let (port, rest) = name.split_once('.')?;
+    let (protocol, owner) = rest.split_once('.')?;
+    (port.starts_with('_') && protocol.starts_with('_')).then_some(owner)
+}
+
+/// Returns `example.org` for `_http._tcp.example.org`, if the name has the form of RFC 6335: a
+/// service of at most 15 characters, over TCP or UDP.
+pub fn srv_domain(name: &str) -> Option<&str> {
+    let (service, rest) = name.strip_prefix('_')?.split_once('.')?;
+    let (protocol, domain) = rest.split_once('.')?;
+    (service.len() <= 15 && matches!(protocol, "_tcp" | "_udp")).then_some(domain)
+}
+
+/// Reads a name that may be compressed, as [`name_to_text`] gives it.
+pub(super) fn read_name(bytes: &[u8], mut at: usize) -> Option<String> {
+    let mut labels = Vec::with_capacity(64);
+    // Pointers can form a loop.
+    for _ in 0..MAX_NAME {
+        let length = usize::from(*bytes.get(at)?);
+        match length {
+            0 => return name_to_text(&labels),
+            1..=63 if labels.len() + length + 2 <= MAX_NAME => {
+                labels.extend_from_slice(bytes.get(at..=at + length)?);
+                at += 1 + length;
+            }
+            0xc0.. => at = usize::from(u16_at(bytes, at)? & 0x3fff),
+            _ => return None,
+        }
+    }
+    None
 }
 
 /// Converts valid labels to text. Returns `None` if a label contains a dot, a space or a non-printable character: no

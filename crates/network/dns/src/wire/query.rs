@@ -99,6 +99,11 @@ impl<'a> Query<'a> {
             .map_or(512, |edns| usize::from(edns.size).clamp(512, 65_507))
     }
 
+    /// Keeps further records and trailing bytes from being forwarded.
+    pub fn keep_only_question(&mut self) {
+        self.question_only = true;
+    }
+
     /// Writes the query to send to upstreams, without the id. Returns whether the reply may be given to other clients, too.
     ///
     /// A message with only a question is normalized: name in lower case, our own buffer size, no cookies or other options.

@@ -4,7 +4,7 @@ use super::header::{HEADER, OPCODE, QR, TC, qtype, rcode, reply_code, u16_at};
 use super::name::{question_name_end, skip_name};
 
 /// Maximum seconds to cache a reply, whatever its TTL, so that changes are seen eventually.
-const MAX_TTL: u32 = 24 * 3600;
+pub(super) const MAX_TTL: u32 = 24 * 3600;
 /// Maximum seconds to cache that a name or record does not exist: it may be created soon.
 const MAX_NEGATIVE_TTL: u32 = 300;
 
@@ -82,7 +82,7 @@ pub(crate) fn age_ttl(message: &mut [u8], at: usize, age: u32) {
     }
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     let four = bytes.get(at..)?.first_chunk()?;
     Some(u32::from_be_bytes(*four))
 }

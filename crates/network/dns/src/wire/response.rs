@@ -125,3 +125,9 @@ pub(crate) fn servfail(query: &[u8]) -> Vec<u8> {
     }
     out
 }
+
+/// Replaces a response of at least [`HEADER`] bytes by SERVFAIL for the same question.
+pub(crate) fn turn_into_servfail(response: &mut Vec<u8>) {
+    response[2] &= !QR;
+    *response = servfail(response);
+}

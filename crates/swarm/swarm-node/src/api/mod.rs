@@ -6,6 +6,7 @@ mod join_tokens;
 mod logs;
 mod lookup;
 mod nodes;
+mod policies;
 mod secrets;
 mod service_status;
 mod services;

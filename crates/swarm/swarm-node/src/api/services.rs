@@ -63,6 +63,7 @@ impl Cluster {
             spec.annotations.name = engine::random_name(0)?;
         }
         let mut spec = self.service_spec(spec).await?;
+        let warnings = self.check_policy_labels(&spec, None)?;
         if let Some(container) = container_spec(&mut spec) {
             container.pull_options = pull_options(registry_auth);
         }
@@ -73,7 +74,7 @@ impl Cluster {
             .map_err(errors::from_status)?;
         Ok(api::ServiceCreateResponse {
             id: made.id.clone(),
-            warnings: None,
+            warnings,
         })
     }
 
@@ -89,6 +90,7 @@ impl Cluster {
     ) -> Result<api::ServiceUpdateResponse> {
         let service = self.find_service(id).await?;
         let mut spec = self.service_spec(spec).await?;
+        let warnings = self.check_policy_labels(&spec, service.spec.as_ref())?;
         if let Some(container) = container_spec(&mut spec) {
             let mut old = match previous_auth {
                 false => service.spec.clone(),
@@ -102,7 +104,7 @@ impl Cluster {
             .update_service(&service.id, version, spec, rollback)
             .await
             .map_err(errors::from_status)?;
-        Ok(api::ServiceUpdateResponse::default())
+        Ok(api::ServiceUpdateResponse { warnings })
     }
 
     pub async fn service_remove(&self, id: &str) -> Result<()> {

@@ -22,7 +22,10 @@ impl Cluster {
     pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
         let own = self.node.networks.traffic(seconds).await?;
         let (Ok(_), Some(member)) = (self.manager(), self.node.member()) else {
-            return Ok(flows::merge([own]));
+            return Ok(Traffic {
+                is_from_worker: self.node.member().is_some(),
+                ..flows::merge([own])
+            });
         };
         let mut silent = self.node_names().await?;
         silent.remove(&member.identity.node_id);
@@ -79,7 +82,7 @@ impl Cluster {
     }
 
     /// Host names by id.
-    async fn node_names(&self) -> Result<BTreeMap<String, String>> {
+    pub(super) async fn node_names(&self) -> Result<BTreeMap<String, String>> {
         let name = |node: &pb::Node| {
             node.description
                 .as_ref()
@@ -96,7 +99,7 @@ impl Cluster {
     }
 
     /// Returns the answers that can be read, by node.
-    async fn ask<T: DeserializeOwned>(
+    pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         nodes: Vec<String>,
         question: &Question,

@@ -10,6 +10,7 @@ pub enum Question {
     Traffic {
         seconds: Option<u64>,
     },
+    Policies,
     Explain {
         from: String,
         to: String,
@@ -26,6 +27,12 @@ pub async fn answer(context: &NodeContext, question: &str) -> Vec<u8> {
         Ok(Question::Traffic { seconds }) => json(context.networks.traffic(seconds).await),
         Ok(Question::Explain { from, to, port }) => {
             json(context.engine.explain(&from, &to, port.as_deref()).await)
+        }
+        Ok(Question::Policies) => {
+            let mut inventory = context.engine.policy_inventory();
+            // The manager knows all services.
+            inventory.peers.retain(|(_, peer)| !peer.is_task);
+            json(Ok(inventory))
         }
         Err(_) => Vec::new(),
     }

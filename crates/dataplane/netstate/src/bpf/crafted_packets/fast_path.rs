@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::packets::{
-    ETHERNET, Party, TUN_SOURCE, UDP, VXLAN_PORT, datagram, ip, patched, udp, vxlan,
+    ETHERNET, Party, TUN_SOURCE, UDP, VXLAN_PORT, datagram, fragment, ip, patched, udp, vxlan,
 };
 use super::run::{DROP, NEXT, Outcome, REDIRECT, outcome, run, within};
 use crate::bpf::fast_path::NetworkPrograms;
@@ -224,6 +224,30 @@ fn unusual_vxlan_packets_are_left_to_the_kernel() {
             outcome(NEXT, 0, &frame),
             "{case}"
         );
+    }
+}
+
+#[test]
+fn fragments_and_the_packet_behind_them_are_left_to_the_kernel() {
+    let head = datagram(40000, 53, &[0; 16]);
+    for v6 in [false, true] {
+        let host = Host::new(Slot::Usual);
+        let [own, _, remote] = parties(v6);
+        let outgoing = |frame: &[u8]| vxlan(HERE, THERE, VNI, frame);
+        let incoming = |frame: &[u8]| vxlan(THERE, HERE, VNI, frame);
+        for offset in [0, 24] {
+            let part = fragment(own, remote, 7, offset, &head);
+            assert_eq!(host.send_after(&outgoing(&part), &part).verdict, NEXT);
+            let part = fragment(remote, own, 7, offset, &head);
+            assert_eq!(host.receive_after(&part, &incoming(&part)).verdict, NEXT);
+        }
+        // The path's MTU is still measured.
+        assert_eq!(host.fast_path.take_destinations().unwrap(), [THERE]);
+
+        let whole = udp(remote, 40000, own, 53);
+        let first = fragment(remote, own, 8, 0, &head);
+        assert_eq!(host.receive_after(&whole, &incoming(&first)).verdict, NEXT);
+        assert_eq!(host.receive(&incoming(&whole)).verdict, NEXT);
     }
 }
 

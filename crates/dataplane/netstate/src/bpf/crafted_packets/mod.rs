@@ -11,6 +11,7 @@
 
 mod fast_path;
 mod packets;
+mod policy_connections;
 mod policy_filter;
 mod run;
 mod tun_offload;

@@ -8,7 +8,9 @@ use crate::row::Mac;
 pub const ETHERNET: usize = 14;
 pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
+pub const FIN: u8 = 0x01;
 pub const SYN: u8 = 0x02;
+pub const RST: u8 = 0x04;
 pub const ACK: u8 = 0x10;
 pub const VXLAN_PORT: u16 = 4789;
 /// A test run takes every packet for Ethernet. In a bare IPv4 packet, this source address puts the

@@ -13,6 +13,7 @@ use super::packets::{
 };
 use super::run::{DROP, NEXT, outcome, run, try_run, within};
 use crate::bpf::policy_filter::{Entries, PolicyFilters, endpoint_entry, entries};
+use crate::bpf::{NameGrant, ResolvedAddresses};
 use crate::report::{Fault, SeenFlow};
 use crate::row::{FilterMode, FilteredEndpoint, Ns, PolicyFilter, Ports, Proof};
 use crate::rtnetlink::link::LOOPBACK;
@@ -20,30 +21,32 @@ use crate::rtnetlink::link::LOOPBACK;
 // The ids in the maps.
 const NETNS: u64 = 1;
 const NETWORK: u64 = 2;
-const OWN: u64 = 3;
+pub const OWN: u64 = 3;
 const FRIEND: u64 = 4;
 const FRIENDS: u64 = 5;
 const INCOMING: u64 = 6;
 const OUTGOING: u64 = 7;
 
 /// Both ports are ephemeral, so only the filter's conntrack can tell which packet is a reply.
-const CLIENT_PORT: u16 = 40000;
-const SERVER_PORT: u16 = 50051;
+pub const CLIENT_PORT: u16 = 40000;
+pub const SERVER_PORT: u16 = 50051;
 /// `RECHECK` and `FOLLOW` in C.
 const RECHECK: Duration = Duration::from_millis(100);
-const FOLLOW: Duration = Duration::from_secs(2);
+pub const FOLLOW: Duration = Duration::from_secs(2);
 
 /// Returns the container, the friend, the server and a stranger.
-fn parties(v6: bool) -> [Party; 4] {
+pub fn parties(v6: bool) -> [Party; 4] {
     [1, 2, 3, 4].map(|number| Party::container(number, v6))
 }
 
-fn endpoint() -> FilteredEndpoint {
+pub fn endpoint() -> FilteredEndpoint {
     let [own, ..] = parties(false);
     let [own_v6, ..] = parties(true);
     FilteredEndpoint {
         ns: Ns::Host,
         link: "lo".into(),
+        container: None,
+        virtual_ips: Vec::new(),
         id: OWN,
         network: NETWORK,
         mac: own.mac,
@@ -90,14 +93,14 @@ fn entries_of(row: &PolicyFilter) -> Entries {
     }
 }
 
-struct Filter {
-    maps: PolicyFilters,
+pub struct Filter {
+    pub maps: PolicyFilters,
     incoming: OwnedFd,
     outgoing: OwnedFd,
 }
 
 impl Filter {
-    fn new(endpoint: FilteredEndpoint) -> Self {
+    pub fn new(endpoint: FilteredEndpoint) -> Self {
         let mut maps = PolicyFilters::start(None).unwrap();
         let programs = maps.programs(NETNS).unwrap().each_ref();
         let [incoming, outgoing] = programs.map(|program| program.fd.try_clone().unwrap());
@@ -106,6 +109,7 @@ impl Filter {
             incoming,
             outgoing,
         };
+        filter.maps.connections.adopt(OWN, &[].into()).unwrap();
         filter.add(&PolicyFilter::Endpoint(endpoint));
         filter.add(&incoming_rules());
         let ports = [
@@ -124,20 +128,20 @@ impl Filter {
         self.maps.change(&Entries::new(), &entries_of(row)).unwrap();
     }
 
-    fn remove(&self, row: &PolicyFilter) {
+    pub fn remove(&self, row: &PolicyFilter) {
         self.maps.change(&entries_of(row), &Entries::new()).unwrap();
     }
 
-    fn lets_in(&self, frame: &[u8]) -> bool {
+    pub fn lets_in(&self, frame: &[u8]) -> bool {
         passes(&self.incoming, frame)
     }
 
-    fn lets_out(&self, frame: &[u8]) -> bool {
+    pub fn lets_out(&self, frame: &[u8]) -> bool {
         passes(&self.outgoing, frame)
     }
 
     /// Returns the drop reasons since the last call, without repetitions.
-    fn faults(&mut self) -> Vec<Fault> {
+    pub fn faults(&mut self) -> Vec<Fault> {
         let flows = self.maps.take_flows().unwrap().flows;
         let mut faults: Vec<_> = flows.iter().filter_map(|flow| flow.fault).collect();
         faults.dedup();
@@ -161,12 +165,45 @@ fn a_connection_needs_a_rule_for_its_peer_protocol_and_port() {
         assert!(!filter.lets_in(&tcp(friend, CLIENT_PORT, own, 81, SYN)));
         assert!(!filter.lets_in(&udp(friend, CLIENT_PORT, own, 80)));
         assert!(!filter.lets_in(&tcp(stranger, CLIENT_PORT, own, 80, SYN)));
-        assert!(!filter.lets_in(&tcp(stranger, CLIENT_PORT, own, 80, ACK)));
         assert!(filter.lets_out(&tcp(own, CLIENT_PORT, server, SERVER_PORT, SYN)));
         assert!(!filter.lets_out(&tcp(own, CLIENT_PORT, server, 80, SYN)));
         assert!(!filter.lets_out(&tcp(own, CLIENT_PORT, stranger, SERVER_PORT, SYN)));
         assert_eq!(filter.faults(), [Fault::NoRule]);
     }
+}
+
+#[test]
+fn a_connection_outlives_the_record_of_its_name_but_not_the_rule() {
+    let filter = Filter::new(endpoint());
+    let resolved = ResolvedAddresses::open(filter.maps.resolved_map().unwrap()).unwrap();
+    let [own, _, _, outside] = parties(false);
+    let rule = |pattern: u64| PolicyFilter::Rules {
+        id: OUTGOING,
+        subnets: [].into(),
+        groups: [(pattern, [Ports::Range(TCP, 443, 443)].into())].into(),
+    };
+    let resolve = |seconds| {
+        let expires = ResolvedAddresses::now() + Duration::from_secs(seconds);
+        let grants = [20, 21].map(|pattern| NameGrant { pattern, expires });
+        resolved.set(OWN, outside.ip, &grants).unwrap();
+    };
+    let sends = |port, flags| {
+        std::thread::sleep(2 * RECHECK);
+        filter.lets_out(&tcp(own, port, outside, 443, flags))
+    };
+    filter.add(&rule(21));
+    resolve(600);
+    assert!(sends(CLIENT_PORT, SYN));
+    assert!(filter.lets_in(&tcp(outside, 443, own, CLIENT_PORT, SYN | ACK)));
+    resolve(0);
+    assert!(sends(CLIENT_PORT, ACK));
+    assert!(!sends(CLIENT_PORT + 1, SYN));
+    // A rule that is newer than the connection also applies to the expired record.
+    filter.add(&rule(20));
+    filter.remove(&rule(21));
+    assert!(sends(CLIENT_PORT, ACK));
+    filter.remove(&rule(20));
+    assert!(!sends(CLIENT_PORT, ACK));
 }
 
 #[test]
@@ -222,6 +259,9 @@ fn a_connection_is_counted_and_ends_with_its_rule() {
         fault: None,
         is_dropped: false,
         connections: 1,
+        answered: 1,
+        refused: 0,
+        is_probe: false,
         received_bytes: 40 + 140,
         sent_bytes: 40,
     };
@@ -234,6 +274,22 @@ fn a_connection_is_counted_and_ends_with_its_rule() {
     // A link without an entry passes nothing.
     filter.remove(&PolicyFilter::Endpoint(endpoint()));
     assert!(!filter.lets_out(&udp(own, CLIENT_PORT, server, SERVER_PORT)));
+}
+
+#[test]
+fn a_forbidden_flow_of_datagrams_gives_way_to_an_allowed_one() {
+    let filter = Filter::new(FilteredEndpoint {
+        incoming: None,
+        ..endpoint()
+    });
+    let [own, _, server, _] = parties(false);
+    let reply = udp(server, SERVER_PORT, own, CLIENT_PORT);
+    assert!(filter.lets_in(&reply));
+    filter.add(&PolicyFilter::Endpoint(endpoint()));
+    std::thread::sleep(2 * RECHECK);
+    assert!(!filter.lets_in(&reply));
+    assert!(filter.lets_out(&udp(own, CLIENT_PORT, server, SERVER_PORT)));
+    assert!(filter.lets_in(&reply));
 }
 
 #[test]
@@ -256,12 +312,11 @@ fn later_fragments_follow_the_verdict_of_the_first() {
     let mut filter = Filter::new(endpoint());
     let allowed = datagram(CLIENT_PORT, 53, &[0; 24]);
     let forbidden = datagram(CLIENT_PORT, 54, &[0; 24]);
-    for [own, friend, _, stranger] in [false, true].map(parties) {
+    for [own, friend, ..] in [false, true].map(parties) {
         // The data of later fragments looks like a header, and must not be read as one.
         let cases = [
             (fragment(friend, own, 1, 0, &allowed), true),
             (fragment(friend, own, 1, 32, &forbidden), true),
-            (fragment(stranger, own, 1, 32, &allowed), false),
             (fragment(friend, own, 2, 0, &forbidden), false),
             (fragment(friend, own, 2, 32, &allowed), false),
         ];
@@ -276,6 +331,21 @@ fn later_fragments_follow_the_verdict_of_the_first() {
     let first = patched(&tcp(friend, CLIENT_PORT, own, 80, SYN), 6, &[0x20]);
     assert!(!filter.lets_in(&patched(&first, 2, &28_u16.to_be_bytes())));
     assert_eq!(filter.faults(), [Fault::Malformed]);
+}
+
+#[test]
+fn a_later_fragment_may_come_first_if_its_sender_has_a_rule_or_a_connection() {
+    let mut filter = Filter::new(endpoint());
+    for [own, friend, server, stranger] in [false, true].map(parties) {
+        let later = |from, to| fragment(from, to, 1, 32, &[0; 32]);
+        assert!(filter.lets_in(&later(friend, own)));
+        assert!(!filter.lets_in(&later(stranger, own)));
+        assert!(!filter.lets_out(&later(own, stranger)));
+        assert!(!filter.lets_in(&later(server, own)));
+        assert!(filter.lets_out(&udp(own, CLIENT_PORT, server, SERVER_PORT)));
+        assert!(filter.lets_in(&later(server, own)));
+        assert_eq!(filter.faults(), [Fault::NoConnection]);
+    }
 }
 
 #[test]

@@ -6,28 +6,31 @@
 mod btf;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
 
 use self::btf::maps;
 use super::policy_filter::{Entries, Table};
 use super::{
-    Place, Tunnel, balance, connected_udp, fast_path, policy_filter, service_maps, tun_offload,
+    Place, Tunnel, balance, connected_udp, connections, fast_path, policy_filter, service_maps,
+    tun_offload,
 };
 use crate::report::{Fault, SeenFlow, Traffic};
 use crate::row::{FilterMode, FilteredEndpoint, Mac, Ns, PolicyFilter, Ports, Proof};
+use crate::sock_diag::{Ends, Role};
 
 const MAC: Mac = Mac([2, 3, 4, 5, 6, 7]);
 const V4: Ipv4Addr = Ipv4Addr::new(10, 1, 2, 4);
 const V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 1, 2, 3, 4, 5, 6, 7);
 const MAPPED: [u8; 16] = V4.to_ipv6_mapped().octets();
 
-/// A new map needs a test below, unless only the programs use it, like `connections`, `open` and
+/// A new map needs a test below, unless only the programs use it, like `notes`, `open` and
 /// `peers`.
 #[test]
 fn all_maps_are_known() {
     let names = |file| Vec::from_iter(maps(file).into_keys()).join(" ");
     assert_eq!(
         names(policy_filter::OBJECT),
-        "connections endpoints grants members own seen subnets unseen"
+        "brief endpoints grants members notes own resolved scratch seen subnets tracked unseen usage"
     );
     assert_eq!(
         names(balance::BALANCE),
@@ -53,6 +56,8 @@ fn plain_numbers_have_their_sizes() {
     for (maps, name, part, size) in [
         (&filter, "own", KEY, 4),
         (&filter, "own", VALUE, 8),
+        (&filter, "usage", KEY, 8),
+        (&filter, "usage", VALUE, 8),
         (&filter, "unseen", KEY, 4),
         (&filter, "unseen", VALUE, 8),
         (&fast_path, "own", KEY, 4),
@@ -75,6 +80,8 @@ fn policy_filter_endpoints() {
     let endpoint = FilteredEndpoint {
         ns: Ns::Host,
         link: String::new(),
+        container: None,
+        virtual_ips: Vec::new(),
         id: 11,
         network: 12,
         mac: MAC,
@@ -104,6 +111,28 @@ fn policy_filter_endpoints() {
     ]);
     let expected = Entries::from([((Table::Endpoints, key), value)]);
     assert_eq!(policy_filter::endpoint_entry(&endpoint, 16, 17), expected);
+}
+
+#[test]
+fn policy_filter_resolved_addresses() {
+    use super::policy_names::{self, NameGrant};
+
+    let grants = [(12, 13), (14, 15)].map(|(pattern, time)| NameGrant {
+        pattern,
+        expires: std::time::Duration::from_nanos(time),
+    });
+    let [key, value] = &maps(policy_filter::OBJECT)["resolved"];
+    let key = key.pack(&[(".endpoint", &11_u64.to_ne_bytes()), (".address", &MAPPED)]);
+    let value = value.pack(&[
+        (".who[0]", &12_u64.to_ne_bytes()),
+        (".expires[0]", &13_u64.to_ne_bytes()),
+        (".who[1]", &14_u64.to_ne_bytes()),
+        (".expires[1]", &15_u64.to_ne_bytes()),
+    ]);
+    assert_eq!(policy_names::key(11, V4.into()), key);
+    assert_eq!(policy_names::value(&grants), value);
+    let entry = (11, IpAddr::V4(V4), grants.to_vec());
+    assert_eq!(policy_names::parse(&key, &value), Some(entry));
 }
 
 #[test]
@@ -159,9 +188,53 @@ fn policy_filter_subnets_and_grants() {
 }
 
 #[test]
+fn policy_filter_connections() {
+    let [key, value] = &maps(policy_filter::OBJECT)["tracked"];
+    let ends = Ends {
+        protocol: 6,
+        own: (V4, 12).into(),
+        peer: (V6, 13).into(),
+    };
+    let key = key.pack(&[
+        (".endpoint", &11_u64.to_ne_bytes()),
+        (".peer", &V6.octets()),
+        (".own", &[10, 1, !2, !4]),
+        (".own_port", &12_u16.to_be_bytes()),
+        (".peer_port", &13_u16.to_be_bytes()),
+        (".protocol", &[6]),
+    ]);
+    assert_eq!(connections::tuple(11, &ends), key);
+    let role = Role {
+        is_server: false,
+        is_answered: true,
+        is_marked: false,
+    };
+    let adopted = value.pack(&[
+        (".expires", &[0xff; 8]),
+        (".verdict.port", &13_u16.to_be_bytes()),
+        (".verdict.opener", &[1]),
+        (".verdict.fault", &[1]),
+        (".is_answered", &[1]),
+        (".is_uncounted", &[1]),
+    ]);
+    assert_eq!(
+        connections::connection(&ends, role, Duration::ZERO),
+        adopted
+    );
+    for field in [".checked[0]", ".checked[1]"] {
+        assert_eq!(
+            connections::last_packet(&value.pack(&[(field, &14_u64.to_ne_bytes())])),
+            14
+        );
+    }
+}
+
+#[test]
 fn policy_filter_flows() {
     let [key, value] = &maps(policy_filter::OBJECT)["seen"];
     let value = value.pack(&[
+        (".answered", &16_u64.to_ne_bytes()),
+        (".refused", &17_u64.to_ne_bytes()),
         (".connections", &13_u64.to_ne_bytes()),
         (".bytes[0]", &14_u64.to_ne_bytes()),
         (".bytes[1]", &15_u64.to_ne_bytes()),
@@ -177,6 +250,7 @@ fn policy_filter_flows() {
             (".protocol", &[6]),
             (".opener", &[u8::from(!is_incoming)]),
             (".fault", &[2]),
+            (".is_probe", &[1]),
             (".is_dropped", &[u8::from(is_dropped)]),
         ]);
         let expected = SeenFlow {
@@ -189,6 +263,9 @@ fn policy_filter_flows() {
             fault: Some(Fault::Spoofed),
             is_dropped,
             connections: 13,
+            answered: 16,
+            refused: 17,
+            is_probe: true,
             received_bytes: 14,
             sent_bytes: 15,
         };

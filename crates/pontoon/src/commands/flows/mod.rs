@@ -1,5 +1,8 @@
 //! `pontoon flows`: lists who talks to whom.
 
+mod filter;
+mod log_file;
+
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
 use std::time::{Duration, Instant};
@@ -7,7 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use engine_types::traffic::{Flow, FlowKey, Party, Totals, Traffic, Verdict};
+use jiff::{SignedDuration, Timestamp};
 
+use self::filter::{is_wanted, short_name};
+use self::log_file::LogFile;
 use super::client::{format_arg, host_arg, request, wants_json};
 use super::table::Table;
 
@@ -29,19 +35,16 @@ const HEADER: [&str; 9] = [
 const FOLLOW_WIDTHS: [usize; 9] = [9, 15, 28, 28, 9, 5, 7, 8, 0];
 
 pub fn command() -> Command {
-    let flag = |name: &'static str, help: &'static str| {
-        Arg::new(name)
-            .long(name)
-            .action(ArgAction::SetTrue)
-            .help(help)
-    };
-    let list = |name: &'static str, help: &'static str| {
-        Arg::new(name)
-            .long(name)
-            .value_name("NAME")
-            .action(ArgAction::Append)
-            .help(help)
-    };
+    let follow = Arg::new("follow")
+        .long("follow")
+        .short('f')
+        .action(ArgAction::SetTrue)
+        .help("Go on, and print each second what has passed in it");
+    let since = Arg::new("since")
+        .long("since")
+        .value_name("TIME")
+        .value_parser(seconds_ago)
+        .help("Only flows that were active since then, like 10m or 2026-01-02T13:00:00Z");
     Command::new("flows")
         .about("List who talks to whom, and what policies have dropped")
         .long_about(
@@ -51,12 +54,22 @@ pub fn command() -> Command {
              Networks with a policy are always recorded. The others are recorded from the first use of this command until 15 minutes after the \
              last, or always if the daemon runs with --flows.",
         )
-        .arg(flag("follow", "Go on, and print each second what has passed in it").short('f'))
-        .arg(list("network", "Only this network"))
-        .arg(list("service", "Only from and to this service or container"))
-        .arg(flag("dropped", "Only what was dropped, what audit mode would drop, and failed lookups"))
+        .arg(follow)
+        .arg(since)
+        .args(filter::args())
+        .args(log_file::args())
         .arg(host_arg())
         .arg(format_arg().help("Output format; json prints one object on each line"))
+}
+
+fn seconds_ago(text: &str) -> Result<u64, &'static str> {
+    let age = match text.parse::<Timestamp>() {
+        Ok(time) => Ok(Timestamp::now().duration_since(time)),
+        Err(_) => text.parse::<SignedDuration>(),
+    };
+    let age =
+        age.map_err(|_| "want a duration like 90s or 1h30m, or a time like 2026-01-02T13:00:00Z")?;
+    u64::try_from(age.as_secs()).map_err(|_| "that time is in the future")
 }
 
 /// Asks for the flows of the last `seconds`, or for all.
@@ -71,6 +84,9 @@ pub fn fetch(matches: &ArgMatches, seconds: Option<u64>) -> Result<Traffic> {
 /// Says what is missing in a report.
 pub fn gaps(traffic: &Traffic) -> Vec<String> {
     let mut gaps = Vec::new();
+    if traffic.is_from_worker {
+        gaps.push("This node is a worker and sees only its own containers: ask a manager".into());
+    }
     if !traffic.silent.is_empty() {
         let nodes = printable(&traffic.silent.join(", "));
         gaps.push(format!(
@@ -96,9 +112,11 @@ pub fn recording_seconds(traffic: &Traffic) -> u64 {
         .unwrap_or_default()
 }
 
-/// Names come from containers and other nodes, and must not drive the terminal.
+/// Names come from containers and other nodes, and must not drive the terminal or end a comment in
+/// YAML.
 pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, "\u{fffd}")
+    let is_special = |c: char| c.is_control() || ['\u{2028}', '\u{2029}'].contains(&c);
+    text.replace(is_special, "\u{fffd}")
 }
 
 pub fn run(matches: &ArgMatches) -> Result<()> {
@@ -115,51 +133,81 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 }
 
 fn list(matches: &ArgMatches) -> Result<()> {
-    let mut asked = Instant::now();
-    let traffic = fetch(matches, None)?;
-    let mut reported = gaps(&traffic);
-    reported.iter().for_each(|gap| eprintln!("{gap}"));
-    let wanted = |flow: &Flow| is_wanted(matches, &flow.key);
-    if !matches.get_flag("follow") {
-        if recording_seconds(&traffic) == 0 && traffic.flows.is_empty() {
-            eprintln!("Recording has just begun: run this again in a moment, or use --follow");
-        }
-        let flows: Vec<Flow> = traffic.flows.into_iter().filter(wanted).collect();
-        return print(matches, &flows, true, [0; 9]);
+    let seconds = matches.get_one::<u64>("since").copied();
+    if matches.get_flag("follow") {
+        return follow(matches, seconds);
     }
-    print(matches, &[], true, FOLLOW_WIDTHS)?;
-    let mut known: BTreeMap<FlowKey, Totals> = traffic
-        .flows
-        .into_iter()
-        .map(|flow| (flow.key, flow.totals))
-        .collect();
+    let mut traffic = fetch(matches, seconds)?;
+    report(&mut Vec::new(), gaps(&traffic));
+    if recording_seconds(&traffic) == 0 && traffic.flows.is_empty() {
+        eprintln!("Recording has just begun: run this again in a moment, or use --follow");
+    }
+    traffic.flows.retain(|flow| is_wanted(matches, &flow.key));
+    print(matches, &traffic.flows, true, [0; 9])
+}
+
+/// Prints the flows of the last `history` seconds, and then what each second adds.
+fn follow(matches: &ArgMatches, history: Option<u64>) -> Result<()> {
+    let fetch = |seconds| -> Result<Traffic> {
+        let mut traffic = fetch(matches, seconds)?;
+        traffic.flows.retain(|flow| is_wanted(matches, &flow.key));
+        Ok(traffic)
+    };
+    let mut asked = Instant::now();
+    let Traffic {
+        flows, mut silent, ..
+    } = fetch(None)?;
+    let recent = match history {
+        Some(_) => fetch(history)?.flows,
+        None => Vec::new(),
+    };
+    print(matches, &recent, true, FOLLOW_WIDTHS)?;
+    let flows = flows.into_iter().chain(recent);
+    let mut known = BTreeMap::from_iter(flows.map(|flow| (flow.key, flow.totals)));
+    let mut reported = Vec::new();
+    let mut catches_up = false;
     loop {
         std::thread::sleep(POLL);
-        let seconds = std::mem::replace(&mut asked, Instant::now())
-            .elapsed()
-            .as_secs()
-            + 2;
-        let traffic = fetch(matches, Some(seconds))?;
-        let former = std::mem::replace(&mut reported, gaps(&traffic));
-        reported
-            .iter()
-            .filter(|gap| !former.contains(gap))
-            .for_each(|gap| eprintln!("{gap}"));
-        if known.len() > MAX_FOLLOWED {
-            let newest = known
-                .values()
-                .map(|totals| totals.last_seen)
-                .max()
-                .unwrap_or_default();
-            known.retain(|_, totals| totals.last_seen + seconds >= newest);
+        let now = Instant::now();
+        let seconds = asked.elapsed().as_secs() + 2;
+        let traffic = match fetch((!catches_up).then_some(seconds)) {
+            Ok(traffic) => traffic,
+            // A log has to outlast restarts of the daemon.
+            Err(error) if matches.contains_id("output") => {
+                report(&mut reported, vec![format!("{error:#}: trying again")]);
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        asked = now;
+        report(&mut reported, gaps(&traffic));
+        // A node that answers again has flows from the time of its silence.
+        catches_up = silent.iter().any(|node| !traffic.silent.contains(node));
+        silent = traffic.silent;
+        // Forget only the flows that the nodes have forgotten. Any other would be counted twice.
+        if known.len() > MAX_FOLLOWED
+            && let Ok(all) = fetch(None)
+        {
+            let kept = all
+                .flows
+                .iter()
+                .filter_map(|flow| known.remove_entry(&flow.key));
+            known = kept.collect();
         }
         let news = traffic
             .flows
             .into_iter()
-            .filter(wanted)
             .filter_map(|flow| since(&mut known, flow));
         print(matches, &Vec::from_iter(news), false, FOLLOW_WIDTHS)?;
     }
+}
+
+/// Prints the warnings that are not among the last ones.
+fn report(last: &mut Vec<String>, warnings: Vec<String>) {
+    for warning in warnings.iter().filter(|warning| !last.contains(warning)) {
+        eprintln!("{warning}");
+    }
+    *last = warnings;
 }
 
 /// Returns what has been added to a flow since it was last seen, if anything.
@@ -169,38 +217,26 @@ fn since(known: &mut BTreeMap<FlowKey, Totals>, mut flow: Flow) -> Option<Flow> 
     if let Some(former) = former.filter(|former| former.first_seen == flow.totals.first_seen) {
         let totals = &mut flow.totals;
         totals.connections = totals.connections.saturating_sub(former.connections);
+        totals.answered = totals.answered.saturating_sub(former.answered);
+        totals.refused = totals.refused.saturating_sub(former.refused);
         totals.sent_bytes = totals.sent_bytes.saturating_sub(former.sent_bytes);
         totals.received_bytes = totals.received_bytes.saturating_sub(former.received_bytes);
     }
     let Totals {
         connections,
+        answered,
+        refused,
         sent_bytes,
         received_bytes,
         ..
     } = flow.totals;
-    (connections | sent_bytes | received_bytes != 0).then_some(flow)
-}
-
-fn is_wanted(matches: &ArgMatches, key: &FlowKey) -> bool {
-    let any = |flag, has: &dyn Fn(&str) -> bool| {
-        matches
-            .get_many::<String>(flag)
-            .is_none_or(|mut names| names.any(|name| has(name)))
-    };
-    let is_named = |party: &Party, name: &str| {
-        [&party.service, &party.container]
-            .iter()
-            .any(|own| *own == name)
-            || party.service == format!("{}_{name}", party.stack)
-    };
-    any("network", &|name| key.network == name)
-        && any("service", &|name| {
-            is_named(&key.from, name) || is_named(&key.to, name)
-        })
-        && (key.verdict != Verdict::Allowed || !matches.get_flag("dropped"))
+    (connections | answered | refused | sent_bytes | received_bytes != 0).then_some(flow)
 }
 
 fn print(matches: &ArgMatches, flows: &[Flow], has_header: bool, least: [usize; 9]) -> Result<()> {
+    if let Some(file) = LogFile::from_flags(matches) {
+        return file.append(flows);
+    }
     let mut out = std::io::stdout().lock();
     if wants_json(matches) {
         for flow in flows {
@@ -222,14 +258,12 @@ fn print(matches: &ArgMatches, flows: &[Flow], has_header: bool, least: [usize; 
 }
 
 fn row(Flow { key, totals }: &Flow) -> [String; 9] {
-    let time = jiff::Timestamp::from_second(totals.last_seen as i64).unwrap_or_default();
+    let time = Timestamp::from_second(totals.last_seen as i64).unwrap_or_default();
     let port = if key.port == 0 {
         key.protocol.clone()
     } else {
         format!("{}/{}", key.port, key.protocol)
     };
-    let verdict =
-        [key.verdict.as_str(), &key.reason].join(if key.reason.is_empty() { "" } else { ": " });
     let cells = [
         time.strftime("%H:%M:%SZ").to_string(),
         key.network.clone(),
@@ -239,7 +273,7 @@ fn row(Flow { key, totals }: &Flow) -> [String; 9] {
         totals.connections.to_string(),
         size(totals.sent_bytes),
         size(totals.received_bytes),
-        verdict,
+        verdict(key, totals),
     ];
     cells.map(|cell| {
         if cell.is_empty() {
@@ -250,15 +284,31 @@ fn row(Flow { key, totals }: &Flow) -> [String; 9] {
     })
 }
 
-/// A task is shown without its id: `shop_app.2 on h3`.
+/// Returns the filter's verdict, and then the server's reaction unless it has answered.
+fn verdict(key: &FlowKey, totals: &Totals) -> String {
+    let mut text = key.verdict.as_str().to_owned();
+    if !key.reason.is_empty() {
+        text += &format!(": {}", key.reason);
+    }
+    let has_passed = key.verdict <= Verdict::Audited && key.port != 0 && totals.connections > 0;
+    match (totals.answered, totals.refused) {
+        // Nodes of older releases count no answers, but they count the bytes of answers.
+        (0, 0) if has_passed && totals.received_bytes == 0 => text += ", no answer",
+        (_, 0) => {}
+        _ if flows::is_refused(key, totals) => text += ", refused",
+        (_, refused) => text += &format!(", {refused} refused"),
+    }
+    if key.is_probe {
+        text += ", probe";
+    }
+    text
+}
+
 fn party(party: &Party) -> String {
-    let is_task = party.container.starts_with(&format!("{}.", party.service));
-    let name = match party.container.rsplit_once('.') {
-        Some((slot, _)) if is_task => slot,
-        _ if party.container.is_empty() => party.name(),
-        _ => &party.container,
-    };
-    if party.node.is_empty() {
+    let name = short_name(party);
+    if !party.domain.is_empty() {
+        format!("{name} ({})", party.address)
+    } else if party.node.is_empty() {
         name.into()
     } else {
         format!("{name} on {}", party.node)

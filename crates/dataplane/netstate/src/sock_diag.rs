@@ -1,0 +1,206 @@
+//! Lists the connected sockets of a namespace, and which side opened each (linux/inet_diag.h).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use rustix::io::Errno;
+
+use crate::netlink::wire::{self, Msg, attr};
+use crate::netlink::{Nack, Socket};
+
+pub const TCP: u8 = 6;
+pub const UDP: u8 = 17;
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+/// The size of `struct inet_diag_msg`.
+const HEADER: usize = 72;
+/// The attribute with `struct tcp_info`.
+const INFO: u16 = 2;
+const MARK: u16 = 15;
+
+// Offsets in `struct tcp_info`.
+const OPTIONS: usize = 5;
+const BYTES_ACKED: usize = 120;
+const NOTSENT_BYTES: usize = 144;
+const BYTES_SENT: usize = 200;
+const BYTES_RETRANS: usize = 208;
+
+// The states of sockets. A UDP socket without a peer is in `CLOSE`.
+const ESTABLISHED: u8 = 1;
+const SYN_SENT: u8 = 2;
+const SYN_RECV: u8 = 3;
+const FIN_WAIT2: u8 = 5;
+const TIME_WAIT: u8 = 6;
+const CLOSE: u8 = 7;
+const CLOSE_WAIT: u8 = 8;
+const LISTEN: u8 = 10;
+const CLOSING: u8 = 11;
+
+/// The two ends of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ends {
+    pub protocol: u8,
+    pub own: SocketAddr,
+    pub peer: SocketAddr,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Role {
+    /// The peer has opened the connection.
+    pub is_server: bool,
+    pub is_answered: bool,
+    /// The socket has a firewall mark.
+    pub is_marked: bool,
+}
+
+pub type OpenConnections = BTreeMap<Ends, Role>;
+
+struct Entry {
+    ends: Ends,
+    state: u8,
+    is_marked: bool,
+    /// Whether it was accepted, if its counters show that.
+    is_accepted: Option<bool>,
+}
+
+/// Returns the TCP connections and the connected UDP sockets in the namespace of `socket`.
+pub fn connections(socket: &mut Socket) -> Result<OpenConnections, Nack> {
+    let mut entries = Vec::new();
+    for protocol in [TCP, UDP] {
+        for family in [libc::AF_INET, libc::AF_INET6] {
+            let states: u32 = ((2 << CLOSING) - 1) & !(1 << TIME_WAIT);
+            let request = [
+                &[family as u8, protocol, 1 << (INFO - 1), 0][..],
+                &states.to_ne_bytes(),
+                &[0; 48],
+            ];
+            let replies = match socket.dump(Msg::new(SOCK_DIAG_BY_FAMILY, 0, &request.concat())) {
+                // Some kernels lack `udp_diag`.
+                Err(nack) if nack.errno == Errno::NOENT && protocol == UDP => continue,
+                replies => replies?,
+            };
+            entries.extend(replies.iter().filter_map(|(_, body)| parse(protocol, body)));
+        }
+    }
+    let listeners = entries.extract_if(.., |entry| matches!(entry.state, LISTEN | CLOSE));
+    let listeners: BTreeSet<_> = listeners
+        .map(|entry| (entry.ends.protocol, entry.ends.own))
+        .collect();
+    let has_listener = |Ends { protocol, own, .. }| {
+        let addresses = [
+            own.ip(),
+            Ipv4Addr::UNSPECIFIED.into(),
+            Ipv6Addr::UNSPECIFIED.into(),
+        ];
+        addresses
+            .iter()
+            .any(|ip| listeners.contains(&(protocol, SocketAddr::new(*ip, own.port()))))
+    };
+    let role = |entry: &Entry| Role {
+        is_server: entry
+            .is_accepted
+            .unwrap_or_else(|| has_listener(entry.ends)),
+        is_answered: entry.ends.protocol == TCP && entry.state != SYN_SENT,
+        is_marked: entry.is_marked,
+    };
+    Ok(entries
+        .iter()
+        .map(|entry| (entry.ends, role(entry)))
+        .collect())
+}
+
+fn parse(protocol: u8, body: &[u8]) -> Option<Entry> {
+    let (header, attributes) = body.split_first_chunk::<HEADER>()?;
+    let len = if i32::from(header[0]) == libc::AF_INET {
+        4
+    } else {
+        16
+    };
+    let end = |port: usize, address: usize| {
+        let ip = wire::ip(&header[address..][..len])?.to_canonical();
+        Some(SocketAddr::new(
+            ip,
+            u16::from_be_bytes([header[port], header[port + 1]]),
+        ))
+    };
+    let state = header[1];
+    let queued = wire::u32_at(header, 60)?;
+    let is_accepted = match state {
+        SYN_SENT => Some(false),
+        SYN_RECV => Some(true),
+        ESTABLISHED | FIN_WAIT2 | CLOSE_WAIT => {
+            attr(attributes, INFO).and_then(|info| is_accepted(info, state, queued))
+        }
+        _ => None,
+    };
+    let ends = Ends {
+        protocol,
+        own: end(4, 8)?,
+        peer: end(6, 24)?,
+    };
+    Some(Entry {
+        ends,
+        state,
+        is_marked: attr(attributes, MARK).is_some_and(|mark| mark != [0; 4]),
+        is_accepted,
+    })
+}
+
+/// Reads from `struct tcp_info` whether a socket was accepted. Its listener may be closed by now,
+/// and a client may share a listener's port. But only a client counts its SYN as an acknowledged byte.
+fn is_accepted(info: &[u8], state: u8, queued: u32) -> Option<bool> {
+    const FAST_OPEN: u8 = 32;
+    let counter = |at: usize| {
+        Some(i128::from(u64::from_ne_bytes(
+            *info.get(at..)?.first_chunk()?,
+        )))
+    };
+    let acknowledged = counter(BYTES_ACKED)? - i128::from(state == FIN_WAIT2);
+    let in_flight = i128::from(queued) - i128::from(wire::u32_at(info, NOTSENT_BYTES)?);
+    let sent_once = counter(BYTES_SENT)? - counter(BYTES_RETRANS)?;
+    match acknowledged + in_flight - sent_once {
+        _ if info.get(OPTIONS)? & FAST_OPEN != 0 => None,
+        0 => Some(true),
+        // The kernel reads the queue's length a moment before the counters.
+        1 if queued == 0 => Some(false),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::netlink::Protocol;
+
+    #[test]
+    fn the_server_is_known_after_its_listener_has_closed() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        drop(listener);
+        server.write_all(b"hello").unwrap();
+        client.read_exact(&mut [0; 5]).unwrap();
+        client.write_all(b"thanks").unwrap();
+        server.read_exact(&mut [0; 6]).unwrap();
+
+        let found = connections(&mut Socket::open(Protocol::SockDiag).unwrap()).unwrap();
+        for (stream, is_server) in [(client, false), (server, true)] {
+            let ends = Ends {
+                protocol: TCP,
+                own: stream.local_addr().unwrap(),
+                peer: stream.peer_addr().unwrap(),
+            };
+            assert_eq!(
+                found[&ends],
+                Role {
+                    is_server,
+                    is_answered: true,
+                    is_marked: false
+                }
+            );
+        }
+    }
+}
