@@ -1,15 +1,13 @@
 //! Compares the kernel's verdicts on real packets with a simple model, for random policies and containers that come and go.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::path::PathBuf;
-use std::time::Duration;
+mod attempts;
+mod open_connections;
+mod packets;
 
 use ipnet::IpNet;
 use lab::Host;
-use netstate::run_in_netns;
-use socket2::{Domain, Socket, Type};
 
+use self::attempts::{Attempt, Kind, Sockets};
 use crate::common::container::{address, address_v6, pid, run};
 use crate::common::etcd::Etcd;
 use crate::common::mesh::mesh;
@@ -18,9 +16,10 @@ use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, wait_unti
 
 const SUBNETS: &str = "--subnet 10.77.0.0/24 --ipv6 --subnet fd77::/64";
 const SERVICES: [&str; 3] = ["web", "app", "db"];
-const PORTS: [u16; 3] = [80, 81, 9000];
+/// Ranges of clients' ports: the default, and one below the high ports of servers.
+const CLIENT_PORTS: [&str; 2] = ["32768 60999", "2000 8000"];
 const CONTAINERS: usize = 5;
-const CHANGES: usize = 6;
+const CHANGES: u8 = 6;
 
 #[derive(Debug)]
 enum Who {
@@ -61,9 +60,15 @@ fn random_rules(random: &mut Random, one_without_in: usize) -> Rules {
             6 => Who::Tier(random.below(2)),
             _ => Who::Subnet(subnets[random.below(subnets.len())].parse().unwrap()),
         },
-        ports: [(80, 80), (80, 81), (81, 9000), (9000, 9000)]
-            .get(random.below(5))
-            .map(|&(first, last)| (first, last, random.below(2) == 0)),
+        ports: [
+            (80, 80),
+            (80, 81),
+            (81, 9000),
+            (9000, 50051),
+            (50051, 50051),
+        ]
+        .get(random.below(6))
+        .map(|&(first, last)| (first, last, random.below(2) == 0)),
     });
     Some(rules.collect()).filter(|_| has_label)
 }
@@ -103,15 +108,7 @@ struct Container {
     tier: usize,
     from: Rules,
     to: Rules,
-    addresses: [IpAddr; 2],
-    /// Sockets stay in the namespace that they were made in.
-    netns: PathBuf,
-    _tcp: [Socket; 3],
-    udp: [UdpSocket; 3],
-}
-
-fn socket(domain: Domain, kind: Type) -> Socket {
-    Socket::new(domain, kind.nonblocking(), None).unwrap()
+    sockets: Sockets,
 }
 
 impl Container {
@@ -120,7 +117,9 @@ impl Container {
         let (service, tier) = (SERVICES[random.below(3)], random.below(2));
         let (from, to) = (random_rules(random, 5), random_rules(random, 2));
         let options = format!(
-            "--network net -l com.docker.compose.project=p -l com.docker.compose.service={service} -l tier={tier} {} {}",
+            "--network net -l com.docker.compose.project=p -l com.docker.compose.service={service} -l tier={tier} \
+             --sysctl 'net.ipv4.ip_local_port_range={}' {} {}",
+            random.pick(&CLIENT_PORTS),
             label("pontoon.allow.from", &from),
             label("pontoon.allow.to", &to)
         );
@@ -128,22 +127,7 @@ impl Container {
         let addresses = [address(host, &name, "net"), address_v6(host, &name, "net")]
             .map(|text| text.parse().unwrap());
         println!("{name} on {} has {addresses:?}: {options}", host.name);
-        let netns = PathBuf::from(format!("/proc/{}/ns/net", pid(host, &name)));
-        let bound = |kind, port| {
-            let socket = socket(Domain::IPV6, kind);
-            socket
-                .bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).into())
-                .unwrap();
-            socket
-        };
-        let (tcp, udp) = run_in_netns(&netns, || {
-            (
-                PORTS.map(|port| bound(Type::STREAM, port)),
-                PORTS.map(|port| bound(Type::DGRAM, port).into()),
-            )
-        })
-        .unwrap();
-        tcp.iter().for_each(|socket| socket.listen(4096).unwrap());
+        let netns = format!("/proc/{}/ns/net", pid(host, &name));
         Self {
             number,
             host: host.clone(),
@@ -151,14 +135,11 @@ impl Container {
             tier,
             from,
             to,
-            addresses,
-            netns,
-            _tcp: tcp,
-            udp,
+            sockets: Sockets::open(netns.into(), addresses),
         }
     }
 
-    /// The model: whether these rules name this container.
+    /// Whether these rules name this container.
     fn is_allowed_by(&self, rules: &Rules, attempt: &Attempt) -> bool {
         let allows = |rule: &Rule| {
             let is_named = match rule.who {
@@ -167,73 +148,30 @@ impl Container {
                 Who::Service(name) => name == self.service,
                 Who::Container(number) => number == self.number,
                 Who::Tier(tier) => tier == self.tier,
-                Who::Subnet(subnet) => subnet.contains(&self.addresses[attempt.family]),
+                Who::Subnet(subnet) => subnet.contains(&self.sockets.addresses[attempt.family]),
             };
             is_named
                 && rule.ports.is_none_or(|(first, last, is_udp)| {
-                    is_udp == attempt.is_udp && (first..=last).contains(&attempt.port)
+                    let has_protocol = match attempt.kind {
+                        Kind::Tcp | Kind::StraySegment => !is_udp,
+                        Kind::StrayError => false,
+                        _ => is_udp,
+                    };
+                    has_protocol && (first..=last).contains(&attempt.port)
                 })
         };
         rules.as_ref().is_none_or(|rules| rules.iter().any(allows))
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Attempt {
-    from: usize,
-    to: usize,
-    /// 0 for IPv4, 1 for IPv6.
-    family: usize,
-    is_udp: bool,
-    port: u16,
-}
-
-/// Makes each attempt once. Returns those of which something has arrived, and those that were answered.
-fn send(all: &[Container], attempts: &[Attempt]) -> [BTreeSet<Attempt>; 2] {
-    let start = |(index, attempt): (usize, &Attempt)| {
-        let to = SocketAddr::new(all[attempt.to].addresses[attempt.family], attempt.port);
-        let socket = socket(
-            Domain::for_address(to),
-            if attempt.is_udp {
-                Type::DGRAM
-            } else {
-                Type::STREAM
-            },
-        );
-        // What becomes of them is seen below.
-        let _ = socket.connect(&to.into());
-        if attempt.is_udp {
-            let _ = socket.send(&index.to_be_bytes());
-        }
-        (*attempt, socket)
-    };
-    let of = |from: &Container| {
-        let own = attempts
-            .iter()
-            .enumerate()
-            .filter(|(_, attempt)| attempt.from == from.number);
-        run_in_netns(&from.netns, || Vec::from_iter(own.map(start))).unwrap()
-    };
-    let sockets: Vec<_> = all.iter().flat_map(of).collect();
-    std::thread::sleep(Duration::from_millis(150));
-    let (mut arrived, mut index) = (BTreeSet::new(), [0; size_of::<usize>()]);
-    for socket in all.iter().flat_map(|container| &container.udp) {
-        while let Ok((_, from)) = socket.recv_from(&mut index) {
-            arrived.insert(attempts[usize::from_be_bytes(index)]);
-            let _ = socket.send_to(&index, from);
-        }
+/// The model: whether the policies let an attempt pass.
+fn is_allowed(all: &[Container], attempt: &Attempt) -> bool {
+    let client = &all[attempt.from];
+    let server = &all[attempt.to];
+    if attempt.from == attempt.to {
+        return true;
     }
-    std::thread::sleep(Duration::from_millis(100));
-    let answered = sockets
-        .into_iter()
-        .filter_map(|(attempt, socket)| match attempt.is_udp {
-            true => UdpSocket::from(socket)
-                .recv(&mut index)
-                .ok()
-                .map(|_| attempt),
-            false => socket.peer_addr().ok().map(|_| attempt),
-        });
-    [arrived, answered.collect()]
+    server.is_allowed_by(&client.to, attempt) && client.is_allowed_by(&server.from, attempt)
 }
 
 fn compare(hosts: &[Host]) {
@@ -241,20 +179,11 @@ fn compare(hosts: &[Host]) {
     let mut all: Vec<_> = (0..CONTAINERS)
         .map(|number| Container::start(&mut random, hosts, number))
         .collect();
-    let mut attempts = Vec::new();
-    for (from, to) in (0..CONTAINERS)
-        .flat_map(|from| (0..CONTAINERS).map(move |to| (from, to)))
-        .filter(|(from, to)| from != to)
-    {
-        for (family, is_udp) in [(0, false), (0, true), (1, false), (1, true)] {
-            attempts.extend(PORTS.map(|port| Attempt {
-                from,
-                to,
-                family,
-                is_udp,
-                port,
-            }));
-        }
+    // Packets of a container to itself meet no filter. They show that each kind can be detected.
+    let mut attempts = attempts::between(0, 0);
+    for from in 0..CONTAINERS {
+        let others = (0..CONTAINERS).filter(|to| *to != from);
+        attempts.extend(others.flat_map(|to| attempts::between(from, to)));
     }
     for change in 0..=CHANGES {
         if change > 0 {
@@ -264,25 +193,21 @@ fn compare(hosts: &[Host]) {
             host.ok(&format!("docker rm -f c{number}"));
             all.insert(number, Container::start(&mut random, hosts, number));
         }
-        let allowed = attempts.iter().copied().filter(|attempt| {
-            let (client, server) = (&all[attempt.from], &all[attempt.to]);
-            server.is_allowed_by(&client.to, attempt) && client.is_allowed_by(&server.from, attempt)
-        });
-        let allowed: BTreeSet<_> = allowed.collect();
+        let sockets = Vec::from_iter(all.iter().map(|container| &container.sockets));
+        let mut missing = attempts.clone();
+        missing.retain(|attempt| is_allowed(&all, attempt));
+        // Nothing promises that stray packets reach another container.
+        missing.retain(|attempt| !attempt.kind.is_stray() || attempt.from == attempt.to);
         // What is allowed may need a moment, until the hosts know of each other's containers. Nothing else ever passes.
-        let mut missing = allowed.clone();
-        wait_until(15, "all that is allowed passes", || {
-            let [arrived, answered] = send(&all, &attempts);
-            let wrong: Vec<_> = arrived
-                .union(&answered)
-                .filter(|attempt| !allowed.contains(attempt))
-                .collect();
+        wait_until(60, "all that is allowed passes", || {
+            let outcome = attempts::send(&sockets, &attempts, change);
+            let mut wrong = outcome.arrived;
+            wrong.retain(|attempt| !is_allowed(&all, attempt));
             assert!(wrong.is_empty(), "passed after change {change}: {wrong:?}");
-            missing.retain(|attempt| !answered.contains(attempt));
+            missing.retain(|attempt| !outcome.succeeded.contains(attempt));
             println!(
-                "{} of {} are missing, such as {:?}",
+                "{} are missing, such as {:?}",
                 missing.len(),
-                allowed.len(),
                 missing.first()
             );
             missing.is_empty()
@@ -307,7 +232,7 @@ fn compare_on_overlay(lab: TestLab, options: &str) {
     let create = format!("docker network create -d overlay --attachable {options} {SUBNETS} net");
     hosts[0].ok(&create);
     let is_worker = hosts[1].ok("docker info -f '{{.Swarm.LocalNodeState}}'") == "active";
-    wait_until(10, "h2 knows the network", || {
+    wait_until(60, "h2 knows the network", || {
         is_worker || hosts[1].sh("docker network inspect net").status == 0
     });
     compare(&hosts);
