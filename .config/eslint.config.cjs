@@ -5,6 +5,6 @@ const { browser, node } = tool("globals");
 module.exports = [
   { ignores: ["**/*.min.js"] },
   tool("@eslint/js").configs.recommended,
-  { languageOptions: { globals: { ...browser, d3: "readonly" } } },
+  { languageOptions: { globals: { ...browser, dagre: "readonly" } } },
   { files: ["**/tests/**"], languageOptions: { sourceType: "commonjs", globals: node } },
 ];

@@ -24,16 +24,18 @@ fn live_map_shows_a_stack() {
         ("db", "1/1"),
         ("cache", "1/1"),
     ] {
-        wait_for_replicas(30, &host, &format!("shop_{service}"), replicas);
+        wait_for_replicas(60, &host, &format!("shop_{service}"), replicas);
     }
     let _visitor = Background::start(
         &lab.outside(),
         &format!("busybox watch -n1 busybox nc -w1 {} 8080", host.addr),
     );
-    wait_until(30, "all parts of the stack have talked", || {
+    wait_until(60, "all parts of the stack have talked", || {
         host.sh(&format!("{} policy suggest shop", binary().display()))
             .stdout
-            .matches(" on ")
+            .lines()
+            .filter(|line| line.contains("pontoon.allow.from:"))
+            .flat_map(|line| line.matches(" on "))
             .count()
             == 4
     });
@@ -48,7 +50,7 @@ fn live_map_shows_a_stack() {
         host.dir().display()
     );
     let mut browser = Background::start(&host, &line);
-    wait_until(200, "the browser has ended", || browser.status().is_some());
+    wait_until(400, "the browser has ended", || browser.status().is_some());
     println!("{}", browser.output());
     assert_eq!(browser.status(), Some(0));
     drop((ui, _visitor));

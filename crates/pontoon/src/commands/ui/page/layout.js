@@ -1,92 +1,72 @@
-// Places the vertices: each network has an area, in which traffic runs from left to right.
+// Lays out each connected part of the graph by itself, and packs the parts to suit the screen.
 
-const STEP = 190;
-const DEEPEST = 5;
+import { titleOf } from "./graph.js";
+import { NAME, SMALL, countOf, labelOf, shorten, widthOf } from "./labels.js";
+import { layers } from "./layers.js";
 
-/** The number of allowed edges on the way from a vertex that nobody calls. @param {Graph} graph */
-function depths(graph) {
-  const edges = [...graph.edges.values()].filter((edge) => edge.verdict !== "dropped" && edge.source !== edge.target && edge.target.networks.size);
-  const depth = new Map([...graph.vertices.values()].map((vertex) => [vertex, 0]));
-  for (let round = 0; round < DEEPEST; round++) {
-    for (const { source, target } of edges) {
-      depth.set(target, Math.min(DEEPEST, Math.max(depth.get(target) ?? 0, (depth.get(source) ?? 0) + 1)));
-    }
-  }
-  // Those that nobody calls move up to what they call.
-  for (const [vertex, own] of depth) {
-    const next = own ? [] : edges.filter(({ source }) => source === vertex).map(({ target }) => depth.get(target) ?? 1);
-    if (next.length) depth.set(vertex, Math.max(0, Math.min(...next) - 1));
-  }
-  return depth;
-}
+const GAP = 30;
 
-/** Numbers the vertices from top to bottom, in the order of a walk along the edges, so that few edges cross. @param {Vertex[]} vertices @param {Edge[]} edges */
-function rows(vertices, edges) {
-  /** @type {Map<Vertex, number>} */
-  const row = new Map();
-  const called = new Set(edges.map(({ target }) => target));
-  const pending = vertices.toSorted((a, b) => Number(called.has(a)) - Number(called.has(b))).reverse();
-  for (let vertex = pending.pop(); vertex; vertex = pending.pop()) {
-    if (row.has(vertex)) continue;
-    row.set(vertex, row.size);
-    pending.push(...edges.filter(({ source }) => source === vertex).map(({ target }) => target).reverse());
-  }
-  return row;
-}
+/** The last layout of each part, by its input. @type {Map<string, Layout>} */
+let cache = new Map();
 
-/** Where each vertex is drawn to. With many networks, a vertex belongs to the smallest of its own. @param {Graph} graph */
-function anchors(graph) {
-  const depth = depths(graph);
-  const count = (/** @type {string} */ network) => graph.networks.get(network)?.length ?? 0;
-  /** @type {Map<string, Vertex[]>} */
-  const areas = new Map();
-  for (const vertex of graph.vertices.values()) {
-    const home = graph.vertices.size <= 12 ? "" : [...vertex.networks].sort((a, b) => count(a) - count(b))[0] ?? "";
-    areas.set(home, [...(areas.get(home) ?? []), vertex]);
-  }
-  const discs = [...areas].map(([name, members]) => ({ name, members, radius: 60 + 85 * Math.sqrt(members.length), x: NaN, y: NaN }));
-  const discOf = new Map(discs.flatMap((disc) => disc.members.map((vertex) => [vertex, disc])));
-  const links = [...graph.edges.values()].flatMap(({ source, target }) => {
-    const [from, to] = [discOf.get(source), discOf.get(target)];
-    return from && to && from !== to ? [{ source: from, target: to }] : [];
-  });
-  d3.forceSimulation(discs)
-    .force("link", d3.forceLink(links).distance(300).strength(0.01))
-    .force("apart", d3.forceCollide((/** @type {typeof discs[0]} */ disc) => disc.radius).iterations(3))
-    .force("x", d3.forceX().strength(0.025))
-    .force("y", d3.forceY().strength(0.04))
-    .stop()
-    .tick(250);
-  return new Map(discs.flatMap(({ members, x, y }) => {
-    const all = members.map((vertex) => depth.get(vertex) ?? 0);
-    const middle = (Math.min(...all) + Math.max(...all)) / 2;
-    const step = discs.length > 1 ? STEP * 0.7 : STEP;
-    return members.map((vertex, i) => [vertex, { x: x + (all[i] - middle) * step, y }]);
+/** Measures the graph, and splits it into parts that share no edge and no group. @param {Graph} graph @returns {Part[]} */
+function partsOf(graph) {
+  const vertices = [...graph.vertices.values()];
+  const edges = [...graph.edges.values()];
+  const groups = new dagre.Graph();
+  for (const { group } of vertices) groups.setNode(group);
+  for (const { source, target } of edges) groups.setEdge(source.group, target.group);
+  return dagre.graphlib.alg.components(groups).map((names) => ({
+    vertices: vertices.filter(({ group }) => names.includes(group)).map((vertex) => {
+      const count = countOf(vertex);
+      const width = 24 + widthOf(shorten(vertex.label), NAME) + (count ? 6 + widthOf(count, SMALL) : 0);
+      const frame = vertex.kind === "service" ? vertex.group : "";
+      // A frame is a little wider than its boxes, and has to hold its title.
+      return { id: vertex.id, frame, width: Math.max(72, width, widthOf(shorten(titleOf(frame)), NAME) - 24) };
+    }),
+    edges: edges.filter(({ source }) => names.includes(source.group)).map((edge) =>
+      ({ id: edge.id, source: edge.source.id, target: edge.target.id, width: widthOf(labelOf(edge), SMALL) + 8 })),
   }));
 }
 
-/** Sets `x` and `y`. Nothing moves unless a vertex or an allowed edge is new. @param {Graph} graph @param {Graph} former */
-export function layOut(graph, former) {
-  const vertices = [...graph.vertices.values()];
-  for (const vertex of vertices) {
-    const { x, y } = former.vertices.get(vertex.id) ?? vertex;
-    Object.assign(vertex, { x, y });
+/** Puts each part at the highest free place that ends before `limit`. @param {Size[]} parts @param {number} limit */
+function pack(parts, limit) {
+  /** @type {Box[]} */
+  const places = [];
+  for (const { width, height } of parts) {
+    const lefts = new Set([0, ...places.map((place) => place.x + place.width + GAP).filter((x) => x + width <= limit)]);
+    const free = [...lefts].map((x) => {
+      const above = places.filter((place) => place.x < x + width + GAP && x < place.x + place.width + GAP);
+      return { x, y: Math.max(0, ...above.map((place) => place.y + place.height + GAP)), width, height };
+    });
+    places.push(free.reduce((best, place) => (place.y < best.y ? place : best)));
   }
-  const edges = [...graph.edges.values()].filter((edge) => edge.verdict !== "dropped" && edge.source !== edge.target);
-  if (vertices.every((vertex) => former.vertices.has(vertex.id)) && edges.every((edge) => former.edges.has(edge.id))) return;
+  const width = Math.max(0, ...places.map((place) => place.x + place.width));
+  const height = Math.max(0, ...places.map((place) => place.y + place.height));
+  return { places, width, height };
+}
 
-  const anchor = anchors(graph);
-  const of = (/** @type {Vertex} */ vertex) => anchor.get(vertex) ?? { x: 0, y: 0 };
-  rows(vertices, edges).forEach((row, vertex) => Object.assign(vertex, { x: of(vertex).x, y: of(vertex).y + 80 * (row / vertices.length - 0.5) }));
-  const near = edges.filter(({ source, target }) => of(source).y === of(target).y).map(({ source, target }) => ({ source, target }));
-  const isSmall = vertices.length <= 12;
-  d3.forceSimulation(vertices)
-    .force("link", d3.forceLink(near).distance(isSmall ? STEP : 130).strength(0.05))
-    .force("repel", d3.forceManyBody().strength(isSmall ? -1500 : -250).distanceMax(420))
-    .force("apart", d3.forceCollide(isSmall ? 80 : 52))
-    .force("x", d3.forceX((/** @type {Vertex} */ vertex) => of(vertex).x).strength(isSmall ? 0.9 : 0.3))
-    .force("y", d3.forceY((/** @type {Vertex} */ vertex) => of(vertex).y).strength(isSmall ? 0.08 : 0.15))
-    .alphaDecay(0.04)
-    .stop()
-    .tick(150);
+/** On a phone, calls run downwards and the parts form one column. @param {Graph} graph @param {Size} screen @returns {Layout} */
+export function layOut(graph, screen) {
+  const isNarrow = screen.width < 600;
+  cache = new Map(partsOf(graph).map((part) => {
+    const key = JSON.stringify([part, isNarrow]);
+    return [key, cache.get(key) ?? layers(part, isNarrow)];
+  }));
+  const parts = [...cache.values()];
+  const limits = isNarrow ? [1.4] : [1, 1.2, 1.4, 1.6, 1.8, 2, 2.3, 2.6, 3, 4];
+  const excess = (/** @type {Size} */ size) => Math.max(size.width / screen.width, size.height / screen.height);
+  const packings = limits.map((limit) => pack(parts, limit * screen.width));
+  const { places, width, height } = packings.reduce((best, packing) => (excess(packing) < excess(best) ? packing : best));
+
+  /** @type {Layout} */
+  const layout = { width, height, frames: new Map(), boxes: new Map(), routes: new Map() };
+  parts.forEach((part, i) => {
+    /** @template {Point} T @param {T} point */
+    const shift = (point) => ({ ...point, x: point.x + places[i].x, y: point.y + places[i].y });
+    part.frames.forEach((box, id) => layout.frames.set(id, shift(box)));
+    part.boxes.forEach((box, id) => layout.boxes.set(id, shift(box)));
+    part.routes.forEach(({ points, label }, id) => layout.routes.set(id, { points: points.map(shift), label: shift(label) }));
+  });
+  return layout;
 }

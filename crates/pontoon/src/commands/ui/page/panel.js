@@ -1,7 +1,7 @@
 // The contents of the panel beside the map.
 
 import { html, several, size, svg } from "./dom.js";
-import { portOf, portsOf } from "./graph.js";
+import { portOf, portsOf, verdictOf } from "./graph.js";
 
 /** The most lines of a list. */
 const MOST = 100;
@@ -23,7 +23,8 @@ function hint(text) {
 }
 
 /** A task is shown without its id. @param {Party} party */
-function nameOf({ Service, Container, Address, Node }) {
+function nameOf({ Service, Container, Address, Domain, Node }) {
+  if (Domain) return Address ? `${Domain} (${Address})` : Domain;
   const name = Container.startsWith(`${Service}.`) ? Container.slice(0, Container.lastIndexOf(".")) : Container;
   return (name || Service || Address) + (Node ? ` on ${Node}` : "");
 }
@@ -31,7 +32,8 @@ function nameOf({ Service, Container, Address, Node }) {
 /** A line that selects its edge. @param {Edge} edge */
 function edgeLine(edge) {
   const count = edge.flows.reduce((sum, flow) => sum + flow.Connections, 0);
-  const details = edge.verdict === "allowed" ? `${several(count, "connection")} · ${size(edge.bytes)}` : `${count}× ${edge.verdict}: ${edge.flows[0].Reason}`;
+  const reason = edge.verdict === "refused" ? "the port is closed" : edge.flows[0].Reason;
+  const details = edge.verdict === "allowed" ? `${several(count, "connection")} · ${size(edge.bytes)}` : `${count}× ${edge.verdict}: ${reason}`;
   const title = `${edge.source.name} → ${edge.target.name} · ${portsOf(edge)}`;
   return html("li", { class: edge.verdict }, html("button", { type: "button", "data-edge": edge.id }, title, html("small", {}, details)));
 }
@@ -97,7 +99,8 @@ export function overview(graph, traffic) {
   const lost = traffic.LostRecords + traffic.LostPackets;
   return [
     ...(graph.vertices.size && !edges.length ? [html("h2", {}, "No traffic in this period"), hint("Connections appear a second after they are made.")] : []),
-    ...section("Not allowed", edges.filter((edge) => edge.verdict !== "allowed"), edgeLine),
+    ...section("Not allowed", edges.filter((edge) => edge.verdict === "dropped" || edge.verdict === "audited"), edgeLine),
+    ...section("Refused by the server", edges.filter((edge) => edge.verdict === "refused"), edgeLine),
     ...nodes(traffic),
     ...section("Failed lookups", [...graph.vertices.values()].flatMap((vertex) => vertex.lookups), lookupLine),
     ...(lost ? [hint(`Lost for lack of room: ${several(traffic.LostRecords, "record")}, ${several(traffic.LostPackets, "packet")}.`)] : []),
@@ -111,21 +114,43 @@ export function edgeDetails(edge) {
     html("h2", {}, `${edge.source.name} → ${edge.target.name}`),
     hint(`${several(edge.flows.length, "flow")}, ${edge.verdict}`),
     list(edge.flows.toSorted((a, b) => b.LastSeen - a.LastSeen), (flow) =>
-      line(flow.Verdict, `${nameOf(flow.From)} → ${nameOf(flow.To)} · ${portOf(flow)}`, flow.Reason,
-        `${several(flow.Connections, "connection")} · sent ${size(flow.SentBytes)} · received ${size(flow.ReceivedBytes)}`,
-        `on ${flow.Network} · last at ${new Date(flow.LastSeen * 1000).toLocaleTimeString()}`)),
+      line(verdictOf(flow), `${nameOf(flow.From)} → ${nameOf(flow.To)} · ${portOf(flow)}`, flow.Reason, flow.IsProbe ? "marked as a probe of network explain" : "",
+        `${several(flow.Connections, "connection")}${flow.Refused ? `, ${flow.Refused} refused` : ""} · sent ${size(flow.SentBytes)} · received ${size(flow.ReceivedBytes)}`,
+        `${flow.Network && `on ${flow.Network} · `}last at ${new Date(flow.LastSeen * 1000).toLocaleTimeString()}`)),
   ];
 }
 
-/** @param {Graph} graph @param {Vertex} vertex */
-export function vertexDetails(graph, vertex) {
+/** @param {"from" | "to"} side @param {Rule[] | null} rules */
+function ruleLines(side, rules) {
+  if (!rules?.length) return [line(rules ? "rule" : "", `${side} ${rules ? "nobody" : "anybody"}`)];
+  return rules.map(({ Text, Origin, Unmatched }) =>
+    line(Unmatched.length ? "audited" : "rule", `${side} ${Text}`, Origin, ...Unmatched.map((peer) => `${peer} matches nothing`)));
+}
+
+/** Lists the rules once for all networks on which they are the same. @param {Vertex} vertex @param {Policies | string} policies */
+function rules(vertex, policies) {
+  if (typeof policies === "string") return [hint(policies)];
+  const own = policies.Policies.filter((policy) => policy.Name === vertex.name);
+  if (!own.length) return [hint("No node reports its rules.")];
+  const alike = Map.groupBy(own, (policy) => JSON.stringify({ ...policy, Network: "" }));
+  return [...alike.values()].flatMap((same) => {
+    const { Mode, From, To, Warnings } = same[0];
+    const mode = { enforce: "Enforced", audit: "In audit mode" }[Mode] ?? "Open";
+    const networks = same.map((policy) => policy.Network).join(", ");
+    const lines = [...Warnings.map((warning) => line("dropped", warning)), ...ruleLines("from", From), ...ruleLines("to", To)];
+    return [html("p", {}, networks ? `${mode} on ${networks}` : mode), list(lines, (item) => item)];
+  });
+}
+
+/** @param {Graph} graph @param {Vertex} vertex @param {Policies | string} policies */
+export function vertexDetails(graph, vertex, policies) {
   const edges = [...graph.edges.values()];
-  const policy = { enforce: "Its policy is enforced.", audit: "Its policy is in audit mode." }[vertex.endpoints[0]?.Policy] ?? "It has no policy.";
   return [
     html("h2", {}, vertex.name),
-    ...(vertex.endpoints.length ? [html("p", {}, policy), hint("Select a second service to learn whether this one reaches it.")] : []),
-    ...section("Incoming", edges.filter((edge) => edge.target === vertex), edgeLine),
-    ...section("Outgoing", edges.filter((edge) => edge.source === vertex), edgeLine),
+    ...(vertex.endpoints.length ? [hint("Select a second service to learn whether this one reaches it.")] : []),
+    ...(vertex.kind === "service" ? [html("h2", {}, "Rules"), ...rules(vertex, policies)] : []),
+    ...section("Incoming", edges.filter((edge) => edge.target.id === vertex.id), edgeLine),
+    ...section("Outgoing", edges.filter((edge) => edge.source.id === vertex.id), edgeLine),
     ...section("Failed lookups", vertex.lookups, lookupLine),
     ...section("Containers", vertex.endpoints, (endpoint) => line("", nameOf(endpoint), endpoint.Networks.join(", "))),
   ];

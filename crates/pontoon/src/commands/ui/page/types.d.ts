@@ -1,22 +1,55 @@
-// The daemon's answers (`engine_types::traffic` and `engine_types::pontoon`), and what the page makes of them.
+// The daemon's answers (`traffic`, `policies` and `pontoon` in `engine_types`), and what the page
+// makes of them. Older daemons lack the optional fields.
 
-declare const d3: typeof import("d3-force") & typeof import("d3-polygon");
+declare const dagre: typeof import("@dagrejs/dagre");
 
-interface Party { Service: string; Stack: string; Container: string; Node: string; Address: string; IsOutside: boolean }
+interface Party { Service: string; Stack: string; Container: string; Node: string; Address: string; Domain?: string; IsOutside: boolean }
 interface Endpoint extends Party { IsTask: boolean; Networks: string[]; Policy: string }
 interface Flow {
-  Network: string; From: Party; To: Party; Protocol: string; Port: number; Verdict: string; Reason: string;
-  Connections: number; SentBytes: number; ReceivedBytes: number; LastSeen: number;
+  Network: string; From: Party; To: Party; Protocol: string; Port: number; Verdict: string; Reason: string; IsProbe?: boolean;
+  Connections: number; Answered?: number; Refused?: number; SentBytes: number; ReceivedBytes: number; FirstSeen: number; LastSeen: number;
 }
 interface Path { Address: string; RoundTripMicroseconds: number | null; MTU: number; IsNarrow: boolean; IsEncrypted: boolean }
 interface Host { Name: string; Address: string; Paths: Path[] }
 interface Traffic { Nodes: Host[]; Endpoints: Endpoint[]; Flows: Flow[]; Silent: string[]; LostRecords: number; LostPackets: number }
 interface Explanation { Reached: boolean; Wrong: string | null; Steps: { Name: string; State: string; Text: string; Advice: string }[] }
+interface Rule { Text: string; Origin: string; Unmatched: string[] }
+interface Policies { Policies: { Name: string; Network: string; Mode: string; From: Rule[] | null; To: Rule[] | null; Warnings: string[] }[] }
 
-/** A service, a container without one, or all addresses outside. */
-interface Vertex { id: string; name: string; networks: Set<string>; endpoints: Endpoint[]; lookups: Flow[]; x: number; y: number }
+interface Vertex {
+  /** A container without a service counts as a service. A folded vertex stands for its `members`. */
+  kind: "service" | "outside" | "folded";
+  id: string;
+  name: string;
+  /** The name without its stack. */
+  label: string;
+  /** `stack NAME`, or `network NAME` for a service of no stack. */
+  group: string;
+  networks: Set<string>;
+  endpoints: Endpoint[];
+  lookups: Flow[];
+  members: Vertex[];
+  /** Whether the search has found the vertex itself, and not only one of its peers. */
+  isMatch: boolean;
+}
 /** The flows from one vertex to another that have the same verdict. */
 interface Edge { id: string; source: Vertex; target: Vertex; verdict: string; flows: Flow[]; bytes: number }
-interface Graph { vertices: Map<string, Vertex>; edges: Map<string, Edge>; networks: Map<string, Vertex[]> }
-/** The ids of an edge, of one vertex, or of two to be explained. */
-interface Chosen { edge?: string; from?: string; to?: string }
+interface Graph { vertices: Map<string, Vertex>; edges: Map<string, Edge> }
+interface View {
+  search?: string; stack?: string; network?: string; port?: string; verdict?: string; period?: string;
+  /** The selection: the ids of an edge, of one vertex, or of two to be explained. */
+  edge?: string; from?: string; to?: string;
+}
+
+interface Point { x: number; y: number }
+interface Size { width: number; height: number }
+/** `x` and `y` are the top left corner. */
+interface Box extends Point, Size {}
+interface Route { points: Point[]; label: Point }
+/** A connected part of the graph, with the widths of its boxes and of its edges' labels. */
+interface Part {
+  vertices: { id: string; frame: string; width: number }[];
+  edges: { id: string; source: string; target: string; width: number }[];
+}
+/** The places of groups, vertices and edges, by their ids. */
+interface Layout extends Size { frames: Map<string, Box>; boxes: Map<string, Box>; routes: Map<string, Route> }
