@@ -29,17 +29,40 @@ impl Load {
 
 /// Queries from inside a container for a name on its network.
 pub fn own(world: &World) -> Result<Load> {
-    inside(world, "c2")
+    inside(world, "c1", "c2")
 }
 
 /// Queries for a name that the resolver has to forward once, and may cache for an hour.
 pub fn foreign(world: &World) -> Result<Load> {
-    inside(world, FOREIGN)
+    inside(world, "c1", FOREIGN)
 }
 
-fn inside(world: &World, name: &str) -> Result<Load> {
+/// Like [`foreign`], from a container whose policy has 1,000 names. Each answer goes to the kernel.
+pub fn under_policy(world: &World) -> Result<Load> {
+    let others: String = (1..1000).map(|n| format!("*.n{n}.test, ")).collect();
+    let label = format!("--label=pontoon.allow.to={others}{FOREIGN} on 443");
+    // The policy filter stays off the networks of other figures.
+    world.h1.docker_ok("network create named")?;
+    let run = [
+        "run",
+        "-d",
+        "--name=n1",
+        "--network=named",
+        &label,
+        "busybox",
+        "sleep",
+        "600",
+    ];
+    world.h1.docker(&run)?.ok()?;
+    let load = inside(world, "n1", FOREIGN);
+    world.h1.docker_ok("rm -f n1")?;
+    world.h1.docker_ok("network rm named")?;
+    load
+}
+
+fn inside(world: &World, container: &str, name: &str) -> Result<Load> {
     let this = std::env::current_exe()?;
-    let mut load = world.inside(&world.h1, "c1")?;
+    let mut load = world.inside(&world.h1, container)?;
     let output = load
         .arg(this)
         .args(["dns-load", world.resolver(), name])

@@ -200,6 +200,9 @@ pub const MEASURES: &[Measure] = &[
     measure("resolver, own names, p99", "µs", AtMost(0.5), 5, |w| Ok(dns::own(w)?.p99)).and_podman(),
     measure("resolver, the world's names", "queries/s", AtLeast(2.0), 5, |w| Ok(dns::foreign(w)?.rate)).and_podman(),
     measure("resolver, the world's names, p99", "µs", AtMost(0.5), 5, |w| Ok(dns::foreign(w)?.p99)).and_podman(),
+    // 64 queries wait at once. Their p99 is 0.9 ms without a policy, which may add up to 1 ms.
+    measure("lookup under a name policy, p99", "µs", AtMost(2.0), 5, |w| Ok(dns::under_policy(w)?.p99))
+        .against(&[Other::Ours("without a policy", |w| Ok(dns::foreign(w)?.p99))]),
     // One host.
     measure("bridge throughput, TCP", "Gbit/s", AtLeast(1.0), 9, traffic::bridge).and_podman(),
     measure("throughput to a published port, TCP", "Gbit/s", AtLeast(1.0), 9, traffic::published).and_podman(),

@@ -65,24 +65,24 @@ impl std::fmt::Display for Costs {
     }
 }
 
+/// Returns the milliseconds of CPU time that a host's daemon has used.
+pub fn cpu_time(host: &Host) -> Result<f64> {
+    let stat = proc_file(host, "stat")?;
+    let fields = stat.rsplit(')').next().unwrap_or_default();
+    let ticks = |at| number(fields.split_whitespace().nth(at));
+    // A tick has 10 ms.
+    Ok((ticks(11)? + ticks(12)?) * 10.0)
+}
+
 /// Waits, and measures the daemons meanwhile.
 pub fn idle(hosts: &[&Host], time: Duration) -> Result<Vec<Costs>> {
     let counters = |host: &&Host| {
-        let stat = proc_file(host, "stat")?;
-        let ticks = |at| {
-            number(
-                stat.rsplit(')')
-                    .next()
-                    .and_then(|rest| rest.split_whitespace().nth(at)),
-            )
-        };
         let links = proc_file(host, "net/dev")?;
         let link = links
             .lines()
             .find_map(|line| line.trim_start().strip_prefix("eth0:"));
-        // A tick has 10 ms.
         Ok((
-            (ticks(11)? + ticks(12)?) * 10.0,
+            cpu_time(host)?,
             number(link.and_then(|link| link.split_whitespace().nth(8)))?,
         ))
     };

@@ -48,6 +48,9 @@ pub struct Options {
     /// The real daemons are dockerd
     #[arg(long)]
     docker: bool,
+    /// Only compare the costs before and after `pontoon flows`
+    #[arg(long, conflicts_with = "docker")]
+    only_flows: bool,
     /// The lab in whose host h4 this program runs
     #[arg(long, hide = true)]
     lab: Option<String>,
@@ -113,7 +116,12 @@ fn play(options: &Options, mut lab: Lab) -> Result<()> {
         std::thread::sleep(time);
         let idle = host::idle(&[&worker.host, &swarm.manager], time)?;
         println!("idle worker: {}\nidle manager: {}", idle[0], idle[1]);
-        changes(&worker, &crowd)?;
+        let mut spare = (0..).map(spare_address);
+        changes(&worker, &crowd, &mut spare)?;
+        if options.only_flows {
+            println!("worker's memory: {}", host::memory(&worker.host)?);
+            return flows(&worker, &crowd, &mut spare, time);
+        }
         partition(&mut lab, &worker, &crowd)?;
         println!("worker's memory: {}", host::memory(&worker.host)?);
         let began = Instant::now();
@@ -124,6 +132,9 @@ fn play(options: &Options, mut lab: Lab) -> Result<()> {
         );
         swarm.requests(options)?;
         println!("manager's memory: {}", host::memory(&swarm.manager)?);
+        if !options.docker {
+            flows(&worker, &crowd, &mut spare, time)?;
+        }
         Ok(())
     })();
     // The agents' threads end only with their files.
@@ -311,8 +322,12 @@ fn churn(crowd: &Running) -> usize {
 }
 
 /// Times new endpoints: in a quiet network, and while others are replaced.
-fn changes(worker: &Observer, crowd: &Running) -> Result<()> {
-    let mut spare = (0..).map(spare_address);
+fn changes(
+    worker: &Observer,
+    crowd: &Running,
+    spare: &mut impl Iterator<Item = Ipv4Addr>,
+) -> Result<()> {
+    let cpu_before = host::cpu_time(&worker.host)?;
     let mut add_while = |more: &dyn Fn(usize) -> bool| {
         let mut took = Vec::new();
         while more(took.len()) {
@@ -353,6 +368,31 @@ fn changes(worker: &Observer, crowd: &Running) -> Result<()> {
         "all is right {:.1?} after the last of them",
         worker.wait_for_all(&all(crowd), ended)?
     );
+    println!(
+        "these changes took {:.0} ms of the worker's CPU time",
+        host::cpu_time(&worker.host)? - cpu_before
+    );
+    Ok(())
+}
+
+/// Asks a worker for its flows once, as a manager does for `pontoon flows`, and measures it again.
+fn flows(
+    worker: &Observer,
+    crowd: &Running,
+    spare: &mut impl Iterator<Item = Ipv4Addr>,
+    idle: Duration,
+) -> Result<()> {
+    let cpu_before = host::cpu_time(&worker.host)?;
+    let began = Instant::now();
+    api::get(&worker.host.socket(), "/pontoon/traffic")?;
+    println!(
+        "the first `pontoon flows` takes {:.1?}, and {:.0} ms of the worker's CPU time. After it:",
+        began.elapsed(),
+        host::cpu_time(&worker.host)? - cpu_before
+    );
+    println!("idle worker: {}", host::idle(&[&worker.host], idle)?[0]);
+    changes(worker, crowd, spare)?;
+    println!("worker's memory: {}", host::memory(&worker.host)?);
     Ok(())
 }
 
