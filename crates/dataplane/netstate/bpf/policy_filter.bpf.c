@@ -415,6 +415,16 @@ static __always_inline bool is_blocked_reply(const struct endpoint *endpoint, co
 	return !connection->is_uncounted && connection->verdict.opener != direction && !passes(endpoint, connection->verdict.fault);
 }
 
+// Whether a rule allows the flow's port, and none allows all ports: that would match any reply.
+static __always_inline bool names_port(__u64 rules, const struct peer *peer, const struct flow *flow)
+{
+	__u64 group = peer->is_proved ? peer->group : 0;
+
+	if (!rules || !allows(rules, group, &flow->peer, flow->protocol, flow->port))
+		return false;
+	return flow->protocol == IPPROTO_ICMP || !allows(rules, group, &flow->peer, flow->protocol, 0);
+}
+
 // Sets the verdict in `flow` for a packet with ports. Returns events.
 static __always_inline __u32 track(const struct endpoint *endpoint, const struct frame *frame, bool v6,
 				   enum direction direction, struct scratch *variables)
@@ -441,8 +451,8 @@ static __always_inline __u32 track(const struct endpoint *endpoint, const struct
 	flow->member = peer->id;
 	flow->port = packet->protocol == IPPROTO_ICMP ? 0 : packet->to_port;
 	// A flow of datagrams that is forbidden now gives way to one that a rule allows in the other direction.
-	if (is_known && can_open(packet) && is_blocked_reply(endpoint, connection, direction) && endpoint->rules[direction])
-		is_known = !allows(endpoint->rules[direction], peer->is_proved ? peer->group : 0, &flow->peer, flow->protocol, flow->port);
+	if (is_known && can_open(packet) && is_blocked_reply(endpoint, connection, direction))
+		is_known = !names_port(endpoint->rules[direction], peer, flow);
 	if (is_known) {
 		set_verdict(flow, &connection->verdict);
 		recheck(endpoint, peer, direction, now, connection, flow);

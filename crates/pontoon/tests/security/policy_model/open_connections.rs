@@ -206,6 +206,10 @@ fn connections_from_before_the_policy_keep_their_direction() {
     let forbidden = open(7000, false);
     let mut allowed = open(8000, false);
     allowed.extend(open(50050, true));
+    // On a busy machine, conntrack may have forgotten the first flows by now.
+    for connections in [&forbidden, &allowed] {
+        eventually_eq(60, vec![], || deviations(connections, CLIENT, true));
+    }
     // Conntrack keeps a UDP flow for two minutes only if it has lasted for two seconds.
     std::thread::sleep(2 * SECOND);
     expect("without a policy", &forbidden, true);
@@ -232,6 +236,9 @@ fn connections_from_before_the_policy_keep_their_direction() {
     h1.ok("docker service update -d --label-add pontoon.allow.from=none --label-rm pontoon.allow.to server");
     h1.ok("docker service update -d --label-rm pontoon.allow.from --label-add 'pontoon.allow.to=service server' client");
     expect("without their rules", &allowed, false);
+    set_policy("server", "none", "any");
+    std::thread::sleep(2 * SECOND);
+    expect("with a rule for all ports of the clients", &allowed, false);
     drop((allowed, forbidden));
     lab.assert_clean();
 }
