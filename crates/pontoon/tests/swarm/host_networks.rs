@@ -2,6 +2,7 @@
 
 use lab::Host;
 
+use crate::common::background::Background;
 use crate::common::container::{address, can_ping, resolve, run};
 use crate::common::etcd::Etcd;
 use crate::common::swarm::{create_overlay, swarm_init, swarm_join};
@@ -30,10 +31,38 @@ fn assert_subnet(host: &Host, network: &str, expected: &str) {
     });
 }
 
+#[track_caller]
 fn wait_for_pings(h1: &Host, h2: &Host) {
+    wait_until(60, "c1 resolves c2", || !resolve(h1, "c1", "c2").is_empty());
+    wait_until(60, "c2 resolves c1", || !resolve(h2, "c2", "c1").is_empty());
     wait_until(60, "the containers reach each other", || {
         can_ping(h1, "c1", "c2") && can_ping(h2, "c2", "c1")
     });
+}
+
+#[test]
+fn gossip_starts_once_its_port_is_free() {
+    if skip_on_docker("the test reads Pontoon's log") {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = &lab.hosts();
+    let other = Background::start(h2, "busybox httpd -f -p 7946");
+    wait_until(60, "the port is taken", || {
+        !h2.ok("ss -Hltn sport = 7946").is_empty()
+    });
+    swarm_init(h1);
+    create_overlay(h1);
+    swarm_join(h2, h1);
+    run(h1, "c1", "--network att");
+    run(h2, "c2", "--network att");
+    wait_until(60, "the worker reports the port", || {
+        let log = std::fs::read_to_string(h2.log()).unwrap();
+        log.contains("cannot start gossip")
+    });
+    drop(other);
+    wait_for_pings(h1, h2);
+    lab.assert_clean();
 }
 
 #[test]

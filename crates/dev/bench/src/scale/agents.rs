@@ -85,13 +85,14 @@ impl Executor for Node {
         true
     }
 
-    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) {
+    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) -> bool {
         let keys = keys
             .into_iter()
             .filter(|key| key.subsystem == "networking:gossip");
         self.stage
             .gossip_keys
             .get_or_init(|| keys.map(|key| key.key).collect());
+        true
     }
 
     fn controller(&self, task: Arc<pb::Task>, _: Arc<dyn Dependencies>) -> Box<dyn TaskController> {

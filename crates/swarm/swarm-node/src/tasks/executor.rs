@@ -10,7 +10,7 @@ use peer_gossip::PeerGossip;
 use swarm::agent::{Dependencies, Executor, TaskController};
 use swarm_wire::pb;
 use tokio::sync::mpsc;
-use tracing::error;
+use tracing::{error, warn};
 
 use super::attachment::AttachmentTask;
 use super::container::ContainerTask;
@@ -81,15 +81,16 @@ impl Executor for NodeExecutor {
         joined.is_ok()
     }
 
-    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) {
+    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) -> bool {
         self.context.tunnel_keys.send_replace(tunnel_keys(&keys));
         let ring = key_ring(&keys);
         if ring.is_empty() {
-            return;
+            return true;
         }
         let mut slot = self.context.gossip.lock().await;
         if let Some(gossip) = &*slot {
-            return gossip.set_keys(ring);
+            gossip.set_keys(ring);
+            return true;
         }
         let settings = peer_gossip::Settings {
             node: self.node_id.clone(),
@@ -102,9 +103,10 @@ impl Executor for NodeExecutor {
         match PeerGossip::start(settings, networks, self.config.stand_in.clone()).await {
             Ok(gossip) => *slot = Some(gossip),
             Err(e) => {
-                error!(error = %e, "cannot start gossip: overlay networks do not reach other nodes")
+                warn!(error = %e, "cannot start gossip, so overlay networks do not reach other nodes: trying again")
             }
         }
+        slot.is_some()
     }
 
     async fn assigned(&self, task: &pb::Task) {

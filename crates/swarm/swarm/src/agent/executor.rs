@@ -13,8 +13,9 @@ pub trait Executor: Send + Sync + 'static {
     /// Called at the start of a session and when the node object has changed (availability, role,
     /// network attachments). Returns whether it succeeded; if not, it is called again later.
     async fn configure(&self, node: &pb::Node) -> bool;
-    /// Sets the keys of the gossip between nodes. The first call starts it.
-    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>);
+    /// Sets the keys of the gossip between nodes. The first call starts it. Returns whether it
+    /// succeeded; if not, it is called again later.
+    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) -> bool;
     /// Called before a task's controller runs, and whenever the managers have changed the task.
     async fn assigned(&self, _task: &pb::Task) {}
     /// Answers what a manager asks with [`Manager::ask`](crate::manager::Manager::ask).

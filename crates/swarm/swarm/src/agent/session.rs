@@ -34,6 +34,8 @@ pub(super) struct Session<'a> {
     node: watch::Sender<Option<pb::Node>>,
     /// Whether it could not apply it.
     unapplied: AtomicBool,
+    /// Gossip keys that the executor has failed to apply.
+    unapplied_keys: watch::Sender<Vec<pb::EncryptionKey>>,
 }
 
 /// The result of a future that only returns on a failure.
@@ -88,6 +90,7 @@ async fn open<'a>(
         description,
         node: watch::Sender::default(),
         unapplied: AtomicBool::default(),
+        unapplied_keys: watch::Sender::default(),
     };
     info!(manager = addr, "opened a session with the manager");
     session.handle(first).await;
@@ -149,12 +152,18 @@ impl Session<'_> {
         let mut backoff = RETRY;
         loop {
             let unapplied = self.unapplied.load(Ordering::Relaxed);
+            let keys = self.unapplied_keys.borrow().clone();
             tokio::select! {
                 message = stream.message() => {
                     self.handle(message?.ok_or_else(|| closed("session"))?).await;
                     backoff.reset();
                 }
-                () = sleep(backoff.pause()), if unapplied => self.configure().await,
+                () = sleep(backoff.pause()), if unapplied || !keys.is_empty() => {
+                    if unapplied {
+                        self.configure().await;
+                    }
+                    self.set_keys(keys).await;
+                }
             }
         }
     }
@@ -200,19 +209,24 @@ impl Session<'_> {
         if !message.root_ca.is_empty() {
             self.agent.renewal.request_root(message.root_ca);
         }
-        let keys = message.network_bootstrap_keys;
+        self.set_keys(message.network_bootstrap_keys).await;
+    }
+
+    async fn set_keys(&self, keys: Vec<pb::EncryptionKey>) {
         let times: BTreeSet<_> = keys
             .iter()
             .map(|key| (key.subsystem.clone(), key.lamport_time))
             .collect();
         let mut known = self.agent.key_times.lock().await;
-        if !times.is_subset(&known) {
-            self.agent
-                .worker
-                .executor()
-                .set_network_bootstrap_keys(keys)
-                .await;
+        if times.is_subset(&known) {
+            return;
+        }
+        let executor = self.agent.worker.executor();
+        if executor.set_network_bootstrap_keys(keys.clone()).await {
             *known = times;
+            self.unapplied_keys.send_replace(Vec::new());
+        } else {
+            self.unapplied_keys.send_replace(keys);
         }
     }
 

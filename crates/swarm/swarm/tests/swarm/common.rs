@@ -270,8 +270,9 @@ impl Executor for FakeExecutor {
     async fn configure(&self, _: &pb::Node) -> bool {
         true
     }
-    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) {
+    async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) -> bool {
         self.keys.send_replace(keys);
+        true
     }
     fn controller(
         &self,

@@ -22,7 +22,9 @@ impl Executor for FakeExecutor {
     async fn configure(&self, _: &pb::Node) -> bool {
         true
     }
-    async fn set_network_bootstrap_keys(&self, _: Vec<pb::EncryptionKey>) {}
+    async fn set_network_bootstrap_keys(&self, _: Vec<pb::EncryptionKey>) -> bool {
+        true
+    }
     fn controller(&self, _: Arc<pb::Task>, _: Arc<dyn Dependencies>) -> Box<dyn TaskController> {
         Box::new(FakeContainer)
     }
