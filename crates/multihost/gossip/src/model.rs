@@ -55,8 +55,8 @@ pub enum Event {
         /// Lamport time at which its owner set it.
         time: u64,
     },
-    /// A peer has sent everything it knows about the network, as every bulk sync does. Entries kept from an earlier run of
-    /// this node can be dropped now if they were not reported again.
+    /// This node has all that a peer knows about the network, or it has peers and none is in the
+    /// network. Entries kept from an earlier run can be dropped now if they were not reported again.
     Synced {
         network: String,
     },

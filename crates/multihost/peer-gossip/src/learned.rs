@@ -12,6 +12,8 @@ use bytes::Bytes;
 use gossip::Event;
 use tracing::debug;
 
+use crate::records::NAMES;
+
 /// Time that a node has to return and set its entries again.
 const GRACE: Duration = Duration::from_secs(2);
 
@@ -101,8 +103,16 @@ impl Learned {
                 if !self.synced.insert(network.clone()) {
                     return;
                 }
-                let of_network = self.entries.extract_if(.., |(n, _), _| *n == network);
-                let endpoints = of_network.flat_map(|(_, endpoints)| endpoints).collect();
+                let named = self.entries.remove(&(network.clone(), NAMES.to_owned()));
+                let mut endpoints = named.unwrap_or_default();
+                let others = self.entries.extract_if(.., |(n, _), _| *n == network);
+                for endpoint in others.flat_map(|(_, endpoints)| endpoints) {
+                    // It has no names any more, and `Retain` would keep the stored ones.
+                    if endpoints.insert(endpoint.clone()) {
+                        let id = (network.clone(), endpoint, NAMES.to_owned());
+                        self.changes.push_back(Change::Delete(id));
+                    }
+                }
                 self.changes.push_back(Change::Retain(network, endpoints));
             }
         }
@@ -138,7 +148,7 @@ impl Learned {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::records::{NAMES, PEERS};
+    use crate::records::PEERS;
 
     fn set(owner: &str, table: &str) -> Event {
         Event::EntrySet {
@@ -224,6 +234,16 @@ mod tests {
         learned.handle_event(now, set("a", PEERS));
         learned.handle_event(now, delete("a", PEERS));
         assert_eq!(learned.changes.back(), Some(&Change::Delete(id(PEERS))));
+    }
+
+    #[test]
+    fn stored_names_go_if_only_the_peer_is_left() {
+        let mut learned = Learned::default();
+        let network = "n1".into();
+        for event in [set("a", PEERS), Event::Synced { network }] {
+            learned.handle_event(Instant::now(), event);
+        }
+        assert!(learned.changes.contains(&Change::Delete(id(NAMES))));
     }
 
     #[test]

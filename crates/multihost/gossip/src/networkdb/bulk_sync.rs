@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use rand::{RngExt, rngs::StdRng};
 
-use super::state::{Network, NetworkDb, StreamRequest};
+use super::state::{Network, NetworkDb, Peer, StreamRequest};
 use crate::{
     broadcast::pick,
     model::Event,
@@ -35,6 +35,8 @@ const INITIAL_SYNC_PEERS: usize = 3;
 pub const RELAY_WITHOUT_SYNC_AFTER: Duration = Duration::from_secs(5);
 /// How many peers of a network, on average, rejoin with a node that returned.
 const REJOINING_PEERS: usize = 6;
+/// After this time in a cluster, a node has heard of every other node of its networks.
+const SETTLED_AFTER: Duration = Duration::from_secs(10);
 const SYNC_DELAY: Duration = Duration::from_millis(100);
 
 impl NetworkDb {
@@ -111,6 +113,10 @@ impl NetworkDb {
     fn sync_network(&mut self, now: Instant, rng: &mut StdRng, id: &str) {
         let peers: Vec<String> = self.attached(id).map(|(name, _)| name.to_owned()).collect();
         let alone = peers.is_empty();
+        let is_settled = |peer: &Peer| peer.is_active() && peer.since + SETTLED_AFTER <= now;
+        if alone && self.peers.values().any(is_settled) {
+            self.report_synced(id);
+        }
         let is_pulled = |name: &String| {
             self.networks
                 .get(id)
@@ -226,15 +232,18 @@ impl NetworkDb {
         own.into_iter().chain(others).collect()
     }
 
+    pub(super) fn report_synced(&mut self, id: &str) {
+        let network = id.to_owned();
+        self.events.push_back(Event::Synced { network });
+    }
+
     /// A bulk sync or pull that this node started has ended.
     pub(super) fn handle_sync_reply(&mut self, peer: &str, networks: &[String]) {
         self.pending_syncs.remove(peer);
         for id in networks {
             if let Some(network) = self.networks.get_mut(id) {
                 network.in_sync = true;
-                self.events.push_back(Event::Synced {
-                    network: id.clone(),
-                });
+                self.report_synced(id);
             }
         }
         self.returned_nodes.count_answer(networks);

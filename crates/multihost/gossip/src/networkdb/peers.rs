@@ -94,6 +94,7 @@ impl NetworkDb {
                 left: false,
                 since: now,
                 first_seen: now,
+                successor: None,
                 attachments: BTreeMap::new(),
             };
             self.peers.insert(name.to_owned(), peer);
@@ -133,6 +134,7 @@ impl NetworkDb {
         let Some(peer) = self.peers.get_mut(name) else {
             return;
         };
+        let successor = peer.successor.take();
         let was_up = peer.up;
         peer.up = false;
         peer.left |= left;
@@ -154,6 +156,9 @@ impl NetworkDb {
         }
         self.pending_syncs.remove(name);
         self.index(name);
+        if let Some(successor) = successor {
+            self.sync_with(successor);
+        }
     }
 
     /// Removes the networks and entries of a node that left. Their deletion was reported when they became invisible.

@@ -82,8 +82,12 @@ impl NetworkDb {
         } else if let Some(network) = self.networks.get_mut(id) {
             network.unanswered_digest = None;
         }
-        if self.digest(id).is_some_and(|ours| ours != theirs.digest) {
-            self.start_pull(peer, id);
+        match self.digest(id) {
+            Some(ours) if ours != theirs.digest => self.start_pull(peer, id),
+            // Pushes may have brought everything, so that no pull ever runs. The user has yet to
+            // hear of hidden entries.
+            Some(_) if self.hidden.is_empty() => self.report_synced(id),
+            _ => {}
         }
     }
 

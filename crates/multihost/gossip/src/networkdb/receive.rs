@@ -12,8 +12,11 @@ use crate::wire::networkdb::{BulkSyncMessage, Change, Envelope, TableEvent, open
 const MAX_QUEUE_ON_SYNC: usize = 500;
 /// Maximum nesting of compounds and bulk syncs. Docker never nests more than three levels.
 const MAX_DEPTH: u8 = 4;
-/// How long a node may have been gone when it is found to have failed.
-const FAILURE_DELAY: Duration = Duration::from_secs(10);
+/// How long a node may have been gone when it is found to have failed. A suspicion that nobody
+/// confirms lasts 24 s in a cluster of up to ten nodes.
+const FAILURE_DELAY: Duration = Duration::from_secs(30);
+/// How long this node defends its entries against a node that it has just met.
+const CONTEST: Duration = Duration::from_secs(10);
 
 impl NetworkDb {
     /// Handles one gossip message from a datagram, a stream or a push/pull.
@@ -123,12 +126,24 @@ impl NetworkDb {
             reap_at: deletes.then(|| now + residual),
         };
         let old = network.entries.get(&new.id);
-        if old.is_some_and(|old| !self.supersedes(&new, old)) {
+        if let Some(old) = old
+            && !self.supersedes(&new, old)
+        {
+            if !deletes
+                && old.owner != new.owner
+                && let Some(former) = self.peers.get_mut(&*old.owner)
+            {
+                former.successor = Some(event.node_name);
+            }
             return;
         }
-        if deletes && let Some(own) = old.filter(|old| *old.owner == self.name && !old.deleted()) {
-            // The key moved from that node to this one, and the old owner's delete arrives late: give our entry a newer
-            // time.
+        // This host's former agent at another address may not have been found dead yet. The time
+        // limit ends the contest if both nodes are alive.
+        let may_be_former_agent = owner.is_some_and(|peer| now < peer.first_seen + CONTEST);
+        if (deletes || may_be_former_agent)
+            && let Some(own) = old.filter(|old| *old.owner == self.name && !old.deleted())
+        {
+            // The key has moved from that node to this one: give our entry a newer time.
             let own = Entry {
                 l_time: self.table_clock.tick(),
                 ..Entry::clone(own)

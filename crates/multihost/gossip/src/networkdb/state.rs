@@ -156,6 +156,9 @@ pub struct Peer {
     /// When `up` or `left` last changed.
     pub since: Instant,
     pub first_seen: Instant,
+    /// The last node whose entry has lost against one of this node: perhaps the same host at
+    /// another address. It is asked again when this node is gone.
+    pub successor: Option<String>,
     /// By network id.
     pub attachments: BTreeMap<String, Attachment>,
 }

@@ -304,6 +304,49 @@ fn a_host_that_was_down_for_minutes_replaces_its_failed_node() {
     assert_eq!(failed(&mut sim), [0, 0]);
 }
 
+/// Until then, the host keeps the endpoints that were removed while its daemon was away.
+#[test]
+fn a_restarted_host_learns_that_it_is_in_sync() {
+    // The hosts that it joins through are not in the second network, and nobody is in the third.
+    let networks = [NETWORKS[0], NETWORKS[1], "netc"];
+    for seed in seed(0)..seed(0) + seeds() {
+        let mut sim = cluster(seed, 5, Vec::new());
+        sim.leave_network(0, NETWORKS[1]);
+        sim.set(3, NETWORKS[1], "key", "10.0.0.1");
+        sim.run(secs(2));
+        sim.crash(4);
+        sim.start_agent(4, &networks);
+        let synced = |sim: &Simulation| {
+            let host = sim.hosts[4].as_ref().unwrap();
+            networks.map(|network| host.synced.contains(network))
+        };
+        sim.run(secs(5));
+        assert_eq!(synced(&sim), [true, true, false], "seed {seed}");
+        sim.run(secs(35));
+        assert_eq!(synced(&sim), [true; 3], "seed {seed}");
+    }
+}
+
+/// The others take the former agent for alive, suspect or dead, and its entry has the later time.
+#[test]
+fn a_host_keeps_its_entries_at_another_address() {
+    for hosts in [3, 6] {
+        for pause in 0..12 {
+            let mut sim = cluster(seed(pause), hosts, Vec::new());
+            sim.set(hosts - 1, NETWORKS[0], "key", "10.0.0.1");
+            sim.run(secs(1));
+            sim.crash(hosts - 1);
+            sim.run(secs(pause));
+            sim.hosts.push(None);
+            sim.side.push(0);
+            sim.start_agent(hosts, &NETWORKS[..1]);
+            sim.set(hosts, NETWORKS[0], "key", "10.0.0.1");
+            let when = format!("one of {hosts} hosts was away for {pause} s");
+            converge_within(&mut sim, secs(10), &when);
+        }
+    }
+}
+
 /// A host leaves a network and joins it again at once, with another entry than before.
 fn leave_and_join_a_network(sim: &mut Simulation, host: usize) {
     let name = sim.hosts[host]

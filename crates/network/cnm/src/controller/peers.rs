@@ -114,9 +114,9 @@ impl Controller {
         self.note_identities(network, stale.iter().map(|id| (id.clone(), None)).collect());
         self.set_peers(network, stale.iter().map(|id| (id.clone(), None)).collect())
             .await;
-        if self.note_names(network, stale.into_iter().map(|id| (id, None)).collect()) {
-            update_names_soon(&self.0, network);
-        }
+        self.note_names(network, stale.into_iter().map(|id| (id, None)).collect());
+        // Also without a change: an exchange that was dropped may have noted names and not applied them.
+        update_names_soon(&self.0, network);
     }
 
     /// Another node of the swarm has joined or left.

@@ -4,7 +4,7 @@ mod oracle;
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
     hash::{DefaultHasher, Hash, Hasher},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     time::{Duration, Instant},
@@ -27,6 +27,8 @@ pub struct Host {
     /// Entries that the agent has reported to its user: owner and value by network and key.
     pub view: BTreeMap<(String, String), (String, Bytes)>,
     pub networks: Vec<String>,
+    /// Networks that the agent has reported as synced.
+    pub synced: BTreeSet<String>,
     /// Tells agents apart that ran on this host one after the other.
     process: u64,
     timer: Option<Instant>,
@@ -172,6 +174,7 @@ impl Simulation {
             name,
             agent,
             view: BTreeMap::new(),
+            synced: BTreeSet::new(),
             networks,
             process,
             timer: None,
@@ -402,7 +405,10 @@ impl Simulation {
                     let known = host.view.remove(&(network, key));
                     assert!(known.is_some(), "an entry was deleted that was never set");
                 }
-                Event::NodeJoin { .. } | Event::NodeLeave { .. } | Event::Synced { .. } => {}
+                Event::Synced { network } => {
+                    host.synced.insert(network);
+                }
+                Event::NodeJoin { .. } | Event::NodeLeave { .. } => {}
             }
         }
         // A pull may have waited for the user.
