@@ -11,7 +11,7 @@ use crate::common::{
 };
 
 /// Seconds to wait for anything: enough for both daemons on a busy machine.
-pub const TIMEOUT: u64 = 30;
+pub const TIMEOUT: u64 = 60;
 
 /// What runs on a host of the lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -271,6 +271,7 @@ impl Shell for Host {
 }
 
 /// Waits until the condition holds and returns how long that took. `what` completes the sentence "not within 5 s: …".
+#[track_caller]
 pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool) -> Duration {
     let seconds = time_limit(seconds);
     let start = Instant::now();
@@ -282,7 +283,18 @@ pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool)
         );
         pause(start, &mut asked);
     }
+    report_if_close(start, seconds);
     start.elapsed()
+}
+
+/// Prints the place of a wait that took over a third of its limit: a slower machine may miss it.
+#[track_caller]
+fn report_if_close(start: Instant, seconds: u64) {
+    let waited = start.elapsed();
+    if waited * 3 > Duration::from_secs(seconds) {
+        let place = std::panic::Location::caller();
+        eprintln!("CLOSE: {place} waited {waited:.1?} of {seconds} s");
+    }
 }
 
 /// Sleeps between two polls of a wait that began at `start`: as long as the last poll took, or a
@@ -294,6 +306,7 @@ pub fn pause(start: Instant, asked: &mut Instant) {
 }
 
 /// Waits until the value is the expected one.
+#[track_caller]
 pub fn eventually_eq<T: PartialEq + Debug>(
     seconds: u64,
     expected: T,
@@ -307,7 +320,7 @@ pub fn eventually_eq<T: PartialEq + Debug>(
         let now = actual();
         if now == expected || Instant::now() >= end {
             assert_eq!(now, expected, "after {seconds} s");
-            return;
+            return report_if_close(start, seconds);
         }
         pause(start, &mut asked);
     }

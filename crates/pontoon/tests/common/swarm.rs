@@ -84,6 +84,7 @@ pub fn replicas(manager: &Host, service: &str) -> String {
 }
 
 /// Waits until [`replicas`] are the expected ones.
+#[track_caller]
 pub fn wait_for_replicas(seconds: u64, manager: &Host, service: &str, expected: &str) {
     eventually_eq(seconds, expected.to_owned(), || replicas(manager, service));
 }

@@ -45,7 +45,8 @@ fn assert_services_work(engines: [Engine; 2]) {
         &format!("{there} --restart-condition none"),
         "sh -c 'exit 3'",
     );
-    create_service(manager, "many", "--replicas 3", "sleep 1d");
+    let options = "--replicas 3 --rollback-parallelism 0";
+    create_service(manager, "many", options, "sleep 1d");
     for (name, replicas) in [("files", "1/1"), ("web", "1/1"), ("many", "3/3")] {
         wait_for_service(manager, name, replicas);
     }

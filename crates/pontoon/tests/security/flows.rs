@@ -32,6 +32,12 @@ fn suggestion_leaves_out_probes_and_closed_ports_and_fits_the_stack_file() {
     wait_for_replicas(60, &h1, "shop_db", "1/1");
     let client = task_on(&h1, "shop_no");
     let call = format!("docker exec {client} nc -w1 db");
+    // A refusal would stay in the flow's line.
+    let server = task_on(&h2, "shop_db");
+    wait_until(60, "the server listens", || {
+        let sockets = h2.ok(&format!("docker exec {server} netstat -ltn"));
+        sockets.contains(":80 ") && sockets.contains(":81 ")
+    });
     let explain = format!("{pontoon} network explain {client}");
     for (command, port, verdict) in [
         (format!("{call} 80"), "80", "allowed"),

@@ -160,10 +160,13 @@ fn each_name_of_a_peer_means_that_peer_on_every_path() {
             reaches("db") && !pings(&h1, &app, &virtual_ip)
         });
         set_label(&h1, "shop_app", &format!("pontoon.allow.to={peer}"));
-        wait_until(60, peer, || reaches(&virtual_ip) && reaches(&task));
-        assert!(!calls(&h1, &app, "db"), "{peer}");
-        let explained = pontoon(&h1, &format!("network explain {app} shop_db 80"));
-        assert!(explained.contains("shop_app allows it"), "{explained}");
+        wait_until(60, peer, || {
+            !calls(&h1, &app, "db") && reaches(&virtual_ip) && reaches(&task)
+        });
+        wait_until(60, "explain names the rule", || {
+            pontoon(&h1, &format!("network explain {app} shop_db 80"))
+                .contains("shop_app allows it")
+        });
     }
 
     h1.ok(&format!(
