@@ -31,7 +31,10 @@ impl Controller {
     /// Returns the flows of the last `seconds`, or all that are remembered. From now on, all flows are recorded for a while.
     pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
         let context = &self.0;
-        let since = watch(context).await?;
+        // The filters have to be completed even if the caller gives up.
+        let owned = context.clone();
+        let watched = tokio::spawn(async move { watch(&owned).await });
+        let since = watched.await.map_err(Error::system)??;
         collect(context, &*context.policies.lock_filters().await).await;
         // Flows whose names come too late are in the next report.
         let _ = timeout(NAMES_TIMEOUT, name_flows(context)).await;

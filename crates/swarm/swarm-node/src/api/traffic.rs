@@ -14,7 +14,8 @@ use crate::node::Cluster;
 use crate::tasks::Question;
 
 /// How long nodes may take. The first question makes them attach a policy filter to each container.
-const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(5);
+/// The kernel's verifier takes about half a second for each network.
+const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(15);
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
