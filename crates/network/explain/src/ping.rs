@@ -44,21 +44,13 @@ pub fn round_trip(to: IpAddr) -> Option<Duration> {
     send_and_wait(to).ok().flatten()
 }
 
-/// Marks a socket's packets, so that `policy suggest` does not take them for the application's.
-pub(crate) fn mark_as_probe(socket: &Socket, to: IpAddr) -> io::Result<()> {
-    match to {
-        IpAddr::V4(_) => socket.set_tos_v4(netstate::PROBE_TOS.into()),
-        IpAddr::V6(_) => socket.set_tclass_v6(netstate::PROBE_TOS.into()),
-    }
-}
-
 fn send_and_wait(to: IpAddr) -> io::Result<Option<Duration>> {
     let (domain, protocol) = match to {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),
         IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6),
     };
     let mut socket = Socket::new(domain, Type::RAW, Some(protocol))?;
-    mark_as_probe(&socket, to)?;
+    path_probe::mark_as_probe(&socket, to)?;
     socket.connect(&SocketAddr::new(to, 0).into())?;
     let mut buffer = [0; 1500];
     for sequence in 1..=TRIES {

@@ -12,7 +12,6 @@ use netstate::{KernelNetwork, Ns, Trace, run_in};
 use socket2::{Domain, Socket, Type};
 
 use crate::networks::{Destination, Route};
-use crate::ping::mark_as_probe;
 use crate::report::Report;
 
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -178,7 +177,7 @@ fn open(to: SocketAddr, port: Port) -> io::Result<(Socket, u16)> {
         Type::STREAM
     };
     let socket = Socket::new(Domain::for_address(to), kind, None)?;
-    mark_as_probe(&socket, to.ip())?;
+    path_probe::mark_as_probe(&socket, to.ip())?;
     let any: IpAddr = if to.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {

@@ -26,12 +26,14 @@ mod estimate;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod icmp;
+mod mark;
 mod offload;
 mod path_mtu;
 mod prober;
 mod tunnels;
 
 pub use estimate::estimate_path_mtu;
+pub use mark::mark_as_probe;
 pub use offload::follow_offloads;
 pub use path_mtu::follow_path_mtus;
 pub use tunnels::{Ingress, InnerPath, PathChange, Place, Tunnels};

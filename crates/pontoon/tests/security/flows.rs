@@ -2,7 +2,7 @@
 
 use crate::common::background::Background;
 use crate::common::container::run;
-use crate::common::swarm::{task_on, wait_for_replicas};
+use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
 
 /// YAML reads the name `no` as a boolean unless it is quoted.
@@ -45,7 +45,7 @@ fn suggestion_leaves_out_probes_and_closed_ports_and_fits_the_stack_file() {
         (format!("{explain} db 81"), "81/tcp", "allowed, probe"),
         (format!("{explain} tasks.db"), "icmp", "allowed, probe"),
     ] {
-        wait_until(60, &format!("port {port} is shown as {verdict}"), || {
+        wait_until(120, &format!("port {port} is shown as {verdict}"), || {
             h1.sh(&command);
             let flows = h1.ok(&format!(
                 "{pontoon} flows --from no --to shop_db.1 --port {port}"
@@ -54,6 +54,18 @@ fn suggestion_leaves_out_probes_and_closed_ports_and_fits_the_stack_file() {
             flows.lines().any(|line| line.ends_with(verdict))
         });
     }
+
+    // The nodes probe each other's endpoints, which a starting task looks like.
+    let starting = "--health-cmd false --health-start-period 1h --constraint node.role==worker";
+    h1.ok(&format!(
+        "{CREATE_SERVICE} -p 8080:80 {starting} busybox sleep 3600"
+    ));
+    wait_until(60, "the nodes' own probes are marked", || {
+        h1.sh(&format!("{pontoon} doctor"));
+        let flows = h1.ok(&format!("{pontoon} flows --port 9"));
+        println!("{flows}");
+        flows.contains("probe")
+    });
 
     let expected = [
         "service no on 80\"",

@@ -55,6 +55,7 @@ impl Controller {
             };
             let socket = netstate::run_in(self.0.kernel.as_ref(), &ingress.ns, open).await;
             let socket = socket.map_err(Error::system)?.map_err(Error::system)?;
+            path_probe::mark_as_probe(&socket, address).map_err(Error::system)?;
             let Some(host) = hosts.get(&mac).copied() else {
                 continue;
             };

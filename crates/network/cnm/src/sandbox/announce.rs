@@ -59,7 +59,11 @@ pub(crate) async fn announce(
     let Some(other) = other else {
         return;
     };
-    let send = move || UdpSocket::bind((own, 0))?.send_to(&[], (other, DISCARD));
+    let send = move || {
+        let socket = UdpSocket::bind((own, 0))?;
+        path_probe::mark_as_probe(&socket, other)?;
+        socket.send_to(&[], (other, DISCARD))
+    };
     match context.run_in(ns, send).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::debug!(container, %error, "cannot announce a new address"),

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::ingress_path::{ANSWER_TIMEOUT, CLOSED_PORT, IngressPath, TRIES, failed};
 use crate::icmp::{self, Answer};
+use crate::mark::mark_as_probe;
 
 /// Identifier of our echo requests.
 const ID: u16 = 0x636b;
@@ -20,6 +21,7 @@ pub(super) async fn is_answered(kernel: &dyn KernelNetwork, path: &IngressPath) 
     let ((own, _), (to, _)) = (path.own, path.to);
     let open = move || {
         let socket = std::net::UdpSocket::bind((own, 0))?;
+        mark_as_probe(&socket, to)?;
         socket.connect((to, CLOSED_PORT))?;
         socket.set_nonblocking(true)?;
         Ok(socket)

@@ -9,6 +9,7 @@ use netstate::{KernelNetwork, Ns, run_in};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
+use crate::mark::mark_as_probe;
 use crate::tunnels::Place;
 
 /// The port "discard". Nobody listens on it in the namespaces of nodes' endpoints.
@@ -37,6 +38,7 @@ impl IngressPath {
             let domain = Domain::for_address(SocketAddr::new(own, 0));
             let socket = Socket::new(domain, Type::RAW, Some(protocol))?;
             socket.bind(&SocketAddr::new(own, 0).into())?;
+            mark_as_probe(&socket, to)?;
             socket.connect(&SocketAddr::new(to, 0).into())?;
             socket.set_nonblocking(true)?;
             io::Result::Ok(std::net::UdpSocket::from(socket))
