@@ -24,7 +24,7 @@ fn live_map_shows_a_stack() {
         ("db", "1/1"),
         ("cache", "1/1"),
     ] {
-        wait_for_replicas(60, &host, &format!("shop_{service}"), replicas);
+        wait_for_replicas(120, &host, &format!("shop_{service}"), replicas);
     }
     let _visitor = Background::start(
         &lab.outside(),

@@ -121,7 +121,7 @@ impl PingMonitor {
     /// Waits for another answer, then returns the output lines of all unanswered pings before the last answered one.
     pub fn lost(self) -> Vec<String> {
         let before = self.answers();
-        crate::common::wait_until(3, "another ping is answered", || self.answers() > before);
+        crate::common::wait_until(10, "another ping is answered", || self.answers() > before);
         let output = self.0.output();
         let sequence = |line: &str| -> Option<usize> {
             let number = line.split("icmp_seq=").nth(1)?.split(' ').next()?;

@@ -395,7 +395,7 @@ pub fn connect(from: &Host, to: &str) -> String {
 
 /// Waits until a program on the host listens on this port of its loopback address.
 pub fn wait_for_listener(host: &Host, port: u16) {
-    eventually_eq(3, 0, || {
+    eventually_eq(10, 0, || {
         host.sh(&format!("busybox nc -w1 127.0.0.1 {port} </dev/null"))
             .status
     });

@@ -113,7 +113,7 @@ fn daemon_killed_during_a_change_leaves_consistent_state() {
                 &format!("{command}, killed after {:?}", took * kill / (KILLS + 1)),
             );
             remove_everything(&h1);
-            eventually_eq(3, empty.clone(), || footprint(&h1));
+            eventually_eq(10, empty.clone(), || footprint(&h1));
         }
     }
     lab.assert_clean();

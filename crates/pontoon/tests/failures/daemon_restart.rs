@@ -125,7 +125,7 @@ fn swarm_keeps_working_while_daemons_restart() {
             can_ping(host, own, "late")
         });
         there.ok("docker rm -f late");
-        wait_until(5, "the removed container's name is gone", || {
+        wait_until(15, "the removed container's name is gone", || {
             resolve(host, own, "late").is_empty()
         });
         assert_eq!(

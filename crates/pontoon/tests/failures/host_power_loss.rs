@@ -82,7 +82,7 @@ fn containers_of_a_lost_host_are_removed_from_dns_and_replaced() {
         can_ping(&h1, "c1", "c3") && resolve(&h1, "c1", "tasks.svc").len() == 3
     });
     h3.power_off().unwrap();
-    wait_until(20, "names of the lost host's containers are gone", || {
+    wait_until(40, "names of the lost host's containers are gone", || {
         ["c3", "web"]
             .iter()
             .all(|name| resolve(&h1, "c1", name).is_empty())

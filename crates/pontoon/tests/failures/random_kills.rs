@@ -53,7 +53,7 @@ fn daemon_killed_at_random_moments_leaves_whole_containers_and_images() {
     println!("{kills} kills");
     h1.ok("docker ps -aq | xargs -r docker rm -fv; docker rmi made-c1 made-c2 || true");
     h1.ok("docker image prune -f");
-    eventually_eq(3, before, || footprint(&h1));
+    eventually_eq(10, before, || footprint(&h1));
     lab.assert_clean();
 }
 

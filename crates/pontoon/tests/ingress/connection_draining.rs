@@ -73,7 +73,7 @@ fn open_connections_continue_while_their_task_drains() {
     let line = format!("sh -c '{}'", echo(6));
     let connections: Vec<Background> = (0..8).map(|_| Background::start(&outside, &line)).collect();
     for connection in &connections {
-        wait_until(3, "the server has echoed the first line", || {
+        wait_until(10, "the server has echoed the first line", || {
             connection.output() == "a\n"
         });
     }

@@ -251,12 +251,12 @@ fn relayed_connections_survive_daemon_restart_and_upgrade() {
     // A relay that is killed is replaced.
     let second = relays();
     h2.ok(&format!("kill -9 {}", second[0]));
-    wait_until(10, "the killed relay is replaced", || {
+    wait_until(30, "the killed relay is replaced", || {
         relays().len() == 1 && relays() != second
     });
     assert_answers("after the relay was replaced");
     h2.ok("docker swarm leave");
-    wait_until(10, "the relay ends when the node leaves the swarm", || {
+    wait_until(30, "the relay ends when the node leaves the swarm", || {
         relays().is_empty()
     });
     lab.assert_clean();

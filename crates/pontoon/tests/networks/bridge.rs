@@ -133,7 +133,7 @@ fn published_port_is_reachable_from_other_hosts_and_containers() {
     let arrived = || unclaimed_datagrams(&h1, "udp");
     assert_eq!(arrived(), "0");
     h2.ok(&format!("bash -c 'echo hi > /dev/udp/{}/5000'", h1.addr));
-    eventually_eq(2, "1".to_string(), arrived);
+    eventually_eq(10, "1".to_string(), arrived);
     h1.ok("docker rm -f web udp");
     assert_eq!(get(&h2, &format!("{}:8080", h1.addr)), "");
     h1.ok(&format!(

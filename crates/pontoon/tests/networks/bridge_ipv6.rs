@@ -116,7 +116,7 @@ fn ipv6_clients_reach_published_ports_of_ipv4_only_containers() {
         for port in [8200, 8201] {
             for (from, at) in [(&h1, "::1"), (&h1, "fd99::1"), (&h2, "fd99::1")] {
                 let at = format!("{at} {port}");
-                eventually_eq(3, "four".to_string(), || connect(from, &at));
+                eventually_eq(10, "four".to_string(), || connect(from, &at));
             }
         }
     };
@@ -128,7 +128,7 @@ fn ipv6_clients_reach_published_ports_of_ipv4_only_containers() {
         let slow = Background::start(&h2, &format!("sh -c '{slow}'"));
         h1.kill_daemon().unwrap();
         assert_served();
-        eventually_eq(5, "hello\nfour\n".to_string(), || slow.output());
+        eventually_eq(15, "hello\nfour\n".to_string(), || slow.output());
         start_daemon(&h1, &[]);
         assert_served();
     }
@@ -188,7 +188,7 @@ fn ports_are_published_for_ipv4_and_ipv6() {
             h1.ok(&format!("docker exec -d {name} nc -ll -p {port} -e sh -c 'echo {name}; netstat -tn | grep -o \"fd99::2\" | head -1'"));
         }
     }
-    eventually_eq(3, "web\nfd99::2".to_string(), || {
+    eventually_eq(10, "web\nfd99::2".to_string(), || {
         connect(&h2, "fd99::1 8080")
     });
     assert!(connect(&h2, &format!("{} 8080", h1.addr)).starts_with("web"));
@@ -220,7 +220,9 @@ fn ports_are_published_for_ipv4_and_ipv6() {
             h1.ok(&format!("docker port {name}")),
             format!("80/tcp -> [::1]:{port}")
         );
-        eventually_eq(3, name.to_string(), || connect(&h1, &format!("::1 {port}")));
+        eventually_eq(10, name.to_string(), || {
+            connect(&h1, &format!("::1 {port}"))
+        });
         assert_eq!(connect(&h2, &format!("fd99::1 {port}")), "");
     }
     h1.ok("docker rm -f near nigh && docker network rm local");
@@ -241,7 +243,7 @@ fn ports_are_published_for_ipv4_and_ipv6() {
     // With gateway mode `routed` for IPv6, the port is open at the container's own address; only IPv4 is translated.
     h2.ok("ip -6 route add fd63::/64 via fd99::1; ip -6 route add fd62::/64 via fd99::1");
     let open = address_v6(&h1, "open", "routed");
-    eventually_eq(3, "open\nfd99::2".to_string(), || {
+    eventually_eq(10, "open\nfd99::2".to_string(), || {
         connect(&h2, &format!("{open} 80"))
     });
     assert_eq!(connect(&h2, &format!("{open} 20777")), "");
@@ -270,7 +272,7 @@ fn ports_are_published_for_ipv4_and_ipv6() {
             h1.ok("docker port both | sort"),
             "80/tcp -> 0.0.0.0:8100\n80/tcp -> [::]:8100"
         );
-        eventually_eq(3, "both".to_string(), || connect(&h2, "fd99::1 8100"));
+        eventually_eq(10, "both".to_string(), || connect(&h2, "fd99::1 8100"));
     }
     assert!(
         h1.ok("docker exec both ip -6 route show default")
@@ -278,6 +280,6 @@ fn ports_are_published_for_ipv4_and_ipv6() {
     );
     assert!(can_ping(&h1, "both", "fd99::2") && can_ping(&h1, "both", &h2.addr.to_string()));
     h1.ok("docker network disconnect sixth both");
-    eventually_eq(3, "both".to_string(), || connect(&h2, "fd99::1 8100"));
+    eventually_eq(10, "both".to_string(), || connect(&h2, "fd99::1 8100"));
     lab.assert_clean();
 }

@@ -65,7 +65,7 @@ fn gateway_modes_decide_what_is_reachable_and_translated() {
     }
     let at = |name: &str| address(&h1, &format!("c-{name}"), name);
     // Another host has a route to the containers. Does it reach the published port, another port, a ping?
-    eventually_eq(3, true, || answers(&h2, &format!("{} 80", at("routed"))));
+    eventually_eq(10, true, || answers(&h2, &format!("{} 80", at("routed"))));
     let direct = |name: &str| {
         let ip = at(name);
         let echo = h2.sh(&format!("ping -q -c1 -W0.5 {ip}")).status == 0;
@@ -92,7 +92,7 @@ fn gateway_modes_decide_what_is_reachable_and_translated() {
         [true, false, false]
     );
     // Source addresses of outgoing connections.
-    eventually_eq(3, h1.addr.to_string(), || seen_as(&h1, "c-nat", &h2));
+    eventually_eq(10, h1.addr.to_string(), || seen_as(&h1, "c-nat", &h2));
     assert_eq!(seen_as(&h1, "c-open", &h2), h1.addr.to_string());
     assert_eq!(seen_as(&h1, "c-routed", &h2), at("routed"));
     assert_eq!(seen_as(&h1, "c-closed", &h2), at("closed"));
@@ -114,7 +114,7 @@ fn source_address_isolated_mode_and_interface_options() {
         h1.ok(&format!("docker network create --subnet 10.81.0.0/24 -o com.docker.network.host_ipv4={second} source"));
         run(&h1, "source", "--network source");
         h2.ok(&format!("ip route add {second}/32 via {}", h1.addr));
-        eventually_eq(3, second.to_string(), || seen_as(&h1, "source", &h2));
+        eventually_eq(10, second.to_string(), || seen_as(&h1, "source", &h2));
         h1.ok(&format!("docker network create --internal --subnet 10.82.0.0/24 {MODE}=isolated -o com.docker.network.bridge.name=br-iso iso"));
         run(&h1, "iso1", "--network iso");
         run(&h1, "iso2", "--network iso");

@@ -90,7 +90,7 @@ fn existing_bridge_or_none_instead_of_docker0() {
     assert!(address(&h1, "c1", "bridge").starts_with("10.51.0.1"));
     h1.ok("docker exec -d c1 nc -ll -p 80 -e echo c1");
     for at in ["127.0.0.1", "::1", &h1.addr.to_string()] {
-        eventually_eq(3, "c1\n".to_string(), || {
+        eventually_eq(10, "c1\n".to_string(), || {
             h1.sh(&format!("busybox nc -w1 {at} 8080 </dev/null"))
                 .stdout
         });

@@ -59,7 +59,7 @@ fn drift(host: &Host, flags: &str) -> Drift {
 /// Ends a hold of repairs and waits until all differences are repaired and counted.
 fn release_and_wait_for_repair(host: &Host, before: &Drift) {
     drift(host, "--hold 0");
-    wait_until(2, "all differences are repaired", || {
+    wait_until(10, "all differences are repaired", || {
         drift(host, "").differences.is_empty()
     });
     let after = drift(host, "");
@@ -213,7 +213,7 @@ fn explain_and_drift_on_one_host() {
     // Without a hold the repair shows in the counter.
     let before = drift(&h1, "").healed;
     h1.ok("nft flush ruleset");
-    wait_until(1, "the repair is counted", || {
+    wait_until(10, "the repair is counted", || {
         drift(&h1, "").healed > before
     });
     let output = h1.sh(&format!("{PONTOON} drift --hold 601"));

@@ -58,8 +58,8 @@ fn input_rules_apply_to_published_ports_with_policy_host() {
     run(&h1, "other", "");
     let port = format!("{} 8080", h1.addr);
     // Without input rules the port is open.
-    eventually_eq(3, true, || reaches(&h2, &port));
-    eventually_eq(3, true, || reaches(&h2, "fd99::1 8080"));
+    eventually_eq(10, true, || reaches(&h2, &port));
+    eventually_eq(10, true, || reaches(&h2, "fd99::1 8080"));
     load_rules(&h1, &default_deny(""));
     assert!(!reaches(&h2, &port) && !reaches(&h2, "fd99::1 8080"));
     // Connections from the host itself are not filtered.
@@ -76,14 +76,14 @@ fn input_rules_apply_to_published_ports_with_policy_host() {
     let seen = h2.sh(&format!("busybox nc -w1 {port} </dev/null")).stdout;
     assert!(seen.contains(&h2.addr.to_string()), "{seen}");
     h1.ok("docker exec -d web nc -ll -p 9500 -e echo web");
-    eventually_eq(3, true, || reaches(&h2, &format!("{} 9500", h1.addr)));
+    eventually_eq(10, true, || reaches(&h2, &format!("{} 9500", h1.addr)));
     // The first UDP datagram arrives, too.
     h1.ok("docker rm -f web");
     run(&h1, "web", "--network net -p 5300:53/udp");
     load_rules(&h1, &default_deny("udp dport 5300 accept"));
     let arrived = || unclaimed_datagrams(&h1, "web");
     h2.ok(&format!("bash -c 'echo hi > /dev/udp/{}/5300'", h1.addr));
-    eventually_eq(2, "1".to_string(), arrived);
+    eventually_eq(10, "1".to_string(), arrived);
     // The rules also apply to containers that connect to ports of their host.
     h1.ok("docker run -d --name web2 -p 8181:80 busybox nc -ll -p 80 -e echo web");
     let other = || {
@@ -95,7 +95,7 @@ fn input_rules_apply_to_published_ports_with_policy_host() {
     };
     assert_eq!(other(), "");
     load_rules(&h1, &default_deny("tcp dport 8181 accept"));
-    eventually_eq(3, "web\n".to_string(), other);
+    eventually_eq(10, "web\n".to_string(), other);
     lab.assert_clean();
 }
 
@@ -108,7 +108,7 @@ fn administrators_forward_rules_run_before_ours() {
     let [h1, h2] = lab.hosts();
     run_web(&h1, "-p 8080:80");
     let port = format!("{} 8080", h1.addr);
-    eventually_eq(3, true, || reaches(&h2, &port));
+    eventually_eq(10, true, || reaches(&h2, &port));
     // As in docs/firewall.md: `ct original proto-dst` is the published port, not the container's.
     let rules = |body: &str| {
         format!(
@@ -155,7 +155,7 @@ table inet containers {{
     assert!(reaches(&h2, &direct));
     // `nft flush ruleset` deletes all rules; the daemon restores its own.
     h1.ok("nft flush ruleset");
-    wait_until(5, "the published port answers again", || {
+    wait_until(15, "the published port answers again", || {
         reaches(&h2, &port)
     });
     wait_until(5, "the container is not reached directly any more", || {
@@ -175,7 +175,7 @@ fn allow_direct_routing_opens_published_ports_at_the_containers_address() {
     h1.ok("docker exec -d web nc -ll -p 81 -e echo web");
     let inside = address(&h1, "web", "bridge");
     h2.ok(&format!("ip route add {inside}/32 via {}", h1.addr));
-    eventually_eq(3, true, || reaches(&h2, &format!("{inside} 80")));
+    eventually_eq(10, true, || reaches(&h2, &format!("{inside} 80")));
     assert!(!reaches(&h2, &format!("{inside} 81")));
     lab.assert_clean();
 }

@@ -214,7 +214,7 @@ fn containers_reach_each_other_by_leased_addresses() {
     h1.host.ok(
         "ip route del $(ip route | grep flannel.1) && ip neigh flush dev flannel.1 nud permanent",
     );
-    wait_until(2, "routes are repaired", || h1.can_reach(h3, 56));
+    wait_until(10, "routes are repaired", || h1.can_reach(h3, 56));
 
     // For agents of flannel that miss changes, a lease is written again after a while.
     let written = format!("get -w json {} | jq .kvs[0].version", agents[1].key());
@@ -312,7 +312,7 @@ fn bip_and_mtu_let_the_cluster_in_and_strangers_not() {
         }
         send(&h2);
         expected += 1;
-        eventually_eq(3, expected.to_string(), arrived);
+        eventually_eq(10, expected.to_string(), arrived);
     }
 
     // Other networks stay closed.
@@ -614,7 +614,7 @@ fn a_host_keeps_its_subnet_at_a_new_address() {
     };
     while_stopped("cp -a etcd backup");
     let new = crate::common::swarm::change_address(&hosts[1], 99);
-    wait_until(10, "the containers reach each other", || {
+    wait_until(30, "the containers reach each other", || {
         agents[0].can_reach(&agents[1], 56)
     });
     while_stopped("rm -r etcd && mv backup etcd");

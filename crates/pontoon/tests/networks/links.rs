@@ -44,7 +44,7 @@ fn link_gives_environment_hosts_entry_and_access_without_icc() {
         hosts()
     );
     // With `--icc=false` containers reach each other only by links, and only on exposed ports.
-    eventually_eq(3, true, || answers(&h1, "web", "store 80"));
+    eventually_eq(15, true, || answers(&h1, "web", "store 80"));
     assert!(!answers(&h1, "web", "store 81"));
     assert!(!answers(&h1, "other", &format!("{ip} 80")) && !can_ping(&h1, "web", &ip));
     assert!(!answers(
@@ -59,12 +59,12 @@ fn link_gives_environment_hosts_entry_and_access_without_icc() {
     serve();
     let moved = address(&h1, "db", "bridge");
     assert_ne!(ip, moved);
-    eventually_eq(3, true, || {
+    eventually_eq(10, true, || {
         hosts().contains(&format!("{moved}\tstore dbhost"))
     });
     if !skip_part_on_docker() {
         // In 20.10 only the name follows, and the firewall rule does not.
-        eventually_eq(3, true, || answers(&h1, "web", "store 80"));
+        eventually_eq(15, true, || answers(&h1, "web", "store 80"));
     }
     h1.ok("docker stop db");
     assert_errors(

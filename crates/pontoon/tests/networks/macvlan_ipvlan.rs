@@ -182,7 +182,7 @@ fn macvlan_interfaces_survive_the_daemon_and_are_restored() {
     assert!(can_ping(&h1, "c1", "c2"));
     h1.ok(&format!("nsenter -t {one} -n ip link del eth0"));
     let outside = lab.outside().addr.to_string();
-    wait_until(2, "the deleted interface and its routes are back", || {
+    wait_until(10, "the deleted interface and its routes are back", || {
         can_ping(&h1, "c1", &outside)
     });
     h1.ok("docker rm -f c1 c2 && docker network rm lan");

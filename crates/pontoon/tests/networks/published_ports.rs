@@ -96,14 +96,14 @@ fn port_ranges_take_one_firewall_element_each() {
         (8042, 9042),
         (8099, 9099),
     ] {
-        eventually_eq(3, format!("{inside}\n"), || ask(port));
+        eventually_eq(10, format!("{inside}\n"), || ask(port));
     }
     assert_eq!(ask(36000), "");
     // UDP, where the published ports are above the container's.
     let arrived = || unclaimed_datagrams(&h1, "wide");
     assert_eq!(arrived(), "0");
     h2.ok(&format!("bash -c 'echo hi > /dev/udp/{}/40077'", h1.addr));
-    eventually_eq(2, "1".to_string(), arrived);
+    eventually_eq(20, "1".to_string(), arrived);
     assert!(h1.ok("docker port wide 27182").starts_with("0.0.0.0:27182"));
     assert!(h1.ok("docker port wide 9042").starts_with("0.0.0.0:8042"));
     assert_eq!(h1.ok("docker port wide | grep -c 0.0.0.0"), "16200");

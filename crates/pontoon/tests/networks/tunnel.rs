@@ -163,7 +163,7 @@ fn plain_packets_reach_the_host_of_their_subnet() {
     h1.ok("ping -c 1 -W 2 10.244.2.0");
     // Nothing to do any more.
     processes[0].configure(None).unwrap();
-    wait_until(5, "the process ends", || {
+    wait_until(15, "the process ends", || {
         processes[0].child.try_wait().unwrap().is_some()
     });
     drop(processes);

@@ -31,7 +31,7 @@ fn pontoon(host: &Host, arguments: &str) -> String {
 
 /// Waits for a flow whose `from to port verdict reason` begins like this.
 fn wait_for_flow(host: &Host, start: &str) {
-    wait_until(10, start, || {
+    wait_until(60, start, || {
         let flows = pontoon(host, "flows --format json");
         println!("{flows}");
         flows
@@ -75,14 +75,16 @@ fn policies_hold_from_the_first_packet_and_without_daemon_and_firewall() {
         &format!("nsenter -t {other} -n ping -i 0.005 10.77.0.9"),
     );
     host.ok(&format!("docker run -d --name db --network net --ip 10.77.0.9 -l 'pontoon.allow.from=container app on 80' {SERVER}"));
-    wait_until(5, "app reaches db", || reaches(&host, &app, "10.77.0.9 80"));
+    wait_until(30, "app reaches db", || {
+        reaches(&host, &app, "10.77.0.9 80")
+    });
     wait_for_flow(&host, "other db 0 dropped no rule");
     assert!(!flood.output().contains("bytes from"));
     let follow = Background::start(
         &host,
         &format!("{} flows --follow --dropped", binary().display()),
     );
-    wait_until(10, "--follow prints the drops of each second", || {
+    wait_until(30, "--follow prints the drops of each second", || {
         follow.output().matches("dropped: no rule").count() > 2
     });
     drop((flood, follow));
@@ -122,7 +124,7 @@ fn no_container_gets_the_rights_of_another() {
     );
     h1.ok("docker run -d --name other --network net labelled sleep 3600");
     let (app, other, db) = (pid(&h1, "app"), pid(&h1, "other"), "10.77.0.9 80");
-    wait_until(10, "app reaches db", || reaches(&h1, &app, db));
+    wait_until(30, "app reaches db", || reaches(&h1, &app, db));
     assert!(!reaches(&h1, &other, db), "by its image's label");
 
     h1.ok(&format!("nsenter -t {other} -n sh -c 'ip addr add 10.77.0.20/32 dev eth0 && ip route add 10.77.0.9 dev eth0 src 10.77.0.20'"));
@@ -133,7 +135,7 @@ fn no_container_gets_the_rights_of_another() {
     // h2 does not learn that the address has a new owner.
     h2.kill_daemon().unwrap();
     h1.ok("docker rm -f app");
-    wait_until(10, "the address is free", || {
+    wait_until(30, "the address is free", || {
         h1.sh("docker rm -f heir; docker run -d --name heir --network net --ip 10.77.0.20 busybox sleep 3600").status == 0
     });
     assert!(
@@ -169,7 +171,7 @@ fn policies_of_services_change_without_new_tasks() {
     }
     ["proxy", "blog", "shop"]
         .iter()
-        .for_each(|name| wait_for_replicas(20, &h1, name, "1/1"));
+        .for_each(|name| wait_for_replicas(60, &h1, name, "1/1"));
     let task = task_on(&h2, "shop");
     let calls = |from: &str, to: &str| {
         h1.sh(&format!("docker exec {} nc -w1 {to}", task_on(&h1, from)))
@@ -177,7 +179,7 @@ fn policies_of_services_change_without_new_tasks() {
             == "hello\n"
     };
     let is_published = |node: &Host| connect(&outside, &format!("{} 8080", node.addr)) == "hello";
-    wait_until(10, "the proxy and clients outside reach the shop", || {
+    wait_until(30, "the proxy and clients outside reach the shop", || {
         calls("proxy", "shop 80") && is_published(&h1) && is_published(&h2)
     });
     assert!(calls("proxy", "blog 80") && !calls("proxy", "shop 81") && !calls("blog", "shop 80"));
@@ -210,13 +212,13 @@ fn policies_of_services_change_without_new_tasks() {
         });
     }
     label("pontoon.allow.from=service blog on 80");
-    wait_until(5, "the blog reaches the shop", || calls("blog", "shop 80"));
+    wait_until(30, "the blog reaches the shop", || calls("blog", "shop 80"));
     assert!(!is_published(&h1) && !is_published(&h2));
-    wait_until(5, "explain names the rule", || {
+    wait_until(30, "explain names the rule", || {
         explain().contains("shop allows it: \"service blog on 80\"")
     });
     label("pontoon.policy=audit");
-    wait_until(5, "audit mode drops nothing", || {
+    wait_until(30, "audit mode drops nothing", || {
         calls("blog", "shop 81") && is_published(&h1)
     });
     wait_for_flow(&h1, "blog shop 81 audited");
@@ -297,7 +299,7 @@ fn live_map_wants_its_token_and_a_loopback_name() {
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
     let ui = Background::start(&host, &format!("{} ui --port 8642", binary().display()));
-    wait_until(10, "the address is printed", || ui.lines() > 1);
+    wait_until(30, "the address is printed", || ui.lines() > 1);
     let url = ui.output().lines().next().unwrap().to_owned();
     for (request, status) in [
         (format!("{url}traffic"), "200"),

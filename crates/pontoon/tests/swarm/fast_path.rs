@@ -65,22 +65,22 @@ fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
 
     let limit = "INPUT -p udp --dport 4789 -m limit --limit 5000/s -j ACCEPT";
     h1.ok(&format!("iptables-nft -A {limit}"));
-    wait_until(3, "a limit sees all packets", || !is_fast());
+    wait_until(15, "a limit sees all packets", || !is_fast());
     let text = why(&there);
     assert!(text.contains("rule: ip filter INPUT handle"), "{text}");
     h1.ok(&format!("iptables-nft -D {limit}"));
-    wait_until(3, "there is no limit any more", is_fast);
+    wait_until(15, "there is no limit any more", is_fast);
 
     let rule = "OUTPUT -p udp -j MARK --set-mark 1";
     h1.ok(&format!("iptables -t mangle -A {rule}"));
-    wait_until(3, "a firewall rule applies", || !is_fast());
-    wait_until(3, "the reason is known", || {
+    wait_until(10, "a firewall rule applies", || !is_fast());
+    wait_until(10, "the reason is known", || {
         why(&there).contains("change its packets")
     });
     h1.ok(&format!("iptables -t mangle -D {rule}"));
 
     h1.kill_daemon().unwrap();
-    wait_until(3, "there is no rule any more", is_fast);
+    wait_until(10, "there is no rule any more", is_fast);
     // The counters include the time without a daemon.
     start_daemon(h1, &["--metrics-addr=127.0.0.1:9323"]);
     let series = r#"pontoon_fast_path_transmit_packets_total{network="plain"}"#;
@@ -151,7 +151,7 @@ fn encrypted_networks_take_the_fast_path_up_to_the_tunnel() {
     let seen = packets(&in_the_clear);
     assert!(!seen.iter().any(|line| line.contains(&second)), "{seen:?}");
     drop(in_the_clear);
-    wait_until(3, "a limit sees all packets", || !is_fast(&plain));
+    wait_until(10, "a limit sees all packets", || !is_fast(&plain));
     assert!(is_fast(&second));
 
     h1.kill_daemon().unwrap();

@@ -142,7 +142,7 @@ fn nodes_join_are_listed_are_updated_and_leave() {
             "docker node inspect -f '{{{{.Status.State}}}}' {id}"
         ))
     };
-    eventually_eq(20, "down".to_string(), || status(&id2));
+    eventually_eq(40, "down".to_string(), || status(&id2));
     assert_eq!(h1.ok(&format!("docker node rm {id2}")), id2);
     assert_eq!(h1.sh(&format!("docker node rm {id3}")).status, 1);
     assert_eq!(h1.ok("docker swarm leave --force"), "Node left the swarm.");

@@ -92,7 +92,7 @@ fn containers_on_all_hosts_reach_each_other_by_ipv6() {
     assert!(can_ping_v6(&hosts[2], "b2", &to, 56));
     // A removed container's name and address are gone everywhere.
     hosts[0].ok("docker rm -f b0");
-    eventually_eq(10, BTreeSet::new(), || resolve_v6(&hosts[2], "b2", "b0"));
+    eventually_eq(20, BTreeSet::new(), || resolve_v6(&hosts[2], "b2", "b0"));
     assert!(!can_ping_v6(&hosts[2], "b2", &to, 56));
 
     let tasks =

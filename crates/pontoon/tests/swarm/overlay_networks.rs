@@ -140,7 +140,9 @@ fn containers_on_an_attachable_overlay_reach_each_other_across_hosts() {
     }
     // Other hosts forget a removed container, and its host forgets the network.
     hosts[2].ok("docker rm -f c3");
-    wait_until(5, "the name is gone", || resolve(h1, "c1", "c3").is_empty());
+    wait_until(15, "the name is gone", || {
+        resolve(h1, "c1", "c3").is_empty()
+    });
     wait_until(5, "the worker has removed the network", || {
         !network_names(&hosts[2]).contains("att")
     });

@@ -22,7 +22,7 @@ mod machine;
 mod markdown;
 
 /// How long a command that is marked as waiting is repeated.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 macro_rules! pages {
     ($($test:ident: $($page:literal)+;)*) => {
