@@ -133,7 +133,14 @@ async fn successor(member: &Member) -> Option<Addresses> {
         // A route is not enough: without a VPN, the default route takes the managers' addresses.
         let manager = &managers[rand::random_range(0..managers.len())];
         let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(&manager.addr)).await;
-        connected.ok()?.ok()?.local_addr().ok()?.ip()
+        let stream = connected.ok()?.ok()?;
+        let source = stream.local_addr().ok()?.ip();
+        // If the VPN has returned meanwhile, it has carried the repeated SYN with the former source.
+        let peer = stream.peer_addr().ok()?.to_string();
+        if addresses::source_address(&peer).ok()? != source {
+            return None;
+        }
+        source
     } else if is_free {
         addresses::only_address(&present).ok()?
     } else {
