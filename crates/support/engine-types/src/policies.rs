@@ -25,7 +25,7 @@ pub struct EffectivePolicy {
     pub network: String,
     /// `enforce`, `audit`, or `open` if there are no rules.
     pub mode: String,
-    /// Who may connect to it. `None` allows everybody, and an empty list nobody.
+    /// Rules for incoming connections. `None` allows everybody, and an empty list nobody.
     pub from: Option<Vec<Rule>>,
     /// Where it may connect to. `None` allows everything, and an empty list nothing.
     pub to: Option<Vec<Rule>>,

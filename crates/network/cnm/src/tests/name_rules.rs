@@ -1,4 +1,4 @@
-//! What the resolvers are told about rules with DNS names, and when.
+//! Tests that the resolvers get the rules with DNS names in time.
 
 use std::time::Duration;
 
