@@ -46,6 +46,13 @@ pub async fn check(report: &mut Report, agent: &str) {
             "mend that; the agent keeps trying, and its routes stay meanwhile",
         );
     }
+    if let Some(fault) = &status.fault {
+        report.problem(
+            "subnet",
+            fault,
+            "check this host's firewall and routing rules; /readyz fails meanwhile",
+        );
+    }
     if status.subnets.is_empty() {
         return report.problem(
             "subnet",
@@ -72,8 +79,8 @@ pub async fn check(report: &mut Report, agent: &str) {
     peers(report, &status).await;
 }
 
-/// Checks the bridge of the CNI plugin, which starts no pod while that bridge has the address of a
-/// former subnet.
+/// Checks the bridge of the CNI plugin, whose pods are cut off if it has the address of a former
+/// subnet.
 fn bridge(report: &mut Report, status: &Status) {
     let addresses = if_addrs::get_if_addrs().unwrap_or_default();
     let on_bridge = Vec::from_iter(
@@ -91,8 +98,7 @@ fn bridge(report: &mut Report, status: &Status) {
     if let Some(ip) = on_bridge.first()
         && !on_bridge.iter().any(is_own)
     {
-        let advice =
-            "if it is this network's bridge: ip link delete cni0, then replace this node's pods";
+        let advice = "if it is this network's bridge, replace this node's pods: the first new one corrects it";
         report.warning(
             "subnet",
             format!("the bridge cni0 has {ip}, which is not in this host's subnet"),

@@ -26,18 +26,7 @@ pub struct InstanceLock(Vec<File>);
 impl InstanceLock {
     /// Waits a moment for a previous daemon to exit. `mark` is the name that marks this daemon's objects in the kernel.
     pub async fn acquire(mark: &str, data_root: &Path, exec_root: &Path) -> Result<Self> {
-        let begin = Instant::now();
-        loop {
-            match Self::try_acquire(mark, data_root, exec_root).await {
-                Err(_) if begin.elapsed() < EXIT_GRACE => tokio::time::sleep(EXIT_GRACE / 40).await,
-                result => return result,
-            }
-        }
-    }
-
-    /// For a program that shares its directory with others.
-    pub async fn of_namespace(mark: &str, dir: &Path) -> Result<Self> {
-        lock_namespace(mark, dir).await.map(|()| Self(Vec::new()))
+        with_grace(async || Self::try_acquire(mark, data_root, exec_root).await).await
     }
 
     async fn try_acquire(mark: &str, data_root: &Path, exec_root: &Path) -> Result<Self> {
@@ -73,6 +62,17 @@ impl InstanceLock {
             Err(_) => {}
         }
         true
+    }
+}
+
+/// Repeats an attempt for as long as a previous process may take to exit.
+pub async fn with_grace<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let begin = Instant::now();
+    loop {
+        match attempt().await {
+            Err(_) if begin.elapsed() < EXIT_GRACE => tokio::time::sleep(EXIT_GRACE / 40).await,
+            result => return result,
+        }
     }
 }
 

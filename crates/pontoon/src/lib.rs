@@ -87,7 +87,7 @@ pub fn run() -> ExitCode {
         Some(("migrate", m)) => commands::migrate::run(m).map(|()| true),
         Some(("swarm", m)) => commands::swarm::run(m).map(|()| true),
         Some(("plugin", m)) => commands::plugin::run(m).map(|()| true),
-        Some(("subnet", m)) => commands::subnet::run(m).map(|()| true),
+        Some(("subnet", m)) => commands::subnet::run(m),
         Some(("stand-in", m)) => commands::stand_in::run(m).map(|()| true),
         Some(("resolver", m)) => commands::resolver::run(m).map(|()| true),
         Some(("relay", m)) => commands::relay::run(m).map(|()| true),

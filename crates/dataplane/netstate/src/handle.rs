@@ -178,6 +178,18 @@ impl NetState {
             .await?
     }
 
+    /// Deletes addresses, nftables tables or taken-over links that another program has left.
+    pub async fn remove_foreign(&self, rows: Vec<Row>) -> Result<(), Error> {
+        // Declaring them adopts them.
+        self.set("foreign", rows).await?;
+        self.remove("foreign").await
+    }
+
+    /// Replaces [`Config::mark`]. Call this before any row is declared.
+    pub async fn set_mark(&self, mark: String) -> Result<(), Error> {
+        self.call(move |reconciler| reconciler.set_mark(mark)).await
+    }
+
     /// Treats routes to these networks as ours on every link, if they have our protocol number. Then [`Self::remove_leftovers`]
     /// also finds those on links that are not ours. A declared route into them replaces another program's.
     pub async fn own_routes_to(&self, networks: Vec<IpNet>) -> Result<(), Error> {

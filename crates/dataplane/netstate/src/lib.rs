@@ -34,7 +34,7 @@
 //!   namespaces of a dockerd that has ended. [`release_docker_bridges`] deletes only its unused
 //!   bridges and their rules.
 //! * [`NetState::take_over_link`] and [`NetState::own_routes_to`] let rows replace another
-//!   program's link or routes.
+//!   program's link or routes. [`NetState::remove_foreign`] deletes its addresses or tables.
 //!
 //! Invariant: the reconciler's thread runs no other program and waits for none. `iptables` and
 //! `firewall-cmd` run on other threads, with a deadline.
@@ -76,6 +76,7 @@ mod features;
 pub mod frame;
 mod handle;
 mod host_firewall;
+mod host_interfaces;
 mod interface;
 mod kernel;
 mod localnet;
@@ -87,6 +88,7 @@ mod observe;
 mod open_connections;
 mod own_address;
 mod path_mtu;
+mod preview;
 mod reconciler;
 mod rendezvous;
 mod report;
@@ -111,6 +113,7 @@ pub use error::Error;
 pub use features::missing_modules;
 pub use handle::{Config, NetState};
 pub use host_firewall::{HostFirewall, clear_host_firewall, iptables};
+pub use host_interfaces::{HostAddress, HostInterface, default_route_links, host_interfaces};
 pub use interface::{KernelNetwork, run_in};
 pub use localnet::LOOPBACK_REPLY_MARK;
 pub use netlink::netns_cookie;
@@ -119,6 +122,7 @@ pub use nftables::inspection::dropping_forward_chains;
 pub use nftables::trace::Trace;
 pub use own_address::{ADDRESS_CHECK, address_change, has_address};
 pub use path_mtu::flush_path_mtus;
+pub use preview::{host_tables, preview};
 pub use rendezvous::assign_slots;
 pub use report::{
     Comparison, Difference, FastPathUse, Fault, FoundLink, PROBE_TOS, RecentTraffic, SeenFlow,

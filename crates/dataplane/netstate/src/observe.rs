@@ -31,7 +31,7 @@ impl Observed {
             .contains(&self.as_desired.hasher().hash_one(key))
     }
 
-    fn add(&mut self, entry: ObservedEntry, desired: &Desired) {
+    pub fn add(&mut self, entry: ObservedEntry, desired: &Desired) {
         let key = entry.row.key();
         match desired.row(&key) {
             Some(row) if entry.permanent && entry::matches(&row, &entry.row) => {

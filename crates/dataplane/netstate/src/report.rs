@@ -10,10 +10,14 @@ use crate::row::{Mac, Row};
 pub struct FoundLink {
     /// The mark of the program that manages it, if that is one of ours.
     pub alias: String,
+    pub index: u32,
+    pub has_carrier: bool,
     pub mtu: u32,
     pub mac: Option<Mac>,
     /// The source address of a VXLAN device's packets.
     pub local: Option<IpAddr>,
+    /// The index of the link that a VXLAN device is bound to.
+    pub lower: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -22,6 +22,8 @@ pub struct ChosenRoute {
     pub table: u32,
     /// `None` for a route with several next hops.
     pub link: Option<String>,
+    /// The route has no gateway.
+    pub is_direct: bool,
 }
 
 /// Works like `ip route get fibmatch`. Returns `None` if the kernel would drop the packet.
@@ -31,6 +33,9 @@ pub fn route_to(address: IpAddr) -> io::Result<Option<ChosenRoute>> {
         Err(nack) if NO_ROUTE.contains(&nack.errno) => return Ok(None),
         other => other.map_err(|nack| nack.errno)?,
     };
+    let is_direct = reply
+        .as_ref()
+        .is_some_and(|(_, body)| route::is_direct(body));
     let found = reply.and_then(|(_, body)| route::parse_lookup(&body, address));
     let (dst, table, index) = found.ok_or(io::ErrorKind::InvalidData)?;
     let mut link = None;
@@ -39,5 +44,10 @@ pub fn route_to(address: IpAddr) -> io::Result<Option<ChosenRoute>> {
         let reply = reply.map_err(|nack| nack.errno)?;
         link = reply.and_then(|(_, body)| Some(link::parse(&body)?.name));
     }
-    Ok(Some(ChosenRoute { dst, table, link }))
+    Ok(Some(ChosenRoute {
+        dst,
+        table,
+        link,
+        is_direct,
+    }))
 }

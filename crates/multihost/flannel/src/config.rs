@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use thiserror::Error;
 
 use crate::json;
@@ -15,6 +15,8 @@ pub struct NetworkConfig {
     pub v4: Option<Pool>,
     pub v6: Option<Pool>,
     pub backend: Backend,
+    /// `EnableNFTables`: masquerade with nftables instead of iptables.
+    pub nftables: bool,
 }
 
 /// How packets get to the containers of other hosts.
@@ -147,6 +149,8 @@ struct Document {
     enableipv4: bool,
     #[serde(default)]
     enableipv6: bool,
+    #[serde(default)]
+    enablenftables: bool,
     network: Option<Ipv4Net>,
     subnetlen: Option<u8>,
     subnetmin: Option<Ipv4Addr>,
@@ -165,11 +169,22 @@ fn yes() -> bool {
 
 impl NetworkConfig {
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let document: Document = json::decode(text)?;
+        Self::from_document(json::decode(text)?)
+    }
+
+    /// Ignores the limits of subnets, because Kubernetes assigns them.
+    pub fn parse_for_kubernetes(text: &str) -> Result<Self, ConfigError> {
+        let mut fields: Map<String, Value> = json::decode(text)?;
+        fields.retain(|name, _| !name.trim_start_matches("ipv6").starts_with("subnet"));
+        Self::from_document(json::from_value(fields.into())?)
+    }
+
+    fn from_document(document: Document) -> Result<Self, ConfigError> {
         let mut config = Self {
             v4: None,
             v6: None,
             backend: backend(document.backend)?,
+            nftables: document.enablenftables,
         };
         if document.enableipv4 {
             let network = document.network.ok_or(ConfigError::Missing("Network"))?;
@@ -205,32 +220,34 @@ impl NetworkConfig {
         [&self.v4, &self.v6].into_iter().flatten()
     }
 
+    /// Tells for each network whether it is IPv6.
+    pub fn families(&self) -> impl Iterator<Item = bool> {
+        self.networks().map(|network| network.addr().is_ipv6())
+    }
+
+    pub fn contains(&self, subnet: IpNet) -> bool {
+        self.networks().any(|network| network.contains(&subnet))
+    }
+
     pub fn networks(&self) -> impl Iterator<Item = IpNet> {
         self.pools().map(|pool| pool.network)
     }
 }
 
 fn backend(options: Value) -> Result<Backend, ConfigError> {
-    #[derive(Deserialize, Default)]
-    #[serde(default)]
-    struct Common {
-        r#type: String,
-        port: Option<u16>,
-        directrouting: bool,
-        routetableid: Value,
-    }
     if options.is_null() {
         return Ok(Backend::Udp { port: 8285 });
     }
-    let common: Common = serde_json::from_value(options.clone())?;
-    let name = common.r#type.to_lowercase();
+    let name = json::field::<String>(&options, "Type")?
+        .unwrap_or_default()
+        .to_lowercase();
     let unsupported = |why| Err(ConfigError::Backend(name.clone(), why));
     Ok(match name.as_str() {
         "udp" => Backend::Udp {
-            port: common.port.unwrap_or(8285),
+            port: json::field(&options, "Port")?.unwrap_or(8285),
         },
         "vxlan" => {
-            let mut vxlan: Vxlan = serde_json::from_value(options)?;
+            let mut vxlan: Vxlan = json::from_value(options)?;
             if vxlan.vni >= 1 << 24 {
                 return unsupported("with a VNI above 16777215");
             }
@@ -241,12 +258,12 @@ fn backend(options: Value) -> Result<Backend, ConfigError> {
         }
         "host-gw" => Backend::HostGw,
         "ipip" => Backend::Ipip {
-            direct_routing: common.directrouting,
+            direct_routing: json::field(&options, "DirectRouting")?.unwrap_or_default(),
         },
-        "wireguard" => Backend::WireGuard(serde_json::from_value(options)?),
+        "wireguard" => Backend::WireGuard(json::from_value(options)?),
         "alloc" => Backend::Alloc,
         "aws-vpc" => {
-            let tables = match common.routetableid {
+            let tables = match options["routetableid"].clone() {
                 Value::Null => Vec::new(),
                 Value::String(table) => vec![table],
                 tables => serde_json::from_value(tables)?,
@@ -284,6 +301,20 @@ mod tests {
             ..Vxlan::default()
         };
         assert_eq!(config.backend, Backend::Vxlan(vxlan));
+    }
+
+    #[test]
+    fn settings_without_effect_are_not_checked() {
+        let text = r#"{"Network": "10.5.0.0/23", "SubnetLen": 24, "Backend": {"Type": "host-gw", "Port": ""}}"#;
+        NetworkConfig::parse_for_kubernetes(text).unwrap();
+        NetworkConfig::parse(text).unwrap_err();
+        let error = NetworkConfig::parse_for_kubernetes(&text.replace("host-gw", "vxlan"));
+        assert!(
+            error
+                .unwrap_err()
+                .to_string()
+                .contains("port: invalid type")
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The files for the container engine: `subnet.env`, and its options in the form that service managers read.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
@@ -24,24 +25,23 @@ pub(crate) fn variable<'a>(subnet_env: &'a str, key: &str) -> Option<&'a str> {
     Some(value.trim_matches(['"', '\'']))
 }
 
+/// Returns the cluster's networks in a `subnet.env`, or `None` if one is invalid.
+pub(crate) fn networks(subnet_env: &str) -> Option<Vec<IpNet>> {
+    let lists = ["FLANNEL_NETWORK", "FLANNEL_IPV6_NETWORK"].map(|key| variable(subnet_env, key));
+    let networks = lists.into_iter().flatten().flat_map(|list| list.split(','));
+    networks.map(|text| text.trim().parse().ok()).collect()
+}
+
+/// Returns the addresses that follow the subnet's own: the bridge's, then those of containers.
+pub(crate) fn host_addresses(subnet: IpNet) -> impl Iterator<Item = IpAddr> {
+    // `hosts` leaves out the subnet's own address for IPv4 only.
+    subnet.hosts().skip(usize::from(subnet.addr().is_ipv6()))
+}
+
 impl EngineSettings {
     pub fn new(subnets: Subnets, mtu: u32, masquerade: bool) -> Self {
-        let first = |subnet: IpNet| {
-            subnet
-                .hosts()
-                .next()
-                .and_then(|ip| IpNet::new(ip, subnet.prefix_len()).ok())
-        };
-        // `hosts` leaves out the network's own address for IPv4 only.
-        let second = |subnet: IpNet| {
-            subnet
-                .hosts()
-                .nth(1)
-                .and_then(|ip| IpNet::new(ip, subnet.prefix_len()).ok())
-        };
-        let bridge = subnets.iter().filter_map(|subnet| match subnet {
-            IpNet::V4(_) => first(subnet),
-            IpNet::V6(_) => second(subnet),
+        let bridge = subnets.iter().filter_map(|subnet| {
+            IpNet::new(host_addresses(subnet).next()?, subnet.prefix_len()).ok()
         });
         Self {
             bridge: bridge.collect(),

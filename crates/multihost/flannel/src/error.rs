@@ -17,7 +17,7 @@ pub enum Error {
     Interface(#[from] InterfaceError),
     #[error("cannot use the WireGuard key in {}", .0.display())]
     Key(PathBuf, #[source] std::io::Error),
-    #[error("interface {0} is gone or has no address")]
+    #[error("interface {0} is gone, down or without its address")]
     InterfaceGone(String),
     #[error(transparent)]
     Site(#[from] SiteError),
@@ -35,6 +35,16 @@ pub enum Error {
     Lost(Subnets),
     #[error("{0}")]
     Kubernetes(String),
+    #[error(
+        "this node has the subnet {0} now, and no longer {1}: start again, and replace this node's pods"
+    )]
+    Reassigned(Subnets, Subnets),
+    #[error("flanneld or another agent runs this network on this host: stop it first")]
+    AlreadyRunning,
+    #[error("the agent would not start: {0}")]
+    WouldWait(String),
+    #[error("cannot read this host's network state")]
+    Read(#[source] std::io::Error),
     #[error("another network of this host has the device {0}: give each its own VNI")]
     DeviceInUse(String),
     #[error("cannot add this host's route to the cloud's network")]

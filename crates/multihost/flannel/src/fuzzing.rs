@@ -10,7 +10,7 @@ use crate::kubernetes::api;
 use crate::kubernetes::node::Prefix;
 use crate::kubernetes::others::Others;
 use crate::lease::Lease;
-use crate::rows::{Firewall, Local, MARK, PublicAddresses, Site};
+use crate::rows::{Local, PublicAddresses, Site};
 use crate::underlay::Underlay;
 
 /// What a host does with the contents of the store, and with events of Kubernetes' nodes: the subnets that it leases, and its rows.
@@ -24,6 +24,7 @@ pub fn join(
         link: "eth0".into(),
         mtu: 1500,
         addresses: addresses.iter().filter_map(|ip| ip.parse().ok()).collect(),
+        ..Underlay::default()
     };
     let key = KeyPair {
         private: SecretKey([1; 32]),
@@ -31,10 +32,9 @@ pub fn join(
     };
     let config = NetworkConfig::parse(config).ok()?;
     let local = Local {
-        mark: MARK.into(),
+        is_first: true,
         underlay,
         public: PublicAddresses::default(),
-        firewall: Firewall::default(),
         key: Some(key),
         macs: [None; 2],
     };
@@ -60,7 +60,9 @@ pub fn join(
         return None;
     };
     let mut rows = site.own_rows(own);
-    let peers = leases.iter().filter_map(|lease| site.peer_rows(lease).ok());
+    let peers = leases
+        .iter()
+        .filter_map(|lease| site.peer_rows(lease, |_| Some("eth0".into())).ok());
     rows.extend(peers.flatten());
     site.tunnel(leases.iter());
     Some((own.iter().collect(), rows))

@@ -31,6 +31,14 @@ impl KeyPair {
         })
     }
 
+    /// Reads the key, or makes one up if there is no file.
+    pub fn peek(file: &Path) -> std::io::Result<Self> {
+        if file.try_exists()? {
+            return Self::load(file);
+        }
+        Self::new(rand::random()).ok_or(ErrorKind::InvalidData.into())
+    }
+
     fn new(mut private: [u8; 32]) -> Option<Self> {
         // The kernel sets these bits, too (RFC 7748).
         private[0] &= 0xf8;

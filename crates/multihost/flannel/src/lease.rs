@@ -163,6 +163,8 @@ pub enum PeerError {
     Missing(&'static str),
     #[error("its subnet overlaps this host's")]
     Overlap,
+    #[error("its subnet is that of {0}, and a route to it would cut this host off")]
+    Underlay(String),
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   etcd        ◄─► store (choice, own_lease) ─┐            ┌─► env: subnet.env ─► an engine, or cni
-//!                                              ├─► agent ───┼─► peers ─► rows: routes, neighbours, devices ─► netstate
+//!                                              ├─► agent ───┼─► host (peers, firewall) ─► rows ─► netstate
 //!   Kubernetes  ◄─► kubernetes ────────────────┘            └─► paths: path MTUs and NIC offloads
 //! ```
 //!
@@ -11,8 +11,11 @@
 //! an engine on this host which senders its firewall has to accept. The keys and values in etcd, the annotations of nodes, the
 //! names of devices and the files are flannel's.
 //!
-//! `network` is the whole of `pontoon subnet`: an agent for each network, with its files, its
-//! `forward_rules`, and the `server` of health checks and metrics.
+//! `network` is the whole of `pontoon subnet`: an agent for each network, with its files, and the
+//! `server` of health checks and metrics. `reachability` decides whether the agent is ready.
+//!
+//! Invariant: an agent that cannot use its configuration, its node or its interface has changed
+//! nothing. `dry_run` takes the same steps up to there, and then only compares.
 //!
 //! # What it does not do
 //!
@@ -27,21 +30,27 @@ mod cloud;
 pub mod cni;
 mod config;
 mod discovery;
+mod dry_run;
 mod env;
 mod error;
-mod forward_rules;
+mod firewall;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod host;
 mod interfaces;
+mod iptables;
 mod json;
 mod key;
 mod kubernetes;
 mod lease;
+mod marks;
 mod network;
 mod own_lease;
 mod paths;
 mod peers;
 mod pool;
+mod reachability;
+mod roaming;
 mod rows;
 mod server;
 mod state;
@@ -51,11 +60,14 @@ mod underlay;
 pub use agent::{Agent, Settings, Source};
 pub use config::NetworkConfig;
 pub use discovery::{Discovery, Senders};
+pub use dry_run::{Difference, dry_run};
 pub use env::EngineSettings;
 pub use error::Error;
+pub use firewall::IptablesSettings;
 pub use interfaces::InterfaceRules;
 pub use kubernetes::KubernetesSettings;
-pub use network::{Network, choose_mark, run_networks};
-pub use rows::{Firewall, MARK, PublicAddresses};
+pub use marks::Identity;
+pub use network::{Network, run_networks};
+pub use rows::{Firewall, PublicAddresses};
 pub use server::{serve_socket, socket_beside};
 pub use state::{AgentState, PeerStatus, Status};

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use netstate::{OwnerRows, Row};
+use netstate::{OwnerRows, Route, Row};
 use tracing::{info, warn};
 
+use crate::config::Backend;
 use crate::lease::{Found, Leases, PeerError, Subnets};
+use crate::reachability::Target;
 use crate::rows::Site;
 use crate::state::{AgentState, Peer};
+use crate::underlay::direct_link;
 
 /// How many hosts' rows go to the kernel together.
 const BATCH: usize = 250;
@@ -17,7 +20,7 @@ const LOGGED: usize = 20;
 
 pub struct Peers<'a> {
     pub state: &'a AgentState,
-    pub tunnel: &'a tunnel::Supervisor,
+    pub tunnel: tunnel::Supervisor,
     /// Those whose rows the kernel refused, or that were made for a former address of this host.
     pub outdated: BTreeSet<Arc<str>>,
 }
@@ -41,13 +44,25 @@ impl Peers<'_> {
         }
         let changed = Vec::from_iter(changed);
         for names in changed.chunks(BATCH) {
-            let declare = |name: &Arc<str>| self.declare(site, own, name, leases.get(name));
-            let owners: Vec<OwnerRows> = names.iter().map(declare).collect();
-            if self.state.kernel.set_many(owners.clone()).await.is_err() {
-                for (name, (owner, rows)) in names.iter().zip(owners) {
-                    if let Err(error) = self.state.kernel.set(&owner, rows).await {
-                        self.refused(name, error.to_string());
+            let mut batch = Vec::new();
+            let mut singles = Vec::new();
+            for name in names {
+                for owner in self.declare(site, own, name, leases.get(name)) {
+                    // A refusal undoes its whole batch, and with it the routes that were taken over.
+                    if owner.1.iter().any(|row| is_off_link(site, row)) {
+                        singles.push((name, owner));
+                    } else {
+                        batch.push((name, owner));
                     }
+                }
+            }
+            let owners = batch.iter().map(|(_, owner)| owner.clone()).collect();
+            if self.state.kernel.set_many(owners).await.is_err() {
+                singles.extend(batch);
+            }
+            for (name, (owner, rows)) in singles {
+                if let Err(error) = self.state.kernel.set(&owner, rows).await {
+                    self.refused(name, error.to_string());
                 }
             }
         }
@@ -76,7 +91,7 @@ impl Peers<'_> {
         own: Subnets,
         name: &Arc<str>,
         lease: Option<&Found>,
-    ) -> OwnerRows {
+    ) -> Vec<OwnerRows> {
         let (peer, rows) = lease.map(|lease| peer(site, own, lease)).unzip();
         self.state.facts.send_modify(|facts| {
             match peer {
@@ -84,7 +99,17 @@ impl Peers<'_> {
                 None => facts.peers.remove(name),
             };
         });
-        (format!("peer/{name}"), rows.unwrap_or_default())
+        let rows = rows.unwrap_or_default();
+        if site.config.backend != Backend::HostGw {
+            return vec![(format!("peer/{name}"), rows)];
+        }
+        // A host may be on this link in only one IP family.
+        let is_v6 = |row: &Row| matches!(row, Row::Route(route) if route.dst.addr().is_ipv6());
+        let (v6, v4) = rows.into_iter().partition(is_v6);
+        vec![
+            (format!("peer/{name}"), v4),
+            (format!("peer-v6/{name}"), v6),
+        ]
     }
 
     fn refused(&mut self, name: &Arc<str>, error: String) {
@@ -120,22 +145,31 @@ impl Peers<'_> {
     }
 }
 
-fn peer(site: &Site, own: Subnets, found: &Found) -> (Peer, Vec<Row>) {
+/// Whether a row is a plain route whose gateway seems to be behind a router.
+pub fn is_off_link(site: &Site, row: &Row) -> bool {
+    matches!(row, Row::Route(Route { via: Some(via), onlink: false, .. })
+        if !site.local.underlay.is_on_link(*via) && direct_link(*via).is_none())
+}
+
+pub fn peer(site: &Site, own: Subnets, found: &Found) -> (Peer, Vec<Row>) {
     let mut peer = Peer {
         lease: found.clone(),
         problem: found.clone().err(),
         ends: Vec::new(),
         device: None,
+        targets: Vec::new(),
     };
     let Ok(lease) = found else {
         return (peer, Vec::new());
     };
-    let rows = match lease.subnets.overlap(&own) {
-        true => Err(PeerError::Overlap),
-        false => site.peer_rows(lease),
+    let rows = if lease.subnets.overlap(&own) {
+        Err(PeerError::Overlap)
+    } else {
+        site.peer_rows(lease, direct_link)
     };
     match &rows {
         Ok(rows) => {
+            peer.targets = Target::all(site, lease, rows);
             peer.ends = site.tunnel_ends(lease, rows);
             peer.device = rows.iter().find_map(|row| match row {
                 Row::Neighbour { ip, mac, .. } => Some((*ip, *mac)),

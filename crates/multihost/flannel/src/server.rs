@@ -2,6 +2,8 @@
 //! `pontoon doctor` on a socket that only root can use.
 
 use std::convert::Infallible;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,13 +17,17 @@ use axum::{Json, Router};
 use http_endpoint::Limit;
 use metrics_page::{Kind, Page};
 use serde_json::json;
-use tokio::net::{TcpListener, UnixListener};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tracing::warn;
 
 use crate::state::{AgentState, Status};
 
 /// How long a client may take for its request.
 const PATIENCE: Duration = Duration::from_secs(5);
+const BACKLOG: u32 = 128;
+/// Gives the status without the peers.
+pub const OWN_STATUS: &str = "/pontoon/subnet/own";
 const CONNECTIONS: Limit = Limit {
     name: "health checks",
     per_source: 16,
@@ -35,6 +41,20 @@ pub fn socket_beside(subnet_file: &Path) -> PathBuf {
     subnet_file.with_extension("sock")
 }
 
+/// As in Go, an unspecified address stands for both IP families. kubelet probes a node's first
+/// address, which may be of either.
+pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip().is_unspecified()
+        && let Ok(socket) = TcpSocket::new_v6()
+    {
+        SockRef::from(&socket).set_only_v6(false)?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv6Addr::UNSPECIFIED, address.port()).into())?;
+        return socket.listen(BACKLOG);
+    }
+    TcpListener::bind(address).await
+}
+
 pub async fn serve_port(listener: TcpListener, agents: Agents) {
     let routes = Router::new().fallback(health).with_state(agents);
     http_endpoint::serve(listener, CONNECTIONS, PATIENCE, routes).await;
@@ -43,10 +63,13 @@ pub async fn serve_port(listener: TcpListener, agents: Agents) {
 async fn health(State(agents): State<Agents>, uri: Uri) -> impl IntoResponse {
     let (status, text) = match uri.path() {
         "/healthz" => (StatusCode::OK, "flanneld is running\n".into()),
-        "/readyz" if agents.iter().all(|(_, state)| state.is_ready()) => {
-            (StatusCode::OK, "ok\n".into())
-        }
-        "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".into()),
+        "/readyz" => match agents.iter().find_map(|(_, state)| state.why_not_ready()) {
+            Some(reason) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("not ready: {reason}\n"),
+            ),
+            None => (StatusCode::OK, "ok\n".into()),
+        },
         "/metrics" => (StatusCode::OK, metrics(&agents)),
         _ => (StatusCode::NOT_FOUND, "not found\n".into()),
     };
@@ -77,6 +100,7 @@ async fn command(State(state): State<AgentState>, method: Method, uri: Uri) -> i
         .and_then(|query| query.strip_prefix("seconds=")?.parse().ok());
     let result = match (method, uri.path(), seconds) {
         (Method::GET, "/pontoon/subnet", _) => Ok(json!(state.status())),
+        (Method::GET, OWN_STATUS, _) => Ok(json!(state.status_without_peers())),
         (Method::GET, "/pontoon/drift", _) => {
             cnm::drift(&state.kernel).await.map(|drift| json!(drift))
         }
@@ -114,7 +138,7 @@ fn metrics(agents: &Agents) -> String {
     };
     gauge(
         "ready",
-        "1 once the routes to all other hosts are set up",
+        "1 while the routes to the other hosts are set up and work",
         |status| status.ready.into(),
     );
     gauge(

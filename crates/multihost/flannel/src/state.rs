@@ -13,6 +13,8 @@ use tracing::{info, warn};
 
 use crate::error::Error;
 use crate::lease::{Found, Subnets};
+use crate::marks::Identity;
+use crate::reachability::Target;
 use crate::rows::{Site, backend_name};
 
 /// Exists before its agent, so that it can tell what that is waiting for.
@@ -27,8 +29,14 @@ pub(crate) struct Facts {
     pub own: Option<(Arc<Site>, Subnets)>,
     pub peers: BTreeMap<Arc<str>, Peer>,
     /// The kernel has had the routes to all other hosts.
-    pub is_ready: bool,
+    pub has_routes: bool,
+    /// Peers that answered before the start have not been pinged since.
+    pub is_unchecked: bool,
+    /// Why the start cannot go on, or what is wrong with etcd or the API server.
     pub waiting: Option<String>,
+    pub address_problem: Option<String>,
+    /// Why this host is to blame for a peer that no longer answers.
+    pub fault: Option<String>,
     /// Of the paths that packets of full size do not pass.
     pub path_mtus: BTreeMap<IpAddr, u32>,
     pub disabled_offload: Option<Offload>,
@@ -42,6 +50,7 @@ pub(crate) struct Peer {
     pub ends: Vec<IpAddr>,
     /// Its first VXLAN device.
     pub device: Option<(IpAddr, Mac)>,
+    pub targets: Vec<Target>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -50,6 +59,8 @@ pub struct Status {
     pub ready: bool,
     /// What is wrong with etcd, the API server or this host's address.
     pub waiting: Option<String>,
+    /// Why this host is to blame for a peer that no longer answers.
+    pub fault: Option<String>,
     pub backend: String,
     pub subnets: Vec<IpNet>,
     /// The longest packet that tunnels send.
@@ -72,20 +83,27 @@ pub struct PeerStatus {
 }
 
 impl AgentState {
-    /// Starts to manage the kernel's objects that have this mark.
-    pub async fn start(mark: &str) -> Result<Self, Error> {
-        let kernel = NetState::start(netstate::Config::host_only(mark.into())).await;
+    /// Starts to manage the kernel's objects of a network.
+    pub async fn start(identity: &Identity) -> Result<Self, Error> {
+        let kernel =
+            NetState::start(netstate::Config::host_only(identity.further_mark.clone())).await;
         Ok(Self {
             kernel: kernel.map_err(Error::KernelStart)?,
             facts: watch::Sender::default(),
         })
     }
 
-    pub fn is_ready(&self) -> bool {
-        self.facts.borrow().is_ready
+    /// Returns why the agent is not ready, or `None` if it is.
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
+        let facts = self.facts.borrow();
+        if !facts.has_routes || facts.is_unchecked {
+            return Some("the routes to the other hosts are not set up and checked yet".into());
+        }
+        facts.address_problem.clone().or(facts.fault.clone())
     }
 
     pub fn status(&self) -> Status {
+        let own = self.status_without_peers();
         let facts = self.facts.borrow();
         let peer = |(name, peer): (&Arc<str>, &Peer)| {
             let lease = peer.lease.as_ref().ok();
@@ -99,11 +117,20 @@ impl AgentState {
                 path_mtu: mtus.min().copied(),
             }
         };
-        let mut status = Status {
-            ready: facts.is_ready,
-            waiting: facts.waiting.clone(),
-            disabled_offload: facts.disabled_offload.map(|offload| offload.name().into()),
+        Status {
             peers: facts.peers.iter().map(peer).collect(),
+            ..own
+        }
+    }
+
+    pub(crate) fn status_without_peers(&self) -> Status {
+        let ready = self.why_not_ready().is_none();
+        let facts = self.facts.borrow();
+        let mut status = Status {
+            ready,
+            waiting: facts.address_problem.clone().or(facts.waiting.clone()),
+            fault: facts.fault.clone(),
+            disabled_offload: facts.disabled_offload.map(|offload| offload.name().into()),
             ..Status::default()
         };
         if let Some((site, subnets)) = &facts.own {
@@ -114,15 +141,31 @@ impl AgentState {
         status
     }
 
-    /// Logs each reason once.
     pub(crate) fn set_waiting(&self, reason: Option<String>) {
-        self.facts.send_modify(|facts| {
-            match &reason {
-                _ if facts.waiting == reason => {}
-                Some(reason) => warn!("waiting: {reason}"),
-                None => info!("the wait is over"),
-            }
-            facts.waiting = reason;
-        });
+        self.facts
+            .send_if_modified(|facts| replace(&mut facts.waiting, reason, "waiting"));
     }
+
+    /// Returns whether that was a change.
+    pub(crate) fn set_address_problem(&self, error: Option<&Error>) -> bool {
+        let reason = error.map(|error| format!("this host has no usable address: {error}"));
+        self.facts
+            .send_if_modified(|facts| replace(&mut facts.address_problem, reason, "waiting"))
+    }
+
+    pub(crate) fn set_fault(&self, reason: Option<String>) {
+        self.facts
+            .send_if_modified(|facts| replace(&mut facts.fault, reason, "cut off"));
+    }
+}
+
+/// Logs each reason once. Returns whether it has changed.
+fn replace(known: &mut Option<String>, reason: Option<String>, condition: &str) -> bool {
+    match &reason {
+        _ if *known == reason => return false,
+        Some(reason) => warn!("{condition}: {reason}"),
+        None => info!("no longer {condition}"),
+    }
+    *known = reason;
+    true
 }

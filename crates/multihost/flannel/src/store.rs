@@ -11,9 +11,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep};
 use tracing::{debug, warn};
 
+use crate::choice::{Choice, choose};
 use crate::config::NetworkConfig;
 use crate::error::Error;
-use crate::lease::{Leases, Subnets};
+use crate::lease::{Attributes, Leases, Subnets};
 use crate::own_lease::{LEASES, OwnLease, parse};
 use crate::rows::Site;
 use crate::state::AgentState;
@@ -173,6 +174,32 @@ impl StoreLeases {
             Some(_) => return Err(Error::Lost(self.own.subnets)),
         }
         Ok(())
+    }
+}
+
+/// Reads without leasing: the subnets that this host would get, its present lease, and the others'.
+pub async fn peek(
+    settings: &StoreSettings,
+    site: &Site,
+    previous: Option<Subnets>,
+) -> Result<(Subnets, Option<Attributes>, Leases), Error> {
+    let entries = open(settings)?.list(LEASES).await?;
+    let mut leases = Vec::from_iter(entries.iter().filter_map(parse));
+    let own = leases
+        .iter()
+        .find(|lease| lease.attributes.is_same_host(&site.attributes));
+    let own = own.or_else(|| leases.iter().find(|lease| Some(lease.subnets) == previous));
+    let announced = own.map(|lease| lease.attributes.clone());
+    loop {
+        let choice = choose(&site.config, &leases, &site.attributes, previous, |_| 0)?;
+        let (Choice::Keep(subnets) | Choice::Take(subnets) | Choice::Release(subnets)) = choice;
+        leases.retain(|lease| lease.subnets != subnets);
+        if choice != Choice::Release(subnets) {
+            let others = leases
+                .into_iter()
+                .map(|lease| (lease.subnets.to_string().into(), Ok(Arc::new(lease))));
+            return Ok((subnets, announced, others.collect()));
+        }
     }
 }
 

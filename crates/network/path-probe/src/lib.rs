@@ -29,6 +29,7 @@ pub mod icmp;
 mod mark;
 mod offload;
 mod path_mtu;
+mod ping;
 mod prober;
 mod tunnels;
 
@@ -36,4 +37,5 @@ pub use estimate::estimate_path_mtu;
 pub use mark::mark_as_probe;
 pub use offload::follow_offloads;
 pub use path_mtu::follow_path_mtus;
+pub use ping::ping;
 pub use tunnels::{Ingress, InnerPath, PathChange, Place, Tunnels};

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use flannel::{
-    Agent, AgentState, EngineSettings, Firewall, InterfaceRules, MARK, PublicAddresses, Source,
+    Agent, AgentState, EngineSettings, Firewall, Identity, InterfaceRules, PublicAddresses, Source,
 };
 use ipnet::IpNet;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
-use crate::instance_lock::{is_daemon_running, lock_namespace};
+use crate::instance_lock::lock_namespace;
 use crate::logging;
 use crate::settings::Settings;
 
@@ -30,10 +30,10 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
     let Some(wanted) = settings.subnet_lease.clone() else {
         return Ok((settings, None));
     };
-    lock_namespace(MARK, &settings.data_root).await?;
+    let identity = Identity::new(&format!("/{}", wanted.store.prefix), "");
+    lock_namespace(&identity.further_mark, &settings.data_root).await?;
     let file = settings.data_root.join("subnet.env");
-    let previous = std::fs::read_to_string(&file).ok();
-    let previous = previous.and_then(|text| EngineSettings::parse(&text));
+    let previous = std::fs::read_to_string(&file).unwrap_or_default();
     let (accept_mark, _) = *settings
         .firewall
         .accept_mark
@@ -46,8 +46,7 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
             stores: vec![(wanted.store.clone(), wanted.store_options.clone())],
             ttl: TTL,
         },
-        mark: MARK.into(),
-        is_running: is_daemon_running,
+        identity: identity.clone(),
         interface: InterfaceRules {
             names: wanted.interface.iter().cloned().collect(),
             ..InterfaceRules::default()
@@ -56,11 +55,14 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
         firewall: Firewall {
             masquerade: true,
             accept_mark: Some(accept_mark),
-            blackhole: false,
+            ..Firewall::default()
         },
+        iptables: None,
         previous,
         wireguard_key: exec_root.join("wgkey"),
-        tunnel: tunnel::supervise(exec_root.join("subnet-tunnel.sock"), arguments.clone()),
+        tunnel_sockets: ["subnet-tunnel.sock", "further-tunnel.sock"]
+            .map(|name| exec_root.join(name)),
+        tunnel_arguments: arguments.clone(),
     };
     let (sender, mut leased) = mpsc::channel(1);
     tokio::spawn({
@@ -79,7 +81,7 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
         }
     });
     let mut awaited = None;
-    let engine = match previous {
+    let engine = match EngineSettings::parse(&previous) {
         // The containers of the last run need the daemon, whether the store answers or not.
         Some(previous) => match timeout(PATIENCE, leased.recv()).await {
             Ok(Some(engine)) => engine,
@@ -132,8 +134,8 @@ async fn follow(
     leased: &mpsc::Sender<EngineSettings>,
     file: &Path,
 ) -> Result<Infallible> {
-    let previous = settings.previous.clone();
-    let state = AgentState::start(MARK).await?;
+    let previous = EngineSettings::parse(&settings.previous);
+    let state = AgentState::start(&settings.identity).await?;
     let agent = Agent::start(settings, state.clone()).await?;
     let engine = agent.engine_settings();
     if previous.is_some_and(|previous| previous != engine) {
@@ -141,7 +143,7 @@ async fn follow(
             "the leased subnet or its MTU has changed: restart the daemon if it is running with the former ones"
         );
     }
-    let text = engine.subnet_env(agent.config());
+    let text = agent.subnet_env();
     disk::replace_file(file, text.as_bytes(), 0o644, disk::Survives::PowerCut)?;
     let _ = leased.try_send(engine);
     tokio::select! {

@@ -371,8 +371,8 @@ fn a_daemon_leases_the_subnet_of_its_default_bridge() {
     };
     assert_eq!(address_of(&h1), ("10.5.7.2".into(), "fc00:5:0:7::2".into()));
     let (v4, v6) = address_of(&h2);
-    // The headers of a tunnel over IPv6 are longer, and both families have one MTU.
-    assert!(can_ping_with_size(&h1, "c1", &v4, 1430 - 28));
+    // The headers of a tunnel over IPv6 are longer.
+    assert!(can_ping_with_size(&h1, "c1", &v4, 1450 - 28));
     assert!(can_ping_v6(&h1, "c1", &v6, 1430 - 48));
     h1.ok("nft list ruleset | unshare --net nft -f -");
     etcd.stop();
@@ -468,11 +468,11 @@ fn older_clusters_with_plain_routes_and_then_udp() {
     assert_eq!(h1.ok("curl -s http://127.0.0.1:8080/readyz"), "ok");
     // Docker's daemon may have set the chain's policy to DROP.
     wait_until(5, "the FORWARD chain accepts the network", || {
-        h1.sh("iptables -S FORWARD")
+        h1.sh("iptables -S")
             .stdout
             .matches("flanneld forward")
             .count()
-            == 2
+            == 3
     });
     v2(&format!("rm {}", agents[1].key()));
     wait_until(10, "a deleted lease is back", || {
@@ -787,12 +787,65 @@ fn a_host_joins_several_networks_with_options_of_their_own() {
     first[0].stop();
     first[0].flags = first[0].flags.replace("--ip-masq --ip-blackhole-route", "");
     first[0].start_again();
-    wait_until(10, "the blackhole and the table are gone", || {
+    wait_until(10, "the blackhole and the chain are gone", || {
         !h1.ok("ip route").contains("blackhole")
-            && h1.ok("nft list tables").matches("subnet-").count() == 2
+            && h1.ok("iptables -t nat -S").matches("-N FLANNEL").count() == 2
     });
     assert!(reaches_all());
     drop((first, further));
+    lab.assert_clean();
+}
+
+#[test]
+fn the_dry_run_and_readiness_tell_what_would_cut_a_host_off() {
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let etcd = Etcd::start(&lab.outside());
+    configure(
+        &etcd,
+        &json!({"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}),
+    );
+    h1.ok("nft 'add table ip flannel-ipv4; add chain ip flannel-ipv4 postrtg'");
+    let mut agents =
+        [&h1, &h2].map(|host| Agent::start(host, &etcd, "--ip-masq --healthz-port=8081"));
+    assert!(!h1.ok("nft list tables").contains("flannel"));
+    let ping = format!("ping -c1 -W1 {}", agents[1].take_address());
+    eventually_eq(60, 0, || h1.sh(&ping).status);
+
+    let dry_run = |flags| {
+        h1.sh(&format!(
+            "{} subnet --dry-run {} {flags}",
+            binary().display(),
+            agents[0].flags
+        ))
+    };
+    let other = dry_run("--ip-masq-exclude=192.0.2.0/24 --public-ip=198.18.1.99");
+    assert_eq!(other.status, 1);
+    for text in ["-d 192.0.2.0/24", "then 198.18.1.99"] {
+        assert!(
+            other.stdout.contains(text),
+            "{}{}",
+            other.stdout,
+            other.stderr
+        );
+    }
+    let same = dry_run("");
+    assert_eq!(same.status, 0, "{}{}", same.stdout, same.stderr);
+
+    // After a restart, "ok" means that the peer has answered.
+    agents[0].stop();
+    agents[0].start_again();
+    let says = |text: &str| {
+        wait_until(60, text, || {
+            h1.ok("curl -s 127.0.0.1:8081/readyz").contains(text)
+        })
+    };
+    says("ok");
+    h1.ok("iptables -A OUTPUT -p udp --dport 8472 -j DROP");
+    says("cannot send to the tunnel's port");
+    h1.ok("iptables -F OUTPUT");
+    says("ok");
+    drop(agents);
     lab.assert_clean();
 }
 

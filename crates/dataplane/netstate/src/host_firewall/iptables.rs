@@ -50,7 +50,8 @@ pub(super) fn clear(iptables: Iptables) -> io::Result<()> {
     iptables.change("filter", &commands)
 }
 
-fn rules<'a>(listing: &'a str, chain: &str) -> Vec<&'a str> {
+/// Returns the rules of a chain in the output of `iptables -S`.
+pub fn rules<'a>(listing: &'a str, chain: &str) -> Vec<&'a str> {
     let prefix = format!("-A {chain} ");
     listing
         .lines()
@@ -65,8 +66,15 @@ fn has_chain(listing: &str, chain: &str) -> bool {
 }
 
 /// Whether a rule is for all packets that no earlier one has accepted.
-fn is_catch_all(rule: &str) -> bool {
-    let target = rule
+pub fn is_catch_all(rule: &str) -> bool {
+    let after_comment =
+        rule.strip_prefix("-m comment --comment ")
+            .and_then(|rest| match rest.strip_prefix('"') {
+                Some(quoted) => quoted.split_once("\" "),
+                None => rest.split_once(' '),
+            });
+    let target = after_comment
+        .map_or(rule, |(_, rest)| rest)
         .strip_prefix("-j ")
         .and_then(|rest| rest.split(' ').next());
     target.is_some_and(|target| {

@@ -444,6 +444,11 @@ impl Writer<'_> {
                 m.be32(1, REG_VERDICT);
                 values::put_verdict(m, 2, verdict);
             }),
+            Statement::MasqueradeRandomly => self.expr("masq", |data| {
+                const NFTA_MASQ_FLAGS: u16 = 1;
+                const NF_NAT_RANGE_PROTO_RANDOM_FULLY: u32 = 1 << 4;
+                data.be32(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY);
+            }),
             Statement::Masquerade => self.expr("masq", |_| {}),
             Statement::Snat { to, port } => self.nat_to(SNAT, *to, port.as_slice()),
             Statement::Dnat { to, port } => self.nat_to(DNAT, *to, port.as_slice()),

@@ -9,9 +9,9 @@ use crate::host_firewall::Keeper;
 use crate::kernel::Kernel;
 use crate::netlink::wire;
 use crate::nftables::{inspection, read};
-use crate::row::Ns;
 use crate::row::key::{Item, Key, NftItem};
 use crate::row::nft::Table;
+use crate::row::{Ns, Route, Row};
 use crate::rtnetlink::{address, entry, link, route};
 
 /// How long to wait for more changes before repairing. They come in bursts.
@@ -130,6 +130,18 @@ fn may_change_routes(raw: &wire::Raw<'_>) -> bool {
     }
 }
 
+/// Whether a new route leads to the gateway of a desired one, as when a link is up again.
+fn reaches_a_gateway(desired: &Desired, ns: &Ns, raw: &wire::Raw<'_>) -> bool {
+    if raw.kind != route::RTM_NEWROUTE || !route::is_direct(raw.body) {
+        return false;
+    }
+    route::destination(raw.body).is_some_and(|subnet| {
+        desired.in_ns(ns).any(|(_, row)| {
+            matches!(row, Row::Route(Route { via: Some(via), onlink: false, .. }) if subnet.contains(via))
+        })
+    })
+}
+
 /// Marks a namespace as dirty if a notification shows that a desired object differs or may differ.
 ///
 /// A changed entry goes to `differing` instead, until a later notification shows it as desired: one batch of ours may change it in
@@ -174,6 +186,10 @@ fn mark_dirty(
     }
     // Routes go with an IPv4 address, also with another program's, and the kernel does not report them.
     if raw.kind == address::RTM_DELADDR && may_change_routes(&raw) {
+        dirty.entry(ns.clone()).or_default().rtnetlink = true;
+    }
+    // Only a program that owns routes has them on links whose changes no row follows.
+    if !kernel.own_routes_to.is_empty() && reaches_a_gateway(desired, ns, &raw) {
         dirty.entry(ns.clone()).or_default().rtnetlink = true;
     }
     let names = kernel.link_names.get(ns);

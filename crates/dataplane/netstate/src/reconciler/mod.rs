@@ -352,9 +352,12 @@ impl Reconciler {
         let found = self.kernel.link(&Ns::Host, link)?;
         Ok(found.map(|link| FoundLink {
             alias: link.alias,
+            index: link.index,
+            has_carrier: link.has_carrier,
             mtu: link.mtu,
             mac: link.mac,
             local: link.vxlan.local,
+            lower: link.vxlan.lower,
         }))
     }
 
@@ -392,6 +395,10 @@ impl Reconciler {
         let answer = host.rtnetlink.request(alias);
         answer.map_err(|nack| Error::new(format!("cannot take over link {name}"), nack.errno))?;
         Ok(())
+    }
+
+    pub fn set_mark(&mut self, mark: String) {
+        self.kernel.mark = mark;
     }
 
     pub fn own_routes_to(&mut self, networks: Vec<IpNet>) {

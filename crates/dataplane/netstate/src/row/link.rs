@@ -78,7 +78,12 @@ pub enum VxlanMode {
     /// `Neighbour` rows.
     Bridged,
     /// For the link of routes. `gbp` carries packets' marks to the other host (Group Based Policy).
-    Routed { learning: bool, gbp: bool },
+    Routed {
+        learning: bool,
+        gbp: bool,
+        /// The index of the only link by which a new device sends. An adopted device keeps its own.
+        lower: Option<u32>,
+    },
 }
 
 impl LinkKind {

@@ -237,6 +237,8 @@ pub enum Statement {
     Counter,
     Verdict(Verdict),
     Masquerade,
+    /// `masquerade fully-random`: every connection gets a random source port.
+    MasqueradeRandomly,
     /// `snat to addr`
     Snat {
         to: std::net::IpAddr,

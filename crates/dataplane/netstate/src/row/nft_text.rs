@@ -282,6 +282,7 @@ impl Display for Statement {
             Statement::Notrack => f.write_str("notrack"),
             Statement::Counter => f.write_str("counter"),
             Statement::Verdict(verdict) => verdict.fmt(f),
+            Statement::MasqueradeRandomly => f.write_str("masquerade fully-random"),
             Statement::Masquerade => f.write_str("masquerade"),
             Statement::Snat { to, port } => nat(f, "snat", *to, *port),
             Statement::Dnat { to, port } => nat(f, "dnat", *to, *port),

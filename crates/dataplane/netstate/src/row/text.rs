@@ -189,7 +189,7 @@ impl Display for Link {
                 if let Some(local) = local {
                     write!(f, " local {local}")?;
                 }
-                if let super::VxlanMode::Routed { learning, gbp } = *mode {
+                if let super::VxlanMode::Routed { learning, gbp, .. } = *mode {
                     f.write_str(if learning { " learning" } else { "" })?;
                     f.write_str(if gbp { " gbp" } else { "" })?;
                 }

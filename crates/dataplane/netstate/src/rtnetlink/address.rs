@@ -15,6 +15,7 @@ const RTM_GETADDR: u16 = 22;
 
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
+const IFA_LABEL: u16 = 3;
 const IFA_BROADCAST: u16 = 4;
 const IFA_PROTO: u16 = 11;
 /// Skips duplicate address detection, so that the address can be used at once. IPAM already made sure that it is unique.
@@ -69,6 +70,11 @@ pub fn address_and_link(body: &[u8]) -> Option<(IpAddr, u32)> {
 pub fn prefix_and_link(body: &[u8]) -> Option<(IpNet, u32)> {
     let (ip, index) = address_and_link(body)?;
     Some((IpNet::new(ip, *body.get(1)?).ok()?, index))
+}
+
+pub fn flags_and_label(body: &[u8]) -> Option<(u32, String)> {
+    let label = attr(body.get(8..)?, IFA_LABEL).map(wire::text);
+    Some((u32::from(*body.get(2)?), label.unwrap_or_default()))
 }
 
 pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<ObservedEntry> {

@@ -14,6 +14,7 @@ const RTM_GETLINK: u16 = 18;
 pub const LOOPBACK: u32 = 1;
 
 const IFF_UP: u32 = 1;
+const IFF_LOWER_UP: u32 = 1 << 16;
 
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
@@ -44,6 +45,7 @@ const BRPORT_PROXY_ARP: u16 = 10;
 const BRPORT_ISOLATED: u16 = 33;
 
 const VXLAN_ID: u16 = 1;
+const VXLAN_LINK: u16 = 3;
 const VXLAN_LOCAL: u16 = 4;
 const VXLAN_LEARNING: u16 = 7;
 const VXLAN_PROXY: u16 = 11;
@@ -205,13 +207,19 @@ pub fn create(link: &Link, refs: Refs, mark: &str) -> Msg {
         } => {
             let (proxy, learning, gbp) = match *mode {
                 VxlanMode::Bridged => (true, false, false),
-                VxlanMode::Routed { learning, gbp } => (false, learning, gbp),
+                VxlanMode::Routed { learning, gbp, .. } => (false, learning, gbp),
             };
             info.str(INFO_KIND, name).nest(INFO_DATA, |data| {
                 data.u32(VXLAN_ID, *vni)
                     .put(VXLAN_PORT, &port.to_be_bytes())
                     .u8(VXLAN_LEARNING, learning.into())
                     .u8(VXLAN_PROXY, proxy.into());
+                if let VxlanMode::Routed {
+                    lower: Some(index), ..
+                } = *mode
+                {
+                    data.u32(VXLAN_LINK, index);
+                }
                 if gbp {
                     data.put(VXLAN_GBP, &[]);
                 }
@@ -323,6 +331,7 @@ pub struct ObservedLink {
     pub mac: Option<Mac>,
     pub mtu: u32,
     pub up: bool,
+    pub has_carrier: bool,
     /// Index of its bridge, 0 for none.
     pub master: u32,
     /// Index of the veth peer or the parent, in the namespace of that link.
@@ -351,6 +360,7 @@ pub struct ObservedVxlan {
     pub vni: u32,
     pub port: u16,
     pub local: Option<IpAddr>,
+    pub lower: Option<u32>,
     pub learning: bool,
     pub gbp: bool,
     pub proxy: bool,
@@ -361,16 +371,24 @@ pub struct ObservedVxlan {
 impl ObservedVxlan {
     pub fn mode(&self) -> VxlanMode {
         let Self { learning, gbp, .. } = *self;
-        match self.proxy && !learning && !gbp {
-            true => VxlanMode::Bridged,
-            false => VxlanMode::Routed { learning, gbp },
+        if self.proxy && !learning && !gbp {
+            VxlanMode::Bridged
+        } else {
+            VxlanMode::Routed {
+                learning,
+                gbp,
+                lower: None,
+            }
         }
     }
 
     /// `proxy` makes no difference to routes, whose gateways have permanent neighbour entries.
     pub fn works_as(&self, mode: VxlanMode) -> bool {
-        let Self { learning, gbp, .. } = *self;
-        !self.reports_misses && [self.mode(), VxlanMode::Routed { learning, gbp }].contains(&mode)
+        let fits = match mode {
+            VxlanMode::Bridged => self.mode() == mode,
+            VxlanMode::Routed { learning, gbp, .. } => self.learning == learning && self.gbp == gbp,
+        };
+        fits && !self.reports_misses
     }
 }
 
@@ -382,6 +400,7 @@ pub fn parse(body: &[u8]) -> Option<ObservedLink> {
     let mut seen = ObservedLink {
         index: wire::u32_at(body, 4)?,
         up: wire::u32_at(body, 8)? & IFF_UP != 0,
+        has_carrier: wire::u32_at(body, 8)? & IFF_LOWER_UP != 0,
         ..ObservedLink::default()
     };
     for (kind, value) in attrs(body.get(16..)?) {
@@ -444,6 +463,7 @@ fn parse_info(value: &[u8], seen: &mut ObservedLink) {
                 .or_else(|| attr(data, VXLAN_LOCAL6))
                 .and_then(wire::ip)
                 .filter(|ip| !ip.is_unspecified()),
+            lower: attr(data, VXLAN_LINK).and_then(|v| wire::u32_at(v, 0)),
             learning: on(VXLAN_LEARNING),
             gbp: attr(data, VXLAN_GBP).is_some(),
             proxy: on(VXLAN_PROXY),

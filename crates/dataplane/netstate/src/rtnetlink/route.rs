@@ -19,6 +19,7 @@ const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 const RTA_PRIORITY: u16 = 6;
 const RTA_TABLE: u16 = 15;
+const RTA_VIA: u16 = 18;
 const RTA_NH_ID: u16 = 30;
 
 const RTN_UNICAST: u8 = 1;
@@ -171,6 +172,18 @@ pub fn parse_lookup(body: &[u8], address: IpAddr) -> Option<(IpNet, u32, Option<
     let number = |kind| wire::u32_at(wire::attr(body.get(RTMSG..)?, kind)?, 0);
     let dst = IpNet::new(address, *body.get(1)?).ok()?.trunc();
     Some((dst, number(RTA_TABLE)?, number(RTA_OIF)))
+}
+
+/// Whether a route leads to hosts on a link, without a gateway.
+pub fn is_direct(body: &[u8]) -> bool {
+    let has = |kind| wire::attr(body.get(RTMSG..).unwrap_or_default(), kind).is_some();
+    body.get(7) == Some(&RTN_UNICAST) && has(RTA_OIF) && !has(RTA_GATEWAY) && !has(RTA_VIA)
+}
+
+/// Returns `None` for a default route.
+pub fn destination(body: &[u8]) -> Option<IpNet> {
+    let address = wire::ip(wire::attr(body.get(RTMSG..)?, RTA_DST)?)?;
+    IpNet::new(address, *body.get(1)?).ok()
 }
 
 /// Deletes a route that was dumped; `dumped` is the body of that message.

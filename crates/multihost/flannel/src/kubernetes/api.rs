@@ -1,4 +1,4 @@
-//! The requests to the API server. `kube` does TLS and logins; only the few fields that are needed are decoded.
+//! The requests to the API server. Only the few fields that are needed are decoded.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -6,21 +6,20 @@ use std::time::Duration;
 
 use futures_util::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 use hyper::Request;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::Client;
 use kube::core::params::{GetParams, ListParams, Patch, PatchParams, WatchParams};
-use kube::{Client, Config};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use super::node::Node;
+use super::{client, kubeconfig};
 
 /// Nodes in one page of a list. A node with its images takes some 20 kB.
 const PAGE: u32 = 250;
 /// The most bytes of one answer or event.
 const MAX_ANSWER: u64 = 64 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The server sends a bookmark each minute. A watch that is silent for longer has lost its connection.
 const SILENCE: Duration = Duration::from_secs(75);
@@ -59,38 +58,11 @@ pub enum Event {
 pub struct Watch(Pin<Box<dyn AsyncBufRead + Send>>);
 
 impl Api {
-    /// Reads the credentials, by flanneld's rules: without a file or a URL, they are those of the pod's service account.
     pub async fn new(file: Option<&Path>, url: Option<&str>) -> Result<Self> {
-        let parse = |url: &str| {
-            url.parse()
-                .map_err(|error| format!("invalid --kube-api-url \"{url}\": {error}"))
-        };
-        let url: Option<hyper::Uri> = url.map(parse).transpose()?;
-        let mut config = match (file, url.clone()) {
-            (Some(file), _) => {
-                let read = async {
-                    Config::from_custom_kubeconfig(Kubeconfig::read_from(file)?, &KubeConfigOptions::default()).await
-                };
-                read.await.map_err(|error| format!("cannot use {}: {}", file.display(), without_excerpt(&error)))?
-            }
-            (None, Some(url)) => Config::incluster()
-                .ok()
-                .filter(|_| url.scheme_str() == Some("https"))
-                .unwrap_or_else(|| Config::new(url)),
-            (None, None) => Config::incluster().map_err(|error| {
-                format!("cannot use the pod's service account ({error}): outside a pod, give --kubeconfig-file")
-            })?,
-        };
-        config.cluster_url = url.unwrap_or(config.cluster_url);
-        config.connect_timeout = Some(CONNECT_TIMEOUT);
-        config.default_retry = false;
-        let client = Client::try_from(config);
-        client.map(Self).map_err(|error| {
-            format!(
-                "cannot use the credentials for the API server: {}",
-                cause(&error)
-            )
-        })
+        let client = client::new(kubeconfig::load(file, url).await?);
+        client
+            .map(Self)
+            .map_err(|error| format!("cannot use the credentials for the API server: {error}"))
     }
 
     pub async fn node_of_pod(&self, namespace: &str, name: &str) -> Result<String> {
@@ -100,8 +72,13 @@ impl Api {
         node.ok_or_else(|| format!("pod {namespace}/{name} has no node"))
     }
 
+    /// Lists the one node, because the role of flannel up to 0.20.0 may not get it.
     pub async fn node(&self, name: &str) -> Result<Node> {
-        self.call(nodes().get(name, &GetParams::default())).await
+        let params = ListParams::default().fields(&format!("metadata.name={name}"));
+        let mut page: Page = self.call(nodes().list(&params)).await?;
+        page.items
+            .pop()
+            .ok_or_else(|| format!("node \"{name}\" not found in the cluster"))
     }
 
     pub async fn page(&self, next: &str) -> Result<Page> {
@@ -186,9 +163,4 @@ fn unreachable(error: impl std::error::Error) -> String {
 /// The outer errors only name layers of the client.
 fn cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), cause)
-}
-
-/// The lines after the first quote the file, which has secrets.
-fn without_excerpt(error: &dyn std::error::Error) -> String {
-    error.to_string().lines().next().unwrap_or_default().into()
 }

@@ -55,6 +55,14 @@ struct Spec {
 #[serde(default)]
 struct Status {
     conditions: Vec<Condition>,
+    addresses: Vec<Address>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Address {
+    r#type: String,
+    address: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -130,6 +138,20 @@ impl Node {
         self.read(prefix, name, |text| text.parse().ok())
     }
 
+    /// Returns its first InternalIP in each IP family of the network.
+    pub fn internal_ips(&self, config: &NetworkConfig) -> Vec<IpAddr> {
+        let all = self
+            .status
+            .addresses
+            .iter()
+            .filter(|entry| entry.r#type == "InternalIP");
+        let all = all.filter_map(|entry| entry.address.parse::<IpAddr>().ok());
+        config
+            .families()
+            .filter_map(|v6| all.clone().find(|ip| ip.is_ipv6() == v6))
+            .collect()
+    }
+
     /// Returns its subnet in each network.
     pub fn subnets(&self, config: &NetworkConfig) -> Result<Subnets, String> {
         let all = self.spec.all.iter().chain([&self.spec.first]);
@@ -177,7 +199,7 @@ impl Node {
             let mut public = [false, true]
                 .into_iter()
                 .filter_map(|v6| attributes.public(v6));
-            if let Some(address) = public.find(|ip| !is_of_a_host(ip, config)) {
+            if let Some(address) = public.find(|ip| !is_of_a_host(ip, subnets)) {
                 return Err(format!(
                     "{address} cannot be the public address of node {}",
                     self.metadata.name
@@ -197,9 +219,12 @@ impl Node {
         prefix: &Prefix,
         flags: PublicAddresses,
     ) -> Result<PublicAddresses, String> {
+        let v4 = self.address(prefix, "node-public-ip")?;
+        let v6 = self.address(prefix, "node-public-ipv6")?;
         Ok(PublicAddresses {
-            v4: self.address(prefix, "node-public-ip")?.or(flags.v4),
-            v6: self.address(prefix, "node-public-ipv6")?.or(flags.v6),
+            v4: v4.or(flags.v4),
+            v6: v6.or(flags.v6),
+            must_be_local: v4.is_some() || (v6.is_some() && flags.v4.is_none()),
             overwrite_v4: self.address(prefix, "public-ip-overwrite")?,
             overwrite_v6: self.address(prefix, "public-ipv6-overwrite")?,
         })
@@ -236,8 +261,8 @@ impl Node {
     }
 }
 
-/// A tunnel to a pod's address would lead through itself.
-fn is_of_a_host(address: &IpAddr, config: &NetworkConfig) -> bool {
+/// A tunnel to an address in the node's own subnets would lead through itself.
+fn is_of_a_host(address: &IpAddr, subnets: Subnets) -> bool {
     let is_special = address.is_multicast() || address.is_loopback() || address.is_unspecified();
-    !is_special && !config.networks().any(|network| network.contains(address))
+    !is_special && !subnets.iter().any(|subnet| subnet.contains(address))
 }

@@ -48,7 +48,7 @@ fn what_is_wrong_with_a_node_is_named() {
         ),
         (
             "10.244.1.0/24",
-            ("public-ip", "10.244.2.9"),
+            ("public-ip", "10.244.1.9"),
             "cannot be the public address",
         ),
         (
@@ -73,6 +73,8 @@ fn what_is_wrong_with_a_node_is_named() {
             .unwrap_err();
         assert!(error.contains(expected) && error.len() < 200, "{error}");
     }
+    let inside_network = node("10.244.1.0/24", &[("public-ip", "10.244.2.9")]);
+    inside_network.lease(&prefix(), &config()).unwrap().unwrap();
     let unmanaged = node("", &[("kube-subnet-manager", "")]);
     assert_eq!(unmanaged.lease(&prefix(), &config()), None);
 }

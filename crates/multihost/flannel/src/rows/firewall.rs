@@ -7,54 +7,96 @@ use netstate::{Ns, Row};
 use crate::config::NetworkConfig;
 use crate::lease::Subnets;
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Firewall {
     /// Translate packets between the cluster's network and others, so that answers come back through this host.
     pub masquerade: bool,
+    /// Destinations that see the containers' own addresses.
+    pub unmasqueraded: Vec<IpNet>,
+    /// Masquerade with random source ports.
+    pub random_ports: bool,
     /// Mark packets from other hosts' containers. Container engines accept packets with the mark that they are told.
     pub accept_mark: Option<u32>,
     /// Drop packets to this host's subnets that have no other route.
     pub blackhole: bool,
 }
 
-/// The same priorities as iptables.
 const MANGLE: i32 = -150;
-const SRCNAT: i32 = 100;
+/// After the host's own SNAT and that of kube-proxy, which have 100. The first translation decides.
+const LATE_SRCNAT: i32 = 110;
 
 impl Firewall {
-    pub(super) fn rows(self, config: &NetworkConfig, own: Subnets, name: &str) -> Vec<Row> {
-        let blackhole = |dst| Row::Unreachable {
-            ns: Ns::Host,
-            dst,
-            blackhole: true,
-        };
-        let mut rows = Vec::from_iter(own.iter().filter(|_| self.blackhole).map(blackhole));
-        if !self.masquerade && self.accept_mark.is_none() {
-            return rows;
-        }
-        for (pool, own) in config.pools().zip(own.iter()) {
+    /// `name` is that of the tables. `in_iptables` are the networks that iptables masquerades.
+    pub(crate) fn rows(
+        &self,
+        config: &NetworkConfig,
+        own: Subnets,
+        name: &str,
+        in_iptables: &[IpNet],
+    ) -> Vec<Row> {
+        let mut rows = Vec::new();
+        for (network, own) in config.networks().zip(own.iter()) {
+            if self.blackhole {
+                rows.push(Row::Unreachable {
+                    ns: Ns::Host,
+                    dst: own,
+                    blackhole: true,
+                });
+            }
             let table = table(own, name);
-            rows.push(Row::NftTable(table.clone()));
+            let masquerades = self.masquerade && !in_iptables.contains(&network);
+            if masquerades || self.accept_mark.is_some() {
+                rows.push(Row::NftTable(table.clone()));
+            }
             if let Some(mark) = self.accept_mark {
                 let hook = (BaseKind::Filter, Hook::Prerouting, MANGLE);
                 rows.extend(chain(
                     &table,
                     "mark_arriving",
                     hook,
-                    vec![mark_peers(pool.network, own, mark)],
+                    vec![mark_peers(network, own, mark)],
                 ));
             }
-            if self.masquerade {
-                let hook = (BaseKind::Nat, Hook::Postrouting, SRCNAT);
+            if masquerades {
+                let hook = (BaseKind::Nat, Hook::Postrouting, LATE_SRCNAT);
                 rows.extend(chain(
                     &table,
                     "masquerade_leaving",
                     hook,
-                    masquerade(pool.network, own),
+                    self.nat_rules(config, network, own),
                 ));
             }
         }
         rows
+    }
+
+    /// Returns the destinations in the IP family of `network` that are not masqueraded.
+    pub(crate) fn exceptions(&self, network: IpNet) -> Vec<IpNet> {
+        let mut subnets = IpNet::aggregate(&self.unmasqueraded);
+        subnets.retain(|subnet| subnet.addr().is_ipv6() == network.addr().is_ipv6());
+        subnets
+    }
+
+    fn nat_rules(&self, config: &NetworkConfig, network: IpNet, own: IpNet) -> Vec<Vec<Statement>> {
+        let keep = || Statement::Verdict(Verdict::Accept);
+        let masquerade = if self.random_ports {
+            Statement::MasqueradeRandomly
+        } else {
+            Statement::Masquerade
+        };
+        let kept = [network].into_iter().chain(self.exceptions(network));
+        let mut rules = Vec::from_iter(kept.map(|subnet| vec![from(network), to(subnet), keep()]));
+        rules.push(vec![
+            from(network),
+            not(to(multicast(network))),
+            masquerade.clone(),
+        ]);
+        // With `EnableNFTables`, flanneld masquerades nothing that enters the network.
+        if !config.nftables {
+            rules.push(vec![not(from(network)), to(own), keep()]);
+            rules.push(vec![not(from(network)), to(network), masquerade]);
+        }
+        rules
     }
 }
 
@@ -67,18 +109,12 @@ fn mark_peers(network: IpNet, own: IpNet, mark: u32) -> Vec<Statement> {
     ]
 }
 
-fn masquerade(network: IpNet, own: IpNet) -> Vec<Vec<Statement>> {
-    let multicast = match network {
+/// Returns the multicast addresses in the IP family of `network`.
+pub fn multicast(network: IpNet) -> IpNet {
+    match network {
         IpNet::V4(_) => IpNet::new_assert([224, 0, 0, 0].into(), 4),
         IpNet::V6(_) => IpNet::new_assert([0xff00, 0, 0, 0, 0, 0, 0, 0].into(), 8),
-    };
-    let keep = || Statement::Verdict(Verdict::Accept);
-    vec![
-        vec![from(network), to(network), keep()],
-        vec![from(network), not(to(multicast)), Statement::Masquerade],
-        vec![not(from(network)), to(own), keep()],
-        vec![not(from(network)), to(network), Statement::Masquerade],
-    ]
+    }
 }
 
 fn from(subnet: IpNet) -> Statement {
@@ -118,7 +154,7 @@ fn not(statement: Statement) -> Statement {
     }
 }
 
-fn table(subnet: IpNet, name: &str) -> Table {
+pub fn table(subnet: IpNet, name: &str) -> Table {
     let family = if subnet.addr().is_ipv6() {
         Family::Ip6
     } else {

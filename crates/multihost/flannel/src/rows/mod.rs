@@ -12,32 +12,24 @@ mod wireguard;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use ipnet::IpNet;
 use netstate::{Mac, Row};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
-pub use self::firewall::Firewall;
+pub use self::firewall::{Firewall, multicast, table};
 use crate::config::{Backend, NetworkConfig, Vxlan};
 use crate::key::{self, KeyPair};
 use crate::lease::{Attributes, Lease, PeerError, Subnets};
 use crate::underlay::Underlay;
 
-/// Marks the links and nftables tables of a host's first network in the kernel. Other networks and daemons have marks of their own.
-pub const MARK: &str = "subnet-lease";
-
-/// The mark of another network of the host, which has this prefix for its keys or annotations.
-pub fn further_mark(prefix: &str) -> String {
-    format!("subnet-{}", hex::encode(&Sha256::digest(prefix)[..4]))
-}
-
 /// What this host's part of the network is made from, beside the network configuration.
 #[derive(Clone, Debug)]
 pub struct Local {
-    pub mark: String,
+    /// Whether this is the host's first network, which has flanneld's names.
+    pub is_first: bool,
     pub underlay: Underlay,
     pub public: PublicAddresses,
-    pub firewall: Firewall,
     /// For backend `wireguard`.
     pub key: Option<KeyPair>,
     /// Those of the VXLAN devices for IPv4 and IPv6, if they exist already.
@@ -59,12 +51,22 @@ pub struct PublicAddresses {
     /// These also choose the interface, if one has them.
     pub v4: Option<Ipv4Addr>,
     pub v6: Option<Ipv6Addr>,
+    /// Without such an interface, the agent waits. Otherwise it assumes a NAT.
+    pub must_be_local: bool,
     /// These are announced instead, without any check.
     pub overwrite_v4: Option<Ipv4Addr>,
     pub overwrite_v6: Option<Ipv6Addr>,
 }
 
 impl PublicAddresses {
+    /// Returns `v4` and `v6`.
+    pub(crate) fn given(&self) -> Vec<IpAddr> {
+        [false, true]
+            .into_iter()
+            .filter_map(|v6| self.of(v6)[0])
+            .collect()
+    }
+
     /// The address and its replacement.
     fn of(&self, v6: bool) -> [Option<IpAddr>; 2] {
         match v6 {
@@ -76,8 +78,8 @@ impl PublicAddresses {
 
 #[derive(Debug, Error)]
 pub enum SiteError {
-    #[error("{0} has no {1} address: choose another interface with --iface")]
-    NoAddress(String, &'static str),
+    #[error("{0} is the subnet of {1} too: this backend's route to it would cut the host off")]
+    Underlay(IpNet, String),
     #[error("backend {0} carries only IPv4: set EnableIPv6 to false, or use vxlan")]
     OnlyIpv4(&'static str),
     #[error("backend host-gw needs {0}, the public address, to be an address of {1}")]
@@ -103,27 +105,27 @@ impl Site {
             local,
             attributes,
         };
-        let families: Vec<bool> = site
+        let underlay = &site.local.underlay;
+        if matches!(
+            site.config.backend,
+            Backend::Udp { .. } | Backend::WireGuard(_)
+        ) && let Some(network) = site
             .config
-            .pools()
-            .map(|pool| pool.network.addr().is_ipv6())
-            .collect();
-        for v6 in families {
-            site.announce(v6)?;
+            .networks()
+            .find(|network| underlay.has_subnet(*network))
+        {
+            return Err(SiteError::Underlay(network, underlay.link.clone()));
+        }
+        for local in Vec::from_iter(site.config.families().filter_map(|v6| underlay.address(v6))) {
+            site.announce(local)?;
         }
         Ok(site)
     }
 
     /// Adds what other hosts need to know to reach this one by IPv4 or IPv6.
-    fn announce(&mut self, v6: bool) -> Result<(), SiteError> {
+    fn announce(&mut self, local: IpAddr) -> Result<(), SiteError> {
         let name = backend_name(&self.config.backend);
-        let missing = || {
-            SiteError::NoAddress(
-                self.local.underlay.link.clone(),
-                if v6 { "IPv6" } else { "IPv4" },
-            )
-        };
-        let local = self.local.underlay.address(v6).ok_or_else(missing)?;
+        let v6 = local.is_ipv6();
         let [chosen, overwrite] = self.local.public.of(v6);
         let public = overwrite.or(chosen).unwrap_or(local);
         let data = match &self.config.backend {
@@ -135,7 +137,7 @@ impl Site {
                 let key = self.local.key.as_ref().ok_or(SiteError::NoKey)?;
                 wireguard::data(options, key, v6)
             }
-            Backend::HostGw if public != local && overwrite.is_none() => {
+            Backend::HostGw if !v6 && public != local && overwrite.is_none() => {
                 return Err(SiteError::Translated(
                     public,
                     self.local.underlay.link.clone(),
@@ -162,10 +164,6 @@ impl Site {
         vxlan::mac(public, self.local.macs[usize::from(public.is_ipv6())])
     }
 
-    fn udp_device(&self, port: u16) -> String {
-        format!("flannel{}", if self.local.mark == MARK { 0 } else { port })
-    }
-
     /// The longest packet that tunnels send.
     pub fn outer_mtu(&self) -> u32 {
         let configured = match &self.config.backend {
@@ -180,7 +178,8 @@ impl Site {
     pub fn mtu(&self) -> u32 {
         let underlay = self.local.underlay.mtu;
         match &self.config.backend {
-            Backend::Vxlan(options) => vxlan::mtu(options, underlay, self.config.v6.is_some()),
+            // As with flanneld, also for IPv6: its device's lower MTU reaches senders by ICMPv6.
+            Backend::Vxlan(_) => self.outer_mtu().saturating_sub(vxlan::overhead(false)),
             // The headers of IPv4 and UDP.
             Backend::Udp { .. } => underlay.saturating_sub(28),
             Backend::Ipip { .. } => underlay.saturating_sub(20),
@@ -189,12 +188,20 @@ impl Site {
         }
     }
 
+    /// Returns the MTU for containers beside those that were started with `previous`. A bridge drops
+    /// long packets between two MTUs, and releases up to 0f95895 left room for IPv6 around VXLAN.
+    pub fn mtu_after(&self, previous: u32) -> u32 {
+        let is_vxlan_v6 =
+            matches!(self.config.backend, Backend::Vxlan(_)) && self.config.v6.is_some();
+        if is_vxlan_v6 && previous == self.outer_mtu().saturating_sub(vxlan::overhead(true)) {
+            return previous;
+        }
+        self.mtu()
+    }
+
     /// Rows for this host's own subnets.
     pub fn own_rows(&self, own: Subnets) -> Vec<Row> {
-        let mut rows = self
-            .local
-            .firewall
-            .rows(&self.config, own, &self.local.mark);
+        let mut rows = Vec::new();
         if let (Backend::WireGuard(options), Some(key)) = (&self.config.backend, &self.local.key) {
             rows.extend(wireguard::own_rows(
                 options,
@@ -219,7 +226,7 @@ impl Site {
                 }
                 Backend::Udp { port } => {
                     rows.extend(udp::own_rows(
-                        &self.udp_device(*port),
+                        &udp::device(*port, self.local.is_first),
                         pool.network,
                         subnet,
                         self.mtu(),
@@ -237,9 +244,12 @@ impl Site {
     /// The tunnel that a process has to carry, with backend `udp`.
     pub fn tunnel<'a>(&self, peers: impl Iterator<Item = &'a Lease>) -> Option<tunnel::Config> {
         match self.config.backend {
-            Backend::Udp { port } => {
-                udp::tunnel(self.udp_device(port), port, &self.local.underlay, peers)
-            }
+            Backend::Udp { port } => udp::tunnel(
+                udp::device(port, self.local.is_first),
+                port,
+                &self.local.underlay,
+                peers,
+            ),
             _ => None,
         }
     }
@@ -258,9 +268,25 @@ impl Site {
         rows.iter().filter_map(end).collect()
     }
 
-    /// Rows that lead to the subnets of another host.
-    pub fn peer_rows(&self, lease: &Lease) -> Result<Vec<Row>, PeerError> {
+    /// Rows that lead to the subnets of another host. `direct_link` finds the interface that reaches
+    /// an address without a router.
+    pub fn peer_rows(
+        &self,
+        lease: &Lease,
+        direct_link: fn(IpAddr) -> Option<String>,
+    ) -> Result<Vec<Row>, PeerError> {
         let mut rows = Vec::new();
+        let underlay = &self.local.underlay;
+        if lease
+            .subnets
+            .iter()
+            .any(|subnet| underlay.has_subnet(subnet))
+        {
+            return Err(PeerError::Underlay(underlay.link.clone()));
+        }
+        if self.config.backend == Backend::Alloc {
+            return Ok(rows);
+        }
         let attributes = &lease.attributes;
         if attributes.backend != self.attributes.backend
             && !matches!(self.config.backend, Backend::Udp { .. })
@@ -276,15 +302,15 @@ impl Site {
                 .public(v6)
                 .ok_or(PeerError::Missing("public address"))?;
             match &self.config.backend {
-                Backend::HostGw => rows.push(routes::through(&self.local.underlay, subnet, public)),
+                Backend::HostGw => rows.push(routes::through(&underlay.link, subnet, public)),
                 Backend::Vxlan(Vxlan {
                     direct_routing: true,
                     ..
                 })
                 | Backend::Ipip {
                     direct_routing: true,
-                } if self.local.underlay.is_on_link(public) => {
-                    rows.push(routes::through(&self.local.underlay, subnet, public));
+                } if let Some(link) = direct_link(public) => {
+                    rows.push(routes::through(&link, subnet, public));
                 }
                 Backend::Ipip { .. } => {
                     rows.push(routes::through_tunnel(ipip::DEVICE, subnet, public))
@@ -301,6 +327,20 @@ impl Site {
             }
         }
         Ok(rows)
+    }
+}
+
+/// Returns the name of the backend's device for an IP family, and the UDP port of its tunnel.
+pub fn tunnel_device(backend: &Backend, v6: bool, is_first: bool) -> Option<(String, Option<u16>)> {
+    match backend {
+        Backend::Udp { port } => Some((udp::device(*port, is_first), Some(*port))),
+        Backend::Vxlan(options) => Some((vxlan::device(options, v6), Some(options.port))),
+        Backend::Ipip { .. } => Some((ipip::DEVICE.into(), None)),
+        Backend::WireGuard(options) => {
+            let (name, port) = wireguard::device(options, v6);
+            Some((name.into(), Some(port)))
+        }
+        Backend::HostGw | Backend::Alloc | Backend::AwsVpc { .. } | Backend::Gce => None,
     }
 }
 

@@ -5,15 +5,13 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netstate::{Ns, Route, Row};
 
-use crate::underlay::Underlay;
-
 /// A plain route through a host on the same link.
-pub(super) fn through(underlay: &Underlay, subnet: IpNet, host: IpAddr) -> Row {
+pub(super) fn through(link: &str, subnet: IpNet, host: IpAddr) -> Row {
     Row::Route(Route {
         ns: Ns::Host,
         dst: subnet,
         via: Some(host),
-        link: underlay.link.clone(),
+        link: link.into(),
         table: None,
         onlink: false,
     })

@@ -4,7 +4,7 @@
 use super::*;
 
 /// A host with the address 192.0.2.1 and the subnet 10.5.1.0/24.
-fn site(config: &str, firewall: Firewall) -> Result<Site, SiteError> {
+fn site(config: &str) -> Result<Site, SiteError> {
     let underlay = Underlay {
         link: "eth0".into(),
         mtu: 1500,
@@ -12,16 +12,16 @@ fn site(config: &str, firewall: Firewall) -> Result<Site, SiteError> {
             "192.0.2.1/24".parse().unwrap(),
             "fd99::1/64".parse().unwrap(),
         ],
+        ..Underlay::default()
     };
     let dir = std::env::temp_dir().join(format!("subnet-key-{}", std::process::id()));
     let key = KeyPair::load(&dir).unwrap();
     let _ = std::fs::remove_file(dir);
     let config = NetworkConfig::parse(config).unwrap();
     let local = Local {
-        mark: MARK.into(),
+        is_first: true,
         underlay,
         public: PublicAddresses::default(),
-        firewall,
         key: Some(key),
         macs: [None; 2],
     };
@@ -33,10 +33,12 @@ fn texts(rows: &[Row]) -> Vec<String> {
 }
 
 fn check(config: &str, own: &str, other: (&str, &str), expected: &[&str]) {
-    let site = site(config, Firewall::default()).unwrap();
+    let site = site(config).unwrap();
     let mut rows = texts(&site.own_rows(Subnets::parse(own).unwrap()));
     let lease = Lease::parse(other.0, other.1).unwrap();
-    rows.extend(texts(&site.peer_rows(&lease).unwrap()));
+    rows.extend(texts(
+        &site.peer_rows(&lease, |_| Some("eth0".into())).unwrap(),
+    ));
     assert_eq!(rows, expected);
 }
 
@@ -72,10 +74,10 @@ fn hosts_on_the_same_link_get_plain_routes() {
         ],
     );
     let config = r#"{"Network":"10.5.0.0/16","Backend":{"Type":"vxlan","DirectRouting":true}}"#;
-    let site = site(config, Firewall::default()).unwrap();
+    let site = site(config).unwrap();
     let lease = Lease::parse("10.5.2.0-24", &other.replace("host-gw", "vxlan")).unwrap();
     assert_eq!(
-        texts(&site.peer_rows(&lease).unwrap()),
+        texts(&site.peer_rows(&lease, |_| Some("eth0".into())).unwrap()),
         ["route 10.5.2.0/24 via 192.0.2.2 dev eth0"]
     );
 }
@@ -99,10 +101,7 @@ fn udp_needs_a_process_that_knows_all_hosts() {
         ],
     );
     let lease = Lease::parse(other.0, other.1).unwrap();
-    let tunnel = site(config, Firewall::default())
-        .unwrap()
-        .tunnel([&lease].into_iter())
-        .unwrap();
+    let tunnel = site(config).unwrap().tunnel([&lease].into_iter()).unwrap();
     assert_eq!(
         (tunnel.device.as_str(), tunnel.listen.to_string()),
         ("flannel0", "192.0.2.1:8285".into())
@@ -155,14 +154,15 @@ fn firewall_translates_what_leaves_the_network() {
     let firewall = Firewall {
         masquerade: true,
         accept_mark: Some(7),
-        blackhole: false,
+        ..Firewall::default()
     };
-    let site = site(
-        r#"{"Network":"10.5.0.0/16","Backend":{"Type":"host-gw"}}"#,
-        firewall,
-    )
-    .unwrap();
-    let rows = texts(&site.own_rows(Subnets::parse("10.5.1.0-24").unwrap()));
+    let config = NetworkConfig::parse(r#"{"Network":"10.5.0.0/16"}"#).unwrap();
+    let rows = texts(&firewall.rows(
+        &config,
+        Subnets::parse("10.5.1.0-24").unwrap(),
+        "subnet",
+        &[],
+    ));
     let rules: Vec<&str> = rows
         .iter()
         .filter_map(|row| row.split_once("rule "))
@@ -177,7 +177,7 @@ fn firewall_translates_what_leaves_the_network() {
 
 #[test]
 fn what_cannot_work_is_refused() {
-    let error = |config| site(config, Firewall::default()).unwrap_err().to_string();
+    let error = |config| site(config).unwrap_err().to_string();
     assert_eq!(
         error(
             r#"{"EnableIPv6":true,"Network":"10.5.0.0/16","IPv6Network":"fc00::/48","Backend":{"Type":"ipip"}}"#
@@ -188,18 +188,43 @@ fn what_cannot_work_is_refused() {
         error(r#"{"Network":"10.5.0.0/16","Backend":{"Type":"wireguard","PSK":"x"}}"#),
         "PSK in the network configuration is no WireGuard key: make one with wg genpsk"
     );
-    let site = site(
-        r#"{"Network":"10.5.0.0/16","Backend":{"Type":"vxlan"}}"#,
-        Firewall::default(),
-    )
-    .unwrap();
+    let site = site(r#"{"Network":"10.5.0.0/16","Backend":{"Type":"vxlan"}}"#).unwrap();
     let lease = Lease::parse(
         "10.5.2.0-24",
         r#"{"PublicIP":"192.0.2.2","BackendType":"host-gw"}"#,
     )
     .unwrap();
     assert_eq!(
-        site.peer_rows(&lease),
+        site.peer_rows(&lease, |_| Some("eth0".into())),
         Err(PeerError::Backend("host-gw".into()))
+    );
+}
+
+#[test]
+fn containers_keep_the_mtu_of_flanneld_or_of_an_earlier_release() {
+    let config = r#"{"Network":"10.5.0.0/16","EnableIPv6":true,"IPv6Network":"fc00::/48","Backend":{"Type":"vxlan"}}"#;
+    let site = site(config).unwrap();
+    assert_eq!(
+        [1450, 1430, 8950].map(|previous| site.mtu_after(previous)),
+        [1450, 1430, 1450]
+    );
+}
+
+#[test]
+fn no_route_replaces_that_of_the_underlay() {
+    assert!(matches!(
+        site(r#"{"Network":"192.0.2.0/24"}"#),
+        Err(SiteError::Underlay(..))
+    ));
+    let site = site(r#"{"Network":"192.0.0.0/16","Backend":{"Type":"host-gw"}}"#).unwrap();
+    let rows = |name| {
+        let lease = Lease::parse(name, r#"{"PublicIP":"192.0.2.2","BackendType":"host-gw"}"#);
+        site.peer_rows(&lease.unwrap(), |_| None)
+            .map(|rows| rows.len())
+    };
+    assert_eq!(rows("192.0.3.0-24"), Ok(1));
+    assert_eq!(
+        rows("192.0.2.0-24"),
+        Err(PeerError::Underlay("eth0".into()))
     );
 }

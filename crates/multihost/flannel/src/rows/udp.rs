@@ -10,6 +10,10 @@ use super::device::{device_address, link};
 use crate::lease::Lease;
 use crate::underlay::Underlay;
 
+pub(super) fn device(port: u16, is_first: bool) -> String {
+    format!("flannel{}", if is_first { 0 } else { port })
+}
+
 pub(super) fn own_rows(device: &str, network: IpNet, subnet: IpNet, mtu: u32) -> Vec<Row> {
     let route = Route {
         ns: Ns::Host,

@@ -19,17 +19,14 @@ use crate::config::Vxlan;
 use crate::lease::PeerError;
 use crate::underlay::Underlay;
 
-/// Headers of Ethernet, VXLAN, UDP and IPv4. With IPv6, 20 more.
-const OVERHEAD: u32 = 50;
-
 pub fn device(options: &Vxlan, v6: bool) -> String {
     let family = if v6 { "-v6" } else { "" };
     format!("flannel{family}.{}", options.vni)
 }
 
-pub(super) fn mtu(options: &Vxlan, underlay: u32, v6: bool) -> u32 {
-    let headers = OVERHEAD + if v6 { 20 } else { 0 };
-    options.mtu.unwrap_or(underlay).saturating_sub(headers)
+/// Returns the length of the headers of Ethernet, VXLAN, UDP and IP.
+pub(super) fn overhead(v6: bool) -> u32 {
+    if v6 { 70 } else { 50 }
 }
 
 const OWN_MACS: [u8; 2] = [0x02, 0x66];
@@ -75,11 +72,19 @@ pub(super) fn own_rows(options: &Vxlan, underlay: &Underlay, mac: Mac, subnet: I
         mode: VxlanMode::Routed {
             learning: options.learning,
             gbp: options.gbp,
+            // flanneld always binds its device, and so reaches no host behind another interface.
+            lower: underlay.is_bypassed.then_some(underlay.index),
         },
     };
+    // flanneld subtracts the headers of IPv4, and the kernel lowers that to what fits the interface.
+    let wanted = options
+        .mtu
+        .unwrap_or(underlay.mtu)
+        .saturating_sub(overhead(false));
+    let mtu = wanted.min(underlay.mtu.saturating_sub(overhead(v6)));
     let link = Link {
         mac: Some(mac),
-        ..link(&name, kind, mtu(options, underlay.mtu, v6))
+        ..link(&name, kind, mtu)
     };
     vec![Row::Link(link), device_address(&name, subnet)]
 }

@@ -17,7 +17,7 @@ fn is_separate(options: &WireGuard) -> bool {
 }
 
 /// Name and port of the device for this IP family.
-fn device(options: &WireGuard, v6: bool) -> (&'static str, u16) {
+pub(super) fn device(options: &WireGuard, v6: bool) -> (&'static str, u16) {
     match v6 && is_separate(options) {
         false => ("flannel-wg", options.port),
         true => ("flannel-wg-v6", options.port_v6),

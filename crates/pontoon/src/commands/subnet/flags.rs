@@ -1,7 +1,7 @@
 //! The command line of flanneld: each flag is one row of [`FLAGS`] and can also be set as `FLANNELD_…` in the environment.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,8 +10,11 @@ use anyhow::{Context as _, Result, bail};
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use flannel::{KubernetesSettings, Source};
+use ipnet::IpNet;
 use kv::{Identity, Kind, Location, Login, Options, Tls};
 use regex::Regex;
+
+use crate::commands::client::{format_arg, wants_json};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Type {
@@ -64,21 +67,23 @@ const FLAGS: &[(&str, Type, &str, Support, &str)] = &[
     ("public-ipv6", Value, "", Full, "IPv6 address by which other hosts reach this one"),
     ("subnet-file", Value, DEFAULT_FILE, Full, "File to write the subnet and MTU to"),
     ("ip-masq", Bool, "false", Full, "Masquerade packets that leave the cluster's network"),
+    ("ip-masq-fully-random-disable", Bool, "false", Full, "Keep the source ports of masqueraded connections where possible"),
     ("ip-blackhole-route", Bool, "false", Full, "Drop packets to this host's subnet that have no other route"),
     ("iptables-forward-rules", Bool, "true", Full, "Accept the cluster's packets in the FORWARD chain of iptables"),
-    ("iptables-resync", Value, "5", Full, "Seconds between checks of these rules"),
-    ("healthz-ip", Value, "0.0.0.0", Full, "Address for health checks and metrics"),
+    ("iptables-resync", Value, "5", Full, "Seconds between checks of the rules in iptables"),
+    ("healthz-ip", Value, "0.0.0.0", Full, "Address for health checks and metrics; 0.0.0.0 includes IPv6"),
     ("healthz-port", Value, "0", Full, "Port for /healthz, /readyz and /metrics; 0 for none"),
     ("version", Bool, "false", Full, "Print the version and exit"),
     ("v", Value, "0", Full, "Verbosity of the log: 2 or more for debugging"),
 
+    ("dry-run", Bool, "false", Full, "Change nothing: show what would differ on this host, also beside a running flanneld, and exit with 1 if anything would (Pontoon only)"),
+    ("ip-masq-exclude", List, "", Full, "Comma-separated subnets that see the containers' own addresses in spite of --ip-masq (Pontoon only)"),
     ("docker-opts", Value, "", Full, "File to write the container engine's options to, as mk-docker-opts.sh does (Pontoon only)"),
     ("docker-opts-key", Value, "DOCKER_OPTS", Full, "Variable in that file that has all options (Pontoon only)"),
     ("accept-fwmark", Value, "", Full, "Mark packets from other hosts' containers; give the same number to the engine's --bridge-accept-fwmark (Pontoon only)"),
     ("subnet-lease-ttl", Value, "86400", Full, "Seconds until the subnet of a dead host is free (Pontoon only)"),
 
     ("subnet-lease-renew-margin", Value, "", Ignored("a lease is renewed whenever a third of its time is over"), ""),
-    ("ip-masq-fully-random-disable", Bool, "", Ignored("source ports are never randomised"), ""),
     ("vmodule", Value, "", Ignored("use --v"), ""),
     ("log_backtrace_at", Value, "", Ignored("use --v"), ""),
     ("logtostderr", Bool, "", STDERR, ""),
@@ -97,6 +102,7 @@ pub fn command() -> Command {
              Takes the flags of flanneld, also as FLANNELD_… in the environment, and does the same when called as flanneld. Hosts \
              with flanneld and with Pontoon can be in one cluster. Stopping it interrupts nothing: routes and lease stay.",
         )
+        .arg(format_arg().help("Output format of --dry-run"))
         .disable_version_flag(true);
     FLAGS
         .iter()
@@ -180,6 +186,9 @@ impl Flags<'_> {
         let unused = unused.iter().filter(|name| !self.is_default(name));
         warnings
             .extend(unused.map(|name| format!("--{name} has no effect {why} --kube-subnet-mgr")));
+        if wants_json(self.0) && !self.bool("dry-run") {
+            bail!("--format needs --dry-run");
+        }
         Ok(warnings)
     }
 
@@ -256,8 +265,41 @@ impl Flags<'_> {
 
     pub fn health_address(&self) -> Result<Option<SocketAddr>> {
         let port: u16 = self.number("healthz-port")?.unwrap_or_default();
-        let ip: Option<IpAddr> = self.address("healthz-ip")?;
-        Ok(ip.filter(|_| port > 0).map(|ip| SocketAddr::new(ip, port)))
+        if port == 0 {
+            return Ok(None);
+        }
+        let host = self.optional("healthz-ip").unwrap_or("0.0.0.0".into());
+        let addresses = (host.as_str(), port).to_socket_addrs();
+        // Go prefers IPv4, which sorts first.
+        Ok(addresses
+            .with_context(|| format!("invalid --healthz-ip \"{host}\""))?
+            .min())
+    }
+
+    pub fn unmasqueraded(&self) -> Result<Vec<IpNet>> {
+        let lists = self.list("ip-masq-exclude");
+        if !lists.is_empty() && !self.bool("ip-masq") {
+            bail!(
+                "--ip-masq-exclude needs --ip-masq: without it, the engine or the CNI plugin masquerades"
+            );
+        }
+        let parse = |text: &str| {
+            let subnet = text
+                .trim()
+                .parse()
+                .ok()
+                .filter(|subnet: &IpNet| *subnet == subnet.trunc());
+            subnet.with_context(|| {
+                format!(
+                    "invalid --ip-masq-exclude \"{text}\": want a subnet such as 192.168.0.0/16"
+                )
+            })
+        };
+        lists
+            .iter()
+            .flat_map(|list| list.split(','))
+            .map(parse)
+            .collect()
     }
 
     /// `network` is a name from `--networks`, or empty.

@@ -8,13 +8,18 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{ArgMatches, Command};
-use flannel::{Firewall, InterfaceRules, MARK, Network, PublicAddresses};
+use flannel::{
+    Firewall, Identity, InterfaceRules, IptablesSettings, Network, PublicAddresses, Settings,
+};
 use sd_notify::NotifyState;
+use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
+use super::client::wants_json;
+use super::table::Table;
 use crate::files::create_root;
-use crate::instance_lock::{InstanceLock, find_program, is_daemon_running};
+use crate::instance_lock::{find_program, lock_namespace, with_grace};
 use crate::{logging, systemd};
 
 /// The socket of the agent that writes the usual file.
@@ -28,11 +33,12 @@ pub fn command() -> Command {
 
 pub use flags::complete;
 
-pub fn run(matches: &ArgMatches) -> Result<()> {
+/// Returns `false` if a dry run has found a difference.
+pub fn run(matches: &ArgMatches) -> Result<bool> {
     let flags = flags::Flags(matches);
     if flags.bool("version") {
         eprintln!("{}", env!("CARGO_PKG_VERSION"));
-        return Ok(());
+        return Ok(true);
     }
     let warnings = flags.check_support()?;
     if !rustix::process::geteuid().is_root() {
@@ -42,7 +48,44 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     for warning in warnings {
         warn!("{warning}");
     }
-    serve(&flags)
+    if flags.bool("dry-run") {
+        return dry_run(&flags);
+    }
+    serve(&flags).map(|()| true)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn dry_run(flags: &flags::Flags<'_>) -> Result<bool> {
+    flags.health_address()?;
+    let mut differences = Vec::new();
+    for name in flags.networks()? {
+        differences.extend(flannel::dry_run(network(flags, &name)?.settings).await?);
+    }
+    if wants_json(flags.0) {
+        println!("{}", serde_json::to_string(&differences)?);
+    } else if differences.is_empty() {
+        println!("nothing would differ on this host");
+    } else {
+        let table = Table {
+            widths: [14, 4, 0],
+            gap: 1,
+        };
+        for difference in &differences {
+            print!(
+                "{}",
+                table.line([
+                    &difference.subject,
+                    "now",
+                    difference.now.as_deref().unwrap_or("none")
+                ])
+            );
+            print!(
+                "{}",
+                table.line(["", "then", difference.then.as_deref().unwrap_or("none")])
+            );
+        }
+    }
+    Ok(differences.is_empty())
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -51,10 +94,9 @@ async fn serve(flags: &flags::Flags<'_>) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let agents = async {
         let mut networks = Vec::new();
-        let mut locks = Vec::new();
         for name in flags.networks()? {
-            let network = network(flags, name)?;
-            locks.push(lock(&network).await?);
+            let network = network(flags, &name)?;
+            with_grace(async || lock(&network).await).await?;
             networks.push(network);
         }
         let ready = || systemd::notify(NotifyState::Ready);
@@ -69,23 +111,30 @@ async fn serve(flags: &flags::Flags<'_>) -> Result<()> {
 }
 
 /// Keeps other agents from running the same network.
-async fn lock(network: &Network) -> Result<InstanceLock> {
-    let dir = network.file.parent().unwrap_or(Path::new("/"));
-    create_root(dir)?;
-    if network.mark != MARK {
-        return InstanceLock::of_namespace(&network.mark, dir).await;
-    }
-    if let Some(process) = find_program("flanneld")? {
+async fn lock(network: &Network) -> Result<()> {
+    let identity = &network.settings.identity;
+    if identity.name.is_empty() && identity.is_default && identity.flanneld_runs {
         bail!(
-            "flanneld runs on this host (process {process}): stop it first, and its routes will be taken over"
+            "flanneld runs on this host: stop it first, and its routes will be taken over; --dry-run works beside it"
         );
     }
-    InstanceLock::acquire(MARK, dir, dir).await
+    let dir = network.file.parent().unwrap_or(Path::new("/"));
+    create_root(dir)?;
+    if UnixStream::connect(flannel::socket_beside(&network.file))
+        .await
+        .is_ok()
+    {
+        bail!(
+            "another agent writes {}: a second one needs its own --subnet-file",
+            network.file.display()
+        );
+    }
+    lock_namespace(&identity.further_mark, dir).await
 }
 
 /// Reads the flags of one network. `name` is a name from `--networks`, or empty.
-fn network(flags: &flags::Flags<'_>, name: String) -> Result<Network> {
-    let file = std::path::absolute(match name.as_str() {
+fn network(flags: &flags::Flags<'_>, name: &str) -> Result<Network> {
+    let file = std::path::absolute(match name {
         "" => flags.text("subnet-file"),
         _ => format!("{}/{name}.env", flags.text("subnet-dir")),
     })?;
@@ -94,22 +143,19 @@ fn network(flags: &flags::Flags<'_>, name: String) -> Result<Network> {
     } else {
         "etcd-prefix"
     };
-    let is_default = flags.is_default("subnet-file") || flags.is_default(prefix);
-    let forward_resync = if flags.bool("iptables-forward-rules") {
-        let seconds = flags.number("iptables-resync")?.unwrap_or(5);
-        Some(Duration::from_secs(seconds.max(1)))
-    } else {
-        None
-    };
-    Ok(Network {
-        mark: flannel::choose_mark(&name, &file, &flags.text(prefix), is_default),
-        is_running: is_daemon_running,
-        source: flags.source(&name)?,
+    let resync = flags.number("iptables-resync")?.unwrap_or(5);
+    let wireguard_key = std::env::var_os("WIREGUARD_KEY_FILE").map(PathBuf::from);
+    let settings = Settings {
+        identity: Identity {
+            is_default: flags.is_default("subnet-file") || flags.is_default(prefix),
+            flanneld_runs: find_program("flanneld")?.is_some(),
+            ..Identity::new(&flags.text(prefix), name)
+        },
+        source: flags.source(name)?,
         interface: InterfaceRules {
             names: flags.list("iface"),
             patterns: flags.patterns("iface-regex")?,
             can_reach: flags.address("iface-can-reach")?,
-            public: None,
         },
         public: PublicAddresses {
             v4: flags.address("public-ip")?,
@@ -118,16 +164,28 @@ fn network(flags: &flags::Flags<'_>, name: String) -> Result<Network> {
         },
         firewall: Firewall {
             masquerade: flags.bool("ip-masq"),
+            unmasqueraded: flags.unmasqueraded()?,
+            random_ports: !flags.bool("ip-masq-fully-random-disable"),
             accept_mark: flags.number("accept-fwmark")?,
             blackhole: flags.bool("ip-blackhole-route"),
         },
-        wireguard_key: std::env::var_os("WIREGUARD_KEY_FILE").map(PathBuf::from),
+        iptables: Some(IptablesSettings {
+            forward: flags.bool("iptables-forward-rules"),
+            resync: Duration::from_secs(resync.max(1)),
+        }),
+        previous: disk::read_text(&file).unwrap_or_default(),
+        wireguard_key: wireguard_key.unwrap_or(file.with_file_name("wgkey")),
+        tunnel_sockets: [
+            file.with_file_name("tunnel.sock"),
+            file.with_extension("tunnel.sock"),
+        ],
         tunnel_arguments: logging::process_arguments("tunnel", flags.log_level(), false),
+    };
+    Ok(Network {
+        file,
         docker_options: flags
             .optional("docker-opts")
             .map(|file| (file.into(), flags.text("docker-opts-key"))),
-        forward_resync,
-        name,
-        file,
+        settings,
     })
 }

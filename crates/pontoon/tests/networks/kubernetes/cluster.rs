@@ -270,7 +270,7 @@ impl Node {
         let network = json!({
             "cniVersion": "1.0.0", "name": "cbr0", "type": "flannel", "delegate": {"hairpinMode": true, "isDefaultGateway": true},
             "subnetFile": self.subnet_file(), "dataDir": format!("{dir}/pods"), "ipam": {"dataDir": format!("{dir}/addresses")},
-            "prevResult": result,
+            "prevResult": result, "cni.dev/valid-attachments": [{"containerID": "both", "ifname": "eth0"}],
         });
         self.host.sh(&format!(
             "echo '{network}' | CNI_COMMAND={command} CNI_CONTAINERID={pod} CNI_NETNS={dir}/{pod} CNI_IFNAME=eth0 CNI_PATH=/usr/lib/cni {plugins}/flannel"

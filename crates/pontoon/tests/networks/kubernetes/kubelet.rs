@@ -8,7 +8,17 @@ use crate::common::{Shell as _, TestLab};
 
 #[test]
 #[ignore = "make kubernetes-test"]
-fn the_manifest_runs() {
+fn the_manifest_runs_with_kube_proxy_in_iptables() {
+    the_manifest_runs("iptables");
+}
+
+#[test]
+#[ignore = "make kubernetes-test"]
+fn the_manifest_runs_with_kube_proxy_in_nftables() {
+    the_manifest_runs("nftables");
+}
+
+fn the_manifest_runs(proxy_mode: &str) {
     let lab = TestLab::without_daemons(&[1, 1]);
     let Some(mut cluster) = Cluster::start(&lab.outside()) else {
         return;
@@ -21,7 +31,7 @@ fn the_manifest_runs() {
         // As on a host that has Docker or ufw.
         host.ok("iptables -P FORWARD DROP");
         let line = format!(
-            "env PATH={}:$PATH unshare --mount {} {} {} {} {}",
+            "env PATH={}:$PATH unshare --mount {} {} {} {} {} {proxy_mode}",
             programs(),
             repository("scripts/kubernetes-node"),
             host.dir().display(),
@@ -54,7 +64,7 @@ fn the_manifest_runs() {
     let page = std::fs::read_to_string(repository("docs/flannel.md")).unwrap();
     let section = page
         .split("\n## ")
-        .find(|section| section.starts_with("On Kubernetes"));
+        .find(|section| section.starts_with("Install"));
     let steps = Vec::from_iter(
         section
             .unwrap()

@@ -196,7 +196,14 @@ fn pods_reach_each_other_while_the_cluster_changes() {
     cluster.kubectl("delete node h2");
     cluster.add_nodes([json!({"metadata": {"name": "h2"}, "spec": {"podCIDRs": ["10.244.99.0/24", "fd44:0:0:99::/64"]}})]);
     eventually_eq(10, Some(1), || nodes[1].agent.as_mut().unwrap().status());
-    assert!(nodes[1].log().contains("delete the bridge cni0"));
+    assert!(nodes[1].log().contains("replace this node's pods"));
+    let status = |node: &Node| node.cni(&node.dir, "STATUS", "", &Value::Null);
+    assert!(status(&nodes[1]).stdout.contains(r#""code":50"#));
+    nodes[1].start(&config);
+    eventually_eq(60, 0, || status(&nodes[1]).status);
+    assert_eq!(hosts[1].ok("ip -o addr show cni0 scope global"), "");
+    let renewed = nodes[1].add_pod(&nodes[1].dir, "renewed");
+    wait_until(60, "a new pod is reached", || pods[0].reaches(&renewed));
 
     // The rest of the plugin's commands.
     let cni = |command, pod| nodes[0].cni(&nodes[0].dir, command, pod, &pods[0].result);
@@ -217,6 +224,10 @@ fn pods_reach_each_other_while_the_cluster_changes() {
         .dir()
         .join("addresses/cbr0")
         .join(pods[0].addresses()[0]);
+    let reservations = format!("grep -rlw v4 {0}/addresses; ls {0}/pods", nodes[0].dir);
+    assert_eq!(hosts[0].ok(&reservations).lines().count(), 3);
+    assert_eq!(cni("GC", "").status, 0);
+    assert_eq!(hosts[0].ok(&reservations), "both");
     assert!(reserved.exists());
     assert_eq!(
         [cni("DEL", "both").status, cni("DEL", "both").status],

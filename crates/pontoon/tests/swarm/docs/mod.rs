@@ -44,7 +44,7 @@ pages! {
     readme: "README.md" "docs/choosing.md" "docs/concepts.md" "docs/troubleshooting.md";
     daemon: "docs/daemon.md" "docs/build.md";
     external_store: "docs/external-store.md";
-    flannel: "docs/flannel.md";
+    flannel: "docs/flannel-etcd.md";
     ipv6: "docs/ipv6.md";
     mesh: "docs/mesh.md";
     migrate: "docs/migrate.md";
