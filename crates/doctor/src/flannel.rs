@@ -127,6 +127,16 @@ fn forwarding(report: &mut Report, status: &Status) {
         let rules = filter_rules(Iptables::for_family(v6))
             .inspect_err(|error| report_unreadable(report, error))
             .unwrap_or_default();
+        for chain in ["POSTROUTING", "FLANNEL-POSTRTG"] {
+            let listing = Iptables::for_family(v6).run(&["-t", "nat", "-S", chain]);
+            let listing = listing.ok().flatten().unwrap_or_default();
+            if let Some(rule) = stale_masquerade(&iptables::rules(&listing, chain)) {
+                let text = format!(
+                    "a rule of an old flanneld in {chain} hides the containers' addresses from each other: {rule}"
+                );
+                report.warning(CHECK, text, "delete it from the table nat");
+            }
+        }
         if iptables::drops_by_default(&rules) && !rules.contains("flanneld forward") {
             let text = "iptables' chain FORWARD drops by default, and does not accept the network's packets";
             report.problem(CHECK, text, "leave --iptables-forward-rules on");
@@ -141,6 +151,15 @@ fn forwarding(report: &mut Report, status: &Status) {
         );
     }
     report.otherwise_ok(CHECK, "this host forwards the network's packets");
+}
+
+/// Finds flanneld's masquerading rule without the exception that belongs before it.
+fn stale_masquerade<'a>(rules: &[&'a str]) -> Option<&'a str> {
+    let mut first = rules
+        .iter()
+        .copied()
+        .take_while(|rule| !rule.ends_with("-j RETURN"));
+    first.find(|rule| rule.contains(" ! -d 224.0.0.0/4 -j MASQUERADE"))
 }
 
 async fn peers(report: &mut Report, status: &Status) {

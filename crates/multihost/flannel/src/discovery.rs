@@ -19,9 +19,8 @@ use std::path::{Path, PathBuf};
 use ipnet::IpNet;
 use netstate::Route;
 
-use crate::env::variable;
+use crate::env::{DEFAULT_FILE, variable};
 
-const DEFAULT_FILE: &str = "/run/flannel/subnet.env";
 const MAX_FILE_SIZE: u64 = 4096;
 const CAP_NET_ADMIN: u64 = 1 << 12;
 

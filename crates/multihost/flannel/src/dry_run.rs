@@ -8,7 +8,6 @@ use netstate::Row;
 use serde::Serialize;
 use tracing::warn;
 
-use crate::agent::{Joined, Settings};
 use crate::env::variable;
 use crate::error::Error;
 use crate::host::{Host, stale_bridge_addresses};
@@ -17,6 +16,7 @@ use crate::key::KeyPair;
 use crate::lease::{Attributes, Leases, Subnets};
 use crate::peers::{is_off_link, peer};
 use crate::rows::{Site, table};
+use crate::settings::{Joined, Settings};
 use crate::state::AgentState;
 use crate::{firewall, json, marks, store};
 

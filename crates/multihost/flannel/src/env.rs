@@ -8,6 +8,8 @@ use ipnet::IpNet;
 use crate::config::NetworkConfig;
 use crate::lease::Subnets;
 
+pub const DEFAULT_FILE: &str = "/run/flannel/subnet.env";
+
 /// What the container engine has to know.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EngineSettings {

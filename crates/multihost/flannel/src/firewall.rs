@@ -8,24 +8,16 @@ use netstate::nft::Table;
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
-use crate::agent::Settings;
 use crate::config::NetworkConfig;
 use crate::error::Error;
+use crate::identity::MARK;
 use crate::iptables::{self, Chain, FORWARD, NAT};
 use crate::lease::Subnets;
-use crate::marks::MARK;
 use crate::rows::table;
+use crate::settings::{IptablesSettings, Settings};
 use crate::state::AgentState;
 
 const RETRY: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy)]
-pub struct IptablesSettings {
-    /// Whether to accept the cluster's packets in the chain FORWARD.
-    pub forward: bool,
-    /// The time between two checks of the rules.
-    pub resync: Duration,
-}
 
 /// Returns the chains as they should be.
 pub fn chains(settings: &Settings, config: &NetworkConfig, own: Subnets, mark: &str) -> Vec<Chain> {

@@ -11,19 +11,20 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep};
 use tracing::{info, warn};
 
-use crate::agent::{Joined, Settings};
 use crate::cloud::{self, CloudError};
 use crate::cni::BRIDGE;
 use crate::config::{Backend, NetworkConfig};
 use crate::error::Error;
 use crate::firewall;
+use crate::identity::MARK;
 use crate::interfaces::Interfaces;
 use crate::key::KeyPair;
 use crate::lease::{Leases, Subnets};
-use crate::marks::{self, MARK};
+use crate::marks;
 use crate::peers::Peers;
 use crate::roaming::Roaming;
 use crate::rows::{Local, PublicAddresses, Site, vxlan};
+use crate::settings::{Joined, Settings};
 use crate::state::AgentState;
 use crate::underlay::Underlay;
 

@@ -12,7 +12,7 @@ use netstate::iptables::{drops_by_default, is_catch_all, rules};
 use subprocess::firewall::Iptables;
 use tracing::{info, warn};
 
-use crate::marks::MARK;
+use crate::identity::MARK;
 use crate::rows::{Firewall, multicast};
 
 /// kube-proxy masquerades packets with this mark itself, and clears the mark. Otherwise the tunnel's

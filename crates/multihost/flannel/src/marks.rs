@@ -7,45 +7,15 @@ use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{self, SocketAddr};
 
-use sha2::{Digest as _, Sha256};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use crate::agent::Settings;
 use crate::config::NetworkConfig;
 use crate::error::Error;
+use crate::identity::{FURTHER, MARK};
 use crate::iptables::{Chain, FORWARD, NAT};
 use crate::rows::tunnel_device;
-
-/// Marks the links and nftables tables of a host's first network.
-pub const MARK: &str = "subnet-lease";
-/// Ends the `subnet.env` of each further network.
-pub const FURTHER: &str = "PONTOON_FURTHER_NETWORK=true\n";
-
-#[derive(Clone)]
-pub struct Identity {
-    /// The mark if this is not the first network. In either case, the caller locks this name, so
-    /// that no other agent runs the same network.
-    pub further_mark: String,
-    /// The name in `--networks`, or empty. A network with a name is never the first.
-    pub name: String,
-    /// Whether the prefix or the path of `subnet.env` is flanneld's default.
-    pub is_default: bool,
-    pub flanneld_runs: bool,
-}
-
-impl Identity {
-    /// `prefix` is that of the keys or annotations.
-    pub fn new(prefix: &str, name: &str) -> Self {
-        let hash = Sha256::digest(format!("{prefix}/{name}"));
-        Self {
-            further_mark: format!("subnet-{}", hex::encode(&hash[..4])),
-            name: name.into(),
-            is_default: true,
-            flanneld_runs: false,
-        }
-    }
-}
+use crate::settings::Settings;
 
 /// The network that the objects with the first names belong to.
 #[derive(PartialEq)]

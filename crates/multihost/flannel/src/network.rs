@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::try_join_all;
 use tracing::{Instrument as _, Span, info, info_span};
 
-use crate::agent::{Agent, Settings};
+use crate::agent::Agent;
 use crate::error::Error;
 use crate::server;
+use crate::settings::Settings;
 use crate::state::AgentState;
 
 pub struct Network {

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use crate::config::Backend;
 use crate::lease::{Found, Leases, PeerError, Subnets};
-use crate::reachability::Target;
+use crate::peer_probe::Target;
 use crate::rows::Site;
 use crate::state::{AgentState, Peer};
 use crate::underlay::direct_link;

@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::error::Error;
+use crate::identity::Identity;
 use crate::lease::{Found, Subnets};
-use crate::marks::Identity;
-use crate::reachability::Target;
+use crate::peer_probe::Target;
 use crate::rows::{Site, backend_name};
 
 /// Exists before its agent, so that it can tell what that is waiting for.
@@ -96,6 +96,10 @@ impl AgentState {
     /// Returns why the agent is not ready, or `None` if it is.
     pub(crate) fn why_not_ready(&self) -> Option<String> {
         let facts = self.facts.borrow();
+        if !facts.has_routes && facts.waiting.is_some() {
+            // The reason may quote the API server, and the port has no login.
+            return Some("the agent waits: its log and pontoon doctor say why".into());
+        }
         if !facts.has_routes || facts.is_unchecked {
             return Some("the routes to the other hosts are not set up and checked yet".into());
         }

@@ -46,7 +46,7 @@ pub fn host(matches: &ArgMatches) -> String {
 
 /// The socket of `pontoon subnet`, if one runs here with its usual files and `--host` names no other.
 pub fn agent(matches: &ArgMatches) -> Option<String> {
-    let socket = super::subnet::default_socket();
+    let socket = flannel::socket_beside(Path::new(flannel::DEFAULT_FILE));
     let is_meant = matches.value_source("host") != Some(ValueSource::CommandLine);
     let listens = || std::os::unix::net::UnixStream::connect(&socket).is_ok();
     (is_meant && listens()).then(|| format!("unix://{}", socket.display()))

@@ -832,6 +832,16 @@ fn the_dry_run_and_readiness_tell_what_would_cut_a_host_off() {
     let same = dry_run("");
     assert_eq!(same.status, 0, "{}{}", same.stdout, same.stderr);
 
+    for (action, is_named) in [("-I", true), ("-D", false)] {
+        h1.ok(&format!(
+            "iptables -t nat {action} POSTROUTING -s 10.5.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE"
+        ));
+        assert_eq!(
+            agents[0].ask("doctor").stdout.contains("old flanneld"),
+            is_named
+        );
+    }
+
     // After a restart, "ok" means that the peer has answered.
     agents[0].stop();
     agents[0].start_again();

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use subprocess::Call;
 
-use super::{BRIDGE, Code, LATEST, Network, Result, is_name};
+use super::request::{BRIDGE, Code, LATEST, Network, Result, is_name};
 use crate::env::{self, EngineSettings};
-use crate::marks::FURTHER;
+use crate::identity::FURTHER;
 
 /// The kubelet gives up on a pod sooner, after four minutes by default.
 const DEADLINE: Duration = Duration::from_secs(600);

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::delegate::{Config, call, delegated, hand_over_if_known};
-use super::{Code, Network, Result, is_name, subnet_env};
+use super::request::{Code, Network, Result, is_name, subnet_env};
 
 /// The second key is that of libcni 1.2.0.
 const KEYS: [&str; 2] = ["cni.dev/valid-attachments", "cni.dev/attachments"];

@@ -4,88 +4,26 @@
 
 mod delegate;
 mod gc;
+mod request;
 
-use std::io::{self, ErrorKind, Read};
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind, Read as _};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use disk::Survives;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use self::delegate::{delegated, hand_over, hand_over_if_known};
+pub(crate) use self::request::BRIDGE;
+use self::request::{Code, LATEST, Network, Result, is_name, subnet_env};
 use crate::env::EngineSettings;
 use crate::server::{OWN_STATUS, socket_beside};
 use crate::state::Status;
 
-/// The default of the plugin `bridge`.
-pub const BRIDGE: &str = "cni0";
-const LATEST: &str = "1.1.0";
 const VERSIONS: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", LATEST];
 const AGENT_DEADLINE: Duration = Duration::from_secs(2);
 const MAX_INPUT: u64 = 1 << 20;
-
-/// The numbers of errors in the CNI specification.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Code {
-    Version = 1,
-    UnknownContainer = 3,
-    Environment = 4,
-    Io = 5,
-    Decoding = 6,
-    Configuration = 7,
-    TryLater = 11,
-    Unavailable = 50,
-}
-
-type Result<T> = std::result::Result<T, (Code, String)>;
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Network {
-    #[serde(rename = "cniversion")]
-    cni_version: String,
-    name: String,
-    #[serde(rename = "subnetfile")]
-    subnet_file: Option<PathBuf>,
-    #[serde(rename = "datadir")]
-    data_dir: Option<PathBuf>,
-    delegate: Option<Map<String, Value>>,
-    ipam: Option<Map<String, Value>>,
-    #[serde(rename = "runtimeconfig")]
-    runtime_config: Option<Value>,
-    #[serde(rename = "prevresult")]
-    prev_result: Option<Value>,
-    #[serde(flatten)]
-    rest: Map<String, Value>,
-}
-
-impl Network {
-    /// As in Go, the case of the keys does not matter.
-    fn decode(input: impl Read) -> serde_json::Result<Self> {
-        let fields: Map<String, Value> = serde_json::from_reader(input)?;
-        crate::json::from_value(
-            fields
-                .into_iter()
-                .map(|(key, value)| (key.to_lowercase(), value))
-                .collect(),
-        )
-    }
-
-    fn subnet_file(&self) -> &Path {
-        self.subnet_file
-            .as_deref()
-            .unwrap_or(Path::new("/run/flannel/subnet.env"))
-    }
-
-    /// Returns the directory that has each container's configuration.
-    fn data_dir(&self) -> &Path {
-        self.data_dir
-            .as_deref()
-            .unwrap_or(Path::new("/var/lib/cni/flannel"))
-    }
-}
 
 /// Does what the environment and standard input ask for.
 pub fn run() -> ExitCode {
@@ -265,19 +203,4 @@ fn with_gateways(mut result: Value) -> Value {
         }
     }
     result
-}
-
-/// Such a name leads out of no directory.
-fn is_name(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
-}
-
-fn subnet_env(network: &Network) -> Result<String> {
-    let file = network.subnet_file();
-    disk::read_text(file).map_err(|error| {
-        (Code::TryLater, format!("cannot read {}: {error}; the log of this node's flannel pod says what it waits for", file.display()))
-    })
 }

@@ -10,10 +10,8 @@ use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use tower::BoxError;
 
-use super::api::Result;
-
 /// As in flanneld, the credentials are those of the pod's service account unless there is a file.
-pub async fn load(file: Option<&Path>, url: Option<&str>) -> Result<Config> {
+pub async fn load(file: Option<&Path>, url: Option<&str>) -> Result<Config, String> {
     let mut config = match (file, url) {
         (Some(file), _) => from_file(file, url).await.map_err(|error| {
             // The lines after the first quote the file, which has secrets.
@@ -37,7 +35,7 @@ pub async fn load(file: Option<&Path>, url: Option<&str>) -> Result<Config> {
     Ok(config)
 }
 
-async fn from_file(file: &Path, url: Option<&str>) -> std::result::Result<Config, BoxError> {
+async fn from_file(file: &Path, url: Option<&str>) -> Result<Config, BoxError> {
     let mut kubeconfig = Kubeconfig::read_from(file)?;
     // `kube` has turned an empty path into the file's directory.
     let clear_empty =
@@ -96,7 +94,7 @@ fn is_exempt_from_proxy(url: &Uri) -> bool {
 }
 
 /// A server without a scheme has TLS if anything about TLS is set.
-fn complete_url(config: &mut Config) -> Result<()> {
+fn complete_url(config: &mut Config) -> Result<(), String> {
     let given = config.cluster_url.to_string();
     let invalid =
         || format!("invalid address of the API server \"{given}\": want https://HOST:PORT");

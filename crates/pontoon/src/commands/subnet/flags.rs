@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use flannel::{KubernetesSettings, Source};
+use flannel::{DEFAULT_FILE, KubernetesSettings, Source};
 use ipnet::IpNet;
 use kv::{Identity, Kind, Location, Login, Options, Tls};
 use regex::Regex;
@@ -36,8 +36,6 @@ enum Support {
 
 use Support::{Full, Ignored, Refused};
 use Type::{Bool, List, Value};
-
-pub const DEFAULT_FILE: &str = "/run/flannel/subnet.env";
 
 const STDERR: Support = Ignored("the log always goes to standard error");
 const NO_SERVER: Support = Refused("every host needs access to etcd or Kubernetes");

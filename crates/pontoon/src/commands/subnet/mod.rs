@@ -22,11 +22,6 @@ use crate::files::create_root;
 use crate::instance_lock::{find_program, lock_namespace, with_grace};
 use crate::{logging, systemd};
 
-/// The socket of the agent that writes the usual file.
-pub fn default_socket() -> PathBuf {
-    flannel::socket_beside(Path::new(flags::DEFAULT_FILE))
-}
-
 pub fn command() -> Command {
     flags::command()
 }
