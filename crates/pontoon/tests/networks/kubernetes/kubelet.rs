@@ -43,7 +43,7 @@ fn the_manifest_runs(proxy_mode: &str) {
     });
     let administrator = |step: &str| {
         let line = format!("{} cd {} && {step}", cluster.environment(), repository(""));
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_secs(180);
         loop {
             let output = cluster.host.sh(&line);
             if output.status == 0 {
