@@ -1,6 +1,7 @@
 //! The CNI plugin `flannel`: completes a network's configuration from `subnet.env`, and hands over to `bridge` and `host-local`.
 //!
-//! What was handed over is kept for `CHECK` and `DEL`, in the files of flannel's own plugin, so each removes the other's pods.
+//! The delegate's configuration is saved for `CHECK` and `DEL` in the same files as by flannel's
+//! plugin, so either plugin can remove the other's pods.
 
 mod delegate;
 mod gc;

@@ -19,7 +19,7 @@ use crate::underlay::Underlay;
 /// VirtualBox and QEMU give every machine this address behind their NAT.
 const HYPERVISOR_NAT: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
 
-/// What the user said about the interface. The first rule that finds one decides.
+/// The user's rules for choosing the interface. The first rule that finds one decides.
 #[derive(Clone, Debug, Default)]
 pub struct InterfaceRules {
     /// Names or addresses.
