@@ -25,11 +25,14 @@ impl Lab {
         let switch = paths::netns(self.name(), SWITCH);
         let dir = self.slow_link_dir(host);
         std::fs::create_dir(&dir)?;
+        // A broadcast that the host sends before it moves comes round through the delay. The far
+        // bridge would learn the host's address on the wrong port from it, and drop its packets.
         let devices = format!(
             "link add {host}-far up type bridge stp_state 0 forward_delay 0 mcast_snooping 0
              tuntap add {host}-a mode tap
              tuntap add {host}-b mode tap
              link set {host}-a master {host}-far up
+             link set {host}-a type bridge_slave learning off
              link set {host}-b master seg{segment} up\n"
         );
         ip(&switch, &devices)?;
