@@ -15,6 +15,7 @@ pub mod container;
 pub mod dns_server;
 pub mod error_table;
 pub mod etcd;
+pub mod flannel;
 pub mod http_service;
 pub mod many_containers;
 pub mod mesh;

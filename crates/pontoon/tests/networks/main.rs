@@ -16,6 +16,7 @@ mod drift_and_explain;
 mod error_messages;
 mod firewall;
 mod flannel;
+mod flannel_engine;
 mod floating_addresses;
 mod kubernetes;
 mod links;

@@ -9,9 +9,11 @@ use serde_json::json;
 
 use crate::common::background::PingMonitor;
 use crate::common::container::address;
+use crate::common::etcd::Etcd;
+use crate::common::flannel::Agent;
 use crate::common::registry::{Options, Registry};
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Shell as _, binary, wait_until};
+use crate::common::{Shell as _, TestLab, binary, wait_until};
 use crate::description::{assert_nothing_lost, describe};
 use crate::site::{Sharing, Site, earlier_release, fetches};
 
@@ -141,4 +143,39 @@ fn mesh() {
 #[ignore = "`make upgrade-test` runs it"]
 fn cluster_store() {
     upgrade(Sharing::ClusterStore, [0, 1]).lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn flannel_with_another_prefix() {
+    for (backend, device) in [("udp", "flannel0"), ("vxlan", "flannel.1")] {
+        let lab = TestLab::without_daemons(&[3]);
+        let [h1, h2, fresh] = lab.hosts();
+        let etcd = Etcd::start(&lab.outside());
+        let config = json!({"Network": "10.5.0.0/16", "Backend": {"Type": backend}});
+        etcd.ctl(&format!("put /atomic.io/network/config '{config}'"));
+        let flags = "--ip-masq --etcd-prefix=/atomic.io/network";
+        let mut agents =
+            [&h1, &h2].map(|host| Agent::start_program(earlier_release(), host, &etcd, flags));
+        let [from, to] = agents.each_ref().map(Agent::take_address);
+        let can_ping = || h1.sh(&format!("ping -c1 -W1 -I {from} {to}")).status == 0;
+        wait_until(20, "the earlier release routes", can_ping);
+
+        let never_upgraded = Agent::start(&fresh, &etcd, flags);
+        let objects = |host: &Host| {
+            host.ok("(ip -br link | grep -o '^flannel[^ ]*'; nft list tables) | sort")
+        };
+        assert!(objects(&fresh).contains(device));
+        for agent in &mut agents {
+            agent.stop();
+            agent.program = binary();
+            agent.start_again();
+            wait_until(20, "the hosts reach each other", can_ping);
+            wait_until(20, "no device or table is left over", || {
+                objects(&agent.host) == objects(&fresh)
+            });
+        }
+        drop((agents, never_upgraded));
+        lab.assert_clean();
+    }
 }

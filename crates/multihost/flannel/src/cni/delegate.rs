@@ -77,26 +77,41 @@ pub(super) fn delegated(network: &Network, subnet_env: &str) -> Result<Config> {
 
 /// Passes this call on. Returns whether the delegate succeeded. That has printed the answer.
 pub(super) fn hand_over(config: Config) -> Result<bool> {
-    let output = call(&config, &[])?;
-    Ok(output.status.success())
+    let input = json!(config).to_string();
+    let call = Call::new(program(&config)?, DEADLINE).input(input.as_bytes());
+    let output = call.inherit_output().blocking_output();
+    Ok(output.map_err(cannot_run)?.status.success())
+}
+
+/// Returns the versions of CNI that the delegate says it speaks.
+pub(super) fn versions(config: &Config) -> Result<Vec<String>> {
+    let answer = call(config, &[("CNI_COMMAND", "VERSION")])?.stdout;
+    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
+    Ok(serde_json::from_value(answer["supportedVersions"].clone()).unwrap_or_default())
 }
 
 /// Passes `STATUS` or `GC` on, unless the delegate is older than these commands.
 pub(super) fn hand_over_if_known(config: Config) -> Result<bool> {
-    let answer = call(&config, &[("CNI_COMMAND", "VERSION")])?.stdout;
-    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    if answer["supportedVersions"]
-        .as_array()
-        .is_some_and(|all| all.contains(&LATEST.into()))
-    {
+    if versions(&config)?.contains(&LATEST.into()) {
         return hand_over(config);
     }
     Ok(true)
 }
 
-/// Runs the delegate with these variables in place of our own. Without any, the call is the
-/// runtime's, which gets the output.
+/// Runs the delegate with these variables in place of our own.
 pub(super) fn call(config: &Config, variables: &[(&str, &str)]) -> Result<Output> {
+    let mut command = program(config)?;
+    command.envs(variables.iter().copied());
+    let input = json!(config).to_string();
+    let call = Call::new(command, DEADLINE).input(input.as_bytes());
+    call.blocking_output().map_err(cannot_run)
+}
+
+fn cannot_run(error: std::io::Error) -> (Code, String) {
+    (Code::Io, format!("cannot run {error}"))
+}
+
+fn program(config: &Config) -> Result<Command> {
     let name = config.get("type").and_then(Value::as_str);
     let name = name.filter(|name| is_name(name) && *name != "flannel");
     let name = name.ok_or((
@@ -108,15 +123,7 @@ pub(super) fn call(config: &Config, variables: &[(&str, &str)]) -> Result<Output
     let program = dirs.map(|dir| dir.join(name)).find(|file| file.is_file());
     let missing =
         format!("the CNI plugin {name} is not in {path:?}: install containernetworking-plugins");
-    let mut command = Command::new(program.ok_or((Code::Environment, missing))?);
-    command.envs(variables.iter().copied());
-    let input = json!(config).to_string();
-    let mut call = Call::new(command, DEADLINE).input(input.as_bytes());
-    if variables.is_empty() {
-        call = call.inherit_output();
-    }
-    let output = call.blocking_output();
-    output.map_err(|error| (Code::Io, format!("cannot run {error}")))
+    Ok(Command::new(program.ok_or((Code::Environment, missing))?))
 }
 
 #[cfg(test)]

@@ -111,7 +111,17 @@ fn status(network: &Network) -> Result<bool> {
             ));
         }
     }
-    hand_over_if_known(delegated(network, &text)?)
+    let config = delegated(network, &text)?;
+    let spoken = delegate::versions(&config)?;
+    let wanted = &network.cni_version;
+    if !spoken.is_empty() && !wanted.is_empty() && !spoken.contains(wanted) {
+        let message = format!(
+            "the delegate does not speak CNI {wanted}: upgrade containernetworking-plugins, or set cniVersion to one of {}",
+            spoken.join(", ")
+        );
+        return Err((Code::Version, message));
+    }
+    hand_over_if_known(config)
 }
 
 fn ask_agent(subnet_file: &Path) -> Option<Status> {

@@ -208,6 +208,17 @@ fn pods_reach_each_other_while_the_cluster_changes() {
     // The rest of the plugin's commands.
     let cni = |command, pod| nodes[0].cni(&nodes[0].dir, command, pod, &pods[0].result);
     assert!(cni("VERSION", "both").stdout.contains("0.3.1"));
+    let latest =
+        json!({"cniVersion": "1.1.0", "name": "cbr0", "subnetFile": nodes[0].subnet_file()});
+    let answer = hosts[0].sh(&format!(
+        "echo '{latest}' | CNI_COMMAND=STATUS CNI_PATH=/usr/lib/cni {}/flannel",
+        nodes[0].dir
+    ));
+    let spoken = hosts[0].ok("CNI_COMMAND=VERSION /usr/lib/cni/bridge </dev/null");
+    assert_eq!(
+        answer.stdout.contains("does not speak CNI 1.1.0"),
+        !spoken.contains("1.1.0")
+    );
     assert!(
         cni("DEL", "../both")
             .stdout
