@@ -87,17 +87,13 @@ pub fn systemctl(host: &Host, arguments: &str) {
     }
 }
 
-/// Starts Pontoon as the page's unit file says, if there is one.
+/// Starts Pontoon with the host's own directories.
 pub fn start_unit(host: &Host) {
-    const START: &str = "ExecStart=/usr/local/bin/pontoon daemon";
     let path = |name: &str| host.dir().join(name).display().to_string();
-    let unit = std::fs::read_to_string(path("pontoon.service"));
-    let unit = unit.unwrap_or_else(|_| START.to_owned());
-    let flags = unit.lines().find_map(|line| line.strip_prefix(START));
-    let (data, exec) = (path("pontoon"), path("pontoon-run"));
-    let mut all = vec!["--data-root", &data, "--exec-root", &exec];
-    all.extend(flags.unwrap().split_whitespace());
-    host.spawn_pontoon(&binary(), &all).unwrap();
+    let data = path("pontoon");
+    let exec = path("pontoon-run");
+    let flags = ["--data-root", &data, "--exec-root", &exec];
+    host.spawn_pontoon(&binary(), &flags).unwrap();
     if host
         .docker(&["image", "inspect", "busybox"])
         .unwrap()

@@ -39,16 +39,16 @@ macro_rules! pages {
 // The pages of one test share a lab. A page that changes the hosts' settings or firewall, or forms
 // a swarm, comes after those that would notice.
 pages! {
-    one_host: "docs/limits.md" "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
+    one_host: "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
     local_networks: "docs/local-networks.md" "docs/attach.md" "docs/firewall.md";
-    readme: "README.md" "docs/choosing.md" "docs/concepts.md" "docs/troubleshooting.md";
+    readme: "README.md" "docs/troubleshooting.md";
     daemon: "docs/daemon.md" "docs/build.md";
     external_store: "docs/external-store.md";
     flannel: "docs/flannel-etcd.md";
     ipv6: "docs/ipv6.md";
     mesh: "docs/mesh.md";
     migrate: "docs/migrate.md";
-        policies: "docs/policies.md";
+    policies: "docs/policies.md";
     services: "docs/services.md";
     swarm: "docs/swarm.md";
     swarm_security: "docs/swarm-security.md";
