@@ -1,11 +1,18 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
 # Both need root (network namespaces) and a Debian or Ubuntu machine.
 
-.PHONY: help demo check test test-area test-all dockerd-test slow-links-test upgrade-test fixtures deb image kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-area test-all dockerd-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
+# Without a network, rustup cannot install the pinned compiler, even if it has the same one as "stable".
+ifneq ($(findstring "$(word 2,$(shell rustup run stable rustc --version 2>/dev/null))",$(file < rust-toolchain.toml)),)
+export RUSTUP_TOOLCHAIN ?= stable
+endif
+
+ARCHITECTURE = $(shell dpkg --print-architecture)
+STATIC = target/static/$(ARCHITECTURE)/pontoon
 LAST_RELEASE := 0f95895
 AREAS := kernel $(patsubst crates/pontoon/tests/%/main.rs,%,$(wildcard crates/pontoon/tests/*/main.rs))
 
@@ -18,6 +25,10 @@ help:
 	@echo "make dockerd-test  the end-to-end tests against Docker's own daemon"
 	@echo "make slow-links-test  the tests of managers, gossip and updates over links with delay, loss and reordering"
 	@echo "make fix       formats and applies what clippy can mend"
+	@echo "make dist      a release in target/dist: archives, packages and the image for amd64 and arm64, with checksums"
+	@echo "make static    one program for any Linux host of this architecture, as $(STATIC)"
+	@echo "make arm64-test     the arm64 program runs a network and a service in an emulated machine"
+	@echo "make debian13-test  a Debian 13 server becomes a node by ssh and is upgraded, in a virtual machine"
 	@echo "make deb       Debian packages in target/debian"
 	@echo "make image     the OCI image for Kubernetes, as target/image/pontoon.tar"
 	@echo "make kubernetes-test  real kubelets run that image; with FLANNELD=<program>, nodes move from flanneld and back"
@@ -77,15 +88,30 @@ fixtures:
 	@scripts/setup test
 	scripts/with-release '$(FROM)' fixtures
 
-deb: build
-	@scripts/setup deb
-	cargo run --release -p pontoon --example manual target/manual
-	packaging/build target/release/pontoon target/manual target/debian
+static:
+	@scripts/setup build
+	scripts/build-static $(ARCHITECTURE)
 
-image:
+dist:
+	@scripts/setup dist
+	scripts/dist
+
+deb: static
+	@scripts/setup deb
+	rm -rf target/debian
+	packaging/build deb $(STATIC) target/debian
+
+image: static
 	@scripts/setup image
-	cargo rustc --locked --release -p pontoon --bin pontoon -- -C target-feature=+crt-static
-	scripts/image target/release/pontoon target/image/pontoon.tar
+	scripts/image target/image/pontoon.tar $(ARCHITECTURE)
+
+arm64-test: dist
+	@scripts/setup test
+	scripts/test-arm64 target/static/arm64/pontoon
+
+debian13-test: static
+	@scripts/setup test
+	scripts/test-debian13 $(STATIC)
 
 kubernetes-test: image
 	@scripts/setup test

@@ -24,10 +24,8 @@ fn extension(path: &Path) -> Option<&str> {
 
 fn compile(source: &Path, object: &Path) -> Result<(), Box<dyn Error>> {
     // Debian keeps some of the kernel's headers in a directory for each architecture, where clang does not look for BPF.
-    let headers = format!(
-        "/usr/include/{}-linux-gnu",
-        std::env::var("CARGO_CFG_TARGET_ARCH")?
-    );
+    // What the programs use of them is the same for amd64 and arm64, so a cross build takes this machine's.
+    let headers = format!("/usr/include/{}-linux-gnu", std::env::consts::ARCH);
     // `-g` describes the maps.
     let status = Command::new("clang")
         .args(["-target", "bpf", "-mcpu=v3", "-O2", "-g"])

@@ -141,7 +141,7 @@ fn add_aliases() -> Result<()> {
             Path::new(DROP_IN).parent().unwrap_or(Path::new(LOCAL)),
             0o755,
         )?;
-        let text = include_bytes!("../../../packaging/debian/docker.conf");
+        let text = include_bytes!("../../../packaging/host/docker.conf");
         disk::replace_file(Path::new(DROP_IN), text, 0o644, disk::Survives::PowerCut)?;
         for kind in ["socket", "service"] {
             let alias = PathBuf::from(format!("{LOCAL}/docker.{kind}"));

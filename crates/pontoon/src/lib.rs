@@ -2,6 +2,8 @@
 //!
 //! ```text
 //!   pontoon daemon            the engine: serves Docker's API, runs containers and their networks     daemon
+//!   pontoon install           put this program, its units and its manual on the host                  commands::install
+//!   pontoon node              add and upgrade a swarm's nodes over ssh                                commands::node
 //!   pontoon doctor            check the host, and the paths to the other nodes                        commands::doctor
 //!   pontoon drift             ask a running daemon what differs in the kernel                         commands::drift
 //!   pontoon network explain   ask a running daemon why two containers (do not) reach each other       commands::explain
@@ -40,6 +42,7 @@ mod identity;
 mod instance_lock;
 mod listen;
 mod logging;
+mod manual;
 #[cfg(test)]
 mod reference;
 mod settings;
@@ -75,6 +78,8 @@ pub fn run() -> ExitCode {
     let matches = command_line().get_matches_from(args);
     let result = match matches.subcommand() {
         Some(("daemon", m)) => daemon::run(m).map(|()| true),
+        Some(("install", m)) => commands::install::run(m, command_line()).map(|()| true),
+        Some(("node", m)) => commands::node::run(m, command_line()).map(|()| true),
         Some(("doctor", m)) => commands::doctor::run(m),
         Some(("drift", m)) => commands::drift::run(m),
         Some(("network", m)) => commands::explain::run(m),
@@ -110,11 +115,13 @@ pub fn run() -> ExitCode {
 /// made, too.
 pub fn command_line() -> Command {
     Command::new("pontoon")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(identity::VERSION)
         .about("Docker-compatible container engine with multi-host networking")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(settings::flags::command())
+        .subcommand(commands::install::command())
+        .subcommand(commands::node::command())
         .subcommand(commands::doctor::command())
         .subcommand(commands::drift::command())
         .subcommand(commands::explain::command())

@@ -1,10 +1,12 @@
-//! The program itself is in the library, so that the manual can be made from its flags (`examples/manual.rs`).
+//! Prepares a statically linked program. The program itself is in the library.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     if cfg!(target_feature = "crt-static") {
         seed_kernel_rng();
+        #[cfg(target_env = "gnu")]
+        use_built_in_lookups();
     }
     pontoon::run()
 }
@@ -14,5 +16,20 @@ fn main() -> ExitCode {
 fn seed_kernel_rng() {
     if let Ok(mut random) = std::fs::File::open("/dev/urandom") {
         let _ = std::io::Read::read_exact(&mut random, &mut [0]);
+    }
+}
+
+/// A static glibc would load the modules that `/etc/nsswitch.conf` names, and crash with those of
+/// another version.
+#[cfg(target_env = "gnu")]
+fn use_built_in_lookups() {
+    use std::ffi::{c_char, c_int};
+
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+    }
+    for (database, sources) in [(c"hosts", c"files dns"), (c"passwd", c"files")] {
+        // SAFETY: Both strings end with NUL and live for ever, and there is no other thread yet.
+        unsafe { __nss_configure_lookup(database.as_ptr(), sources.as_ptr()) };
     }
 }

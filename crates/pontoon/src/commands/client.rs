@@ -7,8 +7,6 @@ use anyhow::Result;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 
-/// The first socket that exists counts: beside Docker, Pontoon has a socket of its own.
-const DEFAULT_SOCKETS: [&str; 2] = ["/run/pontoon.sock", "/var/run/docker.sock"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn host_arg() -> Arg {
@@ -37,11 +35,7 @@ pub fn host(matches: &ArgMatches) -> String {
     matches
         .get_one::<String>("host")
         .cloned()
-        .unwrap_or_else(|| {
-            let exists = |path: &&str| Path::new(path).exists();
-            let socket = DEFAULT_SOCKETS.into_iter().find(exists);
-            format!("unix://{}", socket.unwrap_or(DEFAULT_SOCKETS[1]))
-        })
+        .unwrap_or_else(api_client::local_daemon)
 }
 
 /// The socket of `pontoon subnet`, if one runs here with its usual files and `--host` names no other.

@@ -24,7 +24,7 @@ pub fn command() -> Command {
                 .long_about(
                     "Remove a host that is gone for good.\n\n\
                      Its addresses can be used again as soon as all other hosts of the mesh are connected. If the host comes \
-                     back, the mesh refuses it.",
+                     back, it joins as a new one once its containers have left the mesh's networks.",
                 )
                 .arg(Arg::new("name").required(true).value_name("HOST").help("Name or id of the host"))
                 .arg(host_arg()),

@@ -143,7 +143,7 @@ fn table(tokens: &[JoinToken], now: u64) -> String {
     text
 }
 
-fn seconds(text: &str) -> Result<u64, String> {
+pub(super) fn seconds(text: &str) -> Result<u64, String> {
     let number = text.trim_end_matches(|unit: char| unit.is_ascii_alphabetic());
     let unit = match &text[number.len()..] {
         "s" => 1,

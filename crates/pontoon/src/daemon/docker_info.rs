@@ -5,7 +5,7 @@ use std::path::Path;
 use engine_api::system;
 use engine_types::system::AddressPool;
 
-use crate::identity::ENGINE_VERSION;
+use crate::identity::{COMMIT, ENGINE_VERSION};
 use crate::settings::Settings;
 use crate::settings::proxies::mask_credentials;
 
@@ -16,6 +16,7 @@ pub fn shown_settings(settings: &Settings) -> system::Settings {
     });
     system::Settings {
         version: ENGINE_VERSION.into(),
+        git_commit: COMMIT.into(),
         data_root: settings.data_root.clone(),
         labels: settings.labels.clone(),
         generic_resources: settings.generic_resources.clone(),

@@ -8,7 +8,7 @@ use crate::common::container::{inspect, run};
 use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
 use lab::Host;
 
-const SERVICE: &str = include_str!("../../../../packaging/debian/pontoon.service");
+const SERVICE: &str = include_str!("../../../../packaging/host/pontoon.service");
 
 /// Starts the daemon with the first client that connects, by the command of the unit file.
 fn activate(host: &Host, more: &str) -> Background {

@@ -55,7 +55,8 @@ fn faults_of_the_host() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
     let before = h1.ok("ip -o link; nft list ruleset");
-    let sound = findings(&h1, "", "");
+    // The kernel's features count, not its number.
+    let sound = findings(&h1, "setarch --uname-2.6", "");
     assert!(!sound.contains(" problem "), "{sound}");
     assert_eq!(h1.ok("ip -o link; nft list ruleset"), before);
     let dir = h1.dir().display().to_string();
@@ -95,7 +96,11 @@ fn faults_of_the_host() {
         "{sound}"
     );
     for (before, flags, expected) in [
-        ("setarch --uname-2.6", "", "kernel problem Linux 2.6"),
+        (
+            "mount -t tmpfs none /dev/net;",
+            "",
+            "kernel warning /dev/net/tun is missing",
+        ),
         ("env PATH=/none", "", "programs problem conmon is missing"),
         (
             "mount -t tmpfs none /sys/fs/cgroup;",

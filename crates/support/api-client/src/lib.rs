@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use http_body_util::BodyExt as _;
-use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -14,16 +14,36 @@ use tokio::net::{TcpStream, UnixStream};
 
 const NO_ANSWER: &str = "no answer from the daemon";
 
+/// Returns the address of this host's daemon. Beside Docker, Pontoon has a socket of its own.
+pub fn local_daemon() -> String {
+    if std::path::Path::new("/run/pontoon.sock").exists() {
+        return "unix:///run/pontoon.sock".into();
+    }
+    "unix:///var/run/docker.sock".into()
+}
+
 /// Returns the response body, or the daemon's own message as the error. `host` is `unix:///path`
 /// or `tcp://host:port`.
 pub async fn ask(host: &str, method: &str, path: &str, timeout: Duration) -> Result<Vec<u8>> {
+    ask_with_json(host, method, path, String::new(), timeout).await
+}
+
+/// Like [`ask`], with a body.
+pub async fn ask_with_json(
+    host: &str,
+    method: &str,
+    path: &str,
+    json: String,
+    timeout: Duration,
+) -> Result<Vec<u8>> {
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header(HOST, "docker")
-        .header(CONTENT_LENGTH, 0)
+        .header(CONTENT_LENGTH, json.len())
+        .header(CONTENT_TYPE, "application/json")
         .header(CONNECTION, "close")
-        .body(String::new())?;
+        .body(json)?;
     let unreachable = || format!("cannot connect to the daemon at {host}: is it running?");
     let response = match host.split_once("://") {
         Some(("unix", socket)) => {

@@ -31,7 +31,7 @@ fn modules_do_not_import_each_other_in_circles() {
 }
 
 /// The folders of `crates/`, lowest first. A crate may import those of its folder and of earlier ones.
-const LAYERS: [&str; 11] = [
+const LAYERS: [&str; 12] = [
     "support",
     "dataplane",
     "network",
@@ -41,6 +41,7 @@ const LAYERS: [&str; 11] = [
     "engine-api",
     "migrate",
     "doctor",
+    "install",
     "dev",
     "pontoon",
 ];

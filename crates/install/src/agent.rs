@@ -1,0 +1,193 @@
+//! Serves the requests of `pontoon node` on a host, as root, in a temporary folder.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::{Value, json};
+
+use crate::host::{self, Journal, Manual, OWN_PROGRAM, packages};
+use crate::protocol::{ApiCall, Installed, Reply, Request, release, text};
+use crate::run::call;
+
+struct Agent {
+    manual: Manual,
+    journal: Journal,
+    has_entered: bool,
+    is_kept: bool,
+    lock: Option<File>,
+}
+
+/// Returns when standard input ends.
+pub async fn serve(manual: Manual) -> Result<()> {
+    let mut agent = Agent {
+        manual,
+        journal: Journal::new(progress),
+        has_entered: false,
+        is_kept: false,
+        lock: None,
+    };
+    send(&Reply::Done(Value::Null));
+    while let Some(request) = receive() {
+        match agent.handle(request).await {
+            Ok(value) => send(&Reply::Done(value)),
+            Err(error) => send(&Reply::Failed(format!("{error:#}"))),
+        }
+    }
+    if !agent.is_kept {
+        agent.undo().await?;
+    }
+    Ok(())
+}
+
+fn receive() -> Option<Request> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).ok()?;
+    serde_json::from_str(&line).ok()
+}
+
+/// The work goes on if nobody listens any more.
+fn send(reply: &Reply) {
+    let _ = writeln!(io::stdout(), "{}", json!(reply));
+}
+
+fn progress(text: String) {
+    send(&Reply::Progress(text));
+}
+
+async fn ask(call: ApiCall) -> Result<Value> {
+    call.send(&api_client::local_daemon()).await
+}
+
+async fn info() -> Result<Value> {
+    ask(ApiCall::new("GET", "/info")).await
+}
+
+impl Agent {
+    async fn handle(&mut self, request: Request) -> Result<Value> {
+        match request {
+            Request::Api(call) => return ask(call).await,
+            Request::Install => self.install().await?,
+            Request::Enter(call) => {
+                self.has_entered = true;
+                ask(call).await?;
+            }
+            Request::Keep => self.is_kept = true,
+            Request::Undo => self.undo().await?,
+            Request::Inspect => return Ok(json!(self.inspect().await?)),
+            Request::Upgrade => Journal::new(progress).apply(&host::plan(&self.manual)?)?,
+            Request::UpgradePackage { format, length } => {
+                // All of it is read first: what stayed in the pipe would be taken for requests.
+                let mut bytes = Vec::new();
+                io::stdin().take(length).read_to_end(&mut bytes)?;
+                ensure!(bytes.len() as u64 == length, "the package is incomplete");
+                let file = format!("./new.{format}");
+                std::fs::write(&file, bytes).context("cannot write the package")?;
+                progress("install the new package; containers keep running".into());
+                packages::upgrade_own(&file)?;
+            }
+        }
+        Ok(Value::Null)
+    }
+
+    /// Locks a folder that is there anyway, so that no file stays behind.
+    fn lock(&mut self) -> Result<()> {
+        if self.lock.is_none() {
+            let dir = File::open("/usr/local")?;
+            ensure!(
+                dir.try_lock().is_ok(),
+                "another pontoon node command works on this host, or it is named twice"
+            );
+            self.lock = Some(dir);
+        }
+        Ok(())
+    }
+
+    async fn install(&mut self) -> Result<()> {
+        const MIGRATE: &str = "this host has Docker, and is left alone: run pontoon install and pontoon migrate on it";
+        self.lock()?;
+        // A request would make systemd start an engine that is stopped.
+        ensure!(!host::has_docker() || host::is_running(), MIGRATE);
+        if let Ok(info) = info().await {
+            ensure!(
+                release(&info["ServerVersion"]).is_some(),
+                "another engine answers on Docker's socket"
+            );
+            if info["Swarm"]["LocalNodeState"] == "inactive" {
+                check(&[]).await?;
+            }
+            return Ok(());
+        }
+        ensure!(
+            !host::has_unit(),
+            "Pontoon is installed, but does not answer: see systemctl status pontoon"
+        );
+        let steps = host::plan(&self.manual)?;
+        check(&["programs", "daemon"]).await?;
+        self.journal.apply(&steps)
+    }
+
+    async fn inspect(&mut self) -> Result<Installed> {
+        self.lock()?;
+        let info = info().await?;
+        host::refuse_downgrade(
+            release(&info["ServerVersion"])
+                .context("this node runs Docker: see pontoon migrate")?,
+        )?;
+        ensure!(
+            host::is_running(),
+            "this node's daemon does not run as pontoon.service"
+        );
+        if host::runs_this_program() {
+            return Ok(Installed::Current);
+        }
+        if let Some(format) = packages::own_format() {
+            return Ok(Installed::Package {
+                format: format.into(),
+            });
+        }
+        host::plan(&self.manual)?;
+        Ok(Installed::Program)
+    }
+
+    async fn undo(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.has_entered) {
+            // This fails if the host has not become a node.
+            let _ = ask(ApiCall::new("POST", "/swarm/leave?force=1")).await;
+        }
+        self.journal.take_back()
+    }
+}
+
+/// Runs `pontoon doctor`, and fails if one of its checks but the `ignored` finds a problem.
+async fn check(ignored: &[&str]) -> Result<()> {
+    progress("check the host".into());
+    let output = call(OWN_PROGRAM, &["doctor", "--format=json"])
+        .output()
+        .await?;
+    let findings: Vec<Value> = serde_json::from_slice(&output.stdout).with_context(|| {
+        format!(
+            "pontoon doctor has failed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        )
+    })?;
+    let mut problems = Vec::new();
+    for finding in findings {
+        let [check, state, what, advice] =
+            ["Check", "State", "Text", "Advice"].map(|key| text(&finding[key]));
+        let line = format!("{check}: {what} (what to do: {advice})");
+        match state {
+            _ if ignored.contains(&check) => {}
+            "problem" => problems.push(line),
+            "warning" => progress(format!("warning: {line}")),
+            _ => {}
+        }
+    }
+    if !problems.is_empty() {
+        bail!(
+            "pontoon doctor has found a problem:\n{}",
+            problems.join("\n")
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! The files of an installation. The packages are built from the same list.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use disk::Survives;
+
+pub const OWN_PROGRAM: &str = "/proc/self/exe";
+
+const SERVICE: &str = include_str!("../../../../packaging/host/pontoon.service");
+const SOCKET: &str = include_str!("../../../../packaging/host/pontoon.socket");
+const SCOPE: &str = include_str!("../../../../packaging/host/scope.conf");
+const FLAGS: &str = include_str!("../../../../packaging/host/pontoon.default");
+const DOCKERS_SOCKET: &str = include_str!("../../../../packaging/host/docker.conf");
+
+/// Manual pages and completions, by their paths below `share`.
+pub type Manual = Vec<(String, Vec<u8>)>;
+
+pub struct File {
+    pub path: PathBuf,
+    pub bytes: Vec<u8>,
+    mode: u32,
+}
+
+impl File {
+    fn text(path: impl Into<PathBuf>, bytes: impl Into<Vec<u8>>) -> Self {
+        Self {
+            path: path.into(),
+            bytes: bytes.into(),
+            mode: 0o644,
+        }
+    }
+
+    pub fn is_in_place(&self) -> bool {
+        std::fs::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
+    }
+
+    pub fn write(&self) -> Result<()> {
+        let write = || {
+            disk::create_dirs(self.path.parent().unwrap_or(&self.path), 0o755)?;
+            disk::replace_file(&self.path, &self.bytes, self.mode, Survives::PowerCut)
+        };
+        write().with_context(|| format!("cannot write {}", self.path.display()))
+    }
+}
+
+pub fn program(prefix: &str) -> Result<File> {
+    Ok(File {
+        path: format!("{prefix}/bin/pontoon").into(),
+        bytes: std::fs::read(OWN_PROGRAM).context("cannot read this program")?,
+        mode: 0o755,
+    })
+}
+
+pub fn manual(prefix: &str, manual: &Manual) -> Vec<File> {
+    let files = manual
+        .iter()
+        .map(|(path, bytes)| File::text(format!("{prefix}/share/{path}"), bytes.clone()));
+    files.collect()
+}
+
+pub fn units(prefix: &str) -> [File; 3] {
+    let dir = format!("{prefix}/lib/systemd/system");
+    let service = SERVICE.replace("/usr/bin/pontoon", &format!("{prefix}/bin/pontoon"));
+    [
+        File::text(format!("{dir}/docker-.scope.d/pontoon.conf"), SCOPE),
+        File::text(format!("{dir}/pontoon.socket"), SOCKET),
+        File::text(format!("{dir}/pontoon.service"), service),
+    ]
+}
+
+/// The administrator may change this file.
+pub fn flags() -> File {
+    File::text("/etc/default/pontoon", FLAGS)
+}
+
+/// `pontoon migrate` writes and removes the same file.
+pub fn dockers_socket() -> File {
+    File::text(
+        "/etc/systemd/system/pontoon.socket.d/docker.conf",
+        DOCKERS_SOCKET,
+    )
+}
+
+/// Writes the files of the package `pontoon` below `dir`.
+pub fn stage(dir: &Path, pages: &Manual) -> Result<()> {
+    let mut files = vec![program("/usr")?, flags()];
+    files.extend(units("/usr"));
+    files.extend(manual("/usr", pages));
+    for mut file in files {
+        file.path = dir.join(file.path.strip_prefix("/")?);
+        file.write()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Plans the installation on this host, and its removal.
+
+mod files;
+pub(crate) mod packages;
+mod steps;
+
+use std::path::Path;
+
+use anyhow::{Result, bail, ensure};
+
+pub(crate) use self::files::OWN_PROGRAM;
+pub use self::files::{Manual, stage};
+pub use self::steps::{Journal, Step};
+use self::steps::{SERVICE, property};
+use crate::run::{is_installed, run};
+
+const PREFIX: &str = "/usr/local";
+const PROGRAM: &str = "/usr/local/bin/pontoon";
+
+pub fn has_docker() -> bool {
+    is_installed("dockerd")
+        || Path::new("/snap/docker").exists()
+        || Path::new("/run/docker.pid").exists()
+}
+
+pub fn has_unit() -> bool {
+    !property(SERVICE, "FragmentPath").is_empty()
+}
+
+pub fn is_running() -> bool {
+    !["", "0"].contains(&property(SERVICE, "MainPID").as_str())
+}
+
+/// Whether the unit runs a copy of this very program.
+pub(crate) fn runs_this_program() -> bool {
+    let running = std::fs::read(format!("/proc/{}/exe", property(SERVICE, "MainPID")));
+    running.is_ok_and(|running| std::fs::read(OWN_PROGRAM).is_ok_and(|own| own == running))
+}
+
+/// Returns the unit's file, if the administrator has written one.
+fn custom_unit() -> Option<String> {
+    let path = property(SERVICE, "FragmentPath");
+    (!path.is_empty() && !path.contains("local/lib/systemd/")).then_some(path)
+}
+
+fn check_host() -> Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "run this as root");
+    ensure!(
+        Path::new("/run/systemd/system").exists(),
+        "systemd does not run on this host: have its init system run pontoon daemon"
+    );
+    if let Some(format) = packages::own_format() {
+        bail!("Pontoon is installed as a .{format} package here: upgrade or remove that package");
+    }
+    Ok(())
+}
+
+/// Fails if a release, such as `0.4.0`, is later than this one.
+pub(crate) fn refuse_downgrade(installed: &str) -> Result<()> {
+    let own = env!("CARGO_PKG_VERSION");
+    let numbers =
+        |version: &str| Vec::from_iter(version.split('.').map_while(|n| n.parse::<u32>().ok()));
+    ensure!(
+        numbers(installed) <= numbers(own),
+        "Pontoon {installed} is installed, whose data {own} may not be able to open"
+    );
+    Ok(())
+}
+
+/// Returns the steps that install this program, or replace an installed one.
+pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
+    check_host()?;
+    let version = run(PROGRAM, &["--version"]).unwrap_or_default();
+    refuse_downgrade(version.split(' ').nth(1).unwrap_or_default())?;
+    let is_new = !has_unit();
+    ensure!(
+        is_new || property(SERVICE, "ExecStart").contains(PROGRAM),
+        "{SERVICE} does not run {PROGRAM}: see systemctl cat pontoon"
+    );
+
+    let mut steps = Vec::new();
+    let missing = packages::missing()?;
+    if !missing.is_empty() {
+        steps.push(Step::AddPackages(missing));
+    }
+    if run("getent", &["group", "docker"]).is_err() {
+        steps.push(Step::AddGroup);
+    }
+    let mut wanted = vec![files::program(PREFIX)?];
+    wanted.extend(files::manual(PREFIX, manual));
+    if is_new && !files::flags().path.exists() {
+        wanted.push(files::flags());
+    }
+    // Podman may have a link there.
+    if is_new && !has_docker() && !Path::new("/run/docker.sock").is_symlink() {
+        wanted.push(files::dockers_socket());
+    }
+    let is_custom = custom_unit().is_some();
+    if !is_custom {
+        wanted.extend(files::units(PREFIX));
+    }
+    wanted.retain(|file| !file.is_in_place());
+    if !wanted.is_empty() {
+        steps.push(Step::Write(wanted));
+    }
+
+    let is_stopped = property(SERVICE, "ActiveState") == "inactive";
+    if is_stopped && !is_custom && !has_docker() {
+        steps.push(Step::Start);
+    } else if !is_stopped && !runs_this_program() {
+        steps.push(Step::Restart);
+    }
+    Ok(steps)
+}
+
+/// Returns the steps that remove the program. Data, changed settings and others' packages stay.
+pub fn plan_removal(manual: &Manual) -> Result<Vec<Step>> {
+    check_host()?;
+    if let Some(unit) = custom_unit() {
+        bail!("pontoon install has not written {unit}: stop and remove that unit first");
+    }
+    let mut all = files::manual(PREFIX, manual);
+    all.extend(files::units(PREFIX));
+    all.push(files::dockers_socket());
+    if files::flags().is_in_place() {
+        all.push(files::flags());
+    }
+    let mut paths = Vec::new();
+    for file in all {
+        let drop_ins = file
+            .path
+            .parent()
+            .filter(|dir| dir.extension() == Some("d".as_ref()));
+        paths.push(file.path.clone());
+        paths.extend(drop_ins.map(Path::to_owned));
+    }
+    paths.push(PROGRAM.into());
+    paths.retain(|path| path.exists());
+
+    let mut steps = Vec::new();
+    if has_unit() {
+        steps.push(Step::Stop);
+    }
+    if paths.iter().any(|path| path.is_file()) {
+        steps.push(Step::Remove(paths));
+    }
+    Ok(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::refuse_downgrade;
+
+    #[test]
+    fn only_a_later_release_is_kept() {
+        for earlier in ["", "0.1.0", env!("CARGO_PKG_VERSION")] {
+            assert!(refuse_downgrade(earlier).is_ok(), "{earlier}");
+        }
+        assert!(refuse_downgrade("0.100.0").is_err());
+    }
+}

@@ -1,0 +1,155 @@
+//! Gets the programs that the daemon needs from apt or dnf.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+
+use crate::run::{is_installed, run};
+
+/// A new server often runs its first updates, and holds the lock meanwhile.
+const WAIT_FOR_LOCK: &str = "-oDPkg::Lock::Timeout=600";
+const CA_BUNDLES: [&str; 3] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+];
+
+fn has_apt() -> bool {
+    is_installed("apt-get")
+}
+
+/// Returns the packages that the host lacks.
+pub fn missing() -> Result<Vec<&'static str>> {
+    let mut names = vec!["runc", "conmon"];
+    names.retain(|name| !is_installed(name));
+    if !has_apt() && !is_installed("dnf") {
+        if !names.is_empty() {
+            bail!(
+                "this host has neither apt nor dnf: install {} first",
+                names.join(" and ")
+            );
+        }
+        return Ok(names);
+    }
+    if !is_installed("ps") {
+        names.push(if has_apt() { "procps" } else { "procps-ng" });
+    }
+    if !CA_BUNDLES.iter().any(|file| Path::new(file).exists()) {
+        names.push("ca-certificates");
+    }
+    Ok(names)
+}
+
+/// Installs packages. `new` gets those that were not there before, also if this fails.
+pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
+    if !has_apt() {
+        let absent = names
+            .iter()
+            .filter(|name| run("rpm", &["-q", name]).is_err());
+        new.extend(absent.map(|name| name.to_string()));
+        return run(
+            "dnf",
+            &[
+                &["install", "-y", "--setopt=install_weak_deps=False"],
+                names,
+            ]
+            .concat(),
+        )
+        .map(drop);
+    }
+    // One broken source need not be the one that has these packages.
+    let updated = update_lists();
+    let install = [
+        &[
+            "install",
+            "-yq",
+            "--no-install-recommends",
+            "--no-remove",
+            WAIT_FOR_LOCK,
+        ],
+        names,
+    ]
+    .concat();
+    let plan = run("apt-get", &[&install[..], &["--simulate"]].concat());
+    if let (Err(_), Err(cause)) = (&plan, updated) {
+        return Err(cause).context("cannot read the package lists");
+    }
+    new.extend(new_in_plan(&plan?));
+    run("apt-get", &install).map(drop)
+}
+
+/// `apt-get update` does not wait for its lock.
+fn update_lists() -> Result<String> {
+    let update = || run("apt-get", &["update", "-q", "--error-on=any"]);
+    for _ in 0..60 {
+        match update() {
+            Err(error) if error.to_string().contains("Could not get lock") => {
+                std::thread::sleep(Duration::from_secs(2))
+            }
+            result => return result,
+        }
+    }
+    update()
+}
+
+fn new_in_plan(plan: &str) -> impl Iterator<Item = String> {
+    let steps = plan
+        .lines()
+        .filter_map(|line| line.strip_prefix("Inst ")?.split_once(' '));
+    // An upgrade has the present version in brackets first.
+    steps
+        .filter(|(_, rest)| rest.starts_with('('))
+        .map(|(name, _)| name.into())
+}
+
+pub fn remove(names: &[String]) -> Result<()> {
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    if has_apt() {
+        // Unlike apt, dpkg refuses to remove what another package has come to need.
+        return run("dpkg", &[&["--purge"], &names[..]].concat()).map(drop);
+    }
+    run("dnf", &[&["remove", "-y"], &names[..]].concat()).map(drop)
+}
+
+/// Returns `deb` or `rpm` if Pontoon itself is installed as such a package.
+pub fn own_format() -> Option<&'static str> {
+    if run("dpkg", &["--search", "/usr/bin/pontoon"]).is_ok() {
+        return Some("deb");
+    }
+    run("rpm", &["--query", "--file", "/usr/bin/pontoon"])
+        .is_ok()
+        .then_some("rpm")
+}
+
+/// Installs a file with a new package of Pontoon, which restarts the daemon.
+pub fn upgrade_own(file: &str) -> Result<()> {
+    if file.ends_with(".rpm") {
+        return run(
+            "rpm",
+            &["--upgrade", "--replacepkgs", "--replacefiles", file],
+        )
+        .map(drop);
+    }
+    let keep_settings = "-oDPkg::Options::=--force-confold";
+    let arguments = [
+        "install",
+        "-yq",
+        "--reinstall",
+        "--no-install-recommends",
+        "--no-remove",
+        WAIT_FOR_LOCK,
+        keep_settings,
+        file,
+    ];
+    run("apt-get", &arguments).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_upgraded_package_is_not_new() {
+        let plan = "Inst libc6 [2.36-9] (2.36-10 Debian [amd64])\nInst runc (1.1.5 Debian [amd64])\nConf runc (1.1.5 Debian [amd64])";
+        assert_eq!(Vec::from_iter(super::new_in_plan(plan)), ["runc"]);
+    }
+}

@@ -1,0 +1,179 @@
+//! The changes that install or remove Pontoon, and how each is taken back.
+
+use std::fmt::{self, Display};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use disk::Survives;
+
+use super::files::File;
+use super::packages;
+use crate::run::run;
+
+pub const SERVICE: &str = "pontoon.service";
+const SOCKET: &str = "pontoon.socket";
+const DATA_ROOT: &str = "/var/lib/pontoon";
+const END_CONTAINERS: &str = include_str!("../../../../packaging/host/end-containers.sh");
+
+pub enum Step {
+    AddPackages(Vec<&'static str>),
+    RemovePackages(Vec<String>),
+    AddGroup,
+    RemoveGroup,
+    Write(Vec<File>),
+    /// Files, and folders if they are empty.
+    Remove(Vec<PathBuf>),
+    Start,
+    Restart,
+    Stop,
+    RemoveData,
+}
+
+impl Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::AddPackages(names) => write!(f, "install the packages {}", names.join(", ")),
+            Self::RemovePackages(names) => write!(f, "remove the packages {}", names.join(", ")),
+            Self::AddGroup => write!(f, "add the group docker"),
+            Self::RemoveGroup => write!(f, "remove the group docker"),
+            Self::Write(_) => write!(f, "write Pontoon's files"),
+            Self::Remove(_) => write!(f, "remove Pontoon's files"),
+            Self::Start => write!(f, "enable and start {SERVICE}"),
+            Self::Restart => write!(f, "restart {SERVICE}; containers keep running"),
+            Self::Stop => write!(f, "disable and stop {SERVICE}, and end its containers"),
+            Self::RemoveData => write!(f, "remove {DATA_ROOT}"),
+        }
+    }
+}
+
+impl Step {
+    pub fn paths(&self) -> Vec<&PathBuf> {
+        match self {
+            Self::Write(files) => files.iter().map(|file| &file.path).collect(),
+            Self::Remove(paths) => paths.iter().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Makes the change. `undo` gets the steps that remove what it has added, also if it fails.
+    fn apply(&self, undo: &mut Vec<Step>) -> Result<()> {
+        match self {
+            Self::AddPackages(names) => {
+                let mut new = Vec::new();
+                let result = packages::install(names, &mut new);
+                if !new.is_empty() {
+                    undo.push(Self::RemovePackages(new));
+                }
+                result
+            }
+            Self::RemovePackages(names) => packages::remove(names),
+            Self::AddGroup => {
+                run("groupadd", &["--system", "docker"])?;
+                undo.push(Self::RemoveGroup);
+                Ok(())
+            }
+            Self::RemoveGroup => run("groupdel", &["docker"]).map(drop),
+            Self::Write(files) => {
+                let paths = files.iter().flat_map(|file| file.path.ancestors());
+                undo.push(Self::Remove(
+                    paths
+                        .filter(|path| !path.exists())
+                        .map(Path::to_owned)
+                        .collect(),
+                ));
+                files.iter().try_for_each(File::write)?;
+                systemctl(&["daemon-reload"])
+            }
+            Self::Remove(paths) => {
+                for path in paths {
+                    if path.is_dir() {
+                        let _ = std::fs::remove_dir(path);
+                    } else if path.exists() {
+                        disk::remove_file(path, Survives::Crash)
+                            .with_context(|| path.display().to_string())?;
+                    }
+                }
+                systemctl(&["daemon-reload"])
+            }
+            Self::Start => {
+                if Path::new(DATA_ROOT).symlink_metadata().is_err() {
+                    undo.push(Self::RemoveData);
+                }
+                undo.push(Self::Stop);
+                start(&["enable", "--now", SOCKET, SERVICE])
+            }
+            Self::Restart => start(&["restart", SERVICE]),
+            Self::Stop => stop(),
+            Self::RemoveData => run(
+                "rm",
+                &["-rf", "--one-file-system", DATA_ROOT, "/run/pontoon"],
+            )
+            .map(drop),
+        }
+    }
+}
+
+fn systemctl(arguments: &[&str]) -> Result<()> {
+    run("systemctl", arguments).map(drop)
+}
+
+/// The value is empty if systemd does not know the unit.
+pub fn property(unit: &str, name: &str) -> String {
+    run("systemctl", &["show", "--value", "--property", name, unit]).unwrap_or_default()
+}
+
+fn start(arguments: &[&str]) -> Result<()> {
+    // Earlier starts must not count against the units' limits.
+    let _ = systemctl(&["reset-failed", SOCKET, SERVICE]);
+    systemctl(arguments).map_err(|error| {
+        let log = run("journalctl", &["-q", "-n", "8", "-o", "cat", "-u", SERVICE]);
+        anyhow::anyhow!("{error}\n{}", log.unwrap_or_default())
+    })
+}
+
+fn stop() -> Result<()> {
+    let is_listening = property(SOCKET, "ActiveState") == "active";
+    let sockets = property(SOCKET, "Listen");
+    systemctl(&["disable", "--now", SOCKET, SERVICE])?;
+    run("sh", &["-c", END_CONTAINERS])?;
+    let _ = systemctl(&["reset-failed", SOCKET, SERVICE]);
+    for socket in ["/run/pontoon.sock", "/run/docker.sock"] {
+        if is_listening && sockets.contains(socket) {
+            disk::remove_file(Path::new(socket), Survives::Crash)?;
+        }
+    }
+    Ok(())
+}
+
+/// Applies steps, and remembers how to remove what they have added.
+pub struct Journal {
+    undo: Vec<Step>,
+    report: fn(String),
+}
+
+impl Journal {
+    pub fn new(report: fn(String)) -> Self {
+        // Everybody may run the program and read its manual, whatever the umask of sudo is.
+        rustix::process::umask(0o022.into());
+        Self {
+            undo: Vec::new(),
+            report,
+        }
+    }
+
+    pub fn apply(&mut self, steps: &[Step]) -> Result<()> {
+        for step in steps {
+            (self.report)(step.to_string());
+            step.apply(&mut self.undo)
+                .with_context(|| format!("cannot {step}"))?;
+        }
+        Ok(())
+    }
+
+    pub fn take_back(&mut self) -> Result<()> {
+        while let Some(step) = self.undo.pop() {
+            self.apply(&[step])?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,284 @@
+//! `pontoon node add`.
+//!
+//! A host joins as a paused worker. So it has neither tasks nor a vote until its network is known to
+//! work, and can be taken out again without harm.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::{StreamExt as _, stream};
+use serde_json::{Value, json};
+
+use super::manager::{ELECTION, Manager, insist, wait};
+use super::remote::{Access, Remote};
+use super::terminal::{check_interrupt, report};
+use crate::protocol::{ApiCall, Request, text};
+
+const AT_ONCE: usize = 32;
+const LISTEN: &str = "0.0.0.0:2377";
+
+pub struct Add {
+    pub hosts: Vec<String>,
+    /// Without a manager, the first host starts a swarm.
+    pub manager: Option<String>,
+    pub as_managers: bool,
+    /// If this is empty, each host chooses.
+    pub advertise_addr: String,
+    pub timeout: Duration,
+}
+
+/// The swarm as it was before the command.
+struct Swarm<'a> {
+    manager: &'a Manager,
+    nodes: Vec<Value>,
+    has_ingress: bool,
+}
+
+impl Swarm<'_> {
+    fn had(&self, id: &str) -> bool {
+        self.nodes.iter().any(|node| node["ID"] == id)
+    }
+}
+
+impl Add {
+    pub async fn run(&self, access: &Access) -> Result<()> {
+        let (manager, hosts) = match &self.manager {
+            Some(manager) => (Manager::open(manager, access).await?, &self.hosts[..]),
+            None => {
+                let (first, others) = self.hosts.split_first().context("name a host")?;
+                (
+                    self.start_swarm(first, access)
+                        .await
+                        .context(first.clone())?,
+                    others,
+                )
+            }
+        };
+        let result = self.add_all(&manager, hosts, access).await;
+        manager.close().await;
+        result
+    }
+
+    async fn start_swarm(&self, host: &str, access: &Access) -> Result<Manager> {
+        let (mut remote, _) = access.connect(host).await?;
+        let start = async {
+            check_interrupt()?;
+            remote.ask(Request::Install).await?;
+            check_interrupt()?;
+            if remote.membership().await?["LocalNodeState"] == "inactive" {
+                report(host, "start a swarm");
+                let init = json!({"ListenAddr": LISTEN, "AdvertiseAddr": self.advertise_addr});
+                remote
+                    .ask(Request::Enter(ApiCall::post("/swarm/init", &init)))
+                    .await?;
+            }
+            ensure!(
+                remote.membership().await?["ControlAvailable"] == true,
+                "it is in a swarm already, and no manager of it"
+            );
+            remote.ask(Request::Keep).await
+        };
+        if let Err(error) = start.await {
+            take_back(&mut remote).await;
+            remote.close().await;
+            return Err(error);
+        }
+        report(host, "ready, as a manager");
+        Ok(Manager::Ssh(Box::new(remote.into())))
+    }
+
+    async fn add_all(&self, manager: &Manager, hosts: &[String], access: &Access) -> Result<()> {
+        let advice =
+            "run this on a manager, name one with -H ssh://USER@HOST, or start a swarm with --init";
+        if let Err(error) = manager.membership().await {
+            bail!("{error:#}: {advice}");
+        }
+        let networks = manager.list("/networks").await?;
+        let swarm = Swarm {
+            manager,
+            nodes: manager.list("/nodes").await?,
+            has_ingress: networks.iter().any(|network| network["Ingress"] == true),
+        };
+        let outcomes = stream::iter(hosts)
+            .map(async |host| (host, self.add_or_take_back(&swarm, host, access).await));
+        let outcomes: Vec<_> = outcomes.buffer_unordered(AT_ONCE).collect().await;
+        let mut failed = Vec::new();
+        for (host, outcome) in outcomes {
+            if let Err(error) = outcome {
+                report(host, &format!("failed: {error:#}"));
+                failed.push(host.as_str());
+            }
+        }
+        ensure!(failed.is_empty(), "not added: {}", failed.join(", "));
+        Ok(())
+    }
+
+    async fn add_or_take_back(&self, swarm: &Swarm<'_>, host: &str, access: &Access) -> Result<()> {
+        let (mut remote, _) = access.connect(host).await?;
+        let mut new_id = None;
+        let result = self.add(swarm, &mut remote, &mut new_id).await;
+        if result.is_err() {
+            if let Some(id) = new_id {
+                if let Err(error) = remove_node(swarm.manager, &mut remote, &id).await {
+                    report(host, &format!("node {id} stays in the swarm: {error:#}"));
+                }
+            } else {
+                take_back(&mut remote).await;
+            }
+        }
+        remote.close().await;
+        result
+    }
+
+    /// Sets `new_id` as soon as the host has joined.
+    async fn add(
+        &self,
+        swarm: &Swarm<'_>,
+        remote: &mut Remote,
+        new_id: &mut Option<String>,
+    ) -> Result<()> {
+        check_interrupt()?;
+        remote.ask(Request::Install).await?;
+        check_interrupt()?;
+        let before = remote.membership().await?;
+        if before["LocalNodeState"] == "inactive" {
+            let joined = self.join(swarm.manager, remote).await;
+            let after = remote.membership().await?;
+            let id = text(&after["NodeID"]);
+            if !id.is_empty() && !swarm.had(id) {
+                *new_id = Some(id.into());
+            }
+            joined?;
+        } else if !swarm.had(text(&before["NodeID"])) {
+            let state = text(&before["LocalNodeState"]);
+            bail!(
+                "it is in another swarm, or was removed from this one (its state is {state}): run docker swarm leave on it first"
+            );
+        }
+        let id = new_id.as_deref().unwrap_or(text(&before["NodeID"]));
+        self.check_overlay(swarm, remote, id).await?;
+
+        // From here on, a broken connection must not make the host leave: it may have a vote or tasks.
+        remote.ask(Request::Keep).await?;
+        if self.as_managers {
+            self.promote(swarm.manager, &remote.name, id).await?;
+        }
+        let spec = &swarm.manager.node(id).await?["Spec"];
+        if new_id.is_some() {
+            swarm.manager.set(id, "Availability", "active").await?;
+        } else if spec["Availability"] != "active" {
+            report(
+                &remote.name,
+                &format!(
+                    "warning: it gets no tasks until you run docker node update --availability active {id}"
+                ),
+            );
+        }
+        report(
+            &remote.name,
+            &format!("ready, as a {}", text(&spec["Role"])),
+        );
+        Ok(())
+    }
+
+    async fn join(&self, manager: &Manager, remote: &mut Remote) -> Result<()> {
+        report(&remote.name, "join the swarm");
+        let nodes = manager.list("/nodes").await?;
+        let statuses = nodes.iter().map(|node| &node["ManagerStatus"]);
+        let reachable = statuses.filter(|status| status["Reachability"] == "reachable");
+        let addresses = Vec::from_iter(reachable.map(|status| text(&status["Addr"])));
+        let token = manager
+            .ask(ApiCall::new(
+                "POST",
+                "/pontoon/join-tokens?role=worker&seconds=300&uses=1",
+            ))
+            .await?;
+        let join = json!({
+            "ListenAddr": LISTEN, "AdvertiseAddr": self.advertise_addr, "RemoteAddrs": addresses,
+            "JoinToken": token["Token"], "Availability": "pause",
+        });
+        let joined = remote
+            .ask(Request::Enter(ApiCall::post("/swarm/join", &join)))
+            .await;
+        if joined.is_err() {
+            // A token that was used is gone already.
+            let path = format!("/pontoon/join-tokens/remove?id={}", text(&token["ID"]));
+            let _ = manager.ask(ApiCall::new("POST", &path)).await;
+        }
+        joined
+            .map(drop)
+            .with_context(|| format!("cannot join by TCP at {}", addresses.join(" or ")))
+    }
+
+    /// Waits for an answer from one of the earlier nodes. New nodes may reach only each other.
+    async fn check_overlay(&self, swarm: &Swarm<'_>, remote: &mut Remote, id: &str) -> Result<()> {
+        if !swarm.has_ingress {
+            report(
+                &remote.name,
+                "warning: overlays are not checked, because the swarm has no ingress network",
+            );
+            return Ok(());
+        }
+        if swarm.nodes.iter().all(|node| node["ID"] == id) {
+            return Ok(());
+        }
+        report(&remote.name, "send a packet across an overlay");
+        wait(self.timeout, async || {
+            let mut tunnels = remote.try_tunnels().await?;
+            let mut new = swarm.manager.list("/nodes").await?;
+            new.retain(|node| !swarm.had(text(&node["ID"])));
+            tunnels.retain(|tunnel| new.iter().all(|node| node["Status"]["Addr"] != *tunnel.address));
+            ensure!(!tunnels.is_empty(), "gossip names no other node: open port 7946 between the nodes, for TCP and UDP");
+            ensure!(
+                tunnels.iter().any(|tunnel| tunnel.answers),
+                "no packet crosses an overlay: open the data path port, 4789/udp by default, between the nodes"
+            );
+            Ok(())
+        })
+        .await
+    }
+
+    async fn promote(&self, manager: &Manager, host: &str, id: &str) -> Result<()> {
+        if manager.node(id).await?["Spec"]["Role"] == "manager" {
+            return Ok(());
+        }
+        report(host, "become a manager");
+        manager.set(id, "Role", "manager").await?;
+        let promoted = wait(self.timeout, async || {
+            let status = &manager.node(id).await?["ManagerStatus"];
+            ensure!(
+                status["Reachability"] == "reachable",
+                "the managers do not reach it: open its port 2377 for TCP"
+            );
+            Ok(())
+        })
+        .await;
+        if promoted.is_err() {
+            manager.set(id, "Role", "worker").await?;
+        }
+        promoted
+    }
+}
+
+async fn take_back(remote: &mut Remote) {
+    if let Err(error) = remote.ask(Request::Undo).await {
+        report(
+            &remote.name,
+            &format!("cannot confirm that the changes are taken back: {error:#}"),
+        );
+    }
+}
+
+/// The managers refuse to remove a node that still has a vote, so that goes first.
+async fn remove_node(manager: &Manager, remote: &mut Remote, id: &str) -> Result<()> {
+    report(&remote.name, "leave the swarm");
+    insist(ELECTION, async || {
+        manager.node(id).await?;
+        manager
+            .ask(ApiCall::new("DELETE", &format!("/nodes/{id}?force=1")))
+            .await
+    })
+    .await?;
+    take_back(remote).await;
+    Ok(())
+}

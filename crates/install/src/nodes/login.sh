@@ -1,0 +1,37 @@
+# shellcheck shell=sh
+# Becomes root, receives the program and runs its agent. $1 is the text of this script.
+set -eu
+# The user's shell may have printed a line without an end.
+say() { printf '\n%s\n' "$1"; }
+fail() { echo "$1" >&2; exit 1; }
+
+if [ "$(id -u)" != 0 ]; then
+  command -v sudo >/dev/null || fail "sudo is missing: log in as root"
+  if sudo -n sh -c : 2>/dev/null </dev/null; then
+    exec sudo -n sh -c "$1"
+  fi
+  say '"WantsPassword"'
+  IFS= read -r password
+  # After a wrong password, the next sudo would wait for another one.
+  printf '%s\n' "$password" | sudo -k -S -p '' sh -c :
+  say '"WantsPassword"'
+  exec sudo -k -S -p '' sh -c "$1"
+fi
+
+say "{\"Machine\": \"$(uname -sm)\"}"
+read -r length digest
+# Programs in /tmp may not be allowed to run.
+dir=$(mktemp -d /usr/local/.pontoon.XXXXXX)
+trap 'rm -rf "$dir"' EXIT
+trap exit HUP PIPE TERM
+cd "$dir"
+is_right() { [ -f "$1" ] && [ "$(sha256sum <"$1")" = "$digest  -" ]; }
+program=/usr/local/bin/pontoon
+if ! is_right $program; then
+  program=./pontoon
+  say '"WantsProgram"'
+  head -c "$length" >$program
+  is_right $program || fail "the program has not arrived whole"
+  chmod 700 $program
+fi
+$program node agent

@@ -1,0 +1,14 @@
+//! The side of `pontoon node` that runs where the user types it.
+
+mod add;
+mod manager;
+mod release;
+mod remote;
+mod terminal;
+mod upgrade;
+
+pub use add::Add;
+pub use release::Release;
+pub use remote::Access;
+pub use terminal::interruptible;
+pub use upgrade::Upgrade;

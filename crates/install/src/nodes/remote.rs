@@ -1,0 +1,224 @@
+//! The connection to one host's agent.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use engine_types::pontoon::Tunnel;
+use serde_json::{Value, json};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
+};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+use super::release::{Platform, Release};
+use super::terminal::{self, report};
+use crate::protocol::{ApiCall, Reply, Request};
+
+const LOGIN: &str = include_str!("login.sh");
+/// The limit for one step on a host, and for sending the program.
+const DEADLINE: Duration = Duration::from_secs(30 * 60);
+const MAX_LINE: u64 = 64 << 20;
+/// Stands for the host that runs the command. No destination of ssh has a space.
+pub const THIS_HOST: &str = "this host";
+
+/// How to log in, and what to bring.
+pub struct Access {
+    pub ssh_arguments: Vec<String>,
+    pub release: Release,
+}
+
+impl Access {
+    fn command(&self, host: &str) -> Command {
+        // Any login shell understands this line.
+        let loader = format!(
+            r#"sh -c 's=$(head -c {}); exec sh -c "$s" sh "$s"'"#,
+            LOGIN.len()
+        );
+        let mut command = Command::new("sh");
+        // The connection has to outlive Ctrl-C, to take the changes back.
+        command.args(["-c", r#"trap '' INT; exec "$@""#, "sh"]);
+        if host == THIS_HOST {
+            command.args(["sh", "-c"]);
+        } else {
+            // For each option, the first value counts.
+            command.arg("ssh").args(&self.ssh_arguments);
+            command.args([
+                "-T",
+                "-oRemoteCommand=none",
+                "-oClearAllForwardings=yes",
+                "-oConnectTimeout=20",
+                "-oServerAliveInterval=15",
+                "--",
+                host,
+            ]);
+        }
+        command.arg(loader).kill_on_drop(true);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        command
+    }
+
+    /// Logs in, and starts this release's agent.
+    pub(super) async fn connect(&self, host: &str) -> Result<(Remote, &Platform)> {
+        let prompt = terminal::reserve().await;
+        terminal::check_interrupt()?;
+        let mut remote = Remote::start(host, self.command(host))?;
+        let machine = remote.log_in().await?;
+        drop(prompt);
+
+        let platform = self.release.platform(&machine)?;
+        let program = platform.program().await?;
+        let length = program.bytes.len();
+        remote
+            .send(format!("{length} {}\n", program.digest).as_bytes())
+            .await?;
+        if let Reply::WantsProgram = remote.receive().await? {
+            report(
+                host,
+                &format!("copy the program ({} MB)", length / 1_000_000),
+            );
+            remote.send(&program.bytes).await?;
+            remote
+                .receive()
+                .await
+                .context("the program does not start")?;
+        }
+        Ok((remote, platform))
+    }
+}
+
+pub struct Remote {
+    pub name: String,
+    process: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+    errors: Option<JoinHandle<()>>,
+}
+
+/// Returns `None` at the end of the stream.
+async fn read_line(from: &mut BufReader<impl AsyncRead + Unpin>) -> Option<Vec<u8>> {
+    let mut line = Vec::new();
+    let length = from
+        .take(MAX_LINE)
+        .read_until(b'\n', &mut line)
+        .await
+        .ok()?;
+    (length > 0).then_some(line)
+}
+
+impl Remote {
+    fn start(host: &str, mut command: Command) -> Result<Self> {
+        let mut process = command.spawn().context("cannot run ssh")?;
+        let (Some(input), Some(output), Some(errors)) = (
+            process.stdin.take(),
+            process.stdout.take(),
+            process.stderr.take(),
+        ) else {
+            bail!("ssh has no pipes");
+        };
+        let name = host.to_owned();
+        let errors = tokio::spawn(async move {
+            let mut errors = BufReader::new(errors);
+            while let Some(line) = read_line(&mut errors).await {
+                report(&name, &String::from_utf8_lossy(&line));
+            }
+        });
+        Ok(Self {
+            name: host.into(),
+            process,
+            input,
+            output: BufReader::new(output),
+            errors: Some(errors),
+        })
+    }
+
+    /// Returns the host's system and architecture.
+    async fn log_in(&mut self) -> Result<String> {
+        self.send(LOGIN.as_bytes()).await?;
+        let mut reply = self.receive().await.context("cannot log in")?;
+        if let Reply::WantsPassword = reply {
+            let name = self.name.clone();
+            let password = spawn_blocking(move || terminal::ask_password(&name)).await??;
+            // The script tries the password before it uses it.
+            for _ in 0..2 {
+                self.send(password.as_bytes()).await?;
+                reply = self.receive().await.context("sudo has refused")?;
+            }
+        }
+        let Reply::Machine(machine) = reply else {
+            bail!("the host does not name its architecture");
+        };
+        Ok(machine)
+    }
+
+    /// If the connection has ended, the next read says so.
+    async fn send(&mut self, bytes: &[u8]) -> Result<()> {
+        let sent = timeout(DEADLINE, self.input.write_all(bytes)).await;
+        ensure!(sent.is_ok(), "the host takes no data");
+        Ok(())
+    }
+
+    async fn receive(&mut self) -> Result<Reply> {
+        let next = async {
+            while let Some(line) = read_line(&mut self.output).await {
+                match serde_json::from_slice(&line) {
+                    Ok(Reply::Progress(text)) => report(&self.name, &text),
+                    Ok(Reply::Failed(text)) => bail!(text),
+                    Ok(reply) => return Ok(reply),
+                    // A greeting of the shell, or the advice to log in as another user.
+                    Err(_) => report(&self.name, String::from_utf8_lossy(&line).trim()),
+                }
+            }
+            // The cause is printed first.
+            if let Some(errors) = self.errors.take() {
+                let _ = timeout(Duration::from_secs(1), errors).await;
+            }
+            bail!("the connection has ended")
+        };
+        let Ok(reply) = timeout(DEADLINE, next).await else {
+            // A late reply would be taken for that of the next request.
+            let _ = self.process.start_kill();
+            bail!("the host does not answer");
+        };
+        reply
+    }
+
+    pub async fn ask(&mut self, request: Request) -> Result<Value> {
+        self.ask_with(request, &[]).await
+    }
+
+    pub async fn ask_with(&mut self, request: Request, bytes: &[u8]) -> Result<Value> {
+        self.send(format!("{}\n", json!(request)).as_bytes())
+            .await?;
+        self.send(bytes).await?;
+        let Reply::Done(value) = self.receive().await? else {
+            bail!("the host's reply is out of turn");
+        };
+        Ok(value)
+    }
+
+    /// Returns the swarm's section of the host's `docker info`.
+    pub async fn membership(&mut self) -> Result<Value> {
+        let info = self.ask(Request::Api(ApiCall::new("GET", "/info"))).await?;
+        Ok(info["Swarm"].clone())
+    }
+
+    /// Sends a packet to each other node through the ingress network.
+    pub async fn try_tunnels(&mut self) -> Result<Vec<Tunnel>> {
+        let tunnels = self
+            .ask(Request::Api(ApiCall::new("GET", "/pontoon/tunnels")))
+            .await?;
+        Ok(serde_json::from_value(tunnels)?)
+    }
+
+    /// Waits until the host has removed the agent.
+    pub async fn close(mut self) {
+        drop(self.input);
+        let _ = timeout(Duration::from_secs(60), self.process.wait()).await;
+    }
+}

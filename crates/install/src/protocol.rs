@@ -1,0 +1,93 @@
+//! What passes through ssh: one line of JSON for each message. Both ends are of one release.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    Api(ApiCall),
+    /// Checks the host, and installs Pontoon unless it runs.
+    Install,
+    /// A call that makes the host a node.
+    Enter(ApiCall),
+    /// The changes stay when the connection ends.
+    Keep,
+    /// Takes the changes back.
+    Undo,
+    /// Answered by an [`Installed`].
+    Inspect,
+    /// Replaces the installed program.
+    Upgrade,
+    /// Installs a package. Its bytes follow the line.
+    UpgradePackage {
+        format: String,
+        length: u64,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Installed {
+    Current,
+    Program,
+    Package { format: String },
+}
+
+/// `login.sh` sends the first three.
+#[derive(Serialize, Deserialize)]
+pub enum Reply {
+    WantsPassword,
+    /// The output of `uname -sm`.
+    Machine(String),
+    WantsProgram,
+    Progress(String),
+    Done(Value),
+    Failed(String),
+}
+
+/// A request for the daemon's API.
+#[derive(Serialize, Deserialize)]
+pub struct ApiCall {
+    method: String,
+    path: String,
+    body: String,
+}
+
+impl ApiCall {
+    pub fn new(method: &str, path: &str) -> Self {
+        Self {
+            method: method.into(),
+            path: path.into(),
+            body: String::new(),
+        }
+    }
+
+    pub fn post(path: &str, body: &Value) -> Self {
+        Self {
+            body: body.to_string(),
+            ..Self::new("POST", path)
+        }
+    }
+
+    pub async fn send(self, host: &str) -> Result<Value> {
+        let timeout = Duration::from_secs(60);
+        let body =
+            api_client::ask_with_json(host, &self.method, &self.path, self.body, timeout).await?;
+        if body.is_empty() {
+            return Ok(Value::Null);
+        }
+        Ok(serde_json::from_slice(&body)?)
+    }
+}
+
+/// Returns a string of the API's JSON, which is empty if it is missing.
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Returns Pontoon's release from an engine's version, or `None` for Docker.
+pub fn release(version: &Value) -> Option<&str> {
+    Some(text(version).split_once("+pontoon.")?.1)
+}

@@ -1,0 +1,90 @@
+//! `pontoon install`: puts this program, its units and its manual on the host.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use anyhow::{Result, bail, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use install::host::{self, Journal, Step};
+
+use crate::identity::{KERNEL_MARK, VERSION};
+use crate::instance_lock::is_daemon_running;
+
+pub fn command() -> Command {
+    let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
+    Command::new("install")
+        .about("Install this program as a systemd service, or upgrade to it")
+        .long_about(
+            "Install this program as a systemd service, or upgrade to it.\n\n\
+             Puts the program, its units and its manual into /usr/local, gets runc and conmon from apt or dnf, and starts \
+             the daemon, also on Docker's socket. On a host with Docker, it starts nothing: pontoon migrate does. \
+             An upgrade restarts the daemon, and containers keep running.",
+        )
+        .arg(flag("dry-run").help("Only show what would be done"))
+        .arg(flag("undo").help("End all containers and remove Pontoon. Its data, changed settings, runc and conmon stay"))
+        .arg(
+            Arg::new("stage")
+                .long("stage")
+                .value_name("DIR")
+                .value_parser(value_parser!(PathBuf))
+                .exclusive(true)
+                .help("Only write the files of a package into this folder"),
+        )
+}
+
+pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
+    let manual = crate::manual::files(command_line)?;
+    if let Some(dir) = matches.get_one::<PathBuf>("stage") {
+        return host::stage(&std::path::absolute(dir)?, &manual);
+    }
+    let is_undo = matches.get_flag("undo");
+    let steps = if is_undo {
+        host::plan_removal(&manual)?
+    } else {
+        host::plan(&manual)?
+    };
+    ensure!(
+        host::is_running() || !is_daemon_running(KERNEL_MARK),
+        "a daemon runs that systemd has not started as pontoon.service: stop it first"
+    );
+    if steps.is_empty() {
+        println!("Nothing to do");
+    } else if matches.get_flag("dry-run") {
+        for step in &steps {
+            say(format!("Would {step}"));
+            for path in step.paths() {
+                say(format!("  {}", path.display()));
+            }
+        }
+    } else if is_undo {
+        Journal::new(say).apply(&steps)?;
+        println!("Pontoon is removed. Its data root stays, by default /var/lib/pontoon");
+    } else {
+        install(&steps)?;
+    }
+    Ok(())
+}
+
+/// A closed pipe must not end the work halfway.
+fn say(line: String) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+fn install(steps: &[Step]) -> Result<()> {
+    let is_first = !host::has_unit();
+    let mut journal = Journal::new(say);
+    if let Err(error) = journal.apply(steps) {
+        if is_first && let Err(second) = journal.take_back() {
+            bail!("{error:#}\n{second:#}");
+        }
+        return Err(error);
+    }
+    if host::is_running() {
+        println!("Pontoon {VERSION} runs. To check the host, run: pontoon doctor");
+    } else if host::has_docker() {
+        println!(
+            "This host has Docker, so Pontoon has not started. To see how the host would move, run: pontoon migrate"
+        );
+    }
+    Ok(())
+}

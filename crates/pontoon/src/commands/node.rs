@@ -1,0 +1,156 @@
+//! `pontoon node`: makes servers nodes of a swarm and upgrades them, over ssh.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use install::nodes::{Access, Add, Release, Upgrade, interruptible};
+
+use super::client::{self, host_arg};
+use super::swarm::seconds;
+
+pub fn command() -> Command {
+    let hosts = Arg::new("hosts")
+        .value_name("[USER@]HOST")
+        .num_args(1..)
+        .value_parser(destination);
+    let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
+    let add = Command::new("add")
+        .about("Install Pontoon on servers over ssh, and join them to the swarm")
+        .long_about(
+            "Install Pontoon on servers over ssh, and join them to the swarm.\n\n\
+             Logs in with the system's ssh, and becomes root with sudo. Checks each host with pontoon doctor, installs this \
+             program, joins with a token for one use, and waits until a packet has crossed an overlay. If a step fails, that \
+             host's changes are taken back. A host with Docker is left alone, and a node of the swarm is only checked.",
+        )
+        .arg(hosts.clone().required(true).help("Servers, as ssh names them; HOST:PORT for another port"))
+        .arg(flag("manager").help("Make them managers"))
+        .arg(flag("init").help("Start a new swarm, with the first host as its manager"))
+        .arg(
+            Arg::new("advertise-addr")
+                .long("advertise-addr")
+                .value_name("INTERFACE")
+                .help("Interface by which other nodes reach each host, or the address of a single host"),
+        );
+    let upgrade = Command::new("upgrade")
+        .about("Replace the program of the swarm's nodes by this one, over ssh")
+        .long_about(
+            "Replace the program of the swarm's nodes by this one, over ssh.\n\n\
+             Checks all nodes first. Then upgrades one after the other, managers last, and stops at the first that does not \
+             come back. Containers keep running. A node with a .deb or .rpm gets the new package, which needs --from.",
+        )
+        .arg(hosts.help("Nodes, as ssh names them [default: all, at their addresses in the swarm]"));
+    Command::new("node")
+        .about("Add and upgrade the nodes of a swarm, over ssh")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommand(add.args(shared_args()))
+        .subcommand(upgrade.args(shared_args()))
+        .subcommand(Command::new("agent").hide(true))
+}
+
+fn shared_args() -> [Arg; 4] {
+    [
+        host_arg().help("Manager to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon]"),
+        Arg::new("from")
+            .long("from")
+            .value_name("DIR")
+            .value_parser(value_parser!(PathBuf))
+            .help("Folder with this release's archives and packages, for hosts that need another file than this program"),
+        Arg::new("ssh-option")
+            .long("ssh-option")
+            .short('o')
+            .value_name("KEY=VALUE")
+            .action(ArgAction::Append)
+            .help("Option for ssh, such as User=admin or IdentityFile=key"),
+        Arg::new("timeout")
+            .long("timeout")
+            .value_name("DURATION")
+            .default_value("60s")
+            .value_parser(seconds)
+            .help("How long to wait until a node works"),
+    ]
+}
+
+/// ssh takes a port, and an IPv6 address in brackets, only in a URL.
+fn destination(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.starts_with('-') || text.contains(char::is_whitespace) {
+        return Err("want HOST, USER@HOST or USER@HOST:PORT");
+    }
+    if !text.starts_with("ssh://") && (text.matches(':').count() == 1 || text.contains('[')) {
+        return Ok(format!("ssh://{text}"));
+    }
+    Ok(text.into())
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
+    let Some((name @ ("add" | "upgrade"), m)) = matches.subcommand() else {
+        return install::agent::serve(crate::manual::files(command_line)?).await;
+    };
+    let strings = |name| m.get_many::<String>(name).into_iter().flatten();
+    let from = m.get_one::<PathBuf>("from").cloned();
+    if let Some(dir) = &from {
+        ensure!(dir.is_dir(), "--from: {} is not a folder", dir.display());
+    }
+    let access = Access {
+        ssh_arguments: strings("ssh-option")
+            .flat_map(|option| ["-o".into(), option.clone()])
+            .collect(),
+        release: Release::new(from),
+    };
+    let hosts = Vec::from_iter(strings("hosts").cloned());
+    let manager = client::host(m);
+    let timeout = Duration::from_secs(m.get_one("timeout").copied().unwrap_or_default());
+    if name == "upgrade" {
+        return interruptible(
+            Upgrade {
+                hosts,
+                manager,
+                timeout,
+            }
+            .run(&access),
+        )
+        .await;
+    }
+
+    let is_new = m.get_flag("init");
+    ensure!(
+        !is_new || m.value_source("host") != Some(ValueSource::CommandLine),
+        "--init starts a new swarm, and --host names one that exists: choose one"
+    );
+    let advertise_addr: String = m.get_one("advertise-addr").cloned().unwrap_or_default();
+    ensure!(
+        hosts.len() == 1 || advertise_addr.parse::<IpAddr>().is_err(),
+        "several hosts cannot advertise one address: name an interface, or add them one by one"
+    );
+    let add = Add {
+        hosts,
+        manager: (!is_new).then_some(manager),
+        as_managers: m.get_flag("manager"),
+        advertise_addr,
+        timeout,
+    };
+    interruptible(add.run(&access)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::destination;
+
+    #[test]
+    fn a_port_makes_a_url() {
+        for same in ["a", "u@a", "u@fd00::1", "ssh://u@a:22", "ssh://a"] {
+            assert_eq!(destination(same).as_deref(), Ok(same));
+        }
+        for with_port in ["u@a:22", "[fd00::1]:22"] {
+            assert_eq!(destination(with_port), Ok(format!("ssh://{with_port}")));
+        }
+        for wrong in ["", "-oProxyCommand=x", "this host"] {
+            assert!(destination(wrong).is_err());
+        }
+    }
+}

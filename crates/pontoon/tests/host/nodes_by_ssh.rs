@@ -1,0 +1,246 @@
+//! `pontoon node add` and `upgrade`, against servers with a real sshd, sudo, apt and systemd.
+
+use std::path::Path;
+
+use lab::Host;
+
+use crate::common::background::{Background, PingMonitor};
+use crate::common::swarm::{create_overlay, swarm_init};
+use crate::common::{
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
+};
+use crate::machine::{Machine, pack, run_patiently};
+
+const NODES: &str = "docker node ls --format '{{.Hostname}} {{.Status}} {{.Availability}} {{.ManagerStatus}}' | sort | xargs";
+
+/// The host on which the commands are typed.
+struct Admin(Host);
+
+impl Admin {
+    fn new(host: Host) -> Self {
+        let dir = host.dir().display().to_string();
+        host.ok(&format!(
+            "mkdir -p {dir} && ssh-keygen -qN '' -t ed25519 -f {dir}/key"
+        ));
+        Self(host)
+    }
+
+    /// Boots a server that has the user `admin`, whose shell is talkative.
+    fn boot(&self, host: &Host) -> Machine {
+        let machine = Machine::boot(host);
+        std::fs::copy(self.0.dir().join("key.pub"), machine.root().join("key.pub")).unwrap();
+        machine.ok("useradd -m -s /bin/bash admin && cd /home/admin && install -D /key.pub .ssh/authorized_keys &&
+             echo printf Welcome >.bashrc && echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin");
+        machine.use_socket("/run/pontoon.sock");
+        machine
+    }
+
+    fn line(&self, program: &Path, arguments: &str) -> String {
+        format!(
+            "{} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
+            program.display(),
+            dir = self.0.dir().display()
+        )
+    }
+
+    /// Runs `pontoon node`, which has to end with `status`, and returns all its output.
+    fn node(&self, program: &Path, arguments: &str, status: i32) -> String {
+        let output = run_patiently(
+            &self.0,
+            &["sh", "-c", &(self.line(program, arguments) + " 2>&1")],
+        );
+        println!("{}", output.stdout);
+        assert_eq!(output.status, status, "{arguments}");
+        output.stdout
+    }
+}
+
+#[test]
+fn servers_become_a_swarm_and_are_upgraded_in_order() {
+    if skip_on_docker("node add is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[3]);
+    let admin = Admin::new(lab.outside());
+    let [h1, h2, h3] = lab.hosts();
+    let machines = [&h1, &h2, &h3].map(|host| admin.boot(host));
+    for machine in &machines {
+        machine.ok("dpkg -P runc conmon");
+    }
+    let add = format!(
+        "add --init --timeout 2m {} admin@{}:22 {}",
+        h1.addr, h2.addr, h3.addr
+    );
+    let begin = std::time::Instant::now();
+    admin.node(&binary(), &add, 0);
+    println!("three servers are a swarm after {:?}", begin.elapsed());
+    assert_eq!(
+        h1.ok(NODES),
+        "h1 Ready Active Leader h2 Ready Active h3 Ready Active"
+    );
+    let daemons = || {
+        machines
+            .each_ref()
+            .map(|machine| machine.sh("cat /run/pontoon.pid").stdout)
+    };
+    let first_daemons = daemons();
+    assert!(!admin.node(&binary(), &add, 0).contains("join"));
+    assert_eq!(daemons(), first_daemons);
+    // sudo logs its arguments.
+    machines[1].ok("journalctl | grep -q COMMAND= && ! journalctl | grep SWMTKN");
+
+    let manager = format!("--timeout 2m -H ssh://{}", h1.addr);
+    admin.node(
+        &binary(),
+        &format!("add --manager {manager} {}", h2.addr),
+        0,
+    );
+    assert!(h1.ok(NODES).contains("h2 Ready Active Reachable"));
+
+    let newer = admin.0.dir().join("pontoon");
+    admin.0.ok(&format!(
+        "cp {} {1} && echo >>{1}",
+        binary().display(),
+        newer.display()
+    ));
+    let upgrade = format!("upgrade {manager}");
+    machines[2].ok("echo PONTOON_OPTS=--nonsense >/etc/default/pontoon");
+    assert!(
+        admin
+            .node(&newer, &upgrade, 1)
+            .contains(&format!("stopped at {}", h3.addr))
+    );
+    assert_eq!(daemons()[..2], first_daemons[..2]);
+    machines[2]
+        .ok("rm /etc/default/pontoon && systemctl reset-failed && systemctl restart pontoon");
+
+    create_overlay(&h1);
+    for host in [&h1, &h2] {
+        host.import_busybox().unwrap();
+        host.ok(&format!(
+            "docker run -d --name {} --network att busybox sleep 1d",
+            host.name
+        ));
+    }
+    wait_until(60, "the overlay works", || {
+        h1.sh("docker exec h1 ping -c1 -W1 h2").status == 0
+    });
+    let netns = format!(
+        "/proc/{}/root/proc/{}/ns/net",
+        machines[0].pid,
+        h1.ok("docker inspect -f {{.State.Pid}} h1")
+    );
+    let pings = PingMonitor::in_netns(&h1, &netns, &h2.ok("docker exec h2 hostname -i"));
+    let output = admin.node(&newer, &upgrade, 0);
+    assert!(
+        [&h3, &h2, &h1]
+            .map(|host| output.find(&format!("{}: ready", host.addr)).unwrap())
+            .is_sorted()
+    );
+    assert_eq!(pings.lost(), Vec::<String>::new());
+    for machine in &machines {
+        let size = machine.ok("stat -Lc %s /proc/$(cat /run/pontoon.pid)/exe");
+        assert_eq!(size, newer.metadata().unwrap().len().to_string());
+    }
+    lab.assert_clean();
+}
+
+#[test]
+fn a_failure_leaves_nothing_behind() {
+    if skip_on_docker("node add is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    start_daemon(&h1, &[]);
+    let admin = Admin::new(h1.clone());
+    let machine = admin.boot(&h2);
+    let add = format!("add {}", h2.addr);
+    assert!(admin.node(&binary(), &add, 1).contains("--init"));
+    swarm_init(&h1);
+    machine.ok("dpkg -P runc conmon");
+    let tokens = format!("{} swarm token ls", binary().display());
+    let state = || (machine.footprint(), h1.ok(NODES), h1.ok(&tokens));
+    let before = state();
+    let fails = |flags: &str, cause: &str| {
+        assert!(
+            admin
+                .node(&binary(), &format!("{add} {flags}"), 1)
+                .contains(cause),
+            "{cause}"
+        );
+        eventually_eq(30, before.clone(), state);
+    };
+
+    fails("-o Port=23", "Connection refused");
+    machine.ok("touch /usr/bin/dockerd");
+    fails("", "pontoon migrate");
+    machine.ok("rm /usr/bin/dockerd && mkdir /etc/docker && echo { >/etc/docker/daemon.json");
+    fails("", "doctor has found a problem");
+    machine.ok("rm -r /etc/docker");
+    fails("--advertise-addr nosuch0", "cannot join");
+    let block = |rule: &str| {
+        h1.ok(&format!(
+            "iptables -t raw -F && iptables -t raw -A PREROUTING -i eth0 {rule} -j DROP"
+        ))
+    };
+    block("-p tcp --sport 2377");
+    fails("--manager --timeout 20s", "open its port 2377");
+    block("-p udp --dport 4789");
+    fails("--timeout 10s", "4789/udp");
+
+    // Without the command, the host cleans up by itself. Only the managers' entry stays.
+    for signal in ["INT", "KILL"] {
+        let command = Background::start_for(300, &h1, &admin.line(&binary(), &add));
+        wait_until(120, "the host has joined", || {
+            command.output().contains("send a packet")
+        });
+        h1.ok(&format!("pkill -{signal} -P {}", command.id()));
+        eventually_eq(120, before.0.clone(), || machine.footprint());
+        assert_eq!(h1.ok(NODES).contains("h2"), signal == "KILL");
+    }
+    lab.assert_clean();
+}
+
+#[test]
+fn a_server_with_the_package_and_a_password_for_sudo() {
+    if skip_on_docker("node add is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let admin = Admin::new(lab.outside());
+    let machine = admin.boot(&h1);
+    machine.add_packages("deb");
+    machine.ok(r"dpkg -i /pontoon_*.deb && printf '%s\n' 'admin: $e\cret' | chpasswd && echo 'admin ALL=(ALL) ALL' >/etc/sudoers.d/admin");
+    let add = format!("add --init {}", h1.addr);
+    assert!(
+        admin
+            .node(&binary(), &add, 1)
+            .contains("there is no terminal")
+    );
+    for (password, expected) in [
+        ("wrong", "sudo has refused"),
+        (r" $e\cret", "ready, as a manager"),
+    ] {
+        let typed = format!(
+            r"printf '%s\n' '{password}' | script -qc '{}' /dev/null",
+            admin.line(&binary(), &add)
+        );
+        let output = run_patiently(&admin.0, &["sh", "-c", &typed]);
+        assert!(output.stdout.contains(expected), "{output:?}");
+    }
+
+    machine
+        .ok("cp /usr/bin/pontoon /newer && echo >>/newer && echo '# mine' >>/etc/default/pontoon");
+    assert!(
+        machine
+            .sh("/newer node upgrade")
+            .stdout
+            .contains(".deb: name its folder with --from")
+    );
+    pack("deb", &machine.root().join("newer"), &machine.root());
+    machine.ok("/newer node upgrade --from / && cmp /newer /proc/$(cat /run/pontoon.pid)/exe && grep mine /etc/default/pontoon");
+    assert_eq!(machine.ok("find /usr/local -name '*pontoon*'"), "");
+    lab.assert_clean();
+}

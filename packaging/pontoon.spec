@@ -1,0 +1,89 @@
+# Packages what `packaging/build` has put into the source directory. The program is not changed.
+%global __os_install_post %{nil}
+%global _build_id_links none
+
+Name: pontoon
+Version: %{pontoon_version}
+Release: 1
+Summary: Docker-compatible container engine with multi-host networking
+License: Apache-2.0 AND MIT
+Requires: ca-certificates, conmon, procps-ng, runc, systemd
+Requires(pre): shadow-utils
+Recommends: buildah
+
+%description
+Pontoon runs containers, their networks and services on one host or many. The
+docker command, Compose and the SDKs drive it unchanged.
+
+This package installs beside Docker: the API is on /run/pontoon.sock.
+
+%package docker
+Summary: Pontoon in place of Docker's engine
+BuildArch: noarch
+Requires: pontoon >= %{version}
+Conflicts: docker-ce, moby-engine, podman-docker
+
+%description docker
+Lets Pontoon answer on /run/docker.sock, and gives it the names docker.service
+and docker.socket. Removing this package takes both back.
+
+%install
+cd %{_sourcedir}
+mkdir -p %{buildroot}
+cp -a root/. %{buildroot}
+install -Dm644 -t %{buildroot}/usr/share/doc/pontoon *.md docs/*.md LICENSE debian/copyright
+units=%{buildroot}/usr/lib/systemd/system
+install -Dm644 -t $units/pontoon.socket.d host/docker.conf
+ln -s pontoon.service $units/docker.service
+ln -s pontoon.socket $units/docker.socket
+
+%pre
+#include before-package.sh
+
+%post
+if [ "$1" = 1 ]; then
+	systemctl enable --quiet pontoon.socket pontoon.service
+fi
+if [ -d /run/systemd/system ]; then
+	systemctl daemon-reload
+	if [ "$1" != 1 ]; then
+		systemctl try-restart pontoon.service
+	elif [ -e /run/docker.pid ]; then
+		echo "Docker runs, so Pontoon has not started. To see how the host would move, run: pontoon migrate"
+	else
+		systemctl start pontoon.socket pontoon.service
+	fi
+fi
+
+%preun
+if [ "$1" = 0 ]; then
+	systemctl disable --quiet --now pontoon.socket pontoon.service
+#include end-containers.sh
+#include remove-aliases.sh
+fi
+
+%post docker
+#include rename-units.sh
+
+%postun docker
+if [ "$1" = 0 ]; then
+#include rename-units.sh
+	rm -f /run/docker.sock
+fi
+
+%files
+%config(noreplace) /etc/default/pontoon
+/usr/bin/pontoon
+/usr/lib/systemd/system/docker-.scope.d
+/usr/lib/systemd/system/pontoon.service
+/usr/lib/systemd/system/pontoon.socket
+/usr/share/bash-completion/completions/*
+/usr/share/doc/pontoon
+/usr/share/fish/vendor_completions.d/*
+/usr/share/man/man1/*
+/usr/share/zsh/site-functions/*
+
+%files docker
+/usr/lib/systemd/system/docker.service
+/usr/lib/systemd/system/docker.socket
+/usr/lib/systemd/system/pontoon.socket.d
