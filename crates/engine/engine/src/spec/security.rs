@@ -1,5 +1,8 @@
 //! Security options (`--security-opt`), and paths in `/proc` and `/sys` that are hidden or read-only.
 
+use std::path::Path;
+use std::sync::LazyLock;
+
 use engine_types::container::HostConfig;
 
 use crate::config::Defaults;
@@ -27,8 +30,20 @@ const READONLY: &[&str] = &[
     "/proc/sysrq-trigger",
 ];
 
+/// Returns the folders with each CPU's thermal throttling counters, which are a side channel.
+fn thermal_throttle_paths(cpus: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(cpus).into_iter().flatten().flatten();
+    let folders = entries.map(|cpu| cpu.path().join("thermal_throttle"));
+    let existing = folders.filter(|folder| folder.exists());
+    let mut paths = Vec::from_iter(existing.map(|folder| folder.display().to_string()));
+    paths.sort();
+    paths
+}
+
 /// The masked and the read-only paths of a container: its own, or Docker's defaults.
 pub(crate) fn hidden_paths(host: &HostConfig) -> (Option<Vec<String>>, Option<Vec<String>>) {
+    static THERMAL: LazyLock<Vec<String>> =
+        LazyLock::new(|| thermal_throttle_paths("/sys/devices/system/cpu".as_ref()));
     let paths = |own: &Option<Vec<String>>, default: &[&str]| {
         let default = || default.iter().map(|path| (*path).to_owned()).collect();
         let own = own.clone();
@@ -38,7 +53,9 @@ pub(crate) fn hidden_paths(host: &HostConfig) -> (Option<Vec<String>>, Option<Ve
             Some(own.unwrap_or_else(default))
         }
     };
-    let masked = paths(&host.masked_paths, MASKED);
+    let mut masked = MASKED.to_vec();
+    masked.extend(THERMAL.iter().map(String::as_str));
+    let masked = paths(&host.masked_paths, &masked);
     (masked, paths(&host.readonly_paths, READONLY))
 }
 

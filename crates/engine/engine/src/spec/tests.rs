@@ -53,6 +53,9 @@ fn a_plain_container() {
     let mut spec = generate(&record(HostConfig::default()), &facts("c")).unwrap();
     // The filter has its own tests.
     assert!(spec["linux"]["seccomp"].take().is_object());
+    // Some paths depend on the machine's CPUs.
+    let masked = spec["linux"]["maskedPaths"].as_array_mut().unwrap();
+    masked.retain(|path| !path.as_str().unwrap().ends_with("/thermal_throttle"));
     insta::assert_snapshot!(serde_json::to_string_pretty(&spec).unwrap());
 }
 
