@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::env::variable;
 use crate::error::Error;
-use crate::host::{Host, stale_bridge_addresses};
+use crate::host::{Host, stale_addresses};
 use crate::iptables::NAT;
 use crate::key::KeyPair;
 use crate::lease::{Attributes, Leases, Subnets};
@@ -165,7 +165,7 @@ impl Differences {
             };
             self.add(subject, now, then);
         }
-        for row in stale_bridge_addresses(site, own).map_err(Error::Read)? {
+        for row in stale_addresses(site, own).map_err(Error::Read)? {
             self.add("device", Some(row), None);
         }
         Ok(())

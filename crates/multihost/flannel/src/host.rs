@@ -114,7 +114,7 @@ impl Host {
         } = self;
         self.set_up(site, subnets).await?;
         firewall::set_up(settings, state, &site.config, subnets, mark).await?;
-        let stale = stale_bridge_addresses(site, subnets).map_err(Error::Read)?;
+        let stale = stale_addresses(site, subnets).map_err(Error::Read)?;
         for row in &stale {
             warn!("removing {row}, which is from a former subnet: replace this node's pods");
         }
@@ -280,24 +280,33 @@ impl Host {
     }
 }
 
-/// Returns the addresses of former subnets on the CNI plugin's bridge. They would hide the hosts
-/// that get these subnets next.
-pub fn stale_bridge_addresses(site: &Site, own: Subnets) -> io::Result<Vec<Row>> {
-    let links = netstate::host_interfaces()?.into_iter();
-    let bridge = links.filter(|link| link.name == BRIDGE && link.name != site.local.underlay.link);
-    let addresses = bridge
-        .flat_map(|link| link.addresses)
-        .map(|address| address.prefix);
-    let stale = addresses.filter(|address| {
-        site.config.contains(*address) && !own.iter().any(|own| own.contains(&address.addr()))
-    });
-    Ok(stale
-        .map(|address| Row::Address {
-            ns: Ns::Host,
-            link: BRIDGE.into(),
-            address,
-        })
-        .collect())
+/// Returns the addresses of former subnets on the CNI plugin's bridge and on the tunnel devices.
+/// They would hide the hosts that get these subnets next. Before Linux 5.18, addresses have no mark
+/// by which they would be removed as leftovers.
+pub fn stale_addresses(site: &Site, own: Subnets) -> io::Result<Vec<Row>> {
+    let mut names = vec![BRIDGE.to_owned()];
+    for row in site.own_rows(own) {
+        if let Row::Link(link) = row {
+            names.push(link.name);
+        }
+    }
+    let mut stale = Vec::new();
+    for link in netstate::host_interfaces()? {
+        if !names.contains(&link.name) || link.name == site.local.underlay.link {
+            continue;
+        }
+        for address in link.addresses.iter().map(|address| address.prefix) {
+            let is_own = own.iter().any(|own| own.contains(&address.addr()));
+            if site.config.contains(address) && !is_own {
+                stale.push(Row::Address {
+                    ns: Ns::Host,
+                    link: link.name.clone(),
+                    address,
+                });
+            }
+        }
+    }
+    Ok(stale)
 }
 
 async fn route_in_cloud(site: &Site, subnets: Subnets) -> Result<(), CloudError> {

@@ -259,11 +259,14 @@ fn the_device_and_routes_of_flanneld_are_taken_over_without_loss() {
     });
     let device = || h1.ok("ip -o link show flannel.1 | cut -d' ' -f1; ip -br link show flannel.1");
     let before = device();
+    // An address of a former subnet, without our mark: before Linux 5.18, none has it.
+    h1.ok("ip addr add 10.5.9.0/32 dev flannel.1");
     let pings = PingMonitor::in_netns(&h2, "/proc/self/ns/net", "10.5.1.0");
     let mut agent = Agent::start(&h1, &etcd, "");
     wait_until(10, "the route is ours", || {
         h1.ok("ip route").contains("flannel.1 proto 112")
     });
+    assert!(!h1.ok("ip addr").contains("10.5.9.0"));
     assert_eq!(agent.ask("drift").status, 0);
     agent.stop();
     agent.start_again();
