@@ -8,21 +8,18 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use migrate::Journal;
 use netstate::iptables;
-use rustix::mount::{FsOpenFlags, fsopen};
 use subprocess::Call;
 use subprocess::firewall::Iptables;
 
 use crate::installation::{Installation, Settings};
-use crate::iptables::{filter_rules, report_unreadable};
+use crate::iptables::{check_legacy, filter_rules, report_unreadable};
 use crate::report::Report;
-use crate::{daemon, programs, storage};
-
-const OLDEST_KERNEL: [u32; 2] = [5, 18];
+use crate::{daemon, kernel, programs, storage};
 
 pub async fn check(report: &mut Report, installation: &Installation) {
     let known = installation.settings.as_ref().ok();
     let root = &installation.data_root;
-    kernel(report);
+    kernel::check(report);
     programs::check(report, known).await;
     cgroups(report);
     let warnings = installation.confinement_warnings.iter();
@@ -36,36 +33,6 @@ pub async fn check(report: &mut Report, installation: &Installation) {
     clock(report, root);
     storage::check(report, root, known.map(|s| s.exec_root.as_path()));
     daemon::check_running(report, installation);
-}
-
-fn kernel(report: &mut Report) {
-    let name = rustix::system::uname();
-    let release = name.release().to_string_lossy();
-    let numbers = release.split(|c: char| !c.is_ascii_digit()).take(2);
-    if numbers
-        .filter_map(|n| n.parse::<u32>().ok())
-        .lt(OLDEST_KERNEL)
-    {
-        let [major, minor] = OLDEST_KERNEL;
-        report.problem(
-            "kernel",
-            format!("Linux {release} is too old"),
-            &format!("install Linux {major}.{minor} or newer"),
-        );
-    }
-    let no_overlay =
-        fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).err() == Some(rustix::io::Errno::NODEV);
-    for module in netstate::missing_modules()
-        .into_iter()
-        .chain(no_overlay.then_some("overlay"))
-    {
-        let advice = "install the kernel's modules; after an upgrade of the kernel, reboot";
-        report.problem("kernel", format!("the module {module} is missing"), advice);
-    }
-    report.otherwise_ok(
-        "kernel",
-        format!("Linux {release}, with bridge, veth, VXLAN, nftables and overlayfs"),
-    );
 }
 
 fn cgroups(report: &mut Report) {
@@ -213,6 +180,7 @@ fn firewall(
         Ok(_) => {}
         Err(error) => report_unreadable(report, error),
     }
+    check_legacy(report, will_accept);
     report.otherwise_ok("firewall", "no chain drops containers' packets by default");
 }
 

@@ -12,6 +12,7 @@ mod flannel;
 mod host;
 mod installation;
 mod iptables;
+mod kernel;
 mod nodes;
 mod programs;
 mod report;

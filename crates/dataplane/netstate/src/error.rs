@@ -5,6 +5,7 @@ use std::fmt::Display;
 use rustix::io::Errno;
 
 use crate::netlink::Nack;
+use crate::row::nft::{Distribution, Family, Rule, Statement};
 use crate::row::{LinkKind, Row};
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -42,11 +43,25 @@ fn errno_text(errno: Errno) -> String {
 
 fn hint(row: &Row, errno: Errno) -> Option<String> {
     let unsupported = matches!(errno, Errno::OPNOTSUPP | Errno::AFNOSUPPORT);
+    if let (Row::NftRule(rule), Errno::NOENT) = (row, errno)
+        && let modules @ [_, ..] = modules_of(rule).as_slice()
+    {
+        return Some(format!(
+            "a table, chain or set that it refers to does not exist, or the kernel lacks a module: it needs {}",
+            modules.join(", ")
+        ));
+    }
     Some(match (row, errno) {
         (Row::Address { address, .. }, Errno::ACCESS | Errno::PERM | Errno::AFNOSUPPORT)
             if address.addr().is_ipv6() =>
         {
             "IPv6 is disabled on the link: see the sysctl disable_ipv6".into()
+        }
+        (Row::Link(link), Errno::NOENT) if matches!(link.kind, LinkKind::Tun) => {
+            "/dev/net/tun is missing: load the module tun, or pass the device into this container".into()
+        }
+        (_, Errno::MSGSIZE) => {
+            "in a user namespace, the host's sysctl net.core.wmem_max limits the size of a change: raise it".into()
         }
         (_, Errno::PERM | Errno::ACCESS) => {
             "the daemon needs CAP_NET_ADMIN and CAP_SYS_ADMIN".into()
@@ -86,6 +101,28 @@ fn hint(row: &Row, errno: Errno) -> Option<String> {
         (_, Errno::NODEV) => "the link does not exist".into(),
         _ => return None,
     })
+}
+
+/// Returns the modules that a rule needs. The kernel reports a missing one like a missing set.
+fn modules_of(rule: &Rule) -> Vec<&'static str> {
+    let v6 = rule.table.family == Family::Ip6;
+    let module = |statement: &Statement| {
+        Some(match statement {
+            Statement::AddrtypeLocal if v6 => "nft_fib_ipv6 (or nft_compat and xt_addrtype)",
+            Statement::AddrtypeLocal => "nft_fib_ipv4 (or nft_compat and xt_addrtype)",
+            Statement::Dup(_) if v6 => "nft_dup_ipv6",
+            Statement::Dup(_) => "nft_dup_ipv4",
+            Statement::DnatBalanced { distribution, .. } => match distribution {
+                Distribution::Random => "nft_numgen",
+                Distribution::Hash(_) => "nft_hash",
+            },
+            Statement::DnatMap { .. } | Statement::SnatMap { .. } => "nft_nat",
+            Statement::Masquerade | Statement::MasqueradeRandomly => "nft_masq",
+            Statement::CtEstablishedRelated | Statement::CtStatusDnat => "nft_ct",
+            _ => return None,
+        })
+    };
+    rule.body.iter().filter_map(module).collect()
 }
 
 /// The message for a kernel without links of this kind.

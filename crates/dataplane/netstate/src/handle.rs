@@ -19,6 +19,7 @@ use crate::host_firewall::HostFirewall;
 use crate::netns;
 use crate::reconciler::{Counters, Job, Reconciler};
 use crate::report::{Comparison, FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
+use crate::row::nft::Unsupported;
 use crate::row::{Ns, Route, Row};
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
@@ -57,6 +58,7 @@ struct Shared {
     has_socket_balancing: bool,
     has_egress_chains: bool,
     has_bridge_chains: bool,
+    unsupported: Unsupported,
     has_fast_path: bool,
     /// The daemon's own network namespace.
     host: OwnedFd,
@@ -79,8 +81,18 @@ impl NetState {
             counters.clone(),
         )?;
         let has_socket_balancing = reconciler.has_socket_balancing();
-        let has_egress_chains = reconciler.has_egress_chains();
-        let has_bridge_chains = reconciler.has_bridge_chains();
+        let mut probe = reconciler.nftables_probe()?;
+        let has_egress_chains = probe.has_egress_chains();
+        let has_bridge_chains = probe.has_bridge_chains();
+        let unsupported = probe.unsupported();
+        if !has_egress_chains || !has_bridge_chains || unsupported != Unsupported::default() {
+            tracing::info!(
+                has_egress_chains,
+                has_bridge_chains,
+                ?unsupported,
+                "this kernel lacks features of nftables: pontoon doctor says what that costs"
+            );
+        }
         let wake = rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
             .map_err(|e| failed(e.into()))?;
         let wake = Arc::new(wake);
@@ -97,6 +109,7 @@ impl NetState {
             has_socket_balancing,
             has_egress_chains,
             has_bridge_chains,
+            unsupported,
             has_fast_path: !netns_dir.as_os_str().is_empty() && FastPath::is_supported(),
             host: netns::current().map_err(failed)?,
             netns_dir,
@@ -265,6 +278,11 @@ impl NetState {
     /// Whether nftables chains of the family `bridge` are supported.
     pub fn has_bridge_chains(&self) -> bool {
         self.0.has_bridge_chains
+    }
+
+    /// Returns the nftables statements that rules have to do without.
+    pub fn unsupported(&self) -> Unsupported {
+        self.0.unsupported
     }
 
     /// Whether `Row::FastPath` is supported.

@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::handle::NetState;
 use crate::report::{Comparison, FastPathUse, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::Ns;
+use crate::row::nft::Unsupported;
 
 /// The methods of [`NetState`] that the network controller uses; see there for what they do.
 #[async_trait]
@@ -28,6 +29,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     fn has_socket_balancing(&self) -> bool;
     fn has_egress_chains(&self) -> bool;
     fn has_bridge_chains(&self) -> bool;
+    fn unsupported(&self) -> Unsupported;
     fn has_fast_path(&self) -> bool;
     async fn fast_path_use(&self, sockets: Ns, host: Ipv4Addr) -> Result<FastPathUse, Error>;
     async fn fast_path_traffic(&self) -> Result<BTreeMap<Ns, Traffic>, Error>;
@@ -68,6 +70,9 @@ impl KernelNetwork for NetState {
     }
     fn has_socket_balancing(&self) -> bool {
         Self::has_socket_balancing(self)
+    }
+    fn unsupported(&self) -> Unsupported {
+        Self::unsupported(self)
     }
     fn has_bridge_chains(&self) -> bool {
         Self::has_bridge_chains(self)

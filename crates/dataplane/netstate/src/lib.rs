@@ -110,7 +110,7 @@ pub use conntrack::lookup::ConntrackLookup;
 pub use desired::OwnerRows;
 pub use docker_leftovers::{docker_leftovers, release_docker_bridges, remove_docker_leftovers};
 pub use error::Error;
-pub use features::missing_modules;
+pub use features::{Feature, missing_features, missing_modules};
 pub use handle::{Config, NetState};
 pub use host_firewall::{HostFirewall, clear_host_firewall, iptables};
 pub use host_interfaces::{HostAddress, HostInterface, default_route_links, host_interfaces};

@@ -10,9 +10,13 @@ use socket2::Socket;
 const BUFFER: usize = 4 << 20;
 
 pub fn enlarge_buffers(socket: &Socket) {
-    for option in [libc::SO_RCVBUFFORCE, libc::SO_SNDBUFFORCE] {
-        // Without the privilege, the host's default stays.
-        let _ = set_option(socket, libc::SOL_SOCKET, option, BUFFER as i32);
+    for (forced, limited) in [
+        (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF),
+        (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF),
+    ] {
+        let set = |option| set_option(socket, libc::SOL_SOCKET, option, BUFFER as i32);
+        // In a user namespace, the host's `rmem_max` and `wmem_max` are the limits.
+        let _ = set(forced).or_else(|_| set(limited));
     }
 }
 

@@ -58,6 +58,7 @@ mod startup;
 mod state;
 mod streams;
 pub mod toolkit;
+mod user_namespace;
 mod volume;
 
 pub use archive::chunks::Chunks;
@@ -84,3 +85,4 @@ pub use runtime::systemd::is_booted as has_systemd;
 pub use size::parse_size;
 pub use sockets::{hung_up, unread};
 pub use streams::{Attached, StdStream};
+pub use user_namespace::in_user_namespace;

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netstate::ethtool::Offload;
+use netstate::nft::Unsupported;
 use netstate::{Ns, Row};
 use peers::RemoteEndpoint;
 
@@ -150,6 +151,9 @@ pub trait SpansHosts {
     /// Rows that lead this host's endpoints to a service's own address.
     fn service_rows(&self, network: &Network, service: &Service, host: &Host) -> Vec<Row>;
 
+    /// Rows that let a task take the packets that are routed to its service's address.
+    fn service_task_rows(&self, endpoint: &Endpoint, sandbox: &Ns, host: &Host) -> Vec<Row>;
+
     /// Rows that make the connections of a sandbox on the network subject to load balancing.
     fn service_client_rows(&self, network: &Network, sandbox: &Ns) -> Vec<Row>;
 
@@ -271,6 +275,8 @@ pub struct Host {
     pub egress_chains: bool,
     /// Whether nftables can filter the frames between the ports of a bridge.
     pub bridge_chains: bool,
+    /// The nftables statements that rules have to do without.
+    pub unsupported: Unsupported,
     /// Whether bridges can pass their packets through the IP firewall (the module `br_netfilter`).
     pub bridge_netfilter: bool,
     /// Whether packets between hosts may take the [fast path](Row::FastPath), or why not.

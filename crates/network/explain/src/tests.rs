@@ -55,6 +55,9 @@ impl KernelNetwork for FakeKernel {
     fn has_socket_balancing(&self) -> bool {
         unreachable!()
     }
+    fn unsupported(&self) -> netstate::nft::Unsupported {
+        netstate::nft::Unsupported::default()
+    }
     fn has_bridge_chains(&self) -> bool {
         true
     }

@@ -32,7 +32,7 @@ impl Server {
         let others: Vec<_> = state.networks.values().collect();
         DRIVER.validate(&network, &others)?;
         self.networks.write(&network.id, &network)?;
-        let (owner, rows) = rows::network_rows(&network);
+        let (owner, rows) = rows::network_rows(&network, self.kernel.unsupported());
         if let Err(error) = self.kernel.set(&owner, rows).await {
             self.networks.remove(&network.id)?;
             return Err(Error::system(error));
@@ -83,7 +83,7 @@ impl Server {
         let Some(network) = state.networks.get(id) else {
             return Ok(());
         };
-        let (owner, _) = rows::network_rows(network);
+        let (owner, _) = rows::network_rows(network, self.kernel.unsupported());
         let left: Vec<String> = state.endpoints_of(id).map(|e| e.id.clone()).collect();
         for endpoint in left {
             tracing::warn!(

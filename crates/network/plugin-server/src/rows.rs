@@ -3,6 +3,7 @@
 use cnm::driver::{Driver, Firewall, Host, PublishesPorts};
 use cnm::model::{Endpoint, Mapping, Network};
 use drivers::{Bridge, Engine};
+use netstate::nft::Unsupported;
 use netstate::{LinkKind, Ns, OwnerRows, Row};
 
 /// Marks our links, rules and tables. A Pontoon daemon may run on the same host: neither mark is a prefix of the other.
@@ -25,6 +26,7 @@ pub(super) fn host() -> Host {
         bridge_netfilter: false,
         egress_chains: false,
         bridge_chains: false,
+        unsupported: Unsupported::default(),
         port_relay: false,
         default_binding: std::net::Ipv4Addr::UNSPECIFIED.into(),
     }
@@ -42,8 +44,12 @@ pub(super) fn forwarding_restrictions() -> [Vec<Row>; 2] {
     restrictions.map(|rows| rows.into_iter().map(in_own_table).collect())
 }
 
-pub(super) fn network_rows(network: &Network) -> OwnerRows {
-    let rows = DRIVER.network_rows(network, &host());
+pub(super) fn network_rows(network: &Network, unsupported: Unsupported) -> OwnerRows {
+    let host = Host {
+        unsupported,
+        ..host()
+    };
+    let rows = DRIVER.network_rows(network, &host);
     (
         format!("network/{}", network.id),
         rows.into_iter().map(in_own_table).collect(),

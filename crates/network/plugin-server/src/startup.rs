@@ -62,7 +62,12 @@ impl Server {
             }
         }
         let mut owned = vec![rows::host_rows()];
-        owned.extend(state.networks.values().map(rows::network_rows));
+        owned.extend(
+            state
+                .networks
+                .values()
+                .map(|network| rows::network_rows(network, self.kernel.unsupported())),
+        );
         for endpoint in state.endpoints.values() {
             owned.push(rows::endpoint_rows(
                 state.network(&endpoint.network)?,

@@ -60,7 +60,7 @@ fn rows_configure_only_the_host_side() {
     let shown: Vec<String> = rows.iter().map(ToString::to_string).collect();
     insta::assert_snapshot!(shown.join("\n"));
 
-    let (_, rows) = rows::network_rows(&network);
+    let (_, rows) = rows::network_rows(&network, netstate::nft::Unsupported::default());
     let tables = rows.iter().filter_map(|row| match row {
         netstate::Row::NftTable(table) => Some(table),
         netstate::Row::NftElement(element) => Some(&element.table),

@@ -12,7 +12,7 @@ use crate::nftables::messages;
 use crate::nftables::plan::{self, Plan, Work};
 use crate::nftables::read::{self, ObservedTable};
 use crate::row::key::Key;
-use crate::row::nft::{Base, BaseKind, Chain, Family, Hook, Rule, Statement, Table};
+use crate::row::nft::Table;
 use crate::row::{Ns, Row};
 
 /// The row whose message the kernel refused, if there is one, and its answer.
@@ -123,48 +123,5 @@ impl Kernel {
         let socket = self.namespaces.get(&table.ns)?;
         let socket = socket.netfilter().map_err(failed)?;
         read::table(socket, table).map_err(|nack| failed(nack.errno.into()))
-    }
-
-    /// Tests whether the kernel supports a kind of chain: adds one and deletes it, in one
-    /// transaction.
-    pub fn probe_chain(&mut self, family: Family, hook: Hook) -> Result<(), Error> {
-        let what = "cannot create an nftables chain";
-        let table = Table {
-            ns: Ns::Host,
-            family,
-            name: format!("{}-probe", self.mark),
-        };
-        let chain = Chain {
-            table: table.clone(),
-            name: "out".into(),
-            base: Some(Base {
-                kind: BaseKind::Filter,
-                hook,
-                priority: 0,
-                drop_by_default: false,
-                device: (family == Family::Netdev).then(|| "lo".into()),
-            }),
-        };
-        // In the family `bridge`, `meta` is a module of its own, which may be missing.
-        let rule = Rule {
-            table: table.clone(),
-            chain: chain.name.clone(),
-            order: 1,
-            body: vec![Statement::MatchMark { value: 1, mask: 1 }],
-        };
-        let add_rule = messages::add_rule(&rule, None, &self.mark, |_| None)
-            .map_err(|e| Error::new(what, e))?;
-        let messages = messages::transaction([
-            messages::add_table(&table),
-            messages::add_chain(&chain),
-            add_rule,
-            messages::delete_table(&table),
-        ]);
-        let namespace = self.namespaces.get(&Ns::Host)?;
-        let socket = namespace.netfilter().map_err(|e| Error::new(what, e))?;
-        match socket.transact(&messages) {
-            Ok(_) => Ok(()),
-            Err((_, nack)) => Err(Error::new(what, nack.errno)),
-        }
     }
 }

@@ -128,7 +128,8 @@ impl Kernel {
                     }
                     _ => None,
                 });
-                PolicyFilters::start(former.as_ref()).map_err(failed)?
+                let what = "policies and flows need eBPF, which fails here (see pontoon doctor)";
+                PolicyFilters::start(former.as_ref()).map_err(|e| Error::new(what, failed(e)))?
             }
         };
         Ok(self.policy_filters.insert(filters))

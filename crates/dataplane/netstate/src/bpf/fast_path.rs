@@ -101,13 +101,17 @@ fn maps_of(programs: &[LinkProgram]) -> io::Result<BTreeMap<String, (Shape, Map)
 }
 
 impl FastPath {
-    /// Whether the kernel has all that the fast path needs.
-    pub fn is_supported() -> bool {
-        let attach = || {
+    /// Loads and attaches the programs in a namespace of their own.
+    pub fn probe() -> io::Result<()> {
+        within_new(|| {
             let programs = Self::start(Slot::Usual, &[])?.uplink;
             programs.iter().try_for_each(|p| p.attach(LOOPBACK))
-        };
-        let attached = within_new(attach);
+        })
+    }
+
+    /// Whether the kernel has all that the fast path needs.
+    pub fn is_supported() -> bool {
+        let attached = Self::probe();
         if let Err(error) = &attached {
             tracing::info!(%error, "the fast path is unavailable: cannot attach eBPF programs to a link");
         }

@@ -3,10 +3,9 @@
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use rustix::io::Errno;
-use rustix::net::sockopt;
 
 use super::Protocol;
-use super::socket::{DATAGRAM, enable_option, last_errno, open_socket};
+use super::socket::{DATAGRAM, enable_option, last_errno, open_socket, set_receive_buffer};
 
 /// A `SOL_NETLINK` option, and the type of the control message that it adds; libc does not name it.
 const LISTEN_ALL_NSID: libc::c_int = 8;
@@ -26,7 +25,7 @@ impl Monitor {
     /// `groups` is a bit mask of multicast groups; the lowest bit is group 1.
     pub fn open(protocol: Protocol, groups: u32) -> Result<Self, Errno> {
         let (fd, _) = open_socket(protocol, groups)?;
-        sockopt::set_socket_recv_buffer_size_force(&fd, MONITOR_BUFFER)?;
+        set_receive_buffer(&fd, MONITOR_BUFFER)?;
         Ok(Monitor {
             fd,
             scratch: vec![0; DATAGRAM],

@@ -13,6 +13,8 @@ use super::wire::{self, Msg, attrs};
 
 /// The most messages in one `send`: their acknowledgements must fit into the receive buffer.
 const BATCH_MESSAGES: usize = 128;
+/// The room in the receive buffer for the reply to one message and its acknowledgement.
+const ANSWER_BYTES: usize = 16 << 10;
 const BATCH_BYTES: usize = 64 << 10;
 /// A limit; the kernel allocates as needed.
 const RECEIVE_BUFFER: usize = 4 << 20;
@@ -64,6 +66,8 @@ pub struct Socket {
     fd: OwnedFd,
     seq: u32,
     port: u32,
+    /// [`BATCH_MESSAGES`], or fewer if the receive buffer is small.
+    batch_messages: usize,
 }
 
 impl Socket {
@@ -81,7 +85,13 @@ impl Socket {
             enable_option(&fd, GET_STRICT_CHK)?;
         }
         sockopt::set_socket_timeout(&fd, Timeout::Recv, Some(ANSWER_TIMEOUT))?;
-        Ok(Socket { fd, seq: 0, port })
+        let answers = sockopt::socket_recv_buffer_size(&fd)? / ANSWER_BYTES;
+        Ok(Socket {
+            fd,
+            seq: 0,
+            port,
+            batch_messages: answers.min(BATCH_MESSAGES),
+        })
     }
 
     /// The port id, which notifications about changes made through this socket carry.
@@ -100,7 +110,7 @@ impl Socket {
             let mut bytes = 0;
             let fitting = rest
                 .iter()
-                .take(BATCH_MESSAGES)
+                .take(self.batch_messages)
                 .take_while(|m| {
                     bytes += m.len();
                     bytes <= BATCH_BYTES
@@ -227,7 +237,9 @@ impl Socket {
         }
         if out.len() > BATCH_BYTES {
             // A datagram must fit into the send buffer. The kernel doubles this figure for its own overhead.
-            sockopt::set_socket_send_buffer_size_force(&self.fd, out.len() + 4096)?;
+            let size = out.len() + 4096;
+            sockopt::set_socket_send_buffer_size_force(&self.fd, size)
+                .or_else(|_| sockopt::set_socket_send_buffer_size(&self.fd, size))?;
         }
         rustix::net::send(&self.fd, &out, SendFlags::empty()).map(drop)
     }
@@ -268,9 +280,15 @@ pub(super) fn open_socket(protocol: Protocol, groups: u32) -> Result<(OwnedFd, u
         protocol,
     )?;
     rustix::net::bind(&fd, &SocketAddrNetlink::new(0, groups))?;
-    sockopt::set_socket_recv_buffer_size_force(&fd, RECEIVE_BUFFER)?;
+    set_receive_buffer(&fd, RECEIVE_BUFFER)?;
     let port = SocketAddrNetlink::try_from(rustix::net::getsockname(&fd)?)?.pid();
     Ok((fd, port))
+}
+
+/// Sets the size of the receive buffer. In a user namespace, `net.core.rmem_max` limits it.
+pub(super) fn set_receive_buffer(fd: &OwnedFd, size: usize) -> Result<(), Errno> {
+    sockopt::set_socket_recv_buffer_size_force(fd, size)
+        .or_else(|_| sockopt::set_socket_recv_buffer_size(fd, size))
 }
 
 /// The number that identifies a socket's network namespace, since Linux 5.14. rustix does not support this option.

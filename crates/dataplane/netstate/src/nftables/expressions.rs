@@ -71,6 +71,7 @@ const FIB_RESULT_ADDRTYPE: u32 = 3;
 const FIB_SADDR: u32 = 1;
 const FIB_DADDR: u32 = 2;
 const RTN_LOCAL: u32 = 2;
+const XT_ADDRTYPE_LOCAL: u16 = 1 << 2;
 
 const SNAT: u32 = 0;
 const DNAT: u32 = 1;
@@ -411,6 +412,11 @@ impl Writer<'_> {
                 });
                 self.cmp(op(*not), REG32, &RTN_LOCAL.to_ne_bytes());
             }
+            Statement::AddrtypeLocal => self.expr("match", |m| {
+                // `struct xt_addrtype_info_v1`: the source's types, the destination's, and flags.
+                let info = [0, XT_ADDRTYPE_LOCAL, 0, 0].map(u16::to_ne_bytes);
+                m.str(1, "addrtype").be32(2, 1).put(3, info.as_flattened());
+            }),
             Statement::CtEstablishedRelated => self.match_ct_bits(CT_STATE, ESTABLISHED_RELATED),
             Statement::CtStatusDnat => self.match_ct_bits(CT_STATUS, IPS_DST_NAT),
             Statement::MatchMark { value, mask } => {

@@ -12,6 +12,7 @@ mod expressions;
 pub mod inspection;
 pub mod messages;
 pub mod plan;
+pub mod probe;
 pub mod read;
 mod set_notes;
 pub mod trace;

@@ -33,8 +33,8 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
+use crate::nftables::probe::Probe;
 use crate::report::{FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
-use crate::row::nft::{Family, Hook};
 use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
 
@@ -202,20 +202,13 @@ impl Reconciler {
         self.kernel.balancer.is_some()
     }
 
-    pub fn has_egress_chains(&mut self) -> bool {
-        let probe = self.kernel.probe_chain(Family::Netdev, Hook::Egress);
-        if let Err(error) = &probe {
-            tracing::info!(%error, "no nftables chains on the egress of links (they need Linux 5.16 or later)");
-        }
-        probe.is_ok()
-    }
-
-    pub fn has_bridge_chains(&mut self) -> bool {
-        let probe = self.kernel.probe_chain(Family::Bridge, Hook::Forward);
-        if let Err(error) = &probe {
-            tracing::info!(%error, "the kernel lacks CONFIG_NF_TABLES_BRIDGE or the module nft_meta_bridge: with br_netfilter, overlay containers cannot reach each other's published ports on this host");
-        }
-        probe.is_ok()
+    pub fn nftables_probe(&mut self) -> Result<Probe<'_>, Error> {
+        let host = self.kernel.namespaces.get(&Ns::Host)?;
+        let failed = |e| Error::new("cannot open nftables", e);
+        Ok(Probe {
+            socket: host.netfilter().map_err(failed)?,
+            mark: &self.kernel.mark,
+        })
     }
 
     /// Runs until `Job::Stop`. The sender of a job writes to `wake`.

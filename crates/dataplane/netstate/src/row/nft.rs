@@ -4,6 +4,16 @@ use packet_types::Mac;
 
 use super::ns::Ns;
 
+/// Statements that a kernel refuses, and for which rules have a fallback.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unsupported {
+    /// [`Statement::FibLocal`], for IPv4 and for IPv6. Some kernels of WSL 2 lack its modules.
+    pub fib: [bool; 2],
+    /// [`Statement::SetPort`], [`Statement::Rewrite`], and [`Statement::Copy`] to a MAC. Recent
+    /// kernels forbid them in a user namespace.
+    pub payload_writes: bool,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     Ip,
@@ -219,6 +229,8 @@ pub enum Statement {
         saddr: bool,
         not: bool,
     },
+    /// iptables' `-m addrtype --dst-type LOCAL`, for kernels without [`Statement::FibLocal`].
+    AddrtypeLocal,
     /// `ct state established,related`
     CtEstablishedRelated,
     /// `ct status dnat`: the connection's destination was translated.

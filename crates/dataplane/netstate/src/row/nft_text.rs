@@ -277,6 +277,7 @@ impl Display for Statement {
                 write!(f, "meta mark & {mask:#x} == {value:#x}")
             }
             Statement::MatchVni(vni) => write!(f, "@th,96,24 {vni}"),
+            Statement::AddrtypeLocal => f.write_str("xt match addrtype dst-type local"),
             Statement::Dup(via) => write!(f, "dup to {via}"),
             Statement::Trace => f.write_str("meta nftrace set 1"),
             Statement::Notrack => f.write_str("notrack"),

@@ -9,6 +9,7 @@ use crate::row::{Nexthop, NexthopGroup, Ns, Row};
 pub const RTM_NEWNEXTHOP: u16 = 104;
 pub const RTM_DELNEXTHOP: u16 = 105;
 const RTM_GETNEXTHOP: u16 = 106;
+const RTM_GETNEXTHOPBUCKET: u16 = 118;
 
 const NHA_ID: u16 = 1;
 const NHA_GROUP: u16 = 2;
@@ -66,6 +67,11 @@ pub fn group(group: &NexthopGroup, kind: u16, flags: u16) -> Msg {
 
 pub fn dump() -> Msg {
     Msg::new(RTM_GETNEXTHOP, 0, &header(RTM_GETNEXTHOP, 0))
+}
+
+/// Lists the buckets of resilient groups. A kernel without such groups refuses it.
+pub fn dump_buckets() -> Msg {
+    Msg::new(RTM_GETNEXTHOPBUCKET, 0, &header(RTM_GETNEXTHOPBUCKET, 0))
 }
 
 pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<ObservedEntry> {

@@ -19,9 +19,10 @@ use super::folder_times::FolderTimes;
 use super::header::{self, Header, Kind};
 use super::tar_split;
 use crate::files::node::Node;
-use crate::files::overlay::is_whiteout;
+use crate::files::overlay::{is_whiteout, opaque_attribute};
 use crate::files::remove::remove_tree;
 use crate::files::root::{Place, Root, clean};
+use crate::user_namespace::in_user_namespace;
 
 /// Limit for what follows the end mark. Writers pad an archive to their block size.
 const PADDING_LIMIT: u64 = 64 << 20;
@@ -261,6 +262,10 @@ impl Unpacker<'_> {
                     AtFlags::empty(),
                 )?);
             }
+            // The kernel forbids devices there, except whiteouts. Docker leaves them out, too.
+            Kind::CharDevice | Kind::BlockDevice if in_user_namespace() && device != 0 => {
+                return Ok(());
+            }
             Kind::CharDevice => Node::create_special(dir, name, FileType::CharacterDevice, device)?,
             Kind::BlockDevice => Node::create_special(dir, name, FileType::BlockDevice, device)?,
             Kind::Fifo => Node::create_special(dir, name, FileType::Fifo, 0)?,
@@ -276,7 +281,7 @@ impl Unpacker<'_> {
             return Ok(false);
         };
         if hidden == b".wh..opq" {
-            Node::open(&place.dir, ".")?.set_xattr("trusted.overlay.opaque", b"y")?;
+            Node::open(&place.dir, ".")?.set_xattr(opaque_attribute(), b"y")?;
         } else if !hidden.starts_with(b".wh.") && hidden != b".." && hidden != b"." {
             match fs::mknodat(
                 &place.dir,

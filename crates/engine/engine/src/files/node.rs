@@ -119,7 +119,13 @@ impl Node {
         // For the kernel, -1 means "unchanged".
         let uid = (uid != u32::MAX).then(|| Uid::from_raw(uid));
         let gid = (gid != u32::MAX).then(|| Gid::from_raw(gid));
-        fs::chownat(&self.fd, "", uid, gid, AtFlags::EMPTY_PATH)?;
+        match fs::chownat(&self.fd, "", uid, gid, AtFlags::EMPTY_PATH) {
+            Err(rustix::io::Errno::INVAL) if crate::user_namespace::in_user_namespace() => {
+                let text = "its owner or group has an id that this user namespace does not map";
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+            }
+            changed => changed?,
+        }
         if !self.kind().is_symlink() {
             fs::chmod(self.proc_path(), Mode::from_raw_mode(mode & 0o7777))?;
         }

@@ -10,9 +10,13 @@ use rustix::mount::{
 };
 
 use super::node::Node;
+use crate::user_namespace::in_user_namespace;
 
 /// Every change must be in the writable folder as a whole file or a whiteout. With these options, which some kernels have on by
 /// default, a renamed folder would be a reference to its old name, and a changed mode a file without content.
+///
+/// In a user namespace, `userxattr` takes their place. It turns both off, and some kernels refuse
+/// it beside `redirect_dir=off`.
 const OPTIONS: [(&str, &str); 2] = [("redirect_dir", "off"), ("metacopy", "off")];
 
 /// Mounts the layers `lower` (topmost first, at least one) below the writable `upper` at `target`.
@@ -64,8 +68,12 @@ fn mount_by_handle(
     for (option, path) in writable {
         rustix::mount::fsconfig_set_string(&context, *option, *path)?;
     }
-    for (option, value) in OPTIONS {
-        rustix::mount::fsconfig_set_string(&context, option, value)?;
+    if in_user_namespace() {
+        rustix::mount::fsconfig_set_flag(&context, "userxattr")?;
+    } else {
+        for (option, value) in OPTIONS {
+            rustix::mount::fsconfig_set_string(&context, option, value)?;
+        }
     }
     rustix::mount::fsconfig_create(&context)?;
     let mount = rustix::mount::fsmount(
@@ -108,8 +116,12 @@ fn mount_by_options(
         options += &format!(",{option}={}", name(&folder));
         folders.push(folder);
     }
-    for (option, value) in OPTIONS {
-        options += &format!(",{option}={value}");
+    if in_user_namespace() {
+        options += ",userxattr";
+    } else {
+        for (option, value) in OPTIONS {
+            options += &format!(",{option}={value}");
+        }
     }
     let options = std::ffi::CString::new(options).map_err(|_| rustix::io::Errno::INVAL)?;
     rustix::mount::mount(
@@ -139,5 +151,14 @@ pub(crate) fn is_whiteout(stat: &Stat) -> bool {
 
 /// Whether a folder of a layer hides the contents of that folder in the layers below.
 pub(crate) fn is_opaque(folder: &Node) -> bool {
-    folder.kind().is_dir() && folder.xattr("trusted.overlay.opaque", &mut [0; 1]) == Some(b"y")
+    folder.kind().is_dir() && folder.xattr(opaque_attribute(), &mut [0; 1]) == Some(b"y")
+}
+
+/// Returns the extended attribute that makes a folder opaque.
+pub(crate) fn opaque_attribute() -> &'static str {
+    if in_user_namespace() {
+        "user.overlay.opaque"
+    } else {
+        "trusted.overlay.opaque"
+    }
 }

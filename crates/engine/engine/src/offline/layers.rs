@@ -10,6 +10,7 @@ use crate::archive::{compression, tar_split, unpack};
 use crate::error::Doing;
 use crate::files::hard_links::HardLinks;
 use crate::files::node::Node;
+use crate::files::overlay::opaque_attribute;
 use crate::files::root::clean;
 use crate::files::tree::{Entry, walk};
 use crate::image::layers::{Layers, Meta};
@@ -37,7 +38,7 @@ impl Layer {
             if node.kind().is_dir() {
                 if has("trusted.overlay.redirect") {
                     needs("redirect_dir");
-                } else if has("user.overlay.opaque") && !has("trusted.overlay.opaque") {
+                } else if has("user.overlay.opaque") && !has(opaque_attribute()) {
                     needs("userxattr");
                 }
                 layer.folders += 1;

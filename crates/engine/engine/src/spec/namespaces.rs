@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::facts::Facts;
 use crate::model::record::{NetworkMode, Record};
+use crate::user_namespace::in_user_namespace;
 
 pub(crate) fn list(record: &Record, facts: &Facts<'_>) -> Vec<Value> {
     let host = &record.host_config;
@@ -54,11 +55,10 @@ pub(crate) fn sysctls(record: &Record) -> BTreeMap<String, String> {
         NetworkMode::None | NetworkMode::Network(_)
     );
     if private {
-        for (key, value) in [
-            ("net.ipv4.ip_unprivileged_port_start", "0"),
-            ("net.ipv4.ping_group_range", "0 2147483647"),
-        ] {
-            sysctls.insert(key.to_owned(), value.to_owned());
+        sysctls.insert("net.ipv4.ip_unprivileged_port_start".into(), "0".into());
+        // The kernel refuses a range with groups that the user namespace does not map.
+        if !in_user_namespace() {
+            sysctls.insert("net.ipv4.ping_group_range".into(), "0 2147483647".into());
         }
     }
     if !record.config.domainname.is_empty() && record.host_config.uts_mode != "host" {

@@ -31,7 +31,9 @@ pub(super) fn load_state(
             tunnel_source: None,
             vpn: None,
             socket_balancing: kernel.has_socket_balancing(),
-            egress_chains: kernel.has_egress_chains(),
+            // All rules on that hook write to the frame.
+            egress_chains: kernel.has_egress_chains() && !kernel.unsupported().payload_writes,
+            unsupported: kernel.unsupported(),
             bridge_chains: kernel.has_bridge_chains(),
             bridge_netfilter: has_bridge_netfilter(),
             fast_path: match (config.fast_path, kernel.has_fast_path()) {

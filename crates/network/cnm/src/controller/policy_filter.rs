@@ -106,6 +106,9 @@ fn wanted(
     let filtering = state.cached_filtering(network);
     if filtering.is_some() {
         *needed = Some(Instant::now());
+    } else if !state.filtering.contains_key(id) {
+        // Filters that the kernel never took must not linger: they would keep all containers out.
+        *needed = None;
     }
     let lingers = needed.is_some_and(|needed| needed.elapsed() < LINGER);
     let filtering = filtering

@@ -10,7 +10,7 @@ use super::Controller;
 use super::create_network::create_new;
 use super::load::load_state;
 use super::names::follow_names;
-use super::policy_filter::{follow_filters, update_filters};
+use super::policy_filter::{follow_filters, keep_filters, update_filters};
 use super::remove_network::remove_local;
 use super::retry::retry_refused;
 use super::tunnels::{follow_bridge_netfilter, kernel_esp, tunnel_source};
@@ -78,7 +78,12 @@ impl Controller {
         // The policy filters come first, and the daemon does not start without them: filters that
         // nobody has declared are removed as leftovers.
         let networks = Vec::from_iter(context.state().networks.keys().cloned());
-        update_filters(&context, &networks, None).await?;
+        if context.kernel.has_fast_path() || context.kernel.has_socket_balancing() {
+            update_filters(&context, &networks, None).await?;
+        } else {
+            // A host without eBPF has no filters to lose, and another host's policy must not stop it.
+            keep_filters(&context, &networks, None).await;
+        }
         add_networks_to_kernel(&context).await;
         create_predefined(&context).await?;
         Ok(Self(context))

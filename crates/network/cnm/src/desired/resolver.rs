@@ -1,5 +1,5 @@
 use netstate::nft::{
-    Base, BaseKind, Chain, Family, Field, Hook, Rule, Statement, Table, Value, Verdict,
+    Base, BaseKind, Chain, Family, Field, Hook, Rule, Statement, Table, Unsupported, Value, Verdict,
 };
 use netstate::{Ns, Row};
 
@@ -11,12 +11,18 @@ const UDP: u8 = 17;
 const TCP: u8 = 6;
 /// Before connection tracking.
 const RAW_PRIORITY: i32 = -300;
+const DSTNAT_PRIORITY: i32 = -100;
 
 /// Rows that redirect port 53 of 127.0.0.11 to the ports that the resolver's sockets got, and back.
 ///
 /// The ports of each packet are replaced on its way to loopback. This needs no connection tracking, neither for queries nor for
-/// the container's other packets.
-pub(super) fn resolver_rows(ports: Ports, ns: &Ns) -> Vec<Row> {
+/// the container's other packets. Where the kernel forbids that, the rules use NAT, as Docker's do.
+pub(super) fn resolver_rows(ports: Ports, ns: &Ns, unsupported: Unsupported) -> Vec<Row> {
+    let (kind, priority) = if unsupported.payload_writes {
+        (BaseKind::Nat, DSTNAT_PRIORITY)
+    } else {
+        (BaseKind::Filter, RAW_PRIORITY)
+    };
     let table = Table {
         ns: ns.clone(),
         family: Family::Ip,
@@ -26,9 +32,9 @@ pub(super) fn resolver_rows(ports: Ports, ns: &Ns) -> Vec<Row> {
         table: table.clone(),
         name: "redirect".into(),
         base: Some(Base {
-            kind: BaseKind::Filter,
+            kind,
             hook: Hook::Output,
-            priority: RAW_PRIORITY,
+            priority,
             drop_by_default: false,
             device: None,
         }),
@@ -37,6 +43,18 @@ pub(super) fn resolver_rows(ports: Ports, ns: &Ns) -> Vec<Row> {
     let not_loopback = is(Field::OifName, true, Value::Ifname("lo".into()));
     let mut rules = vec![vec![not_loopback, Statement::Verdict(Verdict::Accept)]];
     for (protocol, port) in [(UDP, ports.udp), (TCP, ports.tcp)] {
+        if unsupported.payload_writes {
+            rules.push(vec![
+                is(Field::IpDaddr, false, Value::Ip(RESOLVER.into())),
+                is(Field::L4Proto, false, Value::Protocol(protocol)),
+                is(Field::ThDport, false, Value::Port(DNS)),
+                Statement::Dnat {
+                    to: RESOLVER.into(),
+                    port: Some(port),
+                },
+            ]);
+            continue;
+        }
         for (address, field, from, to) in [
             (Field::IpDaddr, Field::ThDport, DNS, port),
             (Field::IpSaddr, Field::ThSport, port, DNS),

@@ -25,7 +25,7 @@ pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
     }));
     let resolver = state.resolvers.get(&sandbox.spec.container_id);
     if let Some(ports) = resolver.and_then(|resolver| resolver.ports) {
-        own.extend(resolver_rows(ports, &ns));
+        own.extend(resolver_rows(ports, &ns, state.host.unsupported));
     }
     owners.insert(format!("sandbox/{}", sandbox.id), own);
     for endpoint in &sandbox.endpoints {
@@ -83,6 +83,8 @@ fn endpoint_rows(
     }
     if network.ingress {
         rows.extend(ingress_task_rows(state, sandbox, network, endpoint, ns));
+    } else if let Some(tunnels) = driver.hosts() {
+        rows.extend(tunnels.service_task_rows(endpoint, ns, &state.host));
     }
     if let (true, Some(tunnels)) = (state.host.socket_balancing, driver.hosts()) {
         rows.extend(tunnels.service_client_rows(network, ns));

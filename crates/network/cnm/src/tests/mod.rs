@@ -142,6 +142,9 @@ impl KernelNetwork for FakeKernel {
     fn has_socket_balancing(&self) -> bool {
         true
     }
+    fn unsupported(&self) -> netstate::nft::Unsupported {
+        netstate::nft::Unsupported::default()
+    }
     fn has_bridge_chains(&self) -> bool {
         true
     }
@@ -349,6 +352,9 @@ impl SpansHosts for Noted {
             },
             service.backends
         ))]
+    }
+    fn service_task_rows(&self, _: &Endpoint, _: &Ns, _: &Host) -> Vec<Row> {
+        Vec::new()
     }
     fn service_client_rows(&self, _: &Network, _: &Ns) -> Vec<Row> {
         Vec::new()

@@ -9,7 +9,7 @@ use netstate::{BridgePort, Link, LinkKind, Mac, Ns, Route, Row};
 use peers::RemoteEndpoint;
 
 use super::segments::{self, namespace};
-use super::{encryption, fast_path, firewall, floating_addresses, mtu, service_task};
+use super::{encryption, fast_path, firewall, floating_addresses, mtu};
 use crate::options;
 use crate::rows::{addresses, link, skip_address_detection, sysctl, veth};
 
@@ -90,9 +90,6 @@ pub fn endpoint_rows(network: &Network, endpoint: &Endpoint, sandbox: &Ns) -> Ve
     rows.extend(addresses(endpoint, sandbox));
     if network.enable_ipv6 {
         rows.push(skip_address_detection(sandbox, "default"));
-    }
-    if !network.ingress {
-        rows.extend(service_task::rows(endpoint, sandbox));
     }
     if options::is_encrypted(network) {
         rows.extend(encryption::endpoint_rows(network, sandbox));

@@ -132,6 +132,10 @@ impl SpansHosts for Overlay {
         service_address::rows(network, service, host)
     }
 
+    fn service_task_rows(&self, endpoint: &Endpoint, sandbox: &Ns, host: &Host) -> Vec<Row> {
+        service_task::rows(endpoint, sandbox, host)
+    }
+
     fn service_client_rows(&self, network: &Network, sandbox: &Ns) -> Vec<Row> {
         match network.ingress {
             true => Vec::new(),

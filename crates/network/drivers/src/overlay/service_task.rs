@@ -7,9 +7,11 @@
 //! * of UDP and SCTP by a set of the flows that came to the service's address.
 //!
 //! Connection tracking would do the same, but it costs all other connections of the task a tenth of their rate.
+//! It is the fallback where the kernel forbids rules to write to packets.
 
 use std::net::IpAddr;
 
+use cnm::driver::Host;
 use cnm::model::Endpoint;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value, Verdict};
 use netstate::{Ns, Row};
@@ -26,7 +28,7 @@ const FLOW_SECONDS: u32 = 180;
 /// No address starts with these bytes, so the routing mesh's return path, whose marks are addresses, does not match it.
 const MARK: u32 = 0x7f00_007f;
 
-pub fn rows(endpoint: &Endpoint, ns: &Ns) -> Vec<Row> {
+pub fn rows(endpoint: &Endpoint, ns: &Ns, host: &Host) -> Vec<Row> {
     let mut rows = Vec::new();
     for service in endpoint.virtual_ips() {
         let v6 = service.is_ipv6();
@@ -34,12 +36,40 @@ pub fn rows(endpoint: &Endpoint, ns: &Ns) -> Vec<Row> {
             continue;
         };
         let table = IpTable::new(ns.clone(), TABLE, v6);
-        rows.extend(common_rows(&table));
-        rows.extend(request_rows(&table, &endpoint.ifname, service, own));
-        rows.extend(answer_rows(&table, &endpoint.ifname, service, own));
+        if host.unsupported.payload_writes {
+            rows.extend(nat_rows(&table, service, own));
+        } else {
+            rows.extend(common_rows(&table));
+            rows.extend(request_rows(&table, &endpoint.ifname, service, own));
+            rows.extend(answer_rows(&table, &endpoint.ifname, service, own));
+        }
         // A task's packet to its own service may be routed back to it.
         let accept_local = format!("net/ipv4/conf/{}/accept_local", endpoint.ifname);
         rows.push(sysctl(ns, accept_local, "1"));
+    }
+    rows
+}
+
+/// Translates with connection tracking.
+///
+/// The task's own connections to the service are not tracked. Otherwise one that is routed back to
+/// the task would not be new when it arrives, and would not be translated.
+fn nat_rows(table: &IpTable, service: IpAddr, own: IpAddr) -> Vec<Row> {
+    let nat = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT);
+    let leaving = base(BaseKind::Filter, Hook::Output, priority::RAW);
+    let arriving = base(BaseKind::Filter, Hook::Prerouting, priority::RAW);
+    let translate = Statement::Dnat {
+        to: own,
+        port: None,
+    };
+    let mut rows = vec![Row::NftTable(table.table.clone())];
+    for (chain, base, field, action) in [
+        ("translate", nat, table.daddr, translate),
+        ("to-service", leaving, table.daddr, Statement::Notrack),
+        ("from-service", arriving, table.saddr, Statement::Notrack),
+    ] {
+        rows.extend(table.base_chain(chain, base, Vec::new()));
+        rows.push(table.rule(chain, 1, vec![equals(field, Value::Ip(service)), action]));
     }
     rows
 }

@@ -76,6 +76,7 @@ fn host() -> Host {
         bridge_netfilter: false,
         egress_chains: true,
         bridge_chains: true,
+        unsupported: netstate::nft::Unsupported::default(),
         port_relay: false,
         default_binding: ip("0.0.0.0"),
     }

@@ -65,7 +65,7 @@ fn ipv4_and_ipv6() {
     };
     let parts = [
         rows,
-        Overlay.endpoint_rows(&net, &task, &sandbox()),
+        task_rows(&net, &task),
         Overlay.service_client_rows(&net, &sandbox()),
         Overlay.service_rows(&net, &service, &host()),
     ];
@@ -102,7 +102,7 @@ fn ipv6_only() {
     };
     let parts = [
         Overlay.network_rows(&net, &host()),
-        Overlay.endpoint_rows(&net, &task, &sandbox()),
+        task_rows(&net, &task),
         Overlay.peer_rows(&net, &peer, &ip("fd61::9").into(), &host()),
         Overlay.service_client_rows(&net, &sandbox()),
         Overlay.service_rows(&net, &service, &host()),
@@ -163,7 +163,7 @@ fn service_address() {
         ..host()
     };
     let parts = [
-        Overlay.endpoint_rows(&net, &task, &sandbox()),
+        task_rows(&net, &task),
         Overlay.service_client_rows(&net, &sandbox()),
         Overlay.service_rows(&net, &service, &host()),
         Overlay.service_rows(&net, &service, &without_balancing),
@@ -241,4 +241,10 @@ fn fast_path_is_only_for_ipv4_tunnels() {
         Vec::from_iter(crossings),
         [netstate::Ns::Named("encrypted".into())]
     );
+}
+
+fn task_rows(net: &cnm::model::Network, task: &cnm::model::Endpoint) -> Vec<netstate::Row> {
+    let mut rows = Overlay.endpoint_rows(net, task, &sandbox());
+    rows.extend(Overlay.service_task_rows(task, &sandbox(), &host()));
+    rows
 }

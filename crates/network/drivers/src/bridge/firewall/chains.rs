@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use cnm::driver::Firewall;
+use cnm::driver::{Firewall, Host};
 use ipnet::Ipv6Net;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
 use netstate::{LOOPBACK_REPLY_MARK, Row};
@@ -23,7 +23,8 @@ const LOOPBACK_INTERFACES: [&str; 2] = ["lo", "loopback0"];
 const TO_GATEWAY: &str = "to_gateway";
 
 /// The table with all sets and chains. Every bridge network has these rows, so they stay until the last one is removed.
-pub(super) fn rows(table: &IpTable, firewall: &Firewall) -> Vec<Row> {
+pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
+    let firewall = &host.firewall;
     let mut rows = vec![Row::NftTable(table.table.clone())];
     rows.extend(sets::definitions(table));
     rows.extend(local_tasks::maps(table));
@@ -32,7 +33,7 @@ pub(super) fn rows(table: &IpTable, firewall: &Firewall) -> Vec<Row> {
         rows.extend(host_input_rules::rows(table));
         prerouting.push(host_input_rules::translate_accepted_only());
     }
-    prerouting.extend(translate_published(table));
+    prerouting.extend(translate_published(table, host));
 
     let filter = |hook, priority| base(BaseKind::Filter, hook, priority);
     let nat = |hook, priority| base(BaseKind::Nat, hook, priority);
@@ -44,11 +45,13 @@ pub(super) fn rows(table: &IpTable, firewall: &Firewall) -> Vec<Row> {
     rows.extend(table.base_chain("loopback", translated, mark_loopback_replies(table)));
     if table.v6 {
         rows.extend(table.chain(TO_GATEWAY, Vec::new()));
+    }
+    if table.v6 && !host.unsupported.payload_writes {
         let delivered = filter(Hook::Input, priority::RAW);
         rows.extend(table.base_chain("to_loopback", delivered, restore_loopback(table)));
     }
     let from_host = nat(Hook::Output, priority::DSTNAT);
-    rows.extend(table.base_chain("output", from_host, translate_published(table)));
+    rows.extend(table.base_chain("output", from_host, translate_published(table, host)));
     rows.extend(table.chain(PUBLISHED, accept_published(table)));
     let forward = filter(Hook::Forward, priority::FILTER);
     rows.extend(table.base_chain("forward", forward, filter_forwarded(table, firewall)));
@@ -99,16 +102,20 @@ fn restore_loopback(table: &IpTable) -> Vec<Vec<Statement>> {
 }
 
 /// Translates packets to published ports of the host.
-fn translate_published(table: &IpTable) -> Vec<Vec<Statement>> {
+fn translate_published(table: &IpTable, host: &Host) -> Vec<Vec<Statement>> {
     let mut rules = Vec::new();
     if table.v6 {
         // Containers are on another link than link-local clients and could not answer them.
         let link_local = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
         rules.push(vec![in_subnet(table.saddr, link_local.into()), RETURN]);
     }
-    let to_host = Statement::FibLocal {
-        saddr: false,
-        not: false,
+    let to_host = if host.unsupported.fib[usize::from(table.v6)] {
+        Statement::AddrtypeLocal
+    } else {
+        Statement::FibLocal {
+            saddr: false,
+            not: false,
+        }
     };
     for map in PortMap::ALL {
         // This map leads the ports of services to the ingress sandbox.

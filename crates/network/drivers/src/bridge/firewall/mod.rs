@@ -58,7 +58,7 @@ pub(super) fn network_rows(
 ) -> Vec<Row> {
     let table = host_table(v6);
     let bridge = || Value::Ifname(settings.bridge.clone());
-    let mut rows = chains::rows(&table, &host.firewall);
+    let mut rows = chains::rows(&table, host);
     rows.push(table.element(BRIDGES, vec![bridge()]));
     if settings.icc {
         rows.push(table.element(SAME_BRIDGE, vec![bridge(), bridge()]));
@@ -76,7 +76,10 @@ pub(super) fn network_rows(
             rows.extend(trusted.map(|from| table.element(TRUSTED, vec![from, bridge()])));
         }
     }
-    if v6 && let Some(gateway) = pools(network, v6).find_map(|pool| pool.gateway) {
+    if v6
+        && !host.unsupported.payload_writes
+        && let Some(gateway) = pools(network, v6).find_map(|pool| pool.gateway)
+    {
         rows.push(chains::loopback_reply_row(&table, bridge(), gateway));
     }
     for pool in pools(network, v6) {
@@ -98,9 +101,15 @@ pub(super) fn network_rows(
 /// Says what the host's own firewall has to let pass. `accept`: `--firewall-accept`.
 pub fn host_firewall(firewall: &Firewall, accept: bool) -> HostFirewall {
     let families = [false, true].into_iter().filter(|v6| firewall.is_on(*v6));
+    let direct_routing = if firewall.direct || firewall.accept_mark.is_some() {
+        vec![BRIDGES]
+    } else {
+        vec![ROUTED, UNPROTECTED, TRUSTED, FLANNEL]
+    };
     HostFirewall {
         tables: families.map(|v6| host_table(v6).table).collect(),
         bridges: BRIDGES,
+        direct_routing,
         accept,
     }
 }
