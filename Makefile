@@ -1,5 +1,5 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
-# Both need root (network namespaces) and a Debian or Ubuntu machine.
+# Both need root (network namespaces) and Debian 12.
 
 .PHONY: help demo check test test-area test-all dockerd-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
@@ -82,7 +82,7 @@ slow-links-test:
 
 upgrade-test:
 	@scripts/setup test
-	scripts/with-release '$(or $(FROM),$(LAST_RELEASE))' rolling_upgrade
+	scripts/with-release '$(or $(FROM),$(LAST_RELEASE))' 'rolling_upgrade|nodes_by_ssh'
 
 fixtures:
 	@scripts/setup test

@@ -7,7 +7,7 @@ Version: %{pontoon_version}
 Release: 1
 Summary: Docker-compatible container engine with multi-host networking
 License: Apache-2.0 AND MIT
-Requires: ca-certificates, conmon, procps-ng, runc, systemd
+Requires: ca-certificates, conmon, procps-ng, (runc or crun), systemd
 Requires(pre): shadow-utils
 Recommends: buildah
 

@@ -1,10 +1,10 @@
 # shellcheck shell=sh
 # The daemon is stopped by now. An upgrade leaves its containers running, removal ends them.
-if [ -d /run/pontoon/runtime ]; then
-	for container in $(runc --root /run/pontoon/runtime list -q); do
-		runc --root /run/pontoon/runtime delete --force "$container" || true
-	done
-fi
+for state in /run/pontoon/runtime/*/state.json /run/pontoon/runtime/*/status; do
+	[ -e "$state" ] || continue
+	if [ "${state##*/}" = status ]; then runtime=crun; else runtime=runc; fi
+	$runtime --root /run/pontoon/runtime delete --force "$(basename "${state%/*}")" || true
+done
 if [ -d /run/pontoon ]; then
 	pontoon network clear || true
 	# The processes that serve containers while the daemon is away.

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
 use crate::host::{self, Journal, Manual, OWN_PROGRAM, packages};
@@ -13,8 +14,9 @@ use crate::run::call;
 struct Agent {
     manual: Manual,
     journal: Journal,
-    has_entered: bool,
-    is_kept: bool,
+    has_joined: bool,
+    /// There may be changes, and nobody has said yet that they stay.
+    is_pending: bool,
     lock: Option<File>,
 }
 
@@ -23,24 +25,46 @@ pub async fn serve(manual: Manual) -> Result<()> {
     let mut agent = Agent {
         manual,
         journal: Journal::new(progress),
-        has_entered: false,
-        is_kept: false,
+        has_joined: false,
+        is_pending: false,
         lock: None,
     };
     send(&Reply::Done(Value::Null));
-    while let Some(request) = receive() {
+    while let Some(request) = receive(agent.is_pending) {
         match agent.handle(request).await {
             Ok(value) => send(&Reply::Done(value)),
             Err(error) => send(&Reply::Failed(format!("{error:#}"))),
         }
     }
-    if !agent.is_kept {
+    if agent.is_pending && !is_in_use().await {
         agent.undo().await?;
     }
     Ok(())
 }
 
-fn receive() -> Option<Request> {
+/// Whether somebody has given the node containers or a vote meanwhile.
+async fn is_in_use() -> bool {
+    if !host::is_running() {
+        return false;
+    }
+    let info = info().await.unwrap_or_default();
+    info["Containers"].as_u64() > Some(0) || info["Swarm"]["Nodes"].as_u64() > Some(1)
+}
+
+fn receive(is_pending: bool) -> Option<Request> {
+    // sshd may take hours to notice that a laptop has gone to sleep.
+    let limit = Timespec {
+        tv_sec: 300,
+        tv_nsec: 0,
+    };
+    if is_pending
+        && poll(
+            &mut [PollFd::new(&io::stdin(), PollFlags::IN)],
+            Some(&limit),
+        ) == Ok(0)
+    {
+        return None;
+    }
     let mut line = String::new();
     io::stdin().read_line(&mut line).ok()?;
     serde_json::from_str(&line).ok()
@@ -68,11 +92,11 @@ impl Agent {
         match request {
             Request::Api(call) => return ask(call).await,
             Request::Install => self.install().await?,
-            Request::Enter(call) => {
-                self.has_entered = true;
+            Request::JoinSwarm(call) => {
+                self.has_joined = true;
                 ask(call).await?;
             }
-            Request::Keep => self.is_kept = true,
+            Request::Keep => self.is_pending = false,
             Request::Undo => self.undo().await?,
             Request::Inspect => return Ok(json!(self.inspect().await?)),
             Request::Upgrade => Journal::new(progress).apply(&host::plan(&self.manual)?)?,
@@ -83,7 +107,7 @@ impl Agent {
                 ensure!(bytes.len() as u64 == length, "the package is incomplete");
                 let file = format!("./new.{format}");
                 std::fs::write(&file, bytes).context("cannot write the package")?;
-                progress("install the new package; containers keep running".into());
+                progress("install the new package".into());
                 packages::upgrade_own(&file)?;
             }
         }
@@ -107,14 +131,15 @@ impl Agent {
         const MIGRATE: &str = "this host has Docker, and is left alone: run pontoon install and pontoon migrate on it";
         self.lock()?;
         // A request would make systemd start an engine that is stopped.
-        ensure!(!host::has_docker() || host::is_running(), MIGRATE);
+        ensure!(!host::has_docker(), MIGRATE);
+        self.is_pending = true;
         if let Ok(info) = info().await {
             ensure!(
                 release(&info["ServerVersion"]).is_some(),
                 "another engine answers on Docker's socket"
             );
             if info["Swarm"]["LocalNodeState"] == "inactive" {
-                check(&[]).await?;
+                check(|_| true).await?;
             }
             return Ok(());
         }
@@ -123,8 +148,10 @@ impl Agent {
             "Pontoon is installed, but does not answer: see systemctl status pontoon"
         );
         let steps = host::plan(&self.manual)?;
-        check(&["programs", "daemon"]).await?;
-        self.journal.apply(&steps)
+        progress("check the host".into());
+        check(|name| name != "programs" && name != "daemon").await?;
+        self.journal.apply(&steps)?;
+        check(|name| name == "programs").await
     }
 
     async fn inspect(&mut self) -> Result<Installed> {
@@ -151,17 +178,16 @@ impl Agent {
     }
 
     async fn undo(&mut self) -> Result<()> {
-        if std::mem::take(&mut self.has_entered) {
+        if std::mem::take(&mut self.has_joined) {
             // This fails if the host has not become a node.
             let _ = ask(ApiCall::new("POST", "/swarm/leave?force=1")).await;
         }
-        self.journal.take_back()
+        self.journal.undo()
     }
 }
 
-/// Runs `pontoon doctor`, and fails if one of its checks but the `ignored` finds a problem.
-async fn check(ignored: &[&str]) -> Result<()> {
-    progress("check the host".into());
+/// Runs `pontoon doctor`, and fails if one of the chosen checks finds a problem.
+async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
     let output = call(OWN_PROGRAM, &["doctor", "--format=json"])
         .output()
         .await?;
@@ -177,7 +203,7 @@ async fn check(ignored: &[&str]) -> Result<()> {
             ["Check", "State", "Text", "Advice"].map(|key| text(&finding[key]));
         let line = format!("{check}: {what} (what to do: {advice})");
         match state {
-            _ if ignored.contains(&check) => {}
+            _ if !is_chosen(check) => {}
             "problem" => problems.push(line),
             "warning" => progress(format!("warning: {line}")),
             _ => {}

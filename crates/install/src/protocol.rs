@@ -12,7 +12,7 @@ pub enum Request {
     /// Checks the host, and installs Pontoon unless it runs.
     Install,
     /// A call that makes the host a node.
-    Enter(ApiCall),
+    JoinSwarm(ApiCall),
     /// The changes stay when the connection ends.
     Keep,
     /// Takes the changes back.

@@ -31,8 +31,17 @@ impl File {
         }
     }
 
+    /// Returns the file that has this one's path now.
+    pub fn present(&self) -> Option<Self> {
+        Some(Self {
+            path: self.path.clone(),
+            bytes: std::fs::read(&self.path).ok()?,
+            mode: self.mode,
+        })
+    }
+
     pub fn is_in_place(&self) -> bool {
-        std::fs::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
+        self.present().is_some_and(|file| file.bytes == self.bytes)
     }
 
     pub fn write(&self) -> Result<()> {

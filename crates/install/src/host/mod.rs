@@ -4,6 +4,8 @@ mod files;
 pub(crate) mod packages;
 mod steps;
 
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
@@ -17,10 +19,12 @@ use crate::run::{is_installed, run};
 const PREFIX: &str = "/usr/local";
 const PROGRAM: &str = "/usr/local/bin/pontoon";
 
+/// Whether Docker is installed, and `pontoon migrate` has not put Pontoon in its place.
 pub fn has_docker() -> bool {
-    is_installed("dockerd")
+    let is_there = is_installed("dockerd")
         || Path::new("/snap/docker").exists()
-        || Path::new("/run/docker.pid").exists()
+        || Path::new("/run/docker.pid").exists();
+    is_there && property("docker.service", "Id") != SERVICE
 }
 
 pub fn has_unit() -> bool {
@@ -40,7 +44,10 @@ pub(crate) fn runs_this_program() -> bool {
 /// Returns the unit's file, if the administrator has written one.
 fn custom_unit() -> Option<String> {
     let path = property(SERVICE, "FragmentPath");
-    (!path.is_empty() && !path.contains("local/lib/systemd/")).then_some(path)
+    let text = disk::read_text(&path).ok()?;
+    let is_ours =
+        path.contains("local/lib/systemd/") && text.starts_with("# An upgrade replaces this file.");
+    (!is_ours).then_some(path)
 }
 
 fn check_host() -> Result<()> {
@@ -48,6 +55,12 @@ fn check_host() -> Result<()> {
     ensure!(
         Path::new("/run/systemd/system").exists(),
         "systemd does not run on this host: have its init system run pontoon daemon"
+    );
+    // A daemon listens on this name, whatever its flags are.
+    let daemon = UnixStream::connect_addr(&SocketAddr::from_abstract_name("pontoon")?);
+    ensure!(
+        daemon.is_err() || is_running(),
+        "a daemon runs that is not {SERVICE}: stop and disable it, and put its flags into /etc/default/pontoon as PONTOON_OPTS"
     );
     if let Some(format) = packages::own_format() {
         bail!("Pontoon is installed as a .{format} package here: upgrade or remove that package");
@@ -108,6 +121,10 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     if is_stopped && !is_custom && !has_docker() {
         steps.push(Step::Start);
     } else if !is_stopped && !runs_this_program() {
+        ensure!(
+            property(SERVICE, "KillMode") == "process",
+            "a restart would end the containers: give {SERVICE} KillMode=process first"
+        );
         steps.push(Step::Restart);
     }
     Ok(steps)
@@ -139,7 +156,7 @@ pub fn plan_removal(manual: &Manual) -> Result<Vec<Step>> {
 
     let mut steps = Vec::new();
     if has_unit() {
-        steps.push(Step::Stop);
+        steps.extend([Step::Stop, Step::EndContainers]);
     }
     if paths.iter().any(|path| path.is_file()) {
         steps.push(Step::Remove(paths));

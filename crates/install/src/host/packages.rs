@@ -19,9 +19,22 @@ fn has_apt() -> bool {
     is_installed("apt-get")
 }
 
+/// RHEL 10 has no runc. The daemon then uses crun.
+fn runtime() -> &'static str {
+    if is_installed("runc") || has_apt() {
+        return "runc";
+    }
+    if is_installed("crun")
+        || run("dnf", &["-qy", "repoquery", "runc"]).is_ok_and(|found| found.is_empty())
+    {
+        return "crun";
+    }
+    "runc"
+}
+
 /// Returns the packages that the host lacks.
 pub fn missing() -> Result<Vec<&'static str>> {
-    let mut names = vec!["runc", "conmon"];
+    let mut names = vec![runtime(), "conmon"];
     names.retain(|name| !is_installed(name));
     if !has_apt() && !is_installed("dnf") {
         if !names.is_empty() {
@@ -59,7 +72,7 @@ pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
         .map(drop);
     }
     // One broken source need not be the one that has these packages.
-    let updated = update_lists();
+    let updated = run_when_unlocked("apt-get", &["update", "-q", "--error-on=any"]);
     let install = [
         &[
             "install",
@@ -79,18 +92,17 @@ pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
     run("apt-get", &install).map(drop)
 }
 
-/// `apt-get update` does not wait for its lock.
-fn update_lists() -> Result<String> {
-    let update = || run("apt-get", &["update", "-q", "--error-on=any"]);
-    for _ in 0..60 {
-        match update() {
-            Err(error) if error.to_string().contains("Could not get lock") => {
+/// dpkg and `apt-get update` do not wait for their locks.
+fn run_when_unlocked(program: &str, arguments: &[&str]) -> Result<String> {
+    for _ in 0..300 {
+        match run(program, arguments) {
+            Err(error) if error.to_string().contains(" lock ") => {
                 std::thread::sleep(Duration::from_secs(2))
             }
             result => return result,
         }
     }
-    update()
+    run(program, arguments)
 }
 
 fn new_in_plan(plan: &str) -> impl Iterator<Item = String> {
@@ -107,7 +119,7 @@ pub fn remove(names: &[String]) -> Result<()> {
     let names = Vec::from_iter(names.iter().map(String::as_str));
     if has_apt() {
         // Unlike apt, dpkg refuses to remove what another package has come to need.
-        return run("dpkg", &[&["--purge"], &names[..]].concat()).map(drop);
+        return run_when_unlocked("dpkg", &[&["--purge"], &names[..]].concat()).map(drop);
     }
     run("dnf", &[&["remove", "-y"], &names[..]].concat()).map(drop)
 }

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use disk::Survives;
 
 use super::files::File;
@@ -13,6 +13,7 @@ use crate::run::run;
 pub const SERVICE: &str = "pontoon.service";
 const SOCKET: &str = "pontoon.socket";
 const DATA_ROOT: &str = "/var/lib/pontoon";
+const EXEC_ROOT: &str = "/run/pontoon";
 const END_CONTAINERS: &str = include_str!("../../../../packaging/host/end-containers.sh");
 
 pub enum Step {
@@ -26,6 +27,7 @@ pub enum Step {
     Start,
     Restart,
     Stop,
+    EndContainers,
     RemoveData,
 }
 
@@ -39,8 +41,9 @@ impl Display for Step {
             Self::Write(_) => write!(f, "write Pontoon's files"),
             Self::Remove(_) => write!(f, "remove Pontoon's files"),
             Self::Start => write!(f, "enable and start {SERVICE}"),
-            Self::Restart => write!(f, "restart {SERVICE}; containers keep running"),
-            Self::Stop => write!(f, "disable and stop {SERVICE}, and end its containers"),
+            Self::Restart => write!(f, "restart the daemon"),
+            Self::Stop => write!(f, "disable and stop {SERVICE}"),
+            Self::EndContainers => write!(f, "end Pontoon's containers and networks"),
             Self::RemoveData => write!(f, "remove {DATA_ROOT}"),
         }
     }
@@ -75,12 +78,12 @@ impl Step {
             Self::RemoveGroup => run("groupdel", &["docker"]).map(drop),
             Self::Write(files) => {
                 let paths = files.iter().flat_map(|file| file.path.ancestors());
-                undo.push(Self::Remove(
-                    paths
-                        .filter(|path| !path.exists())
-                        .map(Path::to_owned)
-                        .collect(),
-                ));
+                let new = paths.filter(|path| is_absent(path));
+                undo.push(Self::Remove(new.map(Path::to_owned).collect()));
+                let former = Vec::from_iter(files.iter().filter_map(File::present));
+                if !former.is_empty() {
+                    undo.push(Self::Write(former));
+                }
                 files.iter().try_for_each(File::write)?;
                 systemctl(&["daemon-reload"])
             }
@@ -96,21 +99,28 @@ impl Step {
                 systemctl(&["daemon-reload"])
             }
             Self::Start => {
-                if Path::new(DATA_ROOT).symlink_metadata().is_err() {
-                    undo.push(Self::RemoveData);
+                // Otherwise a daemon has run here since the boot, and its containers may still run.
+                if is_absent(EXEC_ROOT) {
+                    if is_absent(DATA_ROOT) {
+                        undo.push(Self::RemoveData);
+                    }
+                    undo.push(Self::EndContainers);
                 }
                 undo.push(Self::Stop);
                 start(&["enable", "--now", SOCKET, SERVICE])
             }
             Self::Restart => start(&["restart", SERVICE]),
             Self::Stop => stop(),
-            Self::RemoveData => run(
-                "rm",
-                &["-rf", "--one-file-system", DATA_ROOT, "/run/pontoon"],
-            )
-            .map(drop),
+            Self::EndContainers => run("sh", &["-c", END_CONTAINERS]).map(drop),
+            Self::RemoveData => {
+                run("rm", &["-rf", "--one-file-system", DATA_ROOT, EXEC_ROOT]).map(drop)
+            }
         }
     }
+}
+
+fn is_absent(path: impl AsRef<Path>) -> bool {
+    path.as_ref().symlink_metadata().is_err()
 }
 
 fn systemctl(arguments: &[&str]) -> Result<()> {
@@ -135,7 +145,7 @@ fn stop() -> Result<()> {
     let is_listening = property(SOCKET, "ActiveState") == "active";
     let sockets = property(SOCKET, "Listen");
     systemctl(&["disable", "--now", SOCKET, SERVICE])?;
-    run("sh", &["-c", END_CONTAINERS])?;
+
     let _ = systemctl(&["reset-failed", SOCKET, SERVICE]);
     for socket in ["/run/pontoon.sock", "/run/docker.sock"] {
         if is_listening && sockets.contains(socket) {
@@ -170,10 +180,19 @@ impl Journal {
         Ok(())
     }
 
-    pub fn take_back(&mut self) -> Result<()> {
-        while let Some(step) = self.undo.pop() {
-            self.apply(&[step])?;
+    /// Goes on after an error, unless the daemon may still use what the next steps remove.
+    pub fn undo(&mut self) -> Result<()> {
+        let mut errors = Vec::new();
+        for step in std::mem::take(&mut self.undo).iter().rev() {
+            (self.report)(format!("undo: {step}"));
+            if let Err(error) = step.apply(&mut Vec::new()) {
+                errors.push(format!("cannot {step}: {error:#}"));
+                if matches!(step, Step::Stop | Step::EndContainers) {
+                    break;
+                }
+            }
         }
+        ensure!(errors.is_empty(), errors.join("\n"));
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use super::manager::{ELECTION, Manager, insist, wait};
+use super::manager::{ELECTION, Manager, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use crate::protocol::{ApiCall, Request, text};
@@ -69,7 +69,7 @@ impl Add {
                 report(host, "start a swarm");
                 let init = json!({"ListenAddr": LISTEN, "AdvertiseAddr": self.advertise_addr});
                 remote
-                    .ask(Request::Enter(ApiCall::post("/swarm/init", &init)))
+                    .ask(Request::JoinSwarm(ApiCall::post("/swarm/init", &init)))
                     .await?;
             }
             ensure!(
@@ -79,7 +79,7 @@ impl Add {
             remote.ask(Request::Keep).await
         };
         if let Err(error) = start.await {
-            take_back(&mut remote).await;
+            undo(&mut remote).await;
             remote.close().await;
             return Err(error);
         }
@@ -93,14 +93,14 @@ impl Add {
         if let Err(error) = manager.membership().await {
             bail!("{error:#}: {advice}");
         }
-        let networks = manager.list("/networks").await?;
+
         let swarm = Swarm {
             manager,
             nodes: manager.list("/nodes").await?,
-            has_ingress: networks.iter().any(|network| network["Ingress"] == true),
+            has_ingress: manager.has_ingress().await?,
         };
         let outcomes = stream::iter(hosts)
-            .map(async |host| (host, self.add_or_take_back(&swarm, host, access).await));
+            .map(async |host| (host, self.add_or_undo(&swarm, host, access).await));
         let outcomes: Vec<_> = outcomes.buffer_unordered(AT_ONCE).collect().await;
         let mut failed = Vec::new();
         for (host, outcome) in outcomes {
@@ -113,7 +113,7 @@ impl Add {
         Ok(())
     }
 
-    async fn add_or_take_back(&self, swarm: &Swarm<'_>, host: &str, access: &Access) -> Result<()> {
+    async fn add_or_undo(&self, swarm: &Swarm<'_>, host: &str, access: &Access) -> Result<()> {
         let (mut remote, _) = access.connect(host).await?;
         let mut new_id = None;
         let result = self.add(swarm, &mut remote, &mut new_id).await;
@@ -123,7 +123,7 @@ impl Add {
                     report(host, &format!("node {id} stays in the swarm: {error:#}"));
                 }
             } else {
-                take_back(&mut remote).await;
+                undo(&mut remote).await;
             }
         }
         remote.close().await;
@@ -198,7 +198,7 @@ impl Add {
             "JoinToken": token["Token"], "Availability": "pause",
         });
         let joined = remote
-            .ask(Request::Enter(ApiCall::post("/swarm/join", &join)))
+            .ask(Request::JoinSwarm(ApiCall::post("/swarm/join", &join)))
             .await;
         if joined.is_err() {
             // A token that was used is gone already.
@@ -207,7 +207,7 @@ impl Add {
         }
         joined
             .map(drop)
-            .with_context(|| format!("cannot join by TCP at {}", addresses.join(" or ")))
+            .with_context(|| format!("cannot join the swarm at {}", addresses.join(" or ")))
     }
 
     /// Waits for an answer from one of the earlier nodes. New nodes may reach only each other.
@@ -260,7 +260,7 @@ impl Add {
     }
 }
 
-async fn take_back(remote: &mut Remote) {
+async fn undo(remote: &mut Remote) {
     if let Err(error) = remote.ask(Request::Undo).await {
         report(
             &remote.name,
@@ -271,14 +271,21 @@ async fn take_back(remote: &mut Remote) {
 
 /// The managers refuse to remove a node that still has a vote, so that goes first.
 async fn remove_node(manager: &Manager, remote: &mut Remote, id: &str) -> Result<()> {
-    report(&remote.name, "leave the swarm");
-    insist(ELECTION, async || {
-        manager.node(id).await?;
-        manager
-            .ask(ApiCall::new("DELETE", &format!("/nodes/{id}?force=1")))
-            .await
+    report(&remote.name, "undo: leave the swarm");
+    retry(ELECTION, async || {
+        if manager
+            .list("/nodes")
+            .await?
+            .iter()
+            .any(|node| node["ID"] == id)
+        {
+            manager
+                .ask(ApiCall::new("DELETE", &format!("/nodes/{id}?force=1")))
+                .await?;
+        }
+        Ok(())
     })
     .await?;
-    take_back(remote).await;
+    undo(remote).await;
     Ok(())
 }

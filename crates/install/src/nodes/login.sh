@@ -19,19 +19,21 @@ if [ "$(id -u)" != 0 ]; then
 fi
 
 say "{\"Machine\": \"$(uname -sm)\"}"
-read -r length digest
+# If sudo has not read the password after all, that comes first.
+word=
+until [ "$word" = pontoon-program ]; do read -r word length digest; done
 # Programs in /tmp may not be allowed to run.
 dir=$(mktemp -d /usr/local/.pontoon.XXXXXX)
 trap 'rm -rf "$dir"' EXIT
 trap exit HUP PIPE TERM
 cd "$dir"
-is_right() { [ -f "$1" ] && [ "$(sha256sum <"$1")" = "$digest  -" ]; }
+has_digest() { [ -f "$1" ] && [ "$(sha256sum <"$1")" = "$digest  -" ]; }
 program=/usr/local/bin/pontoon
-if ! is_right $program; then
+if ! has_digest $program; then
   program=./pontoon
   say '"WantsProgram"'
   head -c "$length" >$program
-  is_right $program || fail "the program has not arrived whole"
+  has_digest $program || fail "the program has not arrived whole"
   chmod 700 $program
 fi
 $program node agent

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use super::remote::{Access, Remote};
+use super::remote::{Access, Remote, THIS_HOST};
 use super::terminal::check_interrupt;
 use crate::protocol::{ApiCall, Request, release};
 
@@ -20,7 +20,9 @@ pub enum Manager {
 
 impl Manager {
     pub async fn open(host: &str, access: &Access) -> Result<Self> {
-        if !host.starts_with("ssh://") {
+        // ssh is to run with the user's own keys, so only the way to the socket takes sudo.
+        let host = if needs_sudo(host) { THIS_HOST } else { host };
+        if host != THIS_HOST && !host.starts_with("ssh://") {
             return Ok(Self::Socket(host.into()));
         }
         let (remote, _) = access.connect(host).await.context(host.to_owned())?;
@@ -54,7 +56,12 @@ impl Manager {
         )?)
     }
 
-    /// `id` comes from the node.
+    pub async fn has_ingress(&self) -> Result<bool> {
+        let networks = self.list("/networks").await?;
+        Ok(networks.iter().any(|network| network["Ingress"] == true))
+    }
+
+    /// Searches the listing, because a node's word for its `id` does not belong in a URL.
     pub async fn node(&self, id: &str) -> Result<Value> {
         let found = self
             .list("/nodes")
@@ -67,7 +74,7 @@ impl Manager {
     /// Changes a field of a node's spec.
     pub async fn set(&self, id: &str, field: &str, value: &str) -> Result<()> {
         // The node's version changes with its status.
-        insist(ELECTION, async || {
+        retry(ELECTION, async || {
             let node = self.node(id).await?;
             let mut spec = node["Spec"].as_object().cloned().unwrap_or_default();
             spec.insert(field.into(), value.into());
@@ -84,8 +91,15 @@ impl Manager {
     }
 }
 
+fn needs_sudo(host: &str) -> bool {
+    let socket = host.trim_start_matches("unix://");
+    host == api_client::local_daemon()
+        && rustix::fs::access(socket, rustix::fs::Access::WRITE_OK)
+            == Err(rustix::io::Errno::ACCESS)
+}
+
 /// Repeats an attempt until it succeeds. Returns its last error when the time is over.
-pub async fn insist<T>(limit: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+pub async fn retry<T>(limit: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let begin = Instant::now();
     loop {
         match attempt().await {
@@ -97,9 +111,9 @@ pub async fn insist<T>(limit: Duration, mut attempt: impl AsyncFnMut() -> Result
     }
 }
 
-/// Like [`insist`], but Ctrl-C ends it.
+/// Like [`retry`], but Ctrl-C ends it.
 pub async fn wait(limit: Duration, mut condition: impl AsyncFnMut() -> Result<()>) -> Result<()> {
-    insist(limit, async || {
+    retry(limit, async || {
         if check_interrupt().is_ok() {
             condition().await?;
         }

@@ -32,15 +32,28 @@ pub struct Release([Platform; 2]);
 
 impl Release {
     /// `dir` has the files of `make dist`. Without it, there is only the running program.
-    pub fn new(dir: Option<PathBuf>) -> Self {
-        Self(
-            [("x86_64", "amd64"), ("aarch64", "arm64")].map(|(machine, name)| Platform {
-                machine,
-                name,
-                dir: dir.clone(),
-                program: OnceCell::new(),
-            }),
-        )
+    pub fn new(dir: Option<PathBuf>) -> Result<Self> {
+        if let Some(dir) = &dir {
+            let entries =
+                std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
+            ensure!(
+                entries
+                    .flatten()
+                    .any(|entry| entry.file_name().to_string_lossy().contains(VERSION)),
+                "{} has no file of Pontoon {VERSION}: for another release, run that release's program",
+                dir.display()
+            );
+        }
+        let platform = |machine, name| Platform {
+            machine,
+            name,
+            dir: dir.clone(),
+            program: OnceCell::new(),
+        };
+        Ok(Self([
+            platform("x86_64", "amd64"),
+            platform("aarch64", "arm64"),
+        ]))
     }
 
     pub(super) fn platform(&self, uname: &str) -> Result<&Platform> {

@@ -75,7 +75,7 @@ impl Access {
         let program = platform.program().await?;
         let length = program.bytes.len();
         remote
-            .send(format!("{length} {}\n", program.digest).as_bytes())
+            .send(format!("pontoon-program {length} {}\n", program.digest).as_bytes())
             .await?;
         if let Reply::WantsProgram = remote.receive().await? {
             report(

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use engine_types::pontoon::Tunnel;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
@@ -11,9 +12,10 @@ use serde_json::Value;
 use super::manager::{Manager, wait};
 use super::remote::{Access, Remote, THIS_HOST};
 use super::terminal::{check_interrupt, report};
-use crate::protocol::{Installed, Request, release, text};
+use crate::protocol::{ApiCall, Installed, Request, release, text};
 
 const AT_ONCE: usize = 32;
+const LOCKED: &str = "it is locked: run docker swarm unlock on it";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub struct Upgrade {
@@ -39,6 +41,69 @@ enum Action {
 impl Node {
     fn is_manager(&self) -> bool {
         self.listed["ManagerStatus"].is_object()
+    }
+
+    fn restarts_a_manager(&self) -> bool {
+        self.is_manager() && !matches!(self.action, Action::Nothing)
+    }
+
+    async fn install(&mut self) -> Result<()> {
+        match &self.action {
+            Action::Nothing => report(&self.remote.name, "has this program already"),
+            Action::ReplaceProgram => {
+                self.remote.ask(Request::Upgrade).await?;
+            }
+            Action::InstallPackage { format, file } => {
+                let bytes = std::fs::read(file)
+                    .with_context(|| format!("cannot read {}", file.display()))?;
+                let request = Request::UpgradePackage {
+                    format: format.clone(),
+                    length: bytes.len() as u64,
+                };
+                self.remote.ask_with(request, &bytes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_state(&mut self, manager: &Manager) -> Result<()> {
+        let own = self.remote.membership().await?;
+        let state = text(&own["LocalNodeState"]);
+        let error = text(&own["Error"]);
+        ensure!(state != "locked", LOCKED);
+        ensure!(
+            state == "active" && error.is_empty(),
+            "its state is {state} {error}"
+        );
+        let seen = manager.node(text(&self.listed["ID"])).await?;
+        ensure!(
+            seen["Status"]["State"] == "ready" && listed_release(&seen) == Some(VERSION),
+            "the managers do not list it as ready with {VERSION}"
+        );
+        let is_reachable =
+            own["ControlAvailable"] == true && seen["ManagerStatus"]["Reachability"] == "reachable";
+        ensure!(
+            is_reachable || !self.is_manager(),
+            "it is not a reachable manager"
+        );
+        Ok(())
+    }
+
+    async fn check_overlay(&mut self, manager: &Manager, peers: &[Tunnel]) -> Result<()> {
+        let tunnels = self.remote.try_tunnels().await?;
+        if let Some(lost) = peers.iter().find(|peer| !tunnels.contains(peer)) {
+            bail!("it no longer reaches {} across an overlay", lost.address);
+        }
+        // An earlier run of this command may have cut it off.
+        if !tunnels.iter().any(|tunnel| tunnel.answers) && manager.has_ingress().await? {
+            let mut ready = manager.list("/nodes").await?;
+            ready.retain(|node| node["Status"]["State"] == "ready");
+            ensure!(
+                ready.len() < 2,
+                "it reaches no other node across an overlay"
+            );
+        }
+        Ok(())
     }
 }
 
@@ -75,6 +140,20 @@ impl Upgrade {
             nodes.len() == hosts.len(),
             "no node was changed: mend those that have failed, or name the others"
         );
+
+        let swarm = manager.ask(ApiCall::new("GET", "/swarm")).await?;
+        if swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true
+            && nodes.iter().any(Node::restarts_a_manager)
+        {
+            ensure!(
+                self.hosts.len() == 1,
+                "no node was changed, because autolock locks a manager that restarts: name the workers, and then one manager at a time"
+            );
+            report(
+                &self.hosts[0],
+                "warning: run docker swarm unlock on it after the restart",
+            );
+        }
 
         nodes.sort_by_key(|node| {
             (
@@ -125,63 +204,19 @@ impl Upgrade {
 
     async fn upgrade(&self, manager: &Manager, node: &mut Node) -> Result<()> {
         check_interrupt()?;
-        let is_manager = node.is_manager();
-        let Node {
-            remote,
-            listed,
-            action,
-        } = node;
-        if is_manager && !matches!(action, Action::Nothing) {
+        if node.restarts_a_manager() {
             wait(self.timeout, async || check_managers(manager).await).await?;
         }
-        // The first two releases cannot tell.
-        let mut peers = remote.try_tunnels().await.unwrap_or_default();
+        // 0.1.0 and 0.2.0 have no /pontoon/tunnels.
+        let mut peers = node.remote.try_tunnels().await.unwrap_or_default();
         peers.retain(|peer| peer.answers);
-        match action {
-            Action::Nothing => report(&remote.name, "has this program already"),
-            Action::ReplaceProgram => drop(remote.ask(Request::Upgrade).await?),
-            Action::InstallPackage { format, file } => {
-                let bytes = std::fs::read(&file)
-                    .with_context(|| format!("cannot read {}", file.display()))?;
-                let request = Request::UpgradePackage {
-                    format: format.clone(),
-                    length: bytes.len() as u64,
-                };
-                remote.ask_with(request, &bytes).await?;
-            }
-        }
+        node.install().await?;
         let is_back = wait(self.timeout, async || {
-            let own = remote.membership().await?;
-            let state = text(&own["LocalNodeState"]);
-            ensure!(
-                state != "locked",
-                "it is locked: run docker swarm unlock on it, and this command again"
-            );
-            ensure!(
-                state == "active" && text(&own["Error"]).is_empty(),
-                "its state is {state} {}",
-                text(&own["Error"])
-            );
-            let seen = manager.node(text(&listed["ID"])).await?;
-            ensure!(
-                seen["Status"]["State"] == "ready" && listed_release(&seen) == Some(VERSION),
-                "the managers do not list it as ready with {VERSION}"
-            );
-            if is_manager {
-                ensure!(
-                    own["ControlAvailable"] == true
-                        && seen["ManagerStatus"]["Reachability"] == "reachable",
-                    "it is not a reachable manager"
-                );
-            }
-            let tunnels = remote.try_tunnels().await?;
-            if let Some(lost) = peers.iter().find(|peer| !tunnels.contains(peer)) {
-                bail!("it no longer reaches {} across an overlay", lost.address);
-            }
-            Ok(())
+            node.check_state(manager).await?;
+            node.check_overlay(manager, &peers).await
         });
         is_back.await.context("it has not come back")?;
-        report(&remote.name, &format!("ready, with {VERSION}"));
+        report(&node.remote.name, &format!("ready, with {VERSION}"));
         Ok(())
     }
 }
@@ -205,10 +240,7 @@ async fn prepare(manager: &Manager, host: &str, access: &Access) -> Result<Node>
         },
     };
     let own = remote.membership().await?;
-    ensure!(
-        own["LocalNodeState"] != "locked",
-        "it is locked: run docker swarm unlock on it"
-    );
+    ensure!(own["LocalNodeState"] != "locked", LOCKED);
     let listed = manager.node(text(&own["NodeID"])).await?;
     Ok(Node {
         remote,

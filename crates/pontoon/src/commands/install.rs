@@ -3,12 +3,11 @@
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use install::host::{self, Journal, Step};
 
-use crate::identity::{KERNEL_MARK, VERSION};
-use crate::instance_lock::is_daemon_running;
+use crate::identity::VERSION;
 
 pub fn command() -> Command {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
@@ -43,10 +42,7 @@ pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     } else {
         host::plan(&manual)?
     };
-    ensure!(
-        host::is_running() || !is_daemon_running(KERNEL_MARK),
-        "a daemon runs that systemd has not started as pontoon.service: stop it first"
-    );
+
     if steps.is_empty() {
         println!("Nothing to do");
     } else if matches.get_flag("dry-run") {
@@ -74,7 +70,7 @@ fn install(steps: &[Step]) -> Result<()> {
     let is_first = !host::has_unit();
     let mut journal = Journal::new(say);
     if let Err(error) = journal.apply(steps) {
-        if is_first && let Err(second) = journal.take_back() {
+        if is_first && let Err(second) = journal.undo() {
             bail!("{error:#}\n{second:#}");
         }
         return Err(error);

@@ -93,14 +93,12 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     };
     let strings = |name| m.get_many::<String>(name).into_iter().flatten();
     let from = m.get_one::<PathBuf>("from").cloned();
-    if let Some(dir) = &from {
-        ensure!(dir.is_dir(), "--from: {} is not a folder", dir.display());
-    }
+
     let access = Access {
         ssh_arguments: strings("ssh-option")
             .flat_map(|option| ["-o".into(), option.clone()])
             .collect(),
-        release: Release::new(from),
+        release: Release::new(from)?,
     };
     let hosts = Vec::from_iter(strings("hosts").cloned());
     let manager = client::host(m);

@@ -124,3 +124,11 @@ pub fn runtimes(options: &Options) -> Result<BTreeMap<String, String>> {
     }
     Ok(runtimes)
 }
+
+/// RHEL 10 has only crun.
+pub fn default_runtime() -> &'static str {
+    if engine::find_program("runc").is_none() && engine::find_program("crun").is_some() {
+        return "crun";
+    }
+    "runc"
+}

@@ -170,7 +170,7 @@ impl Settings {
         let text = |key, default: &str| options.non_empty(key).unwrap_or_else(|| default.into());
         let debug = options.bool("debug", false);
         let runtimes = containers::runtimes(options)?;
-        let default_runtime = text("default-runtime", "runc");
+        let default_runtime = text("default-runtime", containers::default_runtime());
         if !runtimes.contains_key(&default_runtime) {
             bail!("specified default runtime '{default_runtime}' does not exist");
         }

@@ -48,6 +48,14 @@ fn the_program_installs_upgrades_and_removes_itself() {
     machine.ok("cmp /pontoon /proc/$(cat /run/pontoon.pid)/exe");
     assert_eq!(inspect(&h1, "web", "{{.State.Pid}}"), container);
 
+    // A host that has containers of a daemon without a unit keeps them, and its program, if the start fails.
+    machine.ok("systemctl disable --now pontoon.socket pontoon && rm -r /usr/local/lib/systemd && systemctl daemon-reload");
+    machine.ok("mkdir /etc/docker && echo { >/etc/docker/daemon.json && echo >>/pontoon && ! /pontoon install");
+    machine.ok(&format!(
+        "kill -0 {container} && pontoon --version && ! cmp /pontoon /usr/local/bin/pontoon"
+    ));
+    machine.ok("rm -r /etc/docker && /pontoon install");
+
     machine.ok("pontoon install --undo && ls /var/lib/pontoon/volumes/kept && grep mine /etc/default/pontoon");
     assert_eq!(
         machine.ok("find /usr /etc -name '*pontoon*'"),

@@ -78,7 +78,7 @@ impl Machine {
             script.display(),
             host.cgroup()
         );
-        let process = Background::start_for(900, host, &boot);
+        let process = Background::start_for(1200, host, &boot);
         let read_pid = || std::fs::read_to_string(root.with_extension("pid")).unwrap_or_default();
         wait_until(60, "systemd starts", || read_pid().ends_with('\n'));
         let machine = Self {

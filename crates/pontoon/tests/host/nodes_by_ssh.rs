@@ -5,7 +5,7 @@ use std::path::Path;
 use lab::Host;
 
 use crate::common::background::{Background, PingMonitor};
-use crate::common::swarm::{create_overlay, swarm_init};
+use crate::common::swarm::{create_overlay, run_overlay_pair, swarm_init, swarm_join};
 use crate::common::{
     Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
 };
@@ -72,7 +72,13 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
         h1.addr, h2.addr, h3.addr
     );
     let begin = std::time::Instant::now();
-    admin.node(&binary(), &add, 0);
+    assert_eq!(
+        admin
+            .node(&binary(), &add, 0)
+            .matches("send a packet")
+            .count(),
+        2
+    );
     println!("three servers are a swarm after {:?}", begin.elapsed());
     assert_eq!(
         h1.ok(NODES),
@@ -86,7 +92,7 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
     let first_daemons = daemons();
     assert!(!admin.node(&binary(), &add, 0).contains("join"));
     assert_eq!(daemons(), first_daemons);
-    // sudo logs its arguments.
+    // Neither sudo nor the daemon has logged a token.
     machines[1].ok("journalctl | grep -q COMMAND= && ! journalctl | grep SWMTKN");
 
     let manager = format!("--timeout 2m -H ssh://{}", h1.addr);
@@ -95,7 +101,7 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
         &format!("add --manager {manager} {}", h2.addr),
         0,
     );
-    assert!(h1.ok(NODES).contains("h2 Ready Active Reachable"));
+    assert_eq!(h1.ok("docker info -f {{.Swarm.Managers}}"), "2");
 
     let newer = admin.0.dir().join("pontoon");
     admin.0.ok(&format!(
@@ -111,8 +117,11 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
             .contains(&format!("stopped at {}", h3.addr))
     );
     assert_eq!(daemons()[..2], first_daemons[..2]);
+    // This brings the former program back.
     machines[2]
-        .ok("rm /etc/default/pontoon && systemctl reset-failed && systemctl restart pontoon");
+        .ok("cd /usr/local/bin && head -c -1 pontoon >old && chmod +x old && mv old pontoon");
+    machines[2]
+        .ok("rm /etc/default/pontoon &&  systemctl reset-failed && systemctl restart pontoon");
 
     create_overlay(&h1);
     for host in [&h1, &h2] {
@@ -131,9 +140,14 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
         h1.ok("docker inspect -f {{.State.Pid}} h1")
     );
     let pings = PingMonitor::in_netns(&h1, &netns, &h2.ok("docker exec h2 hostname -i"));
+    let order = if h1.ok(NODES).contains("h1 Ready Active Leader") {
+        [&h3, &h2, &h1]
+    } else {
+        [&h3, &h1, &h2]
+    };
     let output = admin.node(&newer, &upgrade, 0);
     assert!(
-        [&h3, &h2, &h1]
+        order
             .map(|host| output.find(&format!("{}: ready", host.addr)).unwrap())
             .is_sorted()
     );
@@ -240,7 +254,57 @@ fn a_server_with_the_package_and_a_password_for_sudo() {
             .contains(".deb: name its folder with --from")
     );
     pack("deb", &machine.root().join("newer"), &machine.root());
-    machine.ok("/newer node upgrade --from / && cmp /newer /proc/$(cat /run/pontoon.pid)/exe && grep mine /etc/default/pontoon");
+    assert!(
+        machine
+            .sh("/newer node upgrade --from /tmp")
+            .stderr
+            .contains("has no file of Pontoon")
+    );
+    h1.ok("docker swarm update --autolock");
+    assert!(
+        machine
+            .sh("/newer node upgrade --from /")
+            .stderr
+            .contains("no node was changed, because autolock")
+    );
+    h1.ok("docker swarm update --autolock=false");
+    machine.ok("echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin");
+    machine.ok("runuser -u admin -- /newer node upgrade --from / && cmp /newer /proc/$(cat /run/pontoon.pid)/exe && grep mine /etc/default/pontoon");
     assert_eq!(machine.ok("find /usr/local -name '*pontoon*'"), "");
+    lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn a_swarm_of_an_earlier_release_with_its_own_units_is_upgraded() {
+    let lab = TestLab::without_daemons(&[2]);
+    let admin = Admin::new(lab.outside());
+    let [h1, h2] = lab.hosts();
+    let machines = [&h1, &h2].map(|host| admin.boot(host));
+    let unit = "[Service]\nType=notify\nExecStart=/usr/local/bin/pontoon daemon --data-root /srv/data\nDelegate=yes\nKillMode=process\n";
+    for machine in &machines {
+        let earlier = std::env::var("PONTOON_RELEASE_BINARY").unwrap();
+        std::fs::copy(earlier, machine.root().join("usr/local/bin/pontoon")).unwrap();
+        std::fs::write(
+            machine.root().join("etc/systemd/system/pontoon.service"),
+            unit,
+        )
+        .unwrap();
+        machine.ok("systemctl start pontoon");
+        machine.use_socket("/run/docker.sock");
+        machine.host.import_busybox().unwrap();
+    }
+    swarm_init(&h1);
+    swarm_join(&h2, &h1);
+    create_overlay(&h1);
+    run_overlay_pair(&h1, &h2);
+    admin.node(&binary(), &format!("upgrade -H ssh://{}", h1.addr), 0);
+    assert_eq!(
+        h1.ok("docker node ls")
+            .matches(env!("CARGO_PKG_VERSION"))
+            .count(),
+        2
+    );
+    h1.ok("docker exec c1 ping -c1 c2");
     lab.assert_clean();
 }
