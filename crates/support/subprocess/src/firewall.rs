@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::Call;
 
 const DEADLINE: Duration = Duration::from_secs(60);
+const VERSION_DEADLINE: Duration = Duration::from_secs(5);
 /// Waits five seconds for the lock of `iptables-legacy`.
 const WAIT_FOR_LOCK: [&str; 2] = ["-w", "5"];
 
@@ -17,6 +18,9 @@ const WAIT_FOR_LOCK: [&str; 2] = ["-w", "5"];
 pub enum Iptables {
     V4,
     V6,
+    /// The legacy back end, on a host whose `iptables` does not use it.
+    LegacyV4,
+    LegacyV6,
 }
 
 impl Iptables {
@@ -30,6 +34,35 @@ impl Iptables {
         match self {
             Self::V4 => "iptables",
             Self::V6 => "ip6tables",
+            Self::LegacyV4 => "iptables-legacy",
+            Self::LegacyV6 => "ip6tables-legacy",
+        }
+    }
+
+    /// Whether the kernel has a legacy table `filter` for this IP family. Listing the table would
+    /// create it.
+    pub fn has_legacy_filter(self) -> bool {
+        let file = match self {
+            Self::V4 | Self::LegacyV4 => "/proc/thread-self/net/ip_tables_names",
+            Self::V6 | Self::LegacyV6 => "/proc/thread-self/net/ip6_tables_names",
+        };
+        std::fs::read_to_string(file).is_ok_and(|names| names.contains("filter"))
+    }
+
+    /// Returns the program for a legacy table `filter` that this program does not show. Packets
+    /// have to pass the tables of both back ends.
+    pub fn hidden_legacy(self) -> Option<Self> {
+        if !self.has_legacy_filter() {
+            return None;
+        }
+        let version = run(self.program(), &["--version"], "", VERSION_DEADLINE);
+        if matches!(version, Ok(Some(text)) if !text.contains("nf_tables")) {
+            return None;
+        }
+        match self {
+            Self::V4 => Some(Self::LegacyV4),
+            Self::V6 => Some(Self::LegacyV6),
+            Self::LegacyV4 | Self::LegacyV6 => None,
         }
     }
 

@@ -7,8 +7,55 @@ use subprocess::firewall::firewall_cmd;
 
 use crate::row::nft::Table;
 
+const ZONE: &str = "docker";
+/// Holds the bridges on a host without `ZONE`.
+const FALLBACK_ZONE: &str = "trusted";
+const POLICY: &str = "docker-forwarding";
+
 pub fn is_table(table: &Table) -> bool {
     table.name == "firewalld"
+}
+
+/// Creates dockerd's zone, and its policy that accepts packets from any zone into that one.
+/// Without them, firewalld lets only translated packets reach a bridge. A policy into `trusted`
+/// would open the administrator's interfaces too.
+///
+/// Zones and policies can only be permanent, and the reload that activates them discards runtime
+/// rules. So this is done only on hosts that need it. The next call completes an interrupted one.
+pub fn allow_direct_routing() -> io::Result<()> {
+    if lists(&["--get-policies"], POLICY)? {
+        return Ok(());
+    }
+    // After reloading a broken configuration, firewalld would not have the administrator's rules.
+    firewall_cmd(&["--check-config"])?;
+    if !lists(&["--get-zones"], ZONE)? {
+        if !lists(&["--permanent", "--get-zones"], ZONE)? {
+            firewall_cmd(&["--permanent", "--new-zone", ZONE])?;
+        }
+        firewall_cmd(&["--permanent", "--zone", ZONE, "--set-target", "ACCEPT"])?;
+    }
+    if !lists(&["--permanent", "--get-policies"], POLICY)? {
+        firewall_cmd(&["--permanent", "--new-policy", POLICY])?;
+    }
+    for (option, value) in [
+        ("--set-target", "ACCEPT"),
+        ("--add-egress-zone", ZONE),
+        ("--add-ingress-zone", "ANY"),
+    ] {
+        firewall_cmd(&["--permanent", "--policy", POLICY, option, value])?;
+    }
+    if firewall_cmd(&["--reload"])?.is_some() {
+        tracing::info!(
+            policy = POLICY,
+            "added a policy to firewalld and reloaded it"
+        );
+    }
+    Ok(())
+}
+
+fn lists(options: &[&str], name: &str) -> io::Result<bool> {
+    let names = firewall_cmd(options)?.unwrap_or_default();
+    Ok(names.split_whitespace().any(|listed| listed == name))
 }
 
 /// Adds the bridges that are in no zone, and takes those out that are `gone`.
@@ -29,29 +76,34 @@ fn changes(
     zones: &str,
     bridges: &BTreeSet<String>,
     gone: impl Fn(&str) -> bool,
-) -> [Vec<String>; 2] {
-    let (mut bound, mut zone, mut ours) = (Vec::new(), "", "trusted");
+) -> [Vec<String>; 3] {
+    let mut bound = Vec::new();
+    let mut zone = "";
+    let mut ours = FALLBACK_ZONE;
     for line in zones.lines() {
         if let Some(names) = line.strip_prefix("  interfaces:") {
             bound.extend(names.split_whitespace().map(|name| (zone, name)));
         } else if !line.starts_with(char::is_whitespace) {
             zone = line.split(' ').next().unwrap_or_default();
-            // Docker has left it, perhaps with an administrator's rules.
-            if zone == "docker" {
+            if zone == ZONE {
                 ours = zone;
             }
         }
     }
-    let mut options = [0, 1].map(|_| vec![format!("--zone={ours}")]);
+    let mut add = vec![format!("--zone={ours}")];
     let new = bridges
         .iter()
         .filter(|name| bound.iter().all(|(_, other)| other != name));
-    options[0].extend(new.map(|name| format!("--add-interface={name}")));
-    let old = bound
-        .iter()
-        .filter(|(zone, name)| *zone == ours && gone(name));
-    options[1].extend(old.map(|(_, name)| format!("--remove-interface={name}")));
-    options
+    add.extend(new.map(|name| format!("--add-interface={name}")));
+    let remove = |from: &str| {
+        let old = bound
+            .iter()
+            .filter(|(zone, name)| *zone == from && gone(name));
+        let mut options = vec![format!("--zone={from}")];
+        options.extend(old.map(|(_, name)| format!("--remove-interface={name}")));
+        options
+    };
+    [add, remove(FALLBACK_ZONE), remove(ZONE)]
 }
 
 #[cfg(test)]
@@ -63,10 +115,10 @@ mod tests {
         let zones =
             "public (active)\n  interfaces: eth0 br-a\n\ntrusted\n  interfaces: br-old wg0\n";
         let bridges = ["br-a", "br-b"].map(String::from).into();
-        let [add, remove] = changes(zones, &bridges, |name| name.starts_with("br-"));
+        let [add, remove, _] = changes(zones, &bridges, |name| name.starts_with("br-"));
         assert_eq!(add, ["--zone=trusted", "--add-interface=br-b"]);
         assert_eq!(remove, ["--zone=trusted", "--remove-interface=br-old"]);
-        let [add, _] = changes(&format!("docker\n{zones}"), &bridges, |_| false);
+        let [add, ..] = changes(&format!("docker\n{zones}"), &bridges, |_| false);
         assert_eq!(add[0], "--zone=docker");
     }
 }

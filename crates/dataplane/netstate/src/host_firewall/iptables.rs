@@ -16,13 +16,6 @@ use subprocess::firewall::Iptables;
 const USER: &str = "DOCKER-USER";
 const OURS: &str = "PONTOON-FORWARD";
 
-pub(super) fn has_legacy_filter() -> bool {
-    ["ip", "ip6"].iter().any(|family| {
-        let names = std::fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names"));
-        names.is_ok_and(|names| names.contains("filter"))
-    })
-}
-
 /// Adds what is missing. Returns whether the chain drops by default, so that `bridges` matter.
 pub(super) fn keep(
     iptables: Iptables,
@@ -37,6 +30,12 @@ pub(super) fn keep(
     } else {
         None
     };
+    // A hidden legacy table is changed only if it is in the way: Kubernetes' programs choose their
+    // back end by where the rules are.
+    let is_hidden = matches!(iptables, Iptables::LegacyV4 | Iptables::LegacyV6);
+    if is_hidden && bridges.is_none() && !has_chain(&listing, OURS) {
+        return Ok(false);
+    }
     iptables.change("filter", &commands(&listing, bridges, complete))?;
     Ok(bridges.is_some())
 }

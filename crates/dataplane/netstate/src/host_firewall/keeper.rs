@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use subprocess::firewall::Iptables;
 
+use super::firewalld;
 use super::worker::{self, Shared};
-use super::{firewalld, iptables};
 use crate::desired::Desired;
 use crate::row::key::{Item, Key, NftItem};
 use crate::row::nft::{Family, Table, Value};
@@ -25,6 +25,8 @@ pub struct HostFirewall {
     pub tables: Vec<Table>,
     /// The set of interface names in them.
     pub bridges: &'static str,
+    /// The sets that have elements if other hosts may reach containers at their own addresses.
+    pub direct_routing: Vec<&'static str>,
     /// Accept the bridges' packets. Otherwise there is only the jump to `DOCKER-USER`.
     pub accept: bool,
 }
@@ -48,7 +50,10 @@ impl Keeper {
     }
 
     pub fn depends_on(&self, key: &Key) -> bool {
-        matches!(&key.item, Item::Nft(_, _, NftItem::Element(set, ..)) if set == self.config.bridges)
+        let Item::Nft(_, _, NftItem::Element(set, ..)) = &key.item else {
+            return false;
+        };
+        set == self.config.bridges || self.config.direct_routing.iter().any(|name| set == name)
     }
 
     pub fn set_bridges(&mut self, desired: &Desired) {
@@ -56,9 +61,14 @@ impl Keeper {
             let program = Iptables::for_family(table.family == Family::Ip6);
             (program, bridges(desired, table, self.config.bridges))
         });
+        let has_direct_routing = self.config.tables.iter().any(|table| {
+            let mut sets = self.config.direct_routing.iter();
+            sets.any(|set| has_elements(desired, table, set))
+        });
         self.generation += 1;
         self.shared.change(|request| {
             request.bridges = families.collect();
+            request.has_direct_routing = has_direct_routing;
             request.generation = self.generation;
         });
     }
@@ -95,7 +105,7 @@ impl Keeper {
 
     /// Changes in `iptables-legacy` are not announced.
     pub fn audit(&self) {
-        if iptables::has_legacy_filter() {
+        if Iptables::BOTH.into_iter().any(Iptables::has_legacy_filter) {
             self.look_soon();
         }
     }
@@ -130,6 +140,14 @@ impl PendingUpdate {
             .progress
             .send_modify(|now| now.is_hung |= now.generation < self.generation);
     }
+}
+
+fn has_elements(desired: &Desired, table: &Table, set: &str) -> bool {
+    let first = Key::nft(table, NftItem::Element(set.into(), Vec::new(), None));
+    desired.from(&first).next().is_some_and(|(key, _)| {
+        key.table().as_ref() == Some(table)
+            && matches!(&key.item, Item::Nft(_, _, NftItem::Element(of, ..)) if of == set)
+    })
 }
 
 fn bridges(desired: &Desired, table: &Table, set: &str) -> BTreeSet<String> {

@@ -20,10 +20,14 @@ use subprocess::firewall::Iptables;
 pub use keeper::HostFirewall;
 pub(crate) use keeper::{Keeper, PendingUpdate};
 
-/// Removes what a daemon has put into the host's firewall. Rules in `DOCKER-USER` stay.
+/// Removes what a daemon has put into the host's firewall. Rules in `DOCKER-USER` stay. So do
+/// firewalld's zone and policy, which have no effect without bridges.
 pub fn clear_host_firewall() -> io::Result<()> {
     for program in Iptables::BOTH {
         iptables::clear(program)?;
+        if let Some(legacy) = program.hidden_legacy() {
+            iptables::clear(legacy)?;
+        }
     }
     if crate::nftables::read::host_tables()?
         .iter()

@@ -21,6 +21,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 pub struct Request {
     /// The bridges of each IP family that is managed.
     pub bridges: Vec<(Iptables, BTreeSet<String>)>,
+    /// Whether other hosts may reach containers at their own addresses.
+    pub has_direct_routing: bool,
     /// Counts the changes of `bridges`.
     pub generation: u64,
     /// Whether all bridges have been declared. Until then, none is removed.
@@ -70,6 +72,7 @@ pub fn start(accept: bool) -> io::Result<Arc<Shared>> {
         accept,
         follows_bridges: true,
         in_zone: BTreeSet::new(),
+        has_policy: false,
     };
     std::thread::Builder::new()
         .name("host-firewall".into())
@@ -84,6 +87,8 @@ struct Worker {
     follows_bridges: bool,
     /// The bridges that firewalld was last told about.
     in_zone: BTreeSet<String>,
+    /// Whether firewalld is known to have the policy for direct routing.
+    has_policy: bool,
 }
 
 impl Worker {
@@ -139,14 +144,22 @@ impl Worker {
         let mut all = BTreeSet::new();
         self.follows_bridges = false;
         for (program, bridges) in &request.bridges {
-            match iptables::keep(*program, self.accept.then_some(bridges), request.complete) {
-                Ok(needs_bridges) => self.follows_bridges |= needs_bridges,
-                Err(error) => errors.push(error),
+            for program in std::iter::once(*program).chain(program.hidden_legacy()) {
+                match iptables::keep(program, self.accept.then_some(bridges), request.complete) {
+                    Ok(needs_bridges) => self.follows_bridges |= needs_bridges,
+                    Err(error) => errors.push(error),
+                }
             }
             all.extend(bridges.iter().cloned());
         }
         if self.accept && host_tables().is_ok_and(|tables| tables.iter().any(firewalld::is_table)) {
             self.follows_bridges = true;
+            if request.has_direct_routing && !self.has_policy {
+                match firewalld::allow_direct_routing() {
+                    Ok(()) => self.has_policy = true,
+                    Err(error) => errors.push(error),
+                }
+            }
             let gone = |name: &str| self.in_zone.contains(name) && !all.contains(name);
             match firewalld::keep(&all, gone) {
                 Ok(()) => self.in_zone = all,
