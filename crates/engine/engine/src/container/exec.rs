@@ -131,11 +131,7 @@ impl Engine {
         };
         let (engine, container, exec) = (self.clone(), container.clone(), exec.clone());
         tokio::spawn(async move {
-            let code = match started.report().await {
-                Ok(Some(report)) => i64::from(report.data),
-                // conmon was killed.
-                _ => 137,
-            };
+            let code = started.exit_code().await;
             exec.set_ended(code);
             remove_dir(&bundle);
             let attributes = [("execID", exec.id.clone()), ("exitCode", code.to_string())];

@@ -21,8 +21,9 @@ use tokio::net::unix::pipe;
 use tokio::process::Command;
 
 use crate::error::Doing;
-use crate::runtime::bundle::kill_start;
+use crate::runtime::bundle::{conmon_of, kill_start, read_end};
 use crate::runtime::oci::Runtimes;
+use crate::runtime::process::ended;
 use crate::runtime::systemd;
 
 /// Longer than any message of conmon.
@@ -31,13 +32,16 @@ const MESSAGE_LIMIT: u64 = 64 << 10;
 /// How long conmon and the runtime may take to start a process.
 const LIMIT: Duration = Duration::from_secs(60);
 
+/// The file in an exec's bundle to which the runtime logs, in JSON lines.
+const RUNTIME_LOG: &str = "runtime.log";
+
 /// One line from conmon's sync pipe.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Report {
+struct Report {
     /// A pid or exit code; negative when the runtime failed.
-    pub data: i32,
-    pub message: String,
+    data: i32,
+    message: String,
 }
 
 /// How conmon shall run a process.
@@ -173,12 +177,14 @@ impl Runtimes {
         for argument in ["--root".into(), self.root.clone().into_os_string()] {
             option("--runtime-arg", argument);
         }
-        for argument in ["--log", "/dev/null"] {
-            option("--runtime-arg", argument.into());
-        }
         let exec = matches!(conmon.kind, Kind::Exec { .. });
+        option("--runtime-arg", "--log".into());
         if exec {
+            option("--runtime-arg", bundle.join(RUNTIME_LOG).into());
+            option("--runtime-arg", "--log-format=json".into());
             option("--exec-process-spec", bundle.join("process.json").into());
+        } else {
+            option("--runtime-arg", "/dev/null".into());
         }
         let flags = [
             ("-e", exec),
@@ -224,10 +230,14 @@ impl Started {
     async fn reported_pid(&mut self) -> Result<i32> {
         // When it has exited, the pid file is complete.
         self.first.wait().await.doing("wait for conmon")?;
-        match self.report().await? {
+        match read_report(&mut self.sync).await? {
             Some(report) if report.data >= 0 => Ok(report.data),
             Some(report) => Err(Error::system(report.message.trim())),
             None => {
+                // conmon 2.2.0 and 2.2.1 do not report why an exec could not start.
+                if let Some(message) = logged_error(&self.bundle) {
+                    return Err(Error::system(message));
+                }
                 let mut text = String::new();
                 let mut stderr = (&mut self.stderr).take(MESSAGE_LIMIT);
                 // conmon has closed the sync pipe, so its error text is complete.
@@ -242,9 +252,16 @@ impl Started {
         }
     }
 
-    /// Waits for the next report. `None` when conmon has closed the pipe.
-    pub async fn report(&mut self) -> Result<Option<Report>> {
-        read_report(&mut self.sync).await
+    /// Execs only: waits for the process's exit code.
+    pub async fn exit_code(&mut self) -> i64 {
+        if let Ok(Some(report)) = read_report(&mut self.sync).await {
+            return i64::from(report.data);
+        }
+        // conmon 2.0.25 closes the pipe too early. It then writes the code to its file, and exits.
+        if let Some(conmon) = conmon_of(&self.bundle) {
+            let _ = tokio::time::timeout(LIMIT, ended(&conmon)).await;
+        }
+        read_end(&self.bundle).code
     }
 
     /// Attached execs only: lets conmon continue.
@@ -267,6 +284,17 @@ impl Started {
     }
 }
 
+/// Returns the last error in the runtime's log.
+fn logged_error(bundle: &Path) -> Option<String> {
+    let log = std::fs::read_to_string(bundle.join(RUNTIME_LOG)).ok()?;
+    let mut entries = log
+        .lines()
+        .flat_map(serde_json::from_str::<serde_json::Value>);
+    let entry = entries.rfind(|entry| entry["level"] == "error")?;
+    entry["msg"].as_str().map(str::to_owned)
+}
+
+/// Waits for the next report. Returns `None` when conmon has closed the pipe.
 async fn read_report(from: &mut BufReader<pipe::Receiver>) -> Result<Option<Report>> {
     let mut line = String::new();
     let what = "read conmon's report";
