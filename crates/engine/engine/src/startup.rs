@@ -17,8 +17,8 @@ use crate::image::download::Downloads;
 use crate::image::store::Images;
 use crate::log::changes::Watches;
 use crate::metrics::Metrics;
-use crate::runtime::cgroup;
 use crate::runtime::oci::Runtimes;
+use crate::runtime::{apparmor, cgroup};
 use crate::state::containers::Containers;
 use crate::volume::sources;
 use crate::volume::store::Volumes;
@@ -84,6 +84,7 @@ impl Engine {
                 host_stopping: Default::default(),
             }),
         };
+        tokio::task::spawn_blocking(apparmor::update_default);
         let restart = engine.recover(loaded.containers).await?;
         engine.sweep_layers().await?;
         engine.start_at_boot(restart);
