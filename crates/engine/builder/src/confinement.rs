@@ -33,6 +33,9 @@ pub(super) struct Confinement {
     /// Replaces the builder's own `resolv.conf`, for steps in `netns`.
     #[serde(default)]
     resolv_conf: Option<PathBuf>,
+    /// Replaces buildah's own `hosts`. A version without `--no-hosts` may prefer that to a volume.
+    #[serde(default)]
+    hosts: Option<PathBuf>,
 }
 
 /// After an upgrade in the middle of a build, the new program reads the old daemon's file.
@@ -49,6 +52,7 @@ impl Confinement {
             restrictions: blocking(move || Restrictions::new(&host, &config.defaults)).await?,
             is_buildkit: false,
             resolv_conf: None,
+            hosts: sandbox.file("hosts"),
         })
     }
 
@@ -98,6 +102,12 @@ impl Confinement {
         } else {
             // buildah's rlimits are its own defaults. BuildKit sets only those of `--ulimit`.
             spec.get_mut("process")?.as_object_mut()?.remove("rlimits");
+            for mount in spec.get_mut("mounts")?.as_array_mut()? {
+                if mount["destination"] == "/etc/hosts" && self.hosts.is_some() {
+                    mount["source"] = json!(self.hosts);
+                    mount["options"] = json!(["rbind", "ro"]);
+                }
+            }
         }
         set_network(spec, netns)?;
         self.restrictions.apply(spec)

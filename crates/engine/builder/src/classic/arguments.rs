@@ -8,26 +8,38 @@ use engine_types::Result;
 use crate::confinement::Confinement;
 use crate::options::BuildOptions;
 
-/// `dir` is the build's folder. `no_cache` turns the cache off, whatever the options say.
+/// `dir` is the build's folder. `no_cache` turns the cache off, whatever the options say. `help` is the
+/// output of `buildah build --help`.
 pub(super) fn arguments(
     options: &BuildOptions,
     no_cache: bool,
     dir: &Path,
     sandbox: &Sandbox,
     confinement: &Confinement,
+    help: &str,
 ) -> Result<Vec<String>> {
     let host = &options.host;
     let mut arguments: Vec<String> = [
         "build",
         "--format=docker",
         "--isolation=oci",
-        "--pull=never",
+        // All versions know this form. 1.23 refuses `--pull=never`.
+        "--pull-never",
         "--force-rm",
-        "--identity-label=false",
         "--http-proxy=false",
     ]
     .map(str::to_owned)
     .into();
+    if help.contains("--identity-label") {
+        arguments.push("--identity-label=false".to_owned());
+    }
+    // buildah 1.23 takes only one of these two. `BUILDAH_LAYERS` turns layers on, and a build
+    // without layers uses no cache.
+    if options.squash {
+        arguments.push("--layers=false".to_owned());
+    } else {
+        arguments.push(format!("--no-cache={}", options.no_cache || no_cache));
+    }
     let path = |name: &str| dir.join(name).display().to_string();
     let limits = &host.resources;
     let number = |number: i64| match number {
@@ -38,8 +50,6 @@ pub(super) fn arguments(
         ("file", path("Dockerfile")),
         ("ignorefile", path("ignored")),
         ("iidfile", path("id")),
-        ("layers", (!options.squash).to_string()),
-        ("no-cache", (options.no_cache || no_cache).to_string()),
         ("squash", options.squash.to_string()),
         ("target", options.target.clone()),
         ("shm-size", number(host.shm_size)),
@@ -60,6 +70,10 @@ pub(super) fn arguments(
     }
     arguments.extend(confinement.options(dir)?);
     arguments.extend(sandbox_options(sandbox));
+    if !help.contains("--no-hosts") {
+        // buildah then writes a file, which the confinement replaces with the sandbox's.
+        arguments.retain(|argument| argument != "--no-hosts");
+    }
     arguments.push(path("context"));
     Ok(arguments)
 }

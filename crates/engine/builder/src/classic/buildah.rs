@@ -1,6 +1,8 @@
 //! Runs the program buildah, which keeps images and layers in a store of its own, the build cache.
 
 use std::ffi::OsStr;
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -43,7 +45,7 @@ impl Buildah {
     /// Runs a short command and returns its output. `tmp` is for its temporary files.
     pub async fn run(&self, tmp: &Path, arguments: &[&str]) -> Result<String> {
         let what = format!("buildah {}", arguments[0]);
-        let call = Call::new(self.command(tmp, arguments), DEADLINE);
+        let call = Call::new(self.command(tmp, arguments)?, DEADLINE);
         let output = call.output().await.doing(&what)?;
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).trim()).doing(what);
@@ -67,7 +69,24 @@ impl Buildah {
         Ok(())
     }
 
-    fn command(&self, tmp: &Path, arguments: &[impl AsRef<OsStr>]) -> Command {
+    /// Returns a folder with a `netavark` that always fails. buildah 1.39 does nothing unless it
+    /// finds one, although it does not run it for steps in the engine's networks.
+    fn helpers(&self) -> Result<PathBuf> {
+        let what = "prepare buildah's helper programs";
+        let dir = self.cache.state.join("helpers");
+        let mut folders = std::fs::DirBuilder::new();
+        folders
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)
+            .doing(what)?;
+        match symlink("/bin/false", dir.join("netavark")) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error).doing(what),
+            _ => Ok(dir),
+        }
+    }
+
+    fn command(&self, tmp: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<Command> {
         let mut command = isolated(&self.program);
         command
             .arg("--root")
@@ -78,17 +97,19 @@ impl Buildah {
             .args(arguments)
             // Settings of the host's own buildah and podman do not matter here.
             .env("CONTAINERS_CONF", "/dev/null")
+            .env("CONTAINERS_HELPER_BINARY_DIR", self.helpers()?)
+            .env("BUILDAH_LAYERS", "true")
             .env("HOME", tmp)
             .env("TMPDIR", tmp)
             // A file with logins that does not exist would be an error.
             .env_remove("DOCKER_CONFIG")
             .env_remove("REGISTRY_AUTH_FILE");
-        command
+        Ok(command)
     }
 
     /// Starts a command, which runs until it ends or the result is dropped.
     pub fn start(&self, tmp: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<Running> {
-        let mut child = self.command(tmp, arguments).spawn().doing("run buildah")?;
+        let mut child = self.command(tmp, arguments)?.spawn().doing("run buildah")?;
         let streams = child.stdout.take().zip(child.stderr.take());
         let (stdout, stderr) = streams.ok_or_else(|| Error::system("buildah has no output"))?;
         Ok(Running {

@@ -5,6 +5,7 @@ use std::fs::File;
 use engine::toolkit::syntax::{Reference, canonical};
 use engine::toolkit::{Doing, blocking};
 use engine_types::Result;
+use engine_types::container::HealthConfig;
 use serde_json::{Value, json};
 
 use super::Build;
@@ -80,8 +81,9 @@ impl Build {
     }
 
     /// Stores the built image and gives it its names. Returns the messages that say so.
-    /// `start_interval` is that of its health check, which older versions of buildah drop.
-    pub(super) async fn take_image(&self, start_interval: i64) -> Result<Vec<Value>> {
+    /// `health` has what older versions of buildah drop: the start interval, and the whole health
+    /// check of the base image.
+    pub(super) async fn take_image(&self, health: HealthConfig) -> Result<Vec<Value>> {
         let dir = self.dir.path();
         let id = std::fs::read_to_string(dir.join("id")).doing("read the id of the built image")?;
         let target = format!("dir:{}", dir.join("image").display());
@@ -101,11 +103,18 @@ impl Build {
         let folder = self.dir.clone();
         let mut file =
             blocking(move || images.add_layers_from(&folder.path().join("image"))).await?;
-        if start_interval != 0 {
-            let mut parsed: Value = serde_json::from_str(&file).doing("read the built image")?;
-            if let Some(Value::Object(check)) = parsed.pointer_mut("/config/Healthcheck") {
-                check.insert("StartInterval".into(), start_interval.into());
-                file = parsed.to_string();
+        let mut parsed: Value = serde_json::from_str(&file).doing("read the built image")?;
+        if let Some(Value::Object(config)) = parsed.get_mut("config") {
+            match config.get_mut("Healthcheck") {
+                Some(Value::Object(check)) if health.start_interval != 0 => {
+                    check.insert("StartInterval".into(), health.start_interval.into());
+                    file = parsed.to_string();
+                }
+                None if health.test.is_some() => {
+                    config.insert("Healthcheck".into(), json!(health));
+                    file = parsed.to_string();
+                }
+                _ => {}
             }
         }
         let id = self.images.add(file, &self.tags).await?;

@@ -23,6 +23,7 @@ use engine::toolkit::files::{self, TempFolder};
 use engine::toolkit::syntax::Reference;
 use engine::toolkit::{Doing, ImageStore, Sandbox, blocking};
 use engine::{Chunks, Engine, Progress, StdStream};
+use engine_types::container::HealthConfig;
 use engine_types::{Error, Result};
 use registry::Platform;
 use serde_json::Value;
@@ -190,12 +191,12 @@ impl Build {
         let text = for_buildah(text, &outline, &hex);
         std::fs::write(&file, text).doing("write the Dockerfile")?;
 
-        let start_interval = match outline.health {
-            Health::Own(interval) => interval,
-            Health::OfImage(number) => {
-                let check = self.images.health_check(&ids[number])?;
-                check.map_or(0, |check| check.start_interval)
-            }
+        let health = match outline.health {
+            Health::Own(start_interval) => HealthConfig {
+                start_interval,
+                ..HealthConfig::default()
+            },
+            Health::OfImage(number) => self.images.health_check(&ids[number])?.unwrap_or_default(),
         };
 
         let names = outline.images.into_iter().map(|image| image.name);
@@ -207,7 +208,8 @@ impl Build {
         let dir = self.dir.path();
         let confinement =
             Confinement::new(&self.engine, sandbox, self.options.host.clone()).await?;
-        let arguments = arguments(&self.options, no_cache, dir, sandbox, &confinement)?;
+        let help = self.buildah.run(dir, &["build", "--help"]).await?;
+        let arguments = arguments(&self.options, no_cache, dir, sandbox, &confinement, &help)?;
         let mut running = self.buildah.start(dir, &arguments)?;
         while let Some((stream, piece)) = running.read().await? {
             let text = match stream {
@@ -227,7 +229,7 @@ impl Build {
         if !self.options.quiet {
             self.say(&(rest + &steps.held_back())).await;
         }
-        self.take_image(start_interval).await
+        self.take_image(health).await
     }
 
     /// Sends text to the client. If the client has gone, the build ends anyway.

@@ -43,7 +43,7 @@ pub(super) struct Steps {
     error: String,
 }
 
-/// Begins buildah's last line if it fails.
+/// Begins buildah's last line if it fails. Versions before 1.28 have no such prefix.
 const ERROR: &str = "Error: ";
 const STEP: &str = "STEP ";
 const SHELL: &str = "/bin/sh -c";
@@ -83,7 +83,9 @@ impl Steps {
         let mut text = std::mem::take(&mut self.error);
         text.push_str(&String::from_utf8_lossy(output));
         // The message about a step quotes its command, which may contain "Error: " too.
-        let about_step = text.rfind("Error: building at STEP ");
+        let about_step = text
+            .rfind("Error: building at STEP ")
+            .or_else(|| text.rfind("error building at STEP "));
         if let Some(start) = about_step.or_else(|| text.rfind(ERROR))
             && text.len() - start <= ERROR_LIMIT
         {
@@ -111,7 +113,9 @@ impl Steps {
         let Some(code) = code else {
             let error = match self.missing_feature(error) {
                 Some(feature) => needs_buildkit(&feature),
-                None if error.is_empty() => "buildah was killed".to_owned(),
+                None if error.is_empty() => {
+                    "buildah has failed or was killed: see its output".to_owned()
+                }
                 None => error.to_owned(),
             };
             return json!({"errorDetail": {"message": error}, "error": error});
@@ -140,6 +144,11 @@ impl Steps {
                 "{instruction} {}",
                 names.find(|name| !known.contains(name))?
             ));
+        }
+        if let Some((_, reason)) = error.rsplit_once(": ")
+            && reason.starts_with(&format!("{instruction} --"))
+        {
+            return reason.strip_suffix(" is not supported").map(str::to_owned);
         }
         let is_git = |source: &str| source.starts_with("git@") || source.starts_with("git://");
         if instruction == "ADD" && rest.split_whitespace().any(is_git) {
