@@ -29,15 +29,20 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
             report.problem(CHECK, text, &advice);
         }
     }
-    for (name, command, package) in [("ps", "top", "procps"), ("buildah", "build", "buildah")] {
+    for (name, user, package) in [
+        ("ps", "docker top", "procps"),
+        ("buildah", "docker build", "buildah"),
+        ("git", "a build from a Git repository", "git"),
+        ("xz", "BuildKit's ADD of a .tar.xz file", "xz-utils or xz"),
+    ] {
         if engine::find_program(name).is_none() {
-            let text = format!("{name} is missing: docker {command} needs it");
+            let text = format!("{name} is missing: {user} needs it");
             report.warning(CHECK, text, &format!("install {package}"));
         }
     }
     report.otherwise_ok(
         CHECK,
-        format!("{runtime}, conmon, ps and buildah are installed"),
+        format!("{runtime}, conmon, ps, buildah, git and xz are installed"),
     );
 }
 

@@ -51,7 +51,7 @@ fn host_without_the_program() -> (TestLab, Host, Registry) {
     let path = std::env::split_paths(&path).filter(|dir| !dir.join("buildkitd").exists());
     let path = std::env::join_paths(path).unwrap();
     let text = format!(
-        "#!/bin/sh\nPATH='{}' exec {} \"$@\"\n",
+        "#!/bin/sh\n[ ! -e $0.env ] || . $0.env\nPATH='{}' exec {} \"$@\"\n",
         path.display(),
         binary().display()
     );
@@ -84,6 +84,17 @@ fn import_buildkit(host: &Host, program: &Path, name: &str) {
     ));
 }
 
+/// Restarts that host's daemon, so that it trusts the pushed image `name` as BuildKit.
+fn pin(host: &Host, name: &str) {
+    let pushed = host.ok(&format!(
+        "docker inspect -f '{{{{index .RepoDigests 0}}}}' {name}"
+    ));
+    let (_, digest) = pushed.split_once('@').unwrap();
+    let text = format!("export PONTOON_BUILDKIT_DIGEST={digest}\n");
+    std::fs::write(host.dir().join("daemon.env"), text).unwrap();
+    host.restart_daemon().unwrap();
+}
+
 const OFFICIAL: &str = "moby/buildkit:v0.32.2";
 
 #[test]
@@ -96,7 +107,9 @@ fn without_buildkit_a_build_fails_or_is_a_classic_one() {
     let build = || host.sh(&with_cli(&format!("docker build -t app {folder}")));
     // An image that did not come from a registry is not run.
     let script = host.dir().join("broken");
-    std::fs::write(&script, "#!/bin/sh\necho no room >&2\nexit 1\n").unwrap();
+    // It ends with the words of the last `git` on its `PATH`.
+    let text = "#!/bin/sh\nPATH=${PATH##*:}\ngit version && git fetch\n";
+    std::fs::write(&script, text).unwrap();
     host.ok(&format!("chmod +x {}", script.display()));
     import_buildkit(&host, &script, OFFICIAL);
     let failed = build();
@@ -116,9 +129,17 @@ fn without_buildkit_a_build_fails_or_is_a_classic_one() {
         "docker tag {OFFICIAL} {0}/{OFFICIAL} && docker push {0}/{OFFICIAL}",
         mirror.address
     ));
+    // Neither is the image that a mirror has under the official tag.
+    host.ok(&format!("docker pull {OFFICIAL}"));
     let failed = build().stderr;
+    assert!(failed.contains("install the program buildkitd"), "{failed}");
+
+    host.ok(&format!("docker rmi {OFFICIAL}"));
+    pin(&host, &format!("{}/{OFFICIAL}", mirror.address));
+    let failed = build().stderr;
+    host.ok(&format!("docker image inspect {OFFICIAL}"));
     assert!(
-        failed.contains("has ended at its start: no room"),
+        failed.contains("has ended at its start: this build needs the program git"),
         "{failed}"
     );
     assert_eq!(
@@ -148,6 +169,7 @@ fn buildkit_comes_from_its_image_and_stops_when_idle() {
             .unwrap()
             .success()
     );
+    pin(&host, &name);
     let folder = context(&host, "FROM remote\nCOPY --link f /f\n");
     let app = format!("{}/app", mirror.address);
     host.ok(&with_cli(&format!("docker build --push -t {app} {folder}")));

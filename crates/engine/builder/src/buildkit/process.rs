@@ -24,6 +24,19 @@ use crate::isolated::isolated;
 
 /// The official image. Its `buildkitd` is linked statically, and so runs on any host.
 const IMAGE: &str = "moby/buildkit:v0.32.2";
+/// The digest of that image's index, which fixes the image of each architecture. `docker buildx
+/// imagetools inspect` prints it. The program runs as root, and a mirror may answer a tag with
+/// anything.
+const DIGEST: &str = "sha256:28a898719c18a33f4e8000685287fa36fd0dd9560c6440227d3a732d79bb41d8";
+/// Replaces `DIGEST`, for tests.
+const DIGEST_VARIABLE: &str = "PONTOON_BUILDKIT_DIGEST";
+/// The last `git` on BuildKit's `PATH`. If `git version` fails, a build from a repository says only
+/// "unknown scheme git".
+const MISSING_GIT: &str = r#"#!/bin/sh
+[ "$1" != version ] || exit 0
+echo "this build needs the program git on the engine's host: install the package git" >&2
+exit 127
+"#;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const LINE_LIMIT: u64 = 4 << 10;
 
@@ -38,7 +51,7 @@ impl Buildkitd {
         let program = find(engine).await.map_err(|error| {
             Error::unavailable(format!(
                 "this build needs BuildKit, and the engine cannot get it ({error}): install the program buildkitd on the \
-                 engine's host, let it pull {IMAGE}, or use the classic builder with DOCKER_BUILDKIT=0"
+                 engine's host, let it pull {IMAGE}@{DIGEST}, or use the classic builder with DOCKER_BUILDKIT=0"
             ))
         })?;
         let sandbox = Sandbox::create(engine, "build-", &HostConfig::default()).await?;
@@ -76,18 +89,18 @@ async fn find(engine: &Engine) -> Result<PathBuf> {
         return Ok(program);
     }
     let images = ImageStore::new(engine);
-    // The program runs as root, so an image that was only loaded or tagged with this name will not
-    // do.
-    if images.find_pulled(IMAGE).is_none() {
-        tracing::info!(image = IMAGE, "pulling BuildKit");
-        let mut lines = engine.image_pull(IMAGE, "", "").await?;
+    let digest = std::env::var(DIGEST_VARIABLE).unwrap_or_else(|_| DIGEST.to_owned());
+    let pinned = format!("{IMAGE}@{digest}");
+    if images.find(&pinned).is_err() {
+        tracing::info!(image = pinned, "pulling BuildKit");
+        let mut lines = engine.image_pull(&pinned, "", "").await?;
         while let Some(line) = lines.recv().await {
             line?;
         }
+        // `docker image prune` would remove an image without a tag.
+        engine.image_tag(&pinned, IMAGE).await?;
     }
-    let id = images
-        .find_pulled(IMAGE)
-        .ok_or_else(|| Error::not_found(format!("{IMAGE} was removed")))?;
+    let id = images.find(&pinned)?;
     let path = Path::new("usr/bin/buildkitd");
     let layers = images.layer_folders(&id)?;
     let find = |layer: &PathBuf| {
@@ -96,6 +109,23 @@ async fn find(engine: &Engine) -> Result<PathBuf> {
     };
     let found = layers.iter().find_map(find);
     found.ok_or_else(|| Error::not_found(format!("{IMAGE} has no /{}", path.display())))
+}
+
+/// Returns the `PATH` on which `buildkitd` looks for `git` and `xz`.
+fn search_path(cache: &Cache) -> Result<String> {
+    if find_program("xz").is_none() {
+        tracing::warn!(
+            "xz is missing, so BuildKit's ADD does not unpack .tar.xz files: install xz-utils or xz"
+        );
+    }
+    // The exec root may be mounted with noexec.
+    let dir = cache.store.join("fallback-bin");
+    let what = "start buildkitd";
+    std::fs::create_dir_all(&dir).doing(what)?;
+    std::fs::write(dir.join("git"), MISSING_GIT).doing(what)?;
+    set_mode(&dir.join("git"), 0o700)?;
+    let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/bin:/bin".to_owned());
+    Ok(format!("{path}:{}", dir.display()))
 }
 
 /// Writes the settings of `buildkitd`, and returns the command that uses them.
@@ -132,6 +162,7 @@ async fn prepare(
         .arg(cache.state.join("otel.sock"));
     command
         .env(BUILD_STEP_VARIABLE, confinement)
+        .env("PATH", search_path(cache)?)
         .env_remove("NOTIFY_SOCKET");
     let proxies = &config.registries.proxies;
     command.envs([

@@ -44,17 +44,6 @@ impl ImageStore {
         Ok(self.images().find(name)?.id.clone())
     }
 
-    /// Returns the id of `repository:tag`, unless the image was only loaded or tagged with this
-    /// name.
-    pub fn find_pulled(&self, name: &str) -> Option<String> {
-        let id = self.find(name).ok()?;
-        let digests = self.images().digests(&id);
-        let is_pulled = digests
-            .iter()
-            .any(|digest| repository(digest) == repository(name));
-        is_pulled.then_some(id)
-    }
-
     /// Lists the images that run on `platform` and have a name.
     pub fn named(&self, platform: &Platform) -> Result<Vec<NamedImage>> {
         let images = self.images();
