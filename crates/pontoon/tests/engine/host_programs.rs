@@ -1,0 +1,150 @@
+//! conmon and buildah in the versions of other distributions, and the programs that BuildKit needs.
+
+use std::path::{Path, PathBuf};
+
+use lab::Host;
+
+use crate::common::container::{inspect, run};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker};
+
+/// Returns a folder that `scripts/setup test` has filled, or reports the test as skipped.
+pub fn unpacked(name: &str) -> Option<PathBuf> {
+    if skip_on_docker("Docker does not run this program") {
+        return None;
+    }
+    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients");
+    let dir = clients.join(name);
+    if !dir.join(".versions").exists() {
+        lab::skip(&format!("{name} is missing: run scripts/setup test"));
+        return None;
+    }
+    Some(dir.canonicalize().unwrap())
+}
+
+/// Writes a shell script into the host's folder `bin`.
+pub fn write_script(host: &Host, name: &str, text: &str) -> PathBuf {
+    let file = host.dir().join("bin").join(name);
+    std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+    std::fs::write(&file, format!("#!/bin/sh\n{text}\n")).unwrap();
+    host.ok(&format!("chmod +x {}", file.display()));
+    file
+}
+
+/// Starts a daemon that prefers the programs in `dir`.
+pub fn start_with_programs(host: &Host, dir: &Path) {
+    let text = format!(
+        "PATH={}:$PATH exec {} \"$@\"",
+        dir.display(),
+        binary().display()
+    );
+    host.spawn_pontoon(&write_script(host, "daemon", &text), &[])
+        .unwrap();
+    host.import_busybox().unwrap();
+}
+
+fn check_conmon(name: &str, bin: &str) {
+    let Some(dir) = unpacked(name) else { return };
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    start_with_programs(&h1, &dir.join(bin));
+    run(&h1, "web", "--health-cmd true --health-interval 1s");
+    for (arguments, status, text) in [
+        ("web echo hello", 0, "hello"),
+        ("web sh -c 'exit 5'", 5, ""),
+        ("-t web sh -c 'sleep 0.5; exit 6'", 6, ""),
+        ("web bash", 127, "executable file not found"),
+        ("-t web bash", 127, "executable file not found"),
+        ("-d web bash", 1, "executable file not found"),
+        ("web /etc/hosts", 126, "permission denied"),
+        ("-w /nosuch web true", 127, "nosuch"),
+    ] {
+        let output = h1.sh(&format!("docker exec {arguments} 2>&1"));
+        assert_eq!(output.status, status, "{arguments}: {output:?}");
+        assert!(output.stdout.contains(text), "{arguments}: {output:?}");
+    }
+    eventually_eq(30, "healthy".to_owned(), || {
+        inspect(&h1, "web", "{{.State.Health.Status}}")
+    });
+    let output = h1.sh("echo hello | docker run -i --name once busybox sh -c 'cat; exit 3'");
+    assert_eq!(output.status, 3, "{output:?}");
+    assert_eq!(h1.ok("docker logs once"), "hello");
+    assert_eq!(h1.sh("docker run --rm busybox bash").status, 127);
+    lab.assert_clean();
+}
+
+#[test]
+fn conmon_2_0_25_gives_the_exit_codes_of_execs() {
+    check_conmon("conmon-2.0", "usr/bin");
+}
+
+#[test]
+fn conmon_2_2_says_why_an_exec_cannot_start() {
+    check_conmon("conmon-2.2", "bin");
+}
+
+fn check_buildah(name: &str, bin: &str) {
+    let Some(dir) = unpacked(name) else { return };
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    start_with_programs(&h1, &dir.join(bin));
+    h1.ok("docker network create inner");
+    run(&h1, "web", "--network inner");
+    let build = |steps: &str| {
+        h1.sh(&format!(
+            "printf 'FROM busybox\\n{steps}\\n' | DOCKER_BUILDKIT=0 docker build -t app \
+             --network inner --add-host extra:192.0.2.7 -"
+        ))
+    };
+    let confinement = "grep -e CapEff -e Seccomp: /proc/self/status";
+    let steps = format!("RUN ping -c 1 web && grep extra /etc/hosts && {confinement} >/confined");
+    let built = build(&steps);
+    assert_eq!(built.status, 0, "{built:?}");
+    assert!(built.stdout.contains("Step 2/2 : RUN"), "{built:?}");
+    assert_eq!(
+        h1.ok("docker run --rm app cat /confined"),
+        h1.ok(&format!("docker exec web {confinement}"))
+    );
+    assert!(build(&steps).stdout.contains("Using cache"));
+    assert_eq!(build("HEALTHCHECK CMD true").status, 0);
+    h1.ok("printf 'FROM app\\nENV A=1\\n' | DOCKER_BUILDKIT=0 docker build --no-cache -t child -");
+    assert_eq!(
+        inspect(&h1, "child", "{{.Config.Healthcheck.Test}}"),
+        "[CMD-SHELL true]"
+    );
+    let failed = build("COPY --link Dockerfile /");
+    assert!(
+        failed.stderr.contains("--link needs BuildKit"),
+        "{failed:?}"
+    );
+    let failed = build("RUN exit 7");
+    assert_eq!(failed.status, 7, "{failed:?}");
+    let failed = build("COPY nosuch /");
+    assert!(failed.stderr.contains("nosuch"), "{failed:?}");
+    lab.assert_clean();
+}
+
+/// No package source of the tests has Ubuntu 22.04's 1.23. This version lacks `--identity-label`
+/// and `--no-hosts` too, and has the same form of errors.
+#[test]
+fn buildah_1_24_builds_without_the_newer_flags() {
+    check_buildah("buildah-1.24", "bin");
+}
+
+#[test]
+fn buildah_1_39_builds_without_netavark() {
+    check_buildah("buildah-1.39", "usr/bin");
+}
+
+#[test]
+fn doctor_names_git_and_xz() {
+    if skip_on_docker("doctor is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let found = h1.sh(&format!("PATH=/none {} doctor", binary().display()));
+    for text in ["git is missing", "xz is missing"] {
+        assert!(found.stdout.contains(text), "{found:?}");
+    }
+    lab.assert_clean();
+}
