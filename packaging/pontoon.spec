@@ -9,7 +9,7 @@ Summary: Docker-compatible container engine with multi-host networking
 License: Apache-2.0 AND MIT
 Requires: ca-certificates, conmon, procps-ng, (runc or crun), systemd
 Requires(pre): shadow-utils
-Recommends: buildah
+Recommends: buildah, git-core, xz
 
 %description
 Pontoon runs containers, their networks and services on one host or many. The

@@ -15,6 +15,8 @@ struct Agent {
     manual: Manual,
     journal: Journal,
     has_joined: bool,
+    /// This agent has started a daemon that had no containers and volumes.
+    was_empty: bool,
     /// There may be changes, and nobody has said yet that they stay.
     is_pending: bool,
     lock: Option<File>,
@@ -26,6 +28,7 @@ pub async fn serve(manual: Manual) -> Result<()> {
         manual,
         journal: Journal::new(progress),
         has_joined: false,
+        was_empty: false,
         is_pending: false,
         lock: None,
     };
@@ -36,19 +39,29 @@ pub async fn serve(manual: Manual) -> Result<()> {
             Err(error) => send(&Reply::Failed(format!("{error:#}"))),
         }
     }
-    if agent.is_pending && !is_in_use().await {
+    if agent.is_pending {
+        if agent.has_joined {
+            let swarm = &info().await?["Swarm"];
+            ensure!(
+                swarm["ControlAvailable"] != true || swarm["Nodes"] == 1,
+                "this manager stays"
+            );
+        }
         agent.undo().await?;
     }
     Ok(())
 }
 
-/// Whether somebody has given the node containers or a vote meanwhile.
-async fn is_in_use() -> bool {
-    if !host::is_running() {
-        return false;
-    }
-    let info = info().await.unwrap_or_default();
-    info["Containers"].as_u64() > Some(0) || info["Swarm"]["Nodes"].as_u64() > Some(1)
+/// Fails if the host has containers or volumes, or if its daemon does not tell.
+async fn check_unused() -> Result<()> {
+    let info = info().await?;
+    let volumes = ask(ApiCall::new("GET", "/volumes")).await?;
+
+    ensure!(
+        info["Containers"] == 0 && volumes["Volumes"][0].is_null(),
+        "it has got containers or volumes meanwhile"
+    );
+    Ok(())
 }
 
 fn receive(is_pending: bool) -> Option<Request> {
@@ -151,6 +164,7 @@ impl Agent {
         progress("check the host".into());
         check(|name| name != "programs" && name != "daemon").await?;
         self.journal.apply(&steps)?;
+        self.was_empty = check_unused().await.is_ok();
         check(|name| name == "programs").await
     }
 
@@ -168,6 +182,7 @@ impl Agent {
         if host::runs_this_program() {
             return Ok(Installed::Current);
         }
+        host::check_restart()?;
         if let Some(format) = packages::own_format() {
             return Ok(Installed::Package {
                 format: format.into(),
@@ -178,6 +193,10 @@ impl Agent {
     }
 
     async fn undo(&mut self) -> Result<()> {
+        self.is_pending = false;
+        if self.was_empty {
+            check_unused().await.context("Pontoon stays on this host")?;
+        }
         if std::mem::take(&mut self.has_joined) {
             // This fails if the host has not become a node.
             let _ = ask(ApiCall::new("POST", "/swarm/leave?force=1")).await;

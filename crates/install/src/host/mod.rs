@@ -68,6 +68,14 @@ fn check_host() -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn check_restart() -> Result<()> {
+    ensure!(
+        property(SERVICE, "KillMode") == "process",
+        "a restart would end the containers: give {SERVICE} KillMode=process first"
+    );
+    Ok(())
+}
+
 /// Fails if a release, such as `0.4.0`, is later than this one.
 pub(crate) fn refuse_downgrade(installed: &str) -> Result<()> {
     let own = env!("CARGO_PKG_VERSION");
@@ -121,10 +129,7 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     if is_stopped && !is_custom && !has_docker() {
         steps.push(Step::Start);
     } else if !is_stopped && !runs_this_program() {
-        ensure!(
-            property(SERVICE, "KillMode") == "process",
-            "a restart would end the containers: give {SERVICE} KillMode=process first"
-        );
+        check_restart()?;
         steps.push(Step::Restart);
     }
     Ok(steps)

@@ -70,7 +70,8 @@ impl Add {
                 let init = json!({"ListenAddr": LISTEN, "AdvertiseAddr": self.advertise_addr});
                 remote
                     .ask(Request::JoinSwarm(ApiCall::post("/swarm/init", &init)))
-                    .await?;
+                    .await
+                    .context("cannot start a swarm (--advertise-addr chooses its address)")?;
             }
             ensure!(
                 remote.membership().await?["ControlAvailable"] == true,
@@ -152,7 +153,7 @@ impl Add {
         } else if !swarm.had(text(&before["NodeID"])) {
             let state = text(&before["LocalNodeState"]);
             bail!(
-                "it is in another swarm, or was removed from this one (its state is {state}): run docker swarm leave on it first"
+                "it is in another swarm, or was removed from this one (its state is {state}): run docker swarm leave on it first, or curl -X POST --unix-socket /run/pontoon.sock localhost/swarm/leave"
             );
         }
         let id = new_id.as_deref().unwrap_or(text(&before["NodeID"]));
@@ -222,6 +223,8 @@ impl Add {
         if swarm.nodes.iter().all(|node| node["ID"] == id) {
             return Ok(());
         }
+        let own = remote.membership().await?;
+        let address = text(&own["NodeAddr"]);
         report(&remote.name, "send a packet across an overlay");
         wait(self.timeout, async || {
             let mut tunnels = remote.try_tunnels().await?;
@@ -235,7 +238,7 @@ impl Add {
             );
             Ok(())
         })
-        .await
+        .await.with_context(|| format!("it advertises {address} (see --advertise-addr)"))
     }
 
     async fn promote(&self, manager: &Manager, host: &str, id: &str) -> Result<()> {

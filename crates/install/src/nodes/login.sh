@@ -7,9 +7,10 @@ fail() { echo "$1" >&2; exit 1; }
 
 if [ "$(id -u)" != 0 ]; then
   command -v sudo >/dev/null || fail "sudo is missing: log in as root"
-  if sudo -n sh -c : 2>/dev/null </dev/null; then
+  if refusal=$(LC_ALL=C sudo -n sh -c : 2>&1 </dev/null); then
     exec sudo -n sh -c "$1"
   fi
+  case $refusal in *"must have a tty"*) fail "sudo wants a terminal: add to sudoers: Defaults:$(id -un) !requiretty" ;; esac
   say '"WantsPassword"'
   IFS= read -r password
   # After a wrong password, the next sudo would wait for another one.
@@ -23,7 +24,7 @@ say "{\"Machine\": \"$(uname -sm)\"}"
 word=
 until [ "$word" = pontoon-program ]; do read -r word length digest; done
 # Programs in /tmp may not be allowed to run.
-dir=$(mktemp -d /usr/local/.pontoon.XXXXXX)
+dir=$(mktemp -d /usr/local/.pontoon.XXXXXX) || fail "/usr/local has to be writable"
 trap 'rm -rf "$dir"' EXIT
 trap exit HUP PIPE TERM
 cd "$dir"
@@ -32,8 +33,9 @@ program=/usr/local/bin/pontoon
 if ! has_digest $program; then
   program=./pontoon
   say '"WantsProgram"'
-  head -c "$length" >$program
+  head -c "$length" >$program || fail "/usr/local has no room for the program"
   has_digest $program || fail "the program has not arrived whole"
   chmod 700 $program
+  [ -x $program ] || fail "/usr/local is mounted with noexec"
 fi
 $program node agent

@@ -32,7 +32,11 @@ impl Manager {
     pub async fn ask(&self, call: ApiCall) -> Result<Value> {
         match self {
             Self::Socket(host) => call.send(host).await,
-            Self::Ssh(remote) => remote.lock().await.ask(Request::Api(call)).await,
+            Self::Ssh(remote) => {
+                let mut remote = remote.lock().await;
+                let answer = remote.ask(Request::Api(call)).await;
+                answer.with_context(|| remote.name.clone())
+            }
         }
     }
 

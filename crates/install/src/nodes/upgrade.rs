@@ -138,7 +138,7 @@ impl Upgrade {
         }
         ensure!(
             nodes.len() == hosts.len(),
-            "no node was changed: mend those that have failed, or name the others"
+            "no node was changed: mend those that have failed, remove them with docker node rm, or name the others"
         );
 
         let swarm = manager.ask(ApiCall::new("GET", "/swarm")).await?;

@@ -75,13 +75,9 @@ fn shared_args() -> [Arg; 4] {
     ]
 }
 
-/// ssh takes a port, and an IPv6 address in brackets, only in a URL.
 fn destination(text: &str) -> Result<String, &'static str> {
     if text.is_empty() || text.starts_with('-') || text.contains(char::is_whitespace) {
         return Err("want HOST, USER@HOST or USER@HOST:PORT");
-    }
-    if !text.starts_with("ssh://") && (text.matches(':').count() == 1 || text.contains('[')) {
-        return Ok(format!("ssh://{text}"));
     }
     Ok(text.into())
 }
@@ -133,22 +129,4 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
         timeout,
     };
     interruptible(add.run(&access)).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::destination;
-
-    #[test]
-    fn a_port_makes_a_url() {
-        for same in ["a", "u@a", "u@fd00::1", "ssh://u@a:22", "ssh://a"] {
-            assert_eq!(destination(same).as_deref(), Ok(same));
-        }
-        for with_port in ["u@a:22", "[fd00::1]:22"] {
-            assert_eq!(destination(with_port), Ok(format!("ssh://{with_port}")));
-        }
-        for wrong in ["", "-oProxyCommand=x", "this host"] {
-            assert!(destination(wrong).is_err());
-        }
-    }
 }

@@ -187,6 +187,9 @@ fn a_failure_leaves_nothing_behind() {
     };
 
     fails("-o Port=23", "Connection refused");
+    machine.ok("echo Defaults requiretty >/etc/sudoers.d/tty");
+    fails("-o RemoteCommand=tmux", "Defaults:admin !requiretty");
+    machine.ok("rm /etc/sudoers.d/tty");
     machine.ok("touch /usr/bin/dockerd");
     fails("", "pontoon migrate");
     machine.ok("rm /usr/bin/dockerd && mkdir /etc/docker && echo { >/etc/docker/daemon.json");
