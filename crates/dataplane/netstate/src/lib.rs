@@ -29,7 +29,8 @@
 //! * [`NetState::keep_host_firewall`] keeps the chain `DOCKER-USER` in iptables' table `filter`,
 //!   and a jump to it in `FORWARD`. If `FORWARD` drops by default, it also keeps `PONTOON-FORWARD`,
 //!   which accepts our bridges. It puts the bridges into firewalld's zone `docker` or `trusted`.
-//! * [`clear_host_firewall`] undoes that. `DOCKER-USER` stays if it has rules.
+//! * [`clear_host_firewall`] undoes that. `DOCKER-USER` stays if it has rules. So do the zone and the
+//!   policy that firewalld gets for direct routing.
 //! * [`remove_docker_leftovers`] deletes the iptables chains and rules, nftables tables, links and
 //!   namespaces of a dockerd that has ended. [`release_docker_bridges`] deletes only its unused
 //!   bridges and their rules.

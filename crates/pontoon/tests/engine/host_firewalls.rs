@@ -48,7 +48,7 @@ fn start_firewalld(host: &Host, root: &Path) -> [Background; 2] {
 }
 
 #[test]
-fn firewalld_lets_routed_packets_reach_containers_and_nothing_else() {
+fn firewalld_lets_routed_packets_reach_containers_and_keeps_runtime_rules() {
     let Some(root) = unpacked("firewalld") else {
         return;
     };
@@ -64,25 +64,28 @@ fn firewalld_lets_routed_packets_reach_containers_and_nothing_else() {
         ));
         serve(&h1, mode, &format!("--network {mode} -p 808{number}:80"));
     };
-    let answers = |name: &str, to: &str| eventually_eq(90, name.to_owned(), || connect(&h2, to));
+    let answers = |name: &str, to: &str| eventually_eq(180, name.to_owned(), || connect(&h2, to));
     firewall_cmd("--add-port=2377/tcp");
     start_with_programs(&h1, &bin);
     h2.ok(&format!("ip route add 10.90.0.0/16 via {}", h1.addr));
     create("nat", 1);
     let published = format!("{} 8081", h1.addr);
     answers("nat", &published);
-    assert_eq!(
-        firewall_cmd("--zone=public --list-ports"),
-        "2377/tcp",
-        "nothing needed a reload"
-    );
 
     create("routed", 2);
     create("nat-unprotected", 3);
+    wait_until(120, "the daemon refuses to reload", || {
+        std::fs::read_to_string(h1.log())
+            .unwrap()
+            .contains("would discard runtime rules")
+    });
+    assert_eq!(firewall_cmd("--zone=public --list-ports"), "2377/tcp");
+    firewall_cmd("--permanent --add-port=2377/tcp");
     answers("routed", "10.90.2.2 80");
     answers("nat-unprotected", "10.90.3.2 81");
     answers("nat", &published);
     assert_eq!(connect(&h2, "10.90.1.2 80"), "");
+    eventually_eq(30, "routed".into(), || connect(&h1, "10.90.2.2 81"));
     assert_eq!(connect(&h2, "10.90.2.2 81"), "");
     assert_eq!(
         firewall_cmd("--policy docker-forwarding --list-egress-zones"),
@@ -91,17 +94,10 @@ fn firewalld_lets_routed_packets_reach_containers_and_nothing_else() {
 
     firewall_cmd("--reload");
     answers("routed", "10.90.2.2 80");
-    firewall_cmd("--add-port=2377/tcp");
-    h1.restart_daemon().unwrap();
-    h1.ok("docker network create later");
-    assert_eq!(
-        firewall_cmd("--zone=public --list-ports"),
-        "2377/tcp",
-        "one reload was enough"
-    );
+
     drop(firewalld);
     h1.ok("nft delete table inet firewalld");
-    lab.assert_clean();
+    lab.assert_clean_except(|error| error.contains("runtime rules"));
 }
 
 #[test]

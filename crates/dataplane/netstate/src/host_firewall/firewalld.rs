@@ -21,10 +21,15 @@ pub fn is_table(table: &Table) -> bool {
 /// would open the administrator's interfaces too.
 ///
 /// Zones and policies can only be permanent, and the reload that activates them discards runtime
-/// rules. So this is done only on hosts that need it. The next call completes an interrupted one.
+/// rules. So this fails while there are any. The next call completes an interrupted one.
 pub fn allow_direct_routing() -> io::Result<()> {
     if lists(&["--get-policies"], POLICY)? {
         return Ok(());
+    }
+    if has_runtime_rules()? {
+        return Err(io::Error::other(
+            "firewalld blocks direct routing to containers, and the reload that would allow it would discard runtime rules: add them with --permanent too, and run firewall-cmd --reload",
+        ));
     }
     // After reloading a broken configuration, firewalld would not have the administrator's rules.
     firewall_cmd(&["--check-config"])?;
@@ -51,6 +56,36 @@ pub fn allow_direct_routing() -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+fn has_runtime_rules() -> io::Result<bool> {
+    for listing in [
+        &["--list-all-zones"][..],
+        &["--list-all-policies"],
+        &["--direct", "--get-all-rules"],
+    ] {
+        let runtime = firewall_cmd(listing)?.unwrap_or_default();
+        let permanent = firewall_cmd(&[&["--permanent"], listing].concat())?.unwrap_or_default();
+        if !settings(&runtime).is_subset(&settings(&permanent)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the lines of a listing, each with its heading. NetworkManager binds interfaces only at runtime.
+fn settings(listing: &str) -> BTreeSet<(&str, BTreeSet<&str>)> {
+    let mut found = BTreeSet::new();
+    let mut heading = "";
+    for line in listing.lines().filter(|line| !line.trim().is_empty()) {
+        if !line.starts_with(char::is_whitespace) {
+            heading = line.split(" (").next().unwrap_or(line);
+            found.insert((heading, BTreeSet::new()));
+        } else if !line.starts_with("  interfaces:") {
+            found.insert((heading, line.split_whitespace().collect()));
+        }
+    }
+    found
 }
 
 fn lists(options: &[&str], name: &str) -> io::Result<bool> {

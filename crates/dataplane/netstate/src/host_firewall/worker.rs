@@ -154,7 +154,9 @@ impl Worker {
         }
         if self.accept && host_tables().is_ok_and(|tables| tables.iter().any(firewalld::is_table)) {
             self.follows_bridges = true;
-            if request.has_direct_routing && !self.has_policy {
+            // The policy lets both IP families in, so our own rules have to filter both.
+            let filters_all = request.bridges.len() == 2;
+            if request.has_direct_routing && filters_all && !self.has_policy {
                 match firewalld::allow_direct_routing() {
                     Ok(()) => self.has_policy = true,
                     Err(error) => errors.push(error),

@@ -17,7 +17,7 @@ const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFA_LABEL: u16 = 3;
 const IFA_BROADCAST: u16 = 4;
-/// Kernels before 5.18 ignore it. There, an address goes with its row or link, never as a leftover.
+/// Kernels before 5.18 ignore it, so leftover addresses are not recognised or removed there.
 const IFA_PROTO: u16 = 11;
 /// Skips duplicate address detection, so that the address can be used at once. IPAM already made sure that it is unique.
 const IFA_F_NODAD: u8 = 2;
