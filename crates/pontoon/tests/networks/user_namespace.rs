@@ -31,7 +31,7 @@ fn lab_with_guest(hosts: usize) -> Option<TestLab> {
     guest.ok(&format!(
         r#"set -e
         unshare --user --net --mount --propagation slave sleep 1800 >/dev/null 2>&1 &
-        until grep -qx sleep /proc/$!/comm; do sleep 0.1; done
+        until grep -qx sleep /proc/$!/comm; do kill -0 $!; sleep 0.1; done
         for map in uid_map gid_map; do echo '0 0 65536' >/proc/$!/$map; done
         route=$(ip route show default)
         ip link set eth0 netns $!
@@ -142,5 +142,7 @@ fn services_work_in_a_swarm_with_an_ordinary_host() {
             .contains("need eBPF")
     });
     h1.restart_daemon().unwrap();
+    h1.ok("docker service update -d --label-add 'pontoon.allow.from=outside on 80' web");
+    eventually_eq(90, String::new(), || h1.ok("docker ps -q"));
     lab.assert_clean_except(|error| error.contains("need eBPF"));
 }

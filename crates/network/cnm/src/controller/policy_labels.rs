@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use policy::{Inventory, Labels, ListedNetwork, Subject};
+use peers::Protection;
+use policy::{Inventory, Labels, ListedNetwork, Policy, Subject};
 
 use super::Controller;
 use crate::model::Mode;
@@ -45,6 +46,16 @@ impl Controller {
             }
         }
         inventory
+    }
+
+    /// Whether a task with these labels would be unprotected here, because the host has no eBPF.
+    pub fn cannot_enforce(&self, labels: &Labels) -> bool {
+        let kernel = &self.0.kernel;
+        if !policy::has_policy(labels) || kernel.has_fast_path() || kernel.has_socket_balancing() {
+            return false;
+        }
+        let policy = Policy::of_labels(labels).unwrap_or_else(|_| Policy::closed(labels));
+        policy.protection() == Protection::Enforce && self.0.state().filtering.is_empty()
     }
 
     /// Returns the labels of the service whose task has the container with this name.

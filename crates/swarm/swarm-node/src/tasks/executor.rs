@@ -120,6 +120,16 @@ impl Executor for NodeExecutor {
                 .networks
                 .set_service_labels(&swarm::task_name(task), labels)
                 .await;
+            if self.context.networks.cannot_enforce(&service.labels)
+                && let Ok(id) = self.context.engine.resolve(&swarm::task_name(task))
+            {
+                warn!(
+                    task = task.id,
+                    "stopping a task, because policies need eBPF"
+                );
+                let engine = self.context.engine.clone();
+                tokio::spawn(async move { engine.stop(&id, None, None).await });
+            }
         }
     }
 
