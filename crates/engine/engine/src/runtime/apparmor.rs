@@ -3,7 +3,6 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engine_types::container::HostConfig;
@@ -18,10 +17,6 @@ const UNCONFINED: &str = "unconfined";
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 /// The kernel loads a profile in one write, so a parser that is killed leaves nothing behind.
 const PARSER_DEADLINE: Duration = Duration::from_secs(5 * 60);
-
-/// Whether this process has loaded the default profile. One that Docker or an earlier release has
-/// left in the kernel may lack rules.
-static HAS_LOADED_DEFAULT: AtomicBool = AtomicBool::new(false);
 
 /// Whether the kernel enforces profiles. Inside a container, they are the outer host's matter.
 pub fn is_enabled() -> bool {
@@ -68,7 +63,7 @@ pub(crate) fn prepare(host: &HostConfig) -> Result<Option<String>> {
     // Each time: `aa-remove-unknown` and `aa-teardown` unload it.
     let loaded = std::fs::read_to_string(LOADED).doing("list AppArmor's profiles")?;
     let mut names = loaded.lines().filter_map(|line| line.rsplit_once(" ("));
-    if !names.any(|(loaded, _)| loaded == name) || (name == DEFAULT && needs_update()) {
+    if !names.any(|(loaded, _)| loaded == name) {
         match parser() {
             Some(parser) if name == DEFAULT => load_default(&parser)?,
             _ => {
@@ -81,18 +76,18 @@ pub(crate) fn prepare(host: &HostConfig) -> Result<Option<String>> {
     Ok(Some(name.to_owned()))
 }
 
-/// Updates the default profile, also for the containers that run under it already.
+/// Updates the default profile, also for the containers that run under it already. One that Docker
+/// or an earlier release has left in the kernel may lack rules.
 pub(crate) fn update_default() {
-    if let Err(error) = prepare(&HostConfig::default()) {
+    if let Some(parser) = parser()
+        && !has_administrators_default()
+        && let Err(error) = load_default(&parser)
+    {
         tracing::warn!(%error, "failed to update the default AppArmor profile");
     }
 }
 
-/// Whether a loaded default profile has to be replaced. An administrator's own one stays.
-fn needs_update() -> bool {
-    if HAS_LOADED_DEFAULT.load(Ordering::Relaxed) || parser().is_none() {
-        return false;
-    }
+fn has_administrators_default() -> bool {
     let defines_default = |line: &str| {
         let words = line.split_whitespace().map(|word| word.trim_matches('"'));
         words.take(2).eq(["profile", DEFAULT])
@@ -101,7 +96,7 @@ fn needs_update() -> bool {
     let mut texts = files
         .flatten()
         .flat_map(|file| std::fs::read_to_string(file.path()));
-    !texts.any(|text| text.lines().any(defines_default))
+    texts.any(|text| text.lines().any(defines_default))
 }
 
 fn load_default(parser: &Path) -> Result<()> {
@@ -118,7 +113,6 @@ fn load_default(parser: &Path) -> Result<()> {
     let call = Call::new(command, PARSER_DEADLINE);
     let output = call.blocking_output().doing(&what)?;
     if output.status.success() {
-        HAS_LOADED_DEFAULT.store(true, Ordering::Relaxed);
         return Ok(());
     }
     Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()).doing(what)
