@@ -67,6 +67,13 @@ fn live_store(request: &Request, root: &Path, info: &Value) -> Result<Store> {
         bail!("dockerd uses another image store than --from-store names: leave that flag out");
     }
     if kind == StoreKind::Overlay2 {
+        // The marks of deleted folders that a privileged Docker has written are invisible here.
+        let is_userxattr = |row: &Value| row[0] == "userxattr" && row[1] == "true";
+        if engine::in_user_namespace() && !items(&info["DriverStatus"]).any(is_userxattr) {
+            bail!(
+                "Docker's layers do not use userxattr, which Pontoon needs in a user namespace: save the images (docker save), and create the containers again"
+            );
+        }
         return Ok(Store::Overlay2);
     }
     let mut roots = containerd_roots(request, root).into_iter();
