@@ -56,7 +56,7 @@ pub fn check_interrupt() -> Result<()> {
     Ok(())
 }
 
-/// The first signal lets `work` end in order, at its next [`check_interrupt`]. The second drops it.
+/// The first signal lets `work` end in order, at its next `check_interrupt`. The second drops it.
 pub async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
