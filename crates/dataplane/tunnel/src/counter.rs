@@ -47,7 +47,9 @@ impl Counters {
         let file = options.with_context(|| format!("cannot open {}", path.display()))?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let mut random = [0; 8];
-        aws_lc_rs::rand::fill(&mut random)?;
+        // aws-lc would first measure the processor's jitter, for so long on a slow host that the
+        // daemon takes this process for hung.
+        getrandom::fill(&mut random).context("cannot read random bytes")?;
         // Up to a minute.
         let left_out = u64::from_le_bytes(random) >> 28;
         let mut counters = Self {
