@@ -50,7 +50,7 @@ impl Etcd {
     /// `etcdctl` with the API of version 3.
     pub fn ctl(&self, arguments: &str) -> String {
         self.host.ok(&format!(
-            "ETCDCTL_API=3 etcdctl --endpoints {} {arguments}",
+            "ETCDCTL_API=3 etcdctl --dial-timeout 30s --command-timeout 30s --endpoints {} {arguments}",
             self.url()
         ))
     }

@@ -14,7 +14,7 @@ use engine_types::pontoon::Explanation;
 use lab::Host;
 
 /// Seconds to wait for anything: enough for an emulated machine.
-const TIMEOUT: u64 = 300;
+const TIMEOUT: u64 = 450;
 
 /// Sets up a key in a network namespace that nothing else uses.
 fn kernel_has_esp() -> bool {
@@ -69,7 +69,8 @@ fn encrypted_networks_reach_docker_managers() {
 }
 
 fn share_encrypted_network(manager: &Host, pontoon: &Host, docker: &Host) {
-    let capture = Background::start(
+    let capture = Background::start_for(
+        1200,
         docker,
         "tcpdump -l -n -X -s 160 -i eth0 not tcp and not port 7946",
     );
