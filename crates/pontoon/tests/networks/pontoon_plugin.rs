@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use crate::common::container::{address, can_ping, run};
-use crate::common::{Shell as _, TestLab, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
 use lab::Host;
 
 /// A `pontoon plugin` process on a lab host. Docker looks for sockets in one fixed directory, so the name contains our process id.
@@ -241,7 +241,8 @@ fn docker_uses_pontoon_as_network_and_ipam_driver() {
     assert_eq!(plugin_state(&h1), Vec::<String>::new());
 
     assert_ipam_driver_works(&h1, &mut server);
-    assert_eq!(plugin_state(&h1), Vec::<String>::new());
+    // The kernel removes the links of a killed dockerd's namespaces in the background.
+    eventually_eq(60, Vec::<String>::new(), || plugin_state(&h1));
     let log = server.log();
     let bad: Vec<_> = log
         .lines()
