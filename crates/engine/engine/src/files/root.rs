@@ -53,7 +53,9 @@ impl Root {
         } else {
             relative
         };
-        // The kernel returns EAGAIN if a rename elsewhere may have interfered.
+        // The kernel returns EAGAIN if a rename elsewhere may have interfered. If a mount elsewhere
+        // makes it start the walk again, it counts links twice and may return ELOOP without a loop.
+        let mut error = io::ErrorKind::ResourceBusy.into();
         for _ in 0..100 {
             match fs::openat2(
                 &self.fd,
@@ -63,10 +65,11 @@ impl Root {
                 resolve | ResolveFlags::NO_MAGICLINKS,
             ) {
                 Err(rustix::io::Errno::AGAIN) => {}
+                Err(looped @ rustix::io::Errno::LOOP) => error = looped.into(),
                 other => return Ok(other?),
             }
         }
-        Err(io::Error::from(io::ErrorKind::ResourceBusy))
+        Err(error)
     }
 
     /// Finds the file at `path`, following links inside the root.
