@@ -14,7 +14,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use plugin_client::Exchange;
 
 use crate::body::{MAX_JSON_SIZE, is_json};
-use crate::connection::ClientCertificates;
+use crate::client;
 
 /// Longer responses are not shown to plugins.
 const MAX_RESPONSE: u64 = 64 << 10;
@@ -34,11 +34,8 @@ pub async fn describe_request(request: Request) -> Result<(Request, Exchange)> {
         request_headers: headers(&parts.headers),
         ..Exchange::default()
     };
-    if let Some(ClientCertificates(certificates)) = parts.extensions.get() {
-        exchange.user = certificates
-            .first()
-            .and_then(|c| common_name(c))
-            .unwrap_or_default();
+    if let Some(certificates) = client::certificates(&parts.extensions) {
+        exchange.user = client::user(&parts.extensions).unwrap_or_default();
         exchange.authentication = "TLS";
         exchange.request_peer_certificates = certificates.iter().map(|c| pem(c)).collect();
     }
@@ -100,12 +97,6 @@ fn go_name(name: &str) -> String {
         first.to_ascii_uppercase() + rest
     });
     words.collect::<Vec<_>>().join("-")
-}
-
-fn common_name(certificate: &[u8]) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = certificate.subject().iter_common_name().next()?;
-    name.as_str().ok().map(str::to_owned)
 }
 
 fn pem(certificate: &[u8]) -> Base64 {

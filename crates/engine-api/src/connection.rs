@@ -99,13 +99,13 @@ pub struct ClientCertificates(pub Arc<[CertificateDer<'static>]>);
 /// Accepts connections until `stop`, then waits for responses in progress.
 pub async fn serve_all<L>(mut listener: L, service: impl HttpService, stop: CancellationToken)
 where
-    L: Listener<Io: Socket>,
+    L: Listener<Io: Socket, Addr: Clone + Sync + 'static>,
 {
     let (clients, silent) = (Clients::new(<L::Io>::LIMIT), Strangers::new(SILENT));
     let tasks = TaskTracker::new();
     loop {
-        let stream = tokio::select! {
-            (stream, _) = listener.accept() => stream,
+        let (stream, address) = tokio::select! {
+            accepted = listener.accept() => accepted,
             () = stop.cancelled() => break,
         };
         let Some(source) = stream.source() else {
@@ -118,9 +118,14 @@ where
         let has_asked = CancellationToken::new();
         let first_request = has_asked.clone().cancelled_owned();
         let first_request =
-            is_stranger.then(|| silent.run(source, FIRST_REQUEST_TIMEOUT, first_request));
+            is_stranger.then(|| silent.run(source.clone(), FIRST_REQUEST_TIMEOUT, first_request));
         let io = Admitted { stream, permit };
-        let served = serve_one(io, service.clone(), has_asked, stop.clone());
+        let service = service.clone().map_request(move |mut request: Request| {
+            request.extensions_mut().insert(source.clone());
+            request.extensions_mut().insert(address.clone());
+            request
+        });
+        let served = serve_one(io, service, has_asked, stop.clone());
         tasks.spawn(async move {
             let in_time = async {
                 match first_request {

@@ -11,11 +11,12 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use engine::{Attached, StdStream};
+use futures_util::future::{BoxFuture, try_join};
 use futures_util::{Stream, StreamExt};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::upgrade::{Parts, downcast};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,6 +27,10 @@ use crate::detach::DetachKeys;
 use crate::drain::drain;
 use crate::framing::Framing;
 use crate::version::ApiVersion;
+
+const BUFFER: usize = 32 << 10;
+/// How long the last input of a client that has left may take to reach another node.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// A request that may take over its connection.
 pub struct Hijack {
@@ -57,7 +62,14 @@ impl Hijack {
         };
         tokio::spawn(async move {
             match upgrade.await {
-                Ok(io) => connect(io, start, framing, keys).await,
+                Ok(io) => {
+                    let Client {
+                        reader,
+                        writer,
+                        gone,
+                    } = take_over(io).await;
+                    copy(reader, writer, gone, start.await, framing, keys).await;
+                }
                 Err(error) => {
                     tracing::debug!(%error, "client left before the connection was upgraded");
                     // The client asked for the process, so start it all the same.
@@ -77,7 +89,7 @@ pub fn output(
     ReceiverStream::new(output).map(move |(stream, bytes)| framing.encode(stream, bytes))
 }
 
-fn switching_protocols(content_type: &'static str) -> Response {
+pub fn switching_protocols(content_type: &'static str) -> Response {
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
@@ -88,28 +100,77 @@ fn switching_protocols(content_type: &'static str) -> Response {
     response
 }
 
-async fn connect(
-    io: Upgraded,
-    start: impl Future<Output = Attached>,
-    framing: Framing,
-    keys: DetachKeys,
-) {
+/// An upgraded connection.
+struct Client {
+    reader: Box<dyn AsyncRead + Send + Unpin>,
+    writer: Box<dyn AsyncWrite + Send + Unpin>,
+    gone: BoxFuture<'static, ()>,
+}
+
+async fn take_over(io: Upgraded) -> Client {
     match downcast::<TokioIo<Admitted<UnixStream>>>(io) {
         Ok(Parts { io, read_buf, .. }) => {
-            let Admitted {
-                stream,
-                permit: _permit,
-            } = io.into_inner();
-            head_read(&stream).await;
-            let client_gone = client_gone(engine::hung_up(stream.as_fd()));
-            let (reader, writer) = stream.into_split();
-            let reader = Cursor::new(read_buf).chain(reader);
-            copy(reader, writer, client_gone, start.await, framing, keys).await;
+            let io = io.into_inner();
+            head_read(&io.stream).await;
+            let gone = Box::pin(client_gone(engine::hung_up(io.stream.as_fd())));
+            let (reader, writer) = tokio::io::split(io);
+            let reader = Box::new(Cursor::new(read_buf).chain(reader));
+            Client {
+                reader,
+                writer: Box::new(writer),
+                gone,
+            }
         }
         Err(io) => {
             let (reader, writer) = tokio::io::split(TokioIo::new(io));
-            copy(reader, writer, pending(), start.await, framing, keys).await;
+            Client {
+                reader: Box::new(reader),
+                writer: Box::new(writer),
+                gone: Box::pin(pending()),
+            }
         }
+    }
+}
+
+/// Copies between a client and a server, until both have finished or one of them is gone.
+pub async fn splice(client: OnUpgrade, server: impl AsyncRead + AsyncWrite) {
+    let Ok(client) = client.await else {
+        return;
+    };
+    let Client {
+        mut reader,
+        mut writer,
+        gone,
+    } = take_over(client).await;
+    let (from_server, mut to_server) = tokio::io::split(server);
+    let upload = async {
+        let copied = copy_buf(
+            &mut BufReader::with_capacity(BUFFER, &mut reader),
+            &mut to_server,
+        )
+        .await;
+        let _ = to_server.shutdown().await;
+        // A server that has stopped reading may still have output.
+        if copied.is_err() {
+            drain(ReaderStream::new(reader)).await;
+        }
+        Ok(())
+    };
+    let download = async {
+        copy_buf(
+            &mut BufReader::with_capacity(BUFFER, from_server),
+            &mut writer,
+        )
+        .await?;
+        writer.shutdown().await
+    };
+    let gone = async {
+        gone.await;
+        tokio::time::sleep(LINGER).await;
+    };
+    tokio::select! {
+        _ = try_join(upload, download) => {}
+        () = gone => {}
     }
 }
 
@@ -179,7 +240,7 @@ async fn forward_input(
     mut stdin: Option<mpsc::Sender<Bytes>>,
     mut keys: Option<DetachKeys>,
 ) -> InputEnd {
-    let mut buffer = vec![0; 32 * 1024];
+    let mut buffer = vec![0; BUFFER];
     loop {
         let n = match reader.read(&mut buffer).await {
             Ok(n) if n > 0 => n,

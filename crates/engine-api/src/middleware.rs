@@ -43,7 +43,8 @@ pub fn wrap(routes: Router, shared: Shared) -> impl HttpService {
 }
 
 async fn handle(State(shared): State<Shared>, request: Request, next: Next) -> Response {
-    let request = request.map(drain::drain_on_drop);
+    let mut request = request.map(drain::drain_on_drop);
+    crate::client::note(&mut request);
     let request_line = format!("{} {}", request.method(), request.uri());
     let response = match &shared.authorization {
         Some(plugins) if plugins.is_enabled() => {

@@ -51,6 +51,25 @@ fn status(kind: ErrorKind) -> StatusCode {
     }
 }
 
+/// Returns the kind of error that another node's status stands for.
+pub fn kind(code: StatusCode) -> ErrorKind {
+    use ErrorKind::*;
+    let kinds = [
+        NotModified,
+        InvalidParameter,
+        Unauthorized,
+        Forbidden,
+        NotFound,
+        Conflict,
+        NotImplemented,
+        Unavailable,
+    ];
+    kinds
+        .into_iter()
+        .find(|kind| status(*kind) == code)
+        .unwrap_or(System)
+}
+
 /// Sends JSON and a line feed, like Go's encoder.
 pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let (status, mut text) = match serde_json::to_vec(value) {

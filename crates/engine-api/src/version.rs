@@ -47,7 +47,7 @@ pub fn strip(request: &mut Request) -> Result<(), Error> {
 }
 
 /// Splits `/v1.41/info` into `1.41` and `/info`.
-fn split(path: &str) -> Option<(&str, &str)> {
+pub fn split(path: &str) -> Option<(&str, &str)> {
     let rest = path.strip_prefix("/v")?;
     let end = rest.find('/')?;
     let (version, rest) = rest.split_at(end);

@@ -75,6 +75,25 @@ pub async fn listen_all(hosts: &[String], group: &str, exec_root: &Path) -> Resu
     Ok(listeners)
 }
 
+/// Opens further sockets. One that is open already, because a container has mounted it, is taken
+/// out of `listeners`.
+pub async fn listen_apart(
+    hosts: &[String],
+    group: &str,
+    listeners: &mut Vec<Listener>,
+) -> Result<Vec<Listener>> {
+    let mut apart = Vec::new();
+    for host in hosts {
+        apart.extend(listen(host, group, &unix_sockets(listeners)?).await?);
+        let path = host.trim_start_matches("unix://");
+        apart.extend(listeners.extract_if(.., |listener| {
+            let sockets = unix_sockets(std::slice::from_ref(listener)).unwrap_or_default();
+            sockets.iter().any(|socket| is_at(socket, path))
+        }));
+    }
+    Ok(apart)
+}
+
 pub fn unix_sockets(listeners: &[Listener]) -> Result<Vec<Arc<net::UnixListener>>> {
     let mut sockets = Vec::new();
     for listener in listeners {

@@ -5,7 +5,9 @@ mod buildkit;
 mod containers;
 mod disk_usage;
 mod exec;
+mod forward;
 mod images;
+pub mod inventory;
 mod networks;
 mod pontoon;
 mod secrets;
@@ -30,7 +32,9 @@ pub fn router() -> Router<Api> {
         .merge(containers::routes())
         .merge(disk_usage::routes())
         .merge(exec::routes())
+        .merge(forward::routes())
         .merge(images::routes())
+        .merge(inventory::routes())
         .merge(networks::routes())
         .merge(pontoon::routes())
         .merge(secrets::routes())

@@ -5,6 +5,9 @@
 //! * `POST /pontoon/drift/hold?seconds=N`: stops repairs for that time; 0 resumes them
 //! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS&port=PORT&node=HOSTNAME`: diagnosis of the connectivity between them
 //! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm
+//! * `GET /pontoon/containers?all=1&filters=JSON`: the containers of all nodes
+//! * `POST /pontoon/question`: a manager asks for this node's part of flows, policies or a diagnosis
+//! * `POST /pontoon/fetch-image?id=ID`: a manager tells this node to fetch an image from it
 //! * `GET /pontoon/policies`: the effective rules of each service and container
 //! * `POST /pontoon/attach?container=CONTAINER&to=HOST-INTERFACE&address=ADDRESS&gateway=ADDRESS&name=NAME&mac=MAC`
 //! * `POST /pontoon/detach?container=CONTAINER&interface=NAME`
@@ -18,12 +21,17 @@
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::{Path, RawQuery, State};
+use axum::http::header;
+use axum::response::IntoResponse as _;
 use axum::routing::{delete, get, post};
-use engine_types::Error;
+use engine_types::{Error, ErrorKind};
+use serde_json::{Map, Value, json};
 
 use crate::backend::Api;
+use crate::body::Json;
 use crate::params::Params;
+use crate::remote::Nodes;
 use crate::reply::{Reply, no_content, ok};
 
 pub fn routes() -> Router<Api> {
@@ -33,6 +41,9 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/explain", get(explain))
         .route("/pontoon/traffic", get(traffic))
         .route("/pontoon/policies", get(policies))
+        .route("/pontoon/containers", get(containers))
+        .route("/pontoon/question", post(question))
+        .route("/pontoon/fetch-image", post(fetch_image))
         .route("/pontoon/tunnels", get(tunnels))
         .route("/pontoon/attach", post(attach))
         .route("/pontoon/detach", post(detach))
@@ -107,6 +118,31 @@ async fn policies(State(api): State<Api>) -> Reply {
     ok(&api.backend.cluster.policies().await?)
 }
 
+async fn containers(nodes: Nodes, RawQuery(query): RawQuery) -> Reply {
+    let target = format!("/containers/json?{}", query.unwrap_or_default());
+    let answers = nodes.ask_all::<Vec<Map<String, Value>>>(&target).await?;
+    let mut containers = Vec::new();
+    for (node, rows) in answers.found {
+        for mut row in rows {
+            row.insert("Node".into(), node.name.as_str().into());
+            containers.push(row);
+        }
+    }
+    let mut warnings = Vec::new();
+    for (_, error) in answers.failed {
+        if error.kind == ErrorKind::InvalidParameter && containers.is_empty() {
+            return Err(error.into());
+        }
+        warnings.push(error.message);
+    }
+    ok(&json!({"Containers": containers, "Warnings": warnings}))
+}
+
+async fn question(State(api): State<Api>, Json(question): Json<Value>) -> Reply {
+    let answer = api.backend.cluster.answer(&question.to_string()).await?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], answer).into_response())
+}
+
 async fn tunnels(State(api): State<Api>) -> Reply {
     ok(&api.backend.networks.try_tunnels().await?)
 }
@@ -154,6 +190,11 @@ async fn remove_join_token(State(api): State<Api>, params: Params) -> Reply {
 
 async fn rotate_keys(State(api): State<Api>) -> Reply {
     api.backend.cluster.rotate_network_keys().await?;
+    no_content()
+}
+
+async fn fetch_image(State(api): State<Api>, params: Params) -> Reply {
+    api.backend.cluster.fetch_image(params.text("id")).await?;
     no_content()
 }
 

@@ -1,7 +1,7 @@
 //! Serves the API on every socket that the daemon listens on.
 
 use anyhow::{Context as _, Result};
-use engine_api::{Backend, TlsListener};
+use engine_api::{Backend, ManagerListener, Scope, TlsListener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{error, warn};
@@ -15,18 +15,36 @@ pub struct ApiServers {
 }
 
 impl ApiServers {
-    pub fn start(listeners: Vec<Listener>, tls: Option<&Tls>, backend: &Backend) -> Self {
+    pub fn start(
+        listeners: Vec<Listener>,
+        swarm_endpoints: Vec<Listener>,
+        managers: ManagerListener,
+        tls: Option<&Tls>,
+        backend: &Backend,
+    ) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut servers = JoinSet::new();
-        for listener in listeners {
-            let backend = backend.clone();
+        let shutdown = || {
             let mut stopped = stopped.clone();
-            let shutdown = async move {
+            async move {
                 // An error means that the sender is gone: stop as well.
                 let _ = stopped.wait_for(|stop| *stop).await;
-            };
+            }
+        };
+        servers.spawn(engine_api::serve(
+            managers,
+            Scope::Node,
+            backend.clone(),
+            shutdown(),
+        ));
+        let listeners = listeners.into_iter().map(|l| (l, Scope::Node));
+        let endpoints = swarm_endpoints.into_iter().map(|l| (l, Scope::WholeSwarm));
+        for (listener, scope) in listeners.chain(endpoints) {
+            let backend = backend.clone();
             match listener {
-                Listener::Unix(l) => servers.spawn(engine_api::serve(l, backend, shutdown)),
+                Listener::Unix(l) => {
+                    servers.spawn(engine_api::serve(l, scope, backend, shutdown()))
+                }
                 Listener::Tcp(l) => {
                     if !tls.is_some_and(|tls| tls.verifies_clients) {
                         warn!(
@@ -37,9 +55,9 @@ impl ApiServers {
                     match tls {
                         Some(tls) => {
                             let l = TlsListener::new(l, tls.server.clone());
-                            servers.spawn(engine_api::serve(l, backend, shutdown))
+                            servers.spawn(engine_api::serve(l, scope, backend, shutdown()))
                         }
-                        None => servers.spawn(engine_api::serve(l, backend, shutdown)),
+                        None => servers.spawn(engine_api::serve(l, scope, backend, shutdown())),
                     }
                 }
             };

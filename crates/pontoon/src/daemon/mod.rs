@@ -115,7 +115,9 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     }
     let balanced_cgroup =
         engine::unified_cgroup(&settings.cgroup_parent).filter(|cgroup| lock.lock_cgroup(cgroup));
-    let listeners = listen::listen_all(&settings.hosts, &settings.group, exec_root).await?;
+    let mut listeners = listen::listen_all(&settings.hosts, &settings.group, exec_root).await?;
+    let endpoints =
+        listen::listen_apart(&settings.swarm_endpoints, &settings.group, &mut listeners).await?;
     let metrics = match &settings.metrics_address {
         Some(address) => {
             let listener = TcpListener::bind(address).await;
@@ -150,15 +152,21 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         None => None,
     };
     let config = engine::Config {
-        api_sockets: listen::unix_sockets(&listeners)?,
+        api_sockets: [
+            listen::unix_sockets(&listeners)?,
+            listen::unix_sockets(&endpoints)?,
+        ]
+        .concat(),
         ..engine_config(settings)
     };
     let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
     let engine = engine.context("cannot restore the containers")?;
     let builder = builder::Builder::start(&engine);
     let swarm_labels = Arc::new(ArcSwap::from_pointee(settings.labels.clone()));
+    let (manager_connections, managers) = engine_api::ManagerListener::new();
     let cluster = start_cluster(
         settings,
+        manager_connections,
         swarm_labels.clone(),
         &engine,
         &networks,
@@ -180,7 +188,13 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     if let Some(listener) = metrics {
         tokio::spawn(engine_api::serve_metrics(listener, backend.clone()));
     }
-    let mut api = ApiServers::start(listeners, settings.tls.as_ref(), &backend);
+    let mut api = ApiServers::start(
+        listeners,
+        endpoints,
+        managers,
+        settings.tls.as_ref(),
+        &backend,
+    );
     sidecar::return_free_memory();
     systemd::start_watchdog();
     systemd::notify(NotifyState::Ready);
@@ -229,6 +243,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     builder.shutdown().await;
     engine.shutdown().await;
     listen::remove_files(&settings.hosts, exec_root);
+    listen::remove_files(&settings.swarm_endpoints, exec_root);
     Ok(())
 }
 
@@ -309,6 +324,7 @@ async fn start_networks(
 
 async fn start_cluster(
     settings: &Settings,
+    manager_connections: swarm_node::Connections,
     engine_labels: Arc<ArcSwap<Vec<String>>>,
     engine: &engine::Engine,
     networks: &cnm::Controller,
@@ -336,6 +352,7 @@ async fn start_cluster(
         generic_resources: settings.generic_resources.clone(),
         engine_version: ENGINE_VERSION.into(),
         stand_in: stand_in.clone(),
+        manager_access: settings.manager_access.then_some(manager_connections),
         tunnels: swarm_node::Tunnels {
             to_pontoon: tunnel("tunnel.sock"),
             to_docker: tunnel("docker-tunnel.sock"),

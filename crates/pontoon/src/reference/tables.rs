@@ -37,6 +37,8 @@ pub const OPTIONS: &[[&str; 4]] = &[
      "The node's certificate has expired, and it asks for a new one: see [`pontoon swarm approve`](#pontoon-swarm-approve)."],
     ["pontoon.host-networks", "label of an engine, set by Pontoon", "subnets, separated by commas",
      "The host's own networks, which default subnets avoid. Only Docker's managers and older releases show it."],
+    ["pontoon.manager-access", "label of an engine, set by Pontoon", "`true`; `false`",
+     "The node's `--manager-access`. Only Docker's managers and older releases show it."],
     ["pontoon.join-token.ID", "label of the swarm, set by Pontoon", "none; role, expiry, uses left and hash",
      "A token of [`pontoon swarm token create`](#pontoon-swarm-token-create)."],
     ["pontoon.revoked-network-keys", "label of the swarm, set by Pontoon", "none; a Lamport time",

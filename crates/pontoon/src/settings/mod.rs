@@ -52,6 +52,10 @@ pub struct Settings {
     pub pidfile: PathBuf,
     /// Where the API listens: `unix:///path`, `tcp://host:port` or `fd://`.
     pub hosts: Vec<String>,
+    /// Where the whole swarm is served as one engine.
+    pub swarm_endpoints: Vec<String>,
+    /// Managers may use this node's API.
+    pub manager_access: bool,
     /// For all TCP sockets of the API.
     pub tls: Option<Tls>,
     /// Where to serve `/metrics`.
@@ -183,6 +187,8 @@ impl Settings {
             exec_root: options.path("exec-root", "/run/pontoon"),
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
+            swarm_endpoints: swarm_endpoints(options)?,
+            manager_access: options.bool("manager-access", true),
             tls: tls::read(options).context("invalid TLS configuration")?,
             metrics_address: options
                 .non_empty("metrics-addr")
@@ -361,6 +367,35 @@ fn hosts(options: &Options) -> Result<Vec<String>> {
     let hosts = hosts.iter().map(|host| listen::complete(host, port));
     let unique: BTreeSet<String> = hosts.collect::<Result<_>>()?;
     Ok(unique.into_iter().collect())
+}
+
+fn swarm_endpoints(options: &Options) -> Result<Vec<String>> {
+    let place = |host: &String| match host.strip_prefix("unix://") {
+        Some(path) => resolved(Path::new(path)).ok(),
+        None => Some(host.into()),
+    };
+    let hosts = hosts(options)?;
+    let verifies_clients = tls::is_enabled(options) && options.bool("tlsverify", true);
+    let mut endpoints = Vec::new();
+    for given in options.list("swarm-endpoints") {
+        if !given.starts_with("unix:///") && !given.starts_with("tcp://") {
+            bail!("invalid --swarm-endpoint {given:?}: want unix:///path or tcp://host:port");
+        }
+        if given.starts_with("tcp://") && !verifies_clients {
+            bail!("--swarm-endpoint {given} needs --tlsverify: its clients are root on all nodes");
+        }
+        // The port of Docker's first Swarm.
+        let endpoint = listen::complete(&given, "3376")?;
+        if hosts
+            .iter()
+            .chain(&endpoints)
+            .any(|host| place(host) == place(&endpoint))
+        {
+            bail!("--swarm-endpoint {given} needs a socket of its own");
+        }
+        endpoints.push(endpoint);
+    }
+    Ok(endpoints)
 }
 
 /// As in Go, a port alone means all addresses.

@@ -16,6 +16,7 @@
 //! | `node`, `membership` | [`Cluster`], and how this node starts, joins and leaves a swarm |
 //! | `api`, `convert` | the swarm part of the Engine API: requests to the managers, and their objects as Docker's JSON |
 //! | `tasks` | runs the tasks that the managers assign to this node |
+//! | `images` | carries images that no registry has from managers to nodes |
 //! | `control_plane` | lets the managers create networks and allocate addresses for this host's containers |
 //! | `encryption` | tells the processes that encrypt packets between nodes (`tunnel`) the swarm's keys and hosts |
 //! | `peer_exchange` | exchanges endpoints and names with other nodes by gossip |
@@ -39,6 +40,7 @@ mod control_plane;
 mod convert;
 mod encryption;
 mod errors;
+mod images;
 mod labels;
 mod membership;
 mod node;
@@ -46,7 +48,8 @@ mod peer_exchange;
 mod tasks;
 
 pub use addresses::source_address;
-pub use api::Rotate;
+pub use api::placement;
+pub use api::{NodeEngine, Rotate, TaskContainer};
 pub use config::Config;
 pub use convert::generic_resources;
 pub use encryption::Tunnels;
@@ -54,3 +57,4 @@ pub use membership::metrics::{Metrics, Objects};
 pub use membership::state_file;
 pub use node::Cluster;
 pub use raft_store::External as ExternalStore;
+pub use swarm::engine_stream::{Asker, Connections};

@@ -28,10 +28,12 @@ mod allocator;
 pub mod ca;
 mod constraint;
 pub mod control;
+pub mod engine_stream;
 mod ext;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod id;
+pub mod images;
 mod leader;
 pub mod manager;
 pub mod network_keys;
@@ -47,3 +49,4 @@ mod tls;
 pub use allocator::{HOST_NETWORKS_LABEL, host_networks, host_networks_label};
 pub use ext::task_name;
 pub use orchestrator::is_up_to_date;
+pub use scheduler::standalone;

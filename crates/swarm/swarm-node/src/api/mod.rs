@@ -1,17 +1,26 @@
 //! The commands that a manager answers from the swarm's store: `docker swarm`, `node`, `service`, `secret` and `config`, and the
 //! swarm's part of `docker events`.
 
+mod engines;
 pub mod events;
+mod forward;
+mod image_pins;
+mod images;
 mod join_tokens;
 mod logs;
 mod lookup;
 mod nodes;
+pub mod placement;
 mod policies;
+mod questions;
 mod secrets;
 mod service_status;
 mod services;
 mod swarm;
+mod task_containers;
 mod tasks;
 mod traffic;
 
+pub use self::engines::NodeEngine;
 pub use self::swarm::Rotate;
+pub use self::task_containers::TaskContainer;

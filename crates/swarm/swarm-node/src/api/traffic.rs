@@ -6,10 +6,8 @@ use std::time::Duration;
 use engine_types::pontoon::Explanation;
 use engine_types::traffic::Traffic;
 use engine_types::{Error, Result};
-use serde::de::DeserializeOwned;
 use swarm_wire::pb;
 
-use crate::errors;
 use crate::node::Cluster;
 use crate::tasks::Question;
 
@@ -76,7 +74,7 @@ impl Cluster {
         let answer = answers.into_values().min_by_key(Result::is_err);
         let silent = || {
             Error::unavailable(format!(
-                "node {node} does not answer: it is unknown or down, or runs Docker or an older release"
+                "node {node} does not answer: it is unknown or down, refuses, or runs Docker or an older release"
             ))
         };
         answer.ok_or_else(silent)?.map_err(Error::invalid)
@@ -97,26 +95,5 @@ impl Cluster {
             .values()
             .map(|node| (node.id.clone(), name(node)))
             .collect())
-    }
-
-    /// Returns the answers that can be read, by node.
-    pub(super) async fn ask<T: DeserializeOwned>(
-        &self,
-        nodes: Vec<String>,
-        question: &Question,
-        time: Duration,
-    ) -> Result<BTreeMap<String, Result<T, String>>> {
-        if nodes.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-        let question = serde_json::to_string(question).map_err(Error::system)?;
-        let answers = self
-            .manager()?
-            .ask(nodes, &question, time)
-            .await
-            .map_err(errors::from_status)?;
-        let read =
-            |(node, json): (String, Vec<u8>)| Some((node, serde_json::from_slice(&json).ok()?));
-        Ok(answers.into_iter().filter_map(read).collect())
     }
 }

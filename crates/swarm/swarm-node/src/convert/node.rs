@@ -51,6 +51,7 @@ fn description(d: Option<&pb::NodeDescription>) -> swarm::NodeDescription {
     };
     let mut engine = d.engine.clone().unwrap_or_default();
     engine.labels.remove(::swarm::HOST_NETWORKS_LABEL);
+    engine.labels.remove(::swarm::engine_stream::LABEL);
     let platform = d.platform.clone().unwrap_or_default();
     let resources = d.resources.clone().unwrap_or_default();
     swarm::NodeDescription {

@@ -20,6 +20,7 @@ use crate::addresses::{self, Addresses};
 use crate::config::Config;
 use crate::control_plane::{SwarmControlPlane, reclaim_addresses};
 use crate::encryption::encrypt_tunnels;
+use crate::images::replicate;
 use crate::node::{Cluster, LocalNode, Member, Membership, OwnManager};
 use crate::tasks::{NodeContext, NodeExecutor};
 use crate::{errors, peer_exchange};
@@ -56,6 +57,7 @@ impl Cluster {
         networks: cnm::Controller,
     ) -> Result<Self> {
         let node = Arc::new(LocalNode::new(config, engine, networks));
+        node.keep_pinned_images();
         if let Err(e) = node.resume(false, None).await {
             warn!(error = %e, "cannot resume this node's membership in the swarm");
             node.keep_resuming(&e, None);
@@ -193,6 +195,7 @@ impl LocalNode {
         let (forget, forgotten) = tokio::sync::mpsc::unbounded_channel();
         let context = Arc::new(NodeContext::new(
             self.engine.clone(),
+            identity.clone(),
             self.networks.clone(),
             self.config.exec_root.clone(),
             forget,
@@ -213,12 +216,17 @@ impl LocalNode {
         let agent = Agent::start(agent_config, identity.clone(), executor)
             .await
             .map_err(errors::from_ca)?;
+        if let Some(api) = &self.config.manager_access {
+            agent.offer_engine(api.clone());
+        }
+        context.images.set_agent(&agent);
         let role = Role {
             identity: identity.clone(),
             agent: agent.clone(),
             config: self.manager_config(&addresses),
             manager: OwnManager::default(),
             events: self.engine.events().clone(),
+            images: context.served_images.clone(),
         };
         if let Some(manager) = manager {
             role.adopt(manager);
@@ -226,6 +234,8 @@ impl LocalNode {
         let manager = role.manager.clone();
         let mut background = JoinSet::new();
         background.spawn(role.follow());
+        let own = manager.clone();
+        background.spawn(replicate(context.images.clone(), move || own.get()));
         background.spawn(report_away_nodes(manager.clone(), context.clone()));
         background.spawn(update_gossip_bootstrap(
             agent.clone(),

@@ -43,6 +43,7 @@ impl Executor for NodeExecutor {
         plugins.sort_by(|a, b| (&a.r#type, &a.name).cmp(&(&b.r#type, &b.name)));
         let labels = self.config.engine_labels.load();
         let labels = labels.iter();
+        let is_open = self.config.manager_access.is_some();
         let host_networks = self.context.networks.host_networks();
         pb::NodeDescription {
             hostname: cnm::host_name(),
@@ -60,6 +61,7 @@ impl Executor for NodeExecutor {
                     .map(|l| l.split_once('=').unwrap_or((l.as_str(), "")))
                     .map(|(k, v)| (k.to_owned(), v.to_owned()))
                     .chain([swarm::host_networks_label(&host_networks)])
+                    .chain([(swarm::engine_stream::LABEL.into(), is_open.to_string())])
                     .collect(),
                 plugins,
             }),
@@ -134,6 +136,9 @@ impl Executor for NodeExecutor {
     }
 
     async fn answer(&self, question: &str) -> Vec<u8> {
+        if self.config.manager_access.is_none() {
+            return Vec::new();
+        }
         questions::answer(&self.context, question).await
     }
 

@@ -9,6 +9,7 @@ mod container_request;
 mod context;
 mod drain;
 mod executor;
+mod image;
 mod logs;
 mod questions;
 mod secret_files;
@@ -18,4 +19,4 @@ pub use context::NodeContext;
 pub use executor::NodeExecutor;
 #[cfg(test)]
 pub use logs::read_options;
-pub use questions::Question;
+pub use questions::{Question, answer};

@@ -11,6 +11,7 @@
 mod connection;
 mod database;
 mod dependencies;
+mod engine_offer;
 mod executor;
 mod logs;
 mod remotes;
@@ -119,6 +120,15 @@ impl Agent {
 
     pub fn status(&self) -> watch::Receiver<Status> {
         self.0.shared.status.subscribe()
+    }
+
+    /// Lets the managers use this node's Engine API, until the agent stops.
+    pub fn offer_engine(&self, api: crate::engine_stream::Connections) {
+        let agent = self.0.clone();
+        self.0.background.spawn(async move {
+            let offered = engine_offer::run(&agent.shared, &api);
+            agent.stop.run_until_cancelled(offered).await
+        });
     }
 
     /// Adds addresses (`host:2377`) where a manager may answer, until a manager names them all again.

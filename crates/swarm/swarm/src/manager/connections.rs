@@ -20,8 +20,9 @@ use tracing::debug;
 
 use super::gate::Gate;
 use crate::ca::MANAGER;
-use crate::tls::Live;
+use crate::engine_stream::Engines;
 use crate::tls::listen::{TlsClient, handshake};
+use crate::tls::{ENGINE_PROTOCOL, Live};
 
 const HANDSHAKES: Limit = Limit {
     name: "swarm port, TLS handshakes",
@@ -63,6 +64,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 struct Connections {
     gate: Gate,
+    engines: Engines,
     guests: Strangers,
     workers: Clients,
     managers: Clients,
@@ -70,10 +72,17 @@ struct Connections {
 }
 
 /// Serves until `stop`. Returns when the port is free and all connections have ended.
-pub(super) async fn serve(listener: TcpListener, live: Live, gate: Gate, stop: CancellationToken) {
+pub(super) async fn serve(
+    listener: TcpListener,
+    live: Live,
+    gate: Gate,
+    engines: Engines,
+    stop: CancellationToken,
+) {
     let handshakes = Strangers::new(HANDSHAKES);
     let connections = Arc::new(Connections {
         gate,
+        engines,
         guests: Strangers::new(GUESTS),
         workers: Clients::new(WORKERS),
         managers: Clients::new(MANAGERS),
@@ -128,6 +137,9 @@ impl Connections {
                 .run_until_cancelled(self.gate.removal(&peer))
                 .await;
         };
+        if stream.get_ref().1.alpn_protocol() == Some(ENGINE_PROTOCOL) {
+            return self.engines.keep(&node.node_id, stream, end).await;
+        }
         self.speak(http, stream, &peer, end).await
     }
 

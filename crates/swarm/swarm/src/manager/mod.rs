@@ -19,6 +19,7 @@ mod forwarded;
 mod gate;
 pub(crate) mod grpc_store;
 mod health;
+mod image_service;
 mod joining;
 mod leadership;
 mod locking;
@@ -58,11 +59,13 @@ use self::leadership::{Leadership, request_status};
 use self::peers::Peers;
 use self::server::Server;
 use crate::ca::{Identity, request};
+use crate::engine_stream::{self, Engines};
 use crate::leader::Leader;
 
 pub use self::config::Config;
 pub use self::control_client::ControlClient;
 pub use self::error::Error;
+pub use self::image_service::ImageSource;
 pub use self::new_cluster::Init;
 
 /// How long a manager that leads from the start may need until it answers.
@@ -79,10 +82,12 @@ struct Inner {
     cluster: ClusterStore,
     listen: SocketAddr,
     external: Option<External>,
+    images: image_service::SourceSlot,
     peers: Peers,
     leadership: Leadership,
     stop: CancellationToken,
     tasks: TaskTracker,
+    engines: Engines,
     /// `None` once stopped.
     server: Mutex<Option<Server>>,
 }
@@ -165,15 +170,18 @@ impl Manager {
         let peers = Peers::new(identity.clone(), store.clone());
         let stop = CancellationToken::new();
         let leadership = Leadership::new(store.clone(), peers.clone(), identity, stop.clone());
-        let server = Server::start(listener, identity, &cluster, leadership.clone());
+        let images = image_service::SourceSlot::default();
+        let server = Server::start(listener, identity, &cluster, &images, leadership.clone());
         let manager = Self(Arc::new(Inner {
             cluster: cluster.clone(),
             listen: config.listen,
             external: config.external.clone(),
+            images,
             peers: peers.clone(),
             leadership: leadership.clone(),
             stop: stop.clone(),
             tasks: TaskTracker::new(),
+            engines: server.engines.clone(),
             server: Mutex::new(Some(server)),
         }));
         let tasks = &manager.0.tasks;
@@ -237,6 +245,11 @@ impl Manager {
         to_stop.unwrap_or_default()
     }
 
+    /// Serves images to the nodes that need them. Only the first call counts.
+    pub fn serve_images(&self, source: Arc<dyn ImageSource>) {
+        self.0.images.get_or_init(|| source);
+    }
+
     pub fn store(&self) -> &Store {
         &self.0.cluster.store
     }
@@ -266,8 +279,18 @@ impl Manager {
         Ok(logs.subscribe_logs(request).await?.into_inner())
     }
 
-    /// Asks nodes a question, which their [executors](crate::agent::Executor::answer) answer. Returns the answers by node, as far as
-    /// they have arrived within `time`: the last part of one may be missing.
+    /// Whether a node offers its Engine API to this manager at the moment.
+    pub fn has_engine(&self, node_id: &str) -> bool {
+        self.0.engines.is_connected(node_id)
+    }
+
+    /// Connects to a node's Engine API.
+    pub async fn open_engine(&self, node_id: &str) -> std::io::Result<engine_stream::Stream> {
+        self.0.engines.open(node_id).await
+    }
+
+    /// Asks nodes of releases before 0.4.0 a question, through the log broker. Returns the answers
+    /// by node, as far as they have arrived within `time`: the last part of one may be missing.
     pub async fn ask(
         &self,
         nodes: Vec<String>,

@@ -14,15 +14,18 @@ use super::connections;
 use super::gate::Gate;
 use super::grpc_store::ClusterStore;
 use super::health::Health;
+use super::image_service::{self, SourceSlot};
 use super::leadership::Leadership;
 use super::raft_service::RaftService;
 use super::watch_service::WatchService;
 use crate::ca::Identity;
+use crate::engine_stream::Engines;
 
 /// SwarmKit's messages have up to 4 MiB.
 const MAX_RAFT_MESSAGE: usize = 8 << 20;
 
 pub(super) struct Server {
+    pub engines: Engines,
     stop: CancellationToken,
     serving: JoinHandle<()>,
 }
@@ -33,6 +36,7 @@ impl Server {
         listener: TcpListener,
         identity: &Identity,
         cluster: &ClusterStore,
+        images: &SourceSlot,
         leadership: Leadership,
     ) -> Self {
         use pb::health_server::HealthServer;
@@ -53,6 +57,7 @@ impl Server {
             .add_service(watch)
             .into_axum_router()
             .fallback(move |request: Request| leadership.clone().call(request));
+        let services = image_service::add_route(services, cluster, images.clone());
         let store = Some(cluster.store.clone());
         let gate = Gate::new(services.into(), cluster.cluster_id.clone(), store);
         let following = gate.clone().follow_blacklist(cluster.clone());
@@ -75,9 +80,20 @@ impl Server {
 
     fn serve(listener: TcpListener, identity: &Identity, gate: Gate) -> Self {
         let stop = CancellationToken::new();
-        let serving = connections::serve(listener, identity.live.clone(), gate, stop.clone());
+        let engines = Engines::default();
+        let serving = connections::serve(
+            listener,
+            identity.live.clone(),
+            gate,
+            engines.clone(),
+            stop.clone(),
+        );
         let serving = tokio::spawn(serving);
-        Self { stop, serving }
+        Self {
+            engines,
+            stop,
+            serving,
+        }
     }
 
     /// Returns when the port is free. Open calls get a moment to end.

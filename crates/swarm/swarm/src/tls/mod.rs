@@ -23,6 +23,9 @@ use tokio::sync::watch;
 use crate::ca::Error;
 use crate::ca::certificate::{self, Leaf};
 
+/// The ALPN name of a connection on which a node offers its Engine API.
+pub(crate) const ENGINE_PROTOCOL: &[u8] = b"pontoon-engine/1";
+
 /// The credentials for new connections. All clones see a renewed certificate at once.
 #[derive(Clone)]
 pub(crate) struct Live(Arc<watch::Sender<Arc<Credentials>>>);
@@ -87,7 +90,7 @@ impl Credentials {
             .with_client_cert_verifier(clients)
             .with_single_cert(chain, key()?)
             .map_err(invalid)?;
-        server.alpn_protocols = vec![b"h2".to_vec()];
+        server.alpn_protocols = vec![ENGINE_PROTOCOL.into(), b"h2".to_vec()];
         Ok(Self {
             client: Arc::new(client),
             server: Arc::new(server),

@@ -1,0 +1,9 @@
+//! Requests between a manager and the Engine API of the swarm's nodes.
+
+mod managers;
+mod nodes;
+mod tasks;
+
+pub use self::managers::ManagerListener;
+pub use self::nodes::{Answers, LISTING_TIMEOUT, Nodes, read_json};
+pub use self::tasks::reach_tasks;

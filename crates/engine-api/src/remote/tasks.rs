@@ -1,0 +1,115 @@
+//! On a manager, requests about a container that is not here go to the node of the task of that name.
+
+use axum::extract::{Request, State};
+use axum::http::Method;
+use axum::middleware::Next;
+use engine_types::container::ExecCreateResponse;
+use engine_types::swarm::Task;
+use engine_types::{Error, ErrorKind};
+use serde::Serialize;
+use serde_json::{Map, Value};
+use swarm_node::Asker;
+
+use super::nodes::{LISTING_TIMEOUT, Nodes, read_json};
+use crate::backend::Api;
+use crate::reply::{Reply, created, ok};
+
+/// What may be done to a task. The swarm alone starts, changes and removes its container.
+const ACTIONS: [&str; 13] = [
+    "archive",
+    "attach",
+    "attach/ws",
+    "changes",
+    "exec",
+    "export",
+    "json",
+    "kill",
+    "logs",
+    "resize",
+    "stats",
+    "top",
+    "wait",
+];
+
+pub async fn reach_tasks(
+    State(api): State<Api>,
+    nodes: Nodes,
+    request: Request,
+    next: Next,
+) -> Reply {
+    // A manager's request is about this node alone.
+    if request.extensions().get::<Asker>().is_some() {
+        return Ok(next.run(request).await);
+    }
+    let uri = request.uri().clone();
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
+    let is_unknown = |reference| {
+        let local = api.backend.engine.resolve(reference);
+        local.is_err_and(|error| error.kind == ErrorKind::NotFound)
+    };
+    let parts = Vec::from_iter(uri.path().splitn(4, '/'));
+    if let ["", "exec", id, action] = parts[..]
+        && let Some((id, node_id)) = id.split_once('@')
+    {
+        let target = format!("/exec/{id}/{action}{query}");
+        return Ok(nodes.forward(node_id, &target, request).await?);
+    }
+    if let ["", "containers", reference, action] = parts[..]
+        && ACTIONS.contains(&action)
+        && is_unknown(reference)
+        && let Some(container) = api.backend.cluster.task_container(reference)?
+    {
+        let node_id = &container.node_id;
+        let target = format!("/containers/{}/{action}{query}", container.name);
+        return match (action, container.task) {
+            ("exec", _) => nodes.create_exec(node_id, &target, request).await,
+            ("json", Some(task)) => nodes.inspect_task(&target, task).await,
+            _ => Ok(nodes.forward(node_id, &target, request).await?),
+        };
+    }
+    Ok(next.run(request).await)
+}
+
+impl Nodes {
+    /// Adds the node to the id of the new exec, so that any manager finds it again.
+    pub async fn create_exec(&self, node_id: &str, target: &str, request: Request) -> Reply {
+        let exec: ExecCreateResponse =
+            read_json(self.send(node_id, target, request).await?).await?;
+        let id = format!("{}@{node_id}", exec.id);
+        created(&ExecCreateResponse { id })
+    }
+
+    /// Answers with the fields of the container and of the task. `docker exec TASK` needs the first.
+    /// `docker inspect TASK` sends the same request, and scripts read the task from it.
+    pub async fn inspect_task(&self, target: &str, task: Task) -> Reply {
+        /// Go takes both `Id` and `ID` for the id, and keeps the later one.
+        #[derive(Serialize)]
+        struct Both {
+            #[serde(flatten)]
+            container: Map<String, Value>,
+            #[serde(flatten)]
+            task: Value,
+        }
+
+        let asked = self.ask(&task.node_id, Method::GET, target);
+        let answer = tokio::time::timeout(LISTING_TIMEOUT, asked).await;
+        let answer = answer.unwrap_or_else(|_| Err(Error::unavailable("its node does not answer")));
+        // After this status, `docker inspect` goes on to the task.
+        let missing =
+            |error| Error::not_found(format!("No such container: task {}: {error}", task.id));
+        let container = answer.map_err(missing)?;
+        let mut fields = serde_json::to_value(&task).map_err(Error::system)?;
+        // Templates fail on a key that is left out.
+        fields["Slot"] = task.slot.into();
+        fields["Status"]["Err"] = task.status.err.into();
+        fields["NetworksAttachments"] =
+            serde_json::json!(task.networks_attachments.unwrap_or_default());
+        ok(&Both {
+            container,
+            task: fields,
+        })
+    }
+}

@@ -1,0 +1,28 @@
+//! Lets managers reach the Engine API of each node.
+//!
+//! A node connects to port 2377 of every manager with its certificate, and chooses this protocol by
+//! ALPN. The connection carries HTTP/2 with the roles swapped: the manager opens streams, and each
+//! stream is one connection to the node's API.
+//!
+//! So it passes NAT and needs no leader. It shares no TCP connection with heartbeats, and a client
+//! that stops reading holds up only its own stream.
+
+mod manager;
+mod node;
+mod pipe;
+
+use swarm_wire::pb;
+
+pub(crate) use self::manager::Engines;
+pub(crate) use self::node::offer;
+pub use self::node::{Asker, Connections};
+pub use self::pipe::Stream;
+
+/// The engine label in which a node says whether managers may use its API: `true` or `false`.
+pub const LABEL: &str = "pontoon.manager-access";
+
+/// Whether a node offers its API. `None` for Docker's nodes and those of releases before 0.4.0.
+pub fn is_offered(node: &pb::Node) -> Option<bool> {
+    let engine = node.description.as_ref()?.engine.as_ref()?;
+    Some(engine.labels.get(LABEL)? == "true")
+}
