@@ -4,6 +4,8 @@
 //!   pontoon daemon            the engine: serves Docker's API, runs containers and their networks     daemon
 //!   pontoon install           put this program, its units and its manual on the host                  commands::install
 //!   pontoon node              add and upgrade a swarm's nodes over ssh                                commands::node
+//!   pontoon ps                list the containers of all nodes                                        commands::ps
+//!   pontoon forward           lead a port on loopback to a task                                       commands::forward
 //!   pontoon doctor            check the host, and the paths to the other nodes                        commands::doctor
 //!   pontoon drift             ask a running daemon what differs in the kernel                         commands::drift
 //!   pontoon network explain   ask a running daemon why two containers (do not) reach each other       commands::explain
@@ -19,6 +21,7 @@
 //!   pontoon plugin            serve Pontoon's bridge driver to Docker's own daemon                    commands::plugin
 //!   pontoon subnet            lease a subnet for containers and route between hosts, like flanneld    commands::subnet
 //!   pontoon lab               run daemons on virtual hosts, to try things out                         commands::lab
+//!   pontoon dial-stdio        internal: `-H ssh://` runs it on the daemon's host                      commands::dial_stdio
 //!   pontoon relay             internal: the daemon starts it to forward published ports               commands::relay
 //!   pontoon resolver          internal: the daemon starts it to answer containers' DNS queries        commands::resolver
 //!   pontoon stand-in          internal: announces containers while the daemon is away                 commands::stand_in
@@ -80,6 +83,9 @@ pub fn run() -> ExitCode {
         Some(("daemon", m)) => daemon::run(m).map(|()| true),
         Some(("install", m)) => commands::install::run(m, command_line()).map(|()| true),
         Some(("node", m)) => commands::node::run(m, command_line()).map(|()| true),
+        Some(("ps", m)) => commands::ps::run(m).map(|()| true),
+        Some(("forward", m)) => commands::forward::run(m).map(|()| true),
+        Some(("dial-stdio", m)) => commands::dial_stdio::run(m).map(|()| true),
         Some(("doctor", m)) => commands::doctor::run(m),
         Some(("drift", m)) => commands::drift::run(m),
         Some(("network", m)) => commands::explain::run(m),
@@ -122,6 +128,9 @@ pub fn command_line() -> Command {
         .subcommand(settings::flags::command())
         .subcommand(commands::install::command())
         .subcommand(commands::node::command())
+        .subcommand(commands::ps::command())
+        .subcommand(commands::forward::command())
+        .subcommand(commands::dial_stdio::command())
         .subcommand(commands::doctor::command())
         .subcommand(commands::drift::command())
         .subcommand(commands::explain::command())

@@ -43,22 +43,9 @@ impl Access {
         if host == THIS_HOST {
             command.args(["sh", "-c"]);
         } else {
-            // For each option, the first value counts.
-            command.args([
-                "ssh",
-                "-T",
-                "-oRemoteCommand=none",
-                "-oClearAllForwardings=yes",
-            ]);
-            let (destination, port) = split_port(host);
-            command.args(port.map(|port| format!("-p{port}")));
-            command.args(&self.ssh_arguments);
-            command.args([
-                "-oConnectTimeout=20",
-                "-oServerAliveInterval=15",
-                "--",
-                &destination,
-            ]);
+            command
+                .arg("ssh")
+                .args(api_client::ssh::arguments(host, &self.ssh_arguments));
         }
         command.arg(loader).kill_on_drop(true);
         command
@@ -95,16 +82,6 @@ impl Access {
         }
         Ok((remote, platform))
     }
-}
-
-/// ssh takes a port only in a URL, and there no IPv6 address.
-fn split_port(host: &str) -> (String, Option<&str>) {
-    let host = host.trim_start_matches("ssh://").trim_end_matches('/');
-    let (destination, port) = match host.rsplit_once(':') {
-        Some((rest, port)) if rest.ends_with(']') || !rest.contains(':') => (rest, Some(port)),
-        _ => (host, None),
-    };
-    (destination.replace(['[', ']'], ""), port)
 }
 
 pub struct Remote {
@@ -235,21 +212,5 @@ impl Remote {
     pub async fn close(mut self) {
         drop(self.input);
         let _ = timeout(Duration::from_secs(60), self.process.wait()).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_port_is_told_from_an_ipv6_address() {
-        for (host, destination, port) in [
-            ("ssh://a/", "a", None),
-            ("u@a:22", "u@a", Some("22")),
-            ("u@fd00::1", "u@fd00::1", None),
-            ("ssh://u@[fd00::1]", "u@fd00::1", None),
-            ("[fd00::1]:22", "fd00::1", Some("22")),
-        ] {
-            assert_eq!(super::split_port(host), (destination.into(), port));
-        }
     }
 }

@@ -7,14 +7,14 @@ use anyhow::Result;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn host_arg() -> Arg {
     Arg::new("host")
         .long("host")
         .short('H')
         .env("DOCKER_HOST")
-        .help("Daemon to ask: unix:///path or tcp://host:port [default: unix:///run/pontoon.sock, or unix:///var/run/docker.sock if there is none]")
+        .help("Daemon to ask: unix:///path, tcp://host:port or ssh://user@host [default: unix:///run/pontoon.sock, or unix:///var/run/docker.sock if there is none]")
 }
 
 pub fn format_arg() -> Arg {

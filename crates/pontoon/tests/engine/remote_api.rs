@@ -3,8 +3,7 @@
 
 use lab::Host;
 
-use crate::common::background::Background;
-use crate::common::{Shell as _, TestLab, is_docker, start_daemon, wait_until};
+use crate::common::{Shell as _, TestLab, is_docker, start_daemon};
 
 /// Makes a CA, a server certificate for the host's address, and a client certificate for the user `alice`.
 fn make_certificates(host: &Host) -> String {
@@ -140,42 +139,12 @@ fn api_takes_old_certificates_and_logs_few_refusals() {
 fn context_with_ssh_needs_only_a_login() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
-    let dir = h1.dir().join("ssh");
-    std::fs::create_dir_all(&dir).unwrap();
-    let (dir, address) = (dir.display(), h1.addr);
-    h1.ok(&format!(
-        "mkdir -p /run/sshd && cd {dir} && ssh-keygen -qN '' -f host && ssh-keygen -qN '' -f user && cp user.pub authorized"
-    ));
-    let server = format!(
-        "ListenAddress {address}:22\nHostKey {dir}/host\nAuthorizedKeysFile {dir}/authorized\nPidFile none\n\
-         StrictModes no\nPermitRootLogin prohibit-password\nSetEnv DOCKER_HOST=unix://{}\n",
-        h1.socket().display()
-    );
-    std::fs::write(format!("{dir}/sshd_config"), server).unwrap();
-    let known_host = std::fs::read_to_string(format!("{dir}/host.pub")).unwrap();
-    std::fs::write(
-        format!("{dir}/known_hosts"),
-        format!("{address} {known_host}"),
-    )
-    .unwrap();
-    // The CLI runs `ssh` from PATH, which would read the files of the user who runs this test.
-    let ssh = format!(
-        "#!/bin/sh\nexec /usr/bin/ssh -F none -i {dir}/user -o UserKnownHostsFile={dir}/known_hosts \"$@\"\n"
-    );
-    std::fs::create_dir(format!("{dir}/bin")).unwrap();
-    std::fs::write(format!("{dir}/bin/ssh"), ssh).unwrap();
-    h1.ok(&format!("chmod +x {dir}/bin/ssh"));
-    let _server = Background::start(&h1, &format!("/usr/sbin/sshd -D -e -f {dir}/sshd_config"));
-    wait_until(10, "sshd listens", || {
-        h1.sh(&format!("busybox nc -w1 {address} 22 </dev/null"))
-            .status
-            == 0
-    });
-
+    let (_server, path) = crate::common::sshd::start(&h1);
+    let address = h1.addr;
     h2.ok(&format!(
         "docker context create far --docker host=ssh://root@{address}"
     ));
-    let docker = format!("PATH={dir}/bin:$PATH docker --context far");
+    let docker = format!("{path} docker --context far");
     h2.ok(&format!("{docker} run -d --name web busybox sleep 1d"));
     assert_eq!(h1.ok("docker ps --format '{{.Names}}'"), "web");
     let echoed = h2.ok(&format!(

@@ -2,11 +2,13 @@
 
 #![forbid(unsafe_code)]
 
+pub mod ssh;
+
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use http_body_util::BodyExt as _;
-use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,8 +24,8 @@ pub fn local_daemon() -> String {
     "unix:///var/run/docker.sock".into()
 }
 
-/// Returns the response body, or the daemon's own message as the error. `host` is `unix:///path`
-/// or `tcp://host:port`.
+/// Returns the response body, or the daemon's own message as the error. `host` is `unix:///path`,
+/// `tcp://host:port` or `ssh://user@host`.
 pub async fn ask(host: &str, method: &str, path: &str, timeout: Duration) -> Result<Vec<u8>> {
     ask_with_json(host, method, path, String::new(), timeout).await
 }
@@ -44,27 +46,63 @@ pub async fn ask_with_json(
         .header(CONTENT_TYPE, "application/json")
         .header(CONNECTION, "close")
         .body(json)?;
+    Ok(exchange(host, request, timeout).await?.into_body())
+}
+
+/// Sends a POST request, after which the connection is a byte stream.
+pub async fn upgrade(host: &str, path: &str, timeout: Duration) -> Result<impl Stream + use<>> {
+    let request = Request::post(path)
+        .header(HOST, "docker")
+        .header(CONNECTION, "Upgrade")
+        .header(UPGRADE, "tcp")
+        .body(String::new())?;
+    let response = exchange(host, request, timeout).await?;
+    Ok(TokioIo::new(hyper::upgrade::on(response).await?))
+}
+
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+pub async fn connect(host: &str) -> Result<Box<dyn Stream>> {
     let unreachable = || format!("cannot connect to the daemon at {host}: is it running?");
-    let response = match host.split_once("://") {
-        Some(("unix", socket)) => {
-            let stream = UnixStream::connect(socket).await;
-            tokio::time::timeout(timeout, send(stream.with_context(unreachable)?, request)).await
-        }
-        Some(("tcp", address)) => {
-            let stream = TcpStream::connect(address).await;
-            tokio::time::timeout(timeout, send(stream.with_context(unreachable)?, request)).await
-        }
-        _ => bail!("unable to parse host \"{host}\": want unix:///path or tcp://host:port"),
-    };
+    Ok(match host.split_once("://") {
+        Some(("unix", socket)) => Box::new(
+            UnixStream::connect(socket)
+                .await
+                .with_context(unreachable)?,
+        ),
+        Some(("tcp", address)) => Box::new(
+            TcpStream::connect(address)
+                .await
+                .with_context(unreachable)?,
+        ),
+        Some(("ssh", _)) => Box::new(ssh::connect(host).context("cannot run ssh")?),
+        _ => bail!(
+            "unable to parse host \"{host}\": want unix:///path, tcp://host:port or ssh://user@host"
+        ),
+    })
+}
+
+async fn exchange(
+    host: &str,
+    request: Request<String>,
+    timeout: Duration,
+) -> Result<Response<Vec<u8>>> {
+    let path = request.uri().clone();
+    let response = tokio::time::timeout(timeout, send(connect(host).await?, request)).await;
     let (head, body) = match response.context(NO_ANSWER)? {
         Ok(response) => response.into_parts(),
+        Err(error) if host.starts_with("ssh://") => {
+            return Err(error).context(format!("no answer from `pontoon dial-stdio` at {host}"));
+        }
         Err(error) if error.is_parse() || error.is_incomplete_message() => {
             bail!("the daemon's answer is not HTTP")
         }
         Err(error) => return Err(error).context(NO_ANSWER),
     };
-    if head.status.is_success() || head.status == hyper::StatusCode::NOT_MODIFIED {
-        return Ok(body);
+    if matches!(head.status.as_u16(), 101 | 200..=299 | 304) {
+        return Ok(Response::from_parts(head, body));
     }
     let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
     match json["message"].as_str() {
@@ -78,13 +116,13 @@ pub async fn ask_with_json(
 }
 
 async fn send(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    stream: Box<dyn Stream>,
     request: Request<String>,
 ) -> hyper::Result<Response<Vec<u8>>> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let response = sender.send_request(request);
-    tokio::spawn(connection);
+    tokio::spawn(connection.with_upgrades());
     let (head, body) = response.await?.into_parts();
     let body = body.collect().await?.to_bytes();
     Ok(Response::from_parts(head, body.into()))
@@ -170,7 +208,8 @@ mod tests {
         let _silent = UnixListener::bind(dir.path().join("api")).unwrap();
         let result = get(&host, Duration::from_millis(10)).await;
         assert_eq!(result, Err("no answer from the daemon".into()));
-        let invalid = "unable to parse host \"api\": want unix:///path or tcp://host:port";
+        let invalid =
+            "unable to parse host \"api\": want unix:///path, tcp://host:port or ssh://user@host";
         assert_eq!(get("api", TIMEOUT).await, Err(invalid.into()));
     }
 }

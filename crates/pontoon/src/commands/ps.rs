@@ -1,0 +1,104 @@
+//! `pontoon ps`: the containers of all nodes of a swarm.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+
+use anyhow::{Context as _, Result};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::table::Table;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing {
+    containers: Vec<Value>,
+    warnings: Vec<String>,
+}
+
+pub fn command() -> Command {
+    Command::new("ps")
+        .about("List the containers of all nodes of the swarm, on a manager")
+        .arg(
+            Arg::new("all")
+                .long("all")
+                .short('a')
+                .action(ArgAction::SetTrue)
+                .help("Also list containers that do not run"),
+        )
+        .arg(
+            Arg::new("filter")
+                .long("filter")
+                .short('f')
+                .value_name("KEY=VALUE")
+                .action(ArgAction::Append)
+                .help("Filter of `docker ps`, such as name=web"),
+        )
+        .arg(format_arg())
+        .arg(host_arg())
+}
+
+pub fn run(matches: &ArgMatches) -> Result<()> {
+    let mut filters = BTreeMap::<_, Vec<_>>::new();
+    for filter in matches.get_many::<String>("filter").into_iter().flatten() {
+        let (key, value) = filter
+            .split_once('=')
+            .with_context(|| format!("invalid filter {filter:?}: want KEY=VALUE"))?;
+        filters.entry(key).or_default().push(value);
+    }
+    let filters = percent_encode(&json!(filters).to_string());
+    let path = format!(
+        "/pontoon/containers?all={}&filters={filters}",
+        matches.get_flag("all")
+    );
+    let listing: Listing = serde_json::from_slice(&request(matches, "GET", &path)?)?;
+    for warning in &listing.warnings {
+        eprintln!("warning: {}", printable(warning));
+    }
+    let text = if wants_json(matches) {
+        format!("{:#}\n", Value::from(listing.containers))
+    } else {
+        table(&listing.containers)
+    };
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn table(containers: &[Value]) -> String {
+    let text = |value: &Value| printable(value.as_str().unwrap_or_default());
+    let mut rows = vec![["NODE", "NAME", "CONTAINER ID", "IMAGE", "STATUS"].map(String::from)];
+    for container in containers {
+        let names = container["Names"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(text);
+        // The other names are those of legacy links.
+        let name = names
+            .min_by_key(|name| name.matches('/').count())
+            .unwrap_or_default();
+        rows.push([
+            text(&container["Node"]),
+            name.trim_start_matches('/').into(),
+            text(&container["Id"]).chars().take(12).collect(),
+            text(&container["Image"]).split('@').take(1).collect(),
+            text(&container["Status"]),
+        ]);
+    }
+    rows[1..].sort();
+    let mut table = Table {
+        widths: [0; 5],
+        gap: 3,
+    };
+    table.fit(&rows);
+    rows.into_iter().map(|row| table.line(row)).collect()
+}
+
+/// A node's text must not steer the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
