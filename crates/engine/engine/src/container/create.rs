@@ -44,24 +44,28 @@ impl Engine {
             .as_ref()
             .and_then(|config| config.endpoints_config.clone())
             .unwrap_or_default();
-        self.create_record(name, request, networks, None).await
+        let image = request.config.image.clone();
+        self.create_record(name, &image, request, networks, None)
+            .await
     }
 
     /// Creates the container of a swarm task. The managers have allocated its addresses (by network name), and the caller
-    /// announces its names.
+    /// announces its names. It runs `image`, and shows the image name of the request.
     pub async fn create_managed(
         &self,
         name: &str,
+        image: &str,
         request: CreateRequest,
         networks: BTreeMap<String, ConnectRequest>,
     ) -> Result<CreateResponse> {
-        self.create_record(Some(name), request, BTreeMap::new(), Some(networks))
+        self.create_record(Some(name), image, request, BTreeMap::new(), Some(networks))
             .await
     }
 
     async fn create_record(
         &self,
         name: Option<&str>,
+        image: &str,
         request: CreateRequest,
         endpoints: BTreeMap<String, EndpointSettings>,
         managed: Option<BTreeMap<String, ConnectRequest>>,
@@ -73,7 +77,7 @@ impl Engine {
         let writable_submounts = request.writable_below_read_only;
         let name = name.filter(|name| !name.is_empty());
         let name = name.map(names::validate).transpose()?;
-        let image = inner.images.find(&request.config.image)?;
+        let image = inner.images.find(image)?;
         let file = image.parsed()?;
         let mut record = Record {
             created: Time::now(),

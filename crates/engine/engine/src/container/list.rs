@@ -212,6 +212,8 @@ impl Inner {
     fn image_name(&self, record: &Record) -> String {
         match self.images.find(&record.config.image) {
             Ok(image) if image.id == record.image_id => record.config.image.clone(),
+            // A task's image has no name here if it came from a manager.
+            _ if record.managed => record.config.image.clone(),
             _ => record.image_id.clone(),
         }
     }

@@ -33,7 +33,7 @@ const BUFFER: usize = 512 << 10;
 pub(crate) struct Downloads {
     dir: PathBuf,
     /// Layers that are downloaded and unpacked at once.
-    slots: Semaphore,
+    pub slots: Semaphore,
     attempts: u32,
     /// One lock for each blob in progress: two pulls that need it download it once.
     blobs: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
@@ -120,7 +120,7 @@ impl Downloads {
         Ok(())
     }
 
-    fn lock_of(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
+    pub fn lock_of(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut blobs = lock(&self.blobs);
         blobs.retain(|_, lock| lock.strong_count() > 0);
         let known = blobs.get(digest).and_then(Weak::upgrade);

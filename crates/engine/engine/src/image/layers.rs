@@ -65,6 +65,11 @@ impl Layers {
 
     /// Unpacks a layer's tar, compressed or not, and returns its diff id. It is an error if that is not `expected`.
     pub fn add(&self, stream: impl Read, expected: Option<&str>) -> Result<String> {
+        self.add_tar(compression::reader(stream)?, expected)
+    }
+
+    /// [`Self::add`] for a tar that is not compressed.
+    pub fn add_tar(&self, tar: impl Read, expected: Option<&str>) -> Result<String> {
         let temporary = TempFolder::new(&self.dir, "tmp-").doing("create a layer")?;
         let diff = temporary.path().join("diff");
         std::fs::create_dir(&diff).doing("create a layer")?;
@@ -73,7 +78,7 @@ impl Layers {
             .doing("create a layer")?;
         let root = Root::open(&diff).doing("create a layer")?;
         let unpacked = unpack::unpack(
-            compression::reader(stream)?,
+            tar,
             &root,
             unpack::Options {
                 prefix: Path::new(""),

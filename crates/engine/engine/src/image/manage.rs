@@ -237,7 +237,7 @@ impl Engine {
                 && until.is_none_or(|limit| created(&file).as_second() < limit)
                 && filters.labels_match("label", &labels)
                 && labels_allowed(filters, &labels);
-            if !wanted {
+            if !wanted || images.other_user_of(&image.id).is_some() {
                 continue;
             }
             for layer in file.rootfs.diff_ids {

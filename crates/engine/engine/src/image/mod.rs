@@ -7,7 +7,7 @@ pub(crate) mod file;
 pub(crate) mod layers;
 pub(crate) mod load;
 mod manage;
-mod pull;
+pub(crate) mod pull;
 mod push;
 pub(crate) mod reference;
 mod remote;

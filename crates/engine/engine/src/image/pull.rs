@@ -22,6 +22,10 @@ const MANIFESTS: usize = 16;
 /// Docker's environment variable for nodes whose tasks run the images that the node has.
 const PREFER_OFFLINE: &str = "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE";
 
+pub(crate) fn prefers_offline() -> bool {
+    std::env::var(PREFER_OFFLINE).is_ok_and(|value| value == "1")
+}
+
 impl Engine {
     /// `docker pull`. Without tag and digest, all tags are pulled. `auth` is the header `X-Registry-Auth`, `platform` may be
     /// empty. The pull ends when the receiver is dropped; what has arrived is kept for the next one.
@@ -55,8 +59,7 @@ impl Engine {
         let reference = Reference::parse(name)?;
         let has_copy = || self.inner.images.find(name).is_ok();
         let is_pinned = reference.digest.is_some() || name.starts_with("sha256:") || is_id(name);
-        let prefers_copy = std::env::var(PREFER_OFFLINE).is_ok_and(|value| value == "1");
-        if (is_pinned || prefers_copy) && has_copy() {
+        if (is_pinned || prefers_offline()) && has_copy() {
             return Ok(());
         }
         let image = reference.name();

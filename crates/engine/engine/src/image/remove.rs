@@ -46,7 +46,7 @@ impl Images {
                     )));
                 }
                 // If the image is in use, a forced removal removes the name only.
-                if !users.is_empty() {
+                if !users.is_empty() || self.other_user_of(&image.id).is_some() {
                     self.forget(&image, &gone, false).await?;
                     return Ok(gone.iter().map(|name| untagged(name)).collect());
                 }
@@ -62,6 +62,12 @@ impl Images {
                     )));
                 }
                 check_users(&image, &users, force)?;
+                if !force && let Some(user) = self.other_user_of(&image.id) {
+                    return Err(conflict(format!(
+                        "unable to delete {} (must be forced) - image is being used by {user}",
+                        short(&image.id)
+                    )));
+                }
                 names
             }
         };

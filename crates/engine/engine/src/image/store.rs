@@ -1,8 +1,9 @@
 //! Stores images and their names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
 
 use engine_types::{Error, Result, Time};
 use sha2::{Digest, Sha256};
@@ -21,6 +22,8 @@ pub(super) struct State {
     pub references: BTreeMap<String, String>,
 }
 
+type UserOfImage = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
+
 pub(crate) struct Images {
     pub layers: Layers,
     pub(super) state: Mutex<State>,
@@ -28,6 +31,10 @@ pub(crate) struct Images {
     /// Held for reading while layers are added or containers created, and for writing while unused layers are removed: a new layer
     /// has no image on record yet.
     pub removals: Arc<tokio::sync::RwLock<()>>,
+    /// Names what needs an image, other than a container.
+    pub other_user: OnceLock<UserOfImage>,
+    /// The last names that clients did not find in a registry.
+    pub failed_lookups: Mutex<VecDeque<(String, Instant)>>,
 }
 
 impl Images {
@@ -50,6 +57,8 @@ impl Images {
             state: Mutex::new(state),
             store,
             removals: Arc::default(),
+            other_user: OnceLock::new(),
+            failed_lookups: Mutex::default(),
         })
     }
 
@@ -77,6 +86,10 @@ impl Images {
             .then(|| state.by_prefix(name))
             .flatten()
             .ok_or_else(|| no_such_image(&reference.name()))
+    }
+
+    pub fn other_user_of(&self, id: &str) -> Option<String> {
+        self.other_user.get().and_then(|user| user(id))
     }
 
     /// All tags of an image.

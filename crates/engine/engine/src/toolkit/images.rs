@@ -18,7 +18,7 @@ use crate::image::{load, save};
 /// A handle on the engine's images. The methods that read or write layers block.
 #[derive(Clone)]
 pub struct ImageStore {
-    engine: Engine,
+    pub(super) engine: Engine,
 }
 
 pub struct NamedImage {
@@ -35,7 +35,7 @@ impl ImageStore {
         }
     }
 
-    fn images(&self) -> &Images {
+    pub(super) fn images(&self) -> &Images {
         &self.engine.inner.images
     }
 
@@ -98,6 +98,12 @@ impl ImageStore {
     /// added.
     pub async fn keep_layers(&self) -> OwnedRwLockReadGuard<()> {
         self.images().removals.clone().read_owned().await
+    }
+
+    /// Keeps the images for whose id `user` names a user, such as `service web`: only a forced
+    /// removal by id deletes them. Only the first call counts.
+    pub fn keep_images(&self, user: impl Fn(&str) -> Option<String> + Send + Sync + 'static) {
+        self.images().other_user.get_or_init(|| Box::new(user));
     }
 
     /// Removes the layers that no image or container uses. Does nothing while layers are kept.

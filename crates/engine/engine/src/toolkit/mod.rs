@@ -10,10 +10,14 @@
 //! | Docker's syntax of names, times and variables | [`syntax`] |
 
 pub mod files;
+mod image_exchange;
+mod image_origin;
 mod images;
 mod restrictions;
 mod sandbox;
 
+pub use self::image_exchange::{Offer, Received};
+pub use self::image_origin::LocalImage;
 pub use self::images::{ImageStore, NamedImage};
 pub use self::restrictions::Restrictions;
 pub use self::sandbox::Sandbox;

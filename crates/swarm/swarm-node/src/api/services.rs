@@ -63,9 +63,12 @@ impl Cluster {
             spec.annotations.name = engine::random_name(0)?;
         }
         let mut spec = self.service_spec(spec).await?;
-        let warnings = self.check_policy_labels(&spec, None)?;
+        let mut warnings = self.check_policy_labels(&spec, None)?;
         if let Some(container) = container_spec(&mut spec) {
             container.pull_options = pull_options(registry_auth);
+        }
+        if let Some(warning) = self.pin_image(&mut spec, None).await? {
+            warnings.get_or_insert_default().push(warning);
         }
         let made = self
             .control()?
@@ -90,7 +93,7 @@ impl Cluster {
     ) -> Result<api::ServiceUpdateResponse> {
         let service = self.find_service(id).await?;
         let mut spec = self.service_spec(spec).await?;
-        let warnings = self.check_policy_labels(&spec, service.spec.as_ref())?;
+        let mut warnings = self.check_policy_labels(&spec, service.spec.as_ref())?;
         if let Some(container) = container_spec(&mut spec) {
             let mut old = match previous_auth {
                 false => service.spec.clone(),
@@ -99,6 +102,9 @@ impl Cluster {
             let old = old.as_mut().and_then(container_spec);
             container.pull_options = pull_options(registry_auth)
                 .or_else(|| old.and_then(|container| container.pull_options.clone()));
+        }
+        if !rollback && let Some(warning) = self.pin_image(&mut spec, Some(&service)).await? {
+            warnings.get_or_insert_default().push(warning);
         }
         self.control()?
             .update_service(&service.id, version, spec, rollback)

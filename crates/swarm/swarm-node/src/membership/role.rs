@@ -1,5 +1,6 @@
 //! Starts a manager on this node when it is promoted, and stops it when it is demoted. The certificate says which of the two it is.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::Events;
@@ -11,6 +12,7 @@ use tracing::{info, warn};
 use crate::addresses::loopback_if_unspecified;
 use crate::api::events;
 use crate::errors;
+use crate::images::ServedImages;
 use crate::node::OwnManager;
 
 /// Pause after a failed attempt to join the managers.
@@ -22,6 +24,7 @@ pub struct Role {
     pub config: manager::Config,
     pub manager: OwnManager,
     pub events: Events,
+    pub images: Arc<ServedImages>,
 }
 
 impl Role {
@@ -59,6 +62,7 @@ impl Role {
             advertised: self.config.advertise.to_string(),
             local: loopback_if_unspecified(manager.local_addr()),
         }));
+        manager.serve_images(self.images.clone());
         let commits = manager.store().watch();
         tokio::spawn(events::publish(commits, self.events.clone()));
         self.manager.replace(Some(manager));

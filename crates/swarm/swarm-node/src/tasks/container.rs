@@ -15,6 +15,7 @@ use swarm_wire::pb::endpoint_spec::ResolutionMode;
 use super::container_request as request;
 use super::context::{NodeContext, platform};
 use super::drain::Draining;
+use super::image::PinnedImage;
 use super::secret_files::SecretFiles;
 use crate::convert;
 
@@ -23,6 +24,7 @@ pub struct ContainerTask {
     dependencies: Arc<dyn Dependencies>,
     context: Arc<NodeContext>,
     secrets: SecretFiles,
+    image: PinnedImage,
     /// The container's name.
     name: String,
     /// Locked while the engine starts the container.
@@ -42,14 +44,13 @@ impl ContainerTask {
             dependencies,
             context,
             secrets: SecretFiles::new(secrets),
+            image: PinnedImage::default(),
             starting: Arc::default(),
         }
     }
 
-    async fn create(&self) -> Result<()> {
-        if self.context.engine.resolve(&self.name).is_ok() {
-            return Ok(());
-        }
+    /// Creates the container from the `pinned` image, or else pulls one.
+    async fn create(&self, pinned: Option<&str>) -> Result<()> {
         self.create_networks().await?;
         let node = pb::NodeDescription {
             hostname: cnm::host_name(),
@@ -63,10 +64,18 @@ impl ContainerTask {
         let request = request::create_request(&self.task, &spec, binds)?;
         let auth = spec.pull_options.as_ref();
         let auth = auth.map_or("", |options| &options.registry_auth);
-        self.context.engine.pull_for_task(&spec.image, auth).await?;
+        if pinned.is_none() {
+            self.context.engine.pull_for_task(&spec.image, auth).await?;
+        }
+        let image = pinned.unwrap_or(&spec.image);
         self.context
             .engine
-            .create_managed(&self.name, request, request::connections(&self.task)?)
+            .create_managed(
+                &self.name,
+                image,
+                request,
+                request::connections(&self.task)?,
+            )
             .await?;
         Ok(())
     }
@@ -189,11 +198,15 @@ impl ContainerTask {
 #[async_trait]
 impl TaskController for ContainerTask {
     async fn prepare(&mut self) -> Result<(), TaskError> {
+        if self.context.engine.resolve(&self.name).is_ok() {
+            return Ok(());
+        }
         // The task ran under another engine before, or its container was removed while the daemon was down.
-        if self.has_run() && self.context.engine.resolve(&self.name).is_err() {
+        if self.has_run() {
             return Err(TaskError::Fatal("task: container was removed".into()));
         }
-        self.create().await.map_err(fatal)
+        let pinned = self.image.get(&self.task, &self.context.images).await?;
+        self.create(pinned.as_deref()).await.map_err(fatal)
     }
 
     async fn start(&mut self) -> Result<(), TaskError> {
@@ -238,6 +251,7 @@ impl TaskController for ContainerTask {
     }
 
     async fn shutdown(&mut self) -> Result<(), TaskError> {
+        self.image = PinnedImage::default();
         drop(self.starting.lock().await);
         let Ok(id) = self.context.engine.resolve(&self.name) else {
             return Ok(());

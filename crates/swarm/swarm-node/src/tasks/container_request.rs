@@ -103,6 +103,9 @@ pub fn create_request(
 
 fn labels(task: &pb::Task, c: &pb::ContainerSpec) -> BTreeMap<String, String> {
     let mut labels = c.labels.clone();
+    if swarm::images::Pin::of_container(c).is_some() {
+        labels.remove(swarm::images::LABEL);
+    }
     let name = swarm::task_name(task);
     for (key, value) in [
         ("", ""),

@@ -1,20 +1,26 @@
 //! The parts of this node that all of its tasks use.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use cnm::Controller;
 use engine::Engine;
+use engine::toolkit::ImageStore;
+use swarm::ca::Identity;
 use swarm_wire::pb;
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 use tunnel::SwarmKey;
 
 use super::attachments::{Attachment, Attachments};
+use crate::images::{Fetcher, ServedImages};
 use crate::peer_exchange::GossipSlot;
 
 pub struct NodeContext {
     pub engine: Engine,
+    pub images: Arc<Fetcher>,
+    pub served_images: Arc<ServedImages>,
     pub networks: Controller,
     pub exec_root: PathBuf,
     pub attachments: Attachments,
@@ -29,11 +35,14 @@ pub struct NodeContext {
 impl NodeContext {
     pub fn new(
         engine: Engine,
+        identity: Identity,
         networks: Controller,
         exec_root: PathBuf,
         forgotten: mpsc::UnboundedSender<Attachment>,
     ) -> Self {
         Self {
+            images: Arc::new(Fetcher::new(ImageStore::new(&engine), identity)),
+            served_images: Arc::new(ServedImages::new(ImageStore::new(&engine))),
             engine,
             networks,
             exec_root,

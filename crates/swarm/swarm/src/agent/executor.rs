@@ -75,6 +75,9 @@ pub trait TaskController: Send {
 pub enum TaskError {
     #[error("task: non-zero exit ({code})")]
     Exit { code: i32, message: String },
+    /// The work goes on. The agent reports this progress, and calls again at once.
+    #[error("{0}")]
+    Pending(String),
     /// The agent tries again.
     #[error("{0}")]
     Temporary(String),

@@ -157,6 +157,14 @@ impl Runner {
                 (message.clone(), Some(*code))
             }
             TaskError::Exit { code, .. } => (error.to_string(), Some(*code)),
+            TaskError::Pending(progress) => {
+                // `docker service ps` shows a task's error, but not its message.
+                self.status.err.clone_from(progress);
+                if !self.desired.borrow().remove {
+                    self.reporter.set(&self.task.id, self.status.clone());
+                }
+                return;
+            }
             TaskError::Temporary(text) | TaskError::Fatal(text) => (text.clone(), None),
         };
         self.status.err = text;

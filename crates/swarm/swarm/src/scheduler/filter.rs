@@ -8,6 +8,7 @@ use super::generic;
 use super::load::{self, Load};
 use crate::constraint::{self, Constraint};
 use crate::ext::{NodeExt, TaskExt};
+use crate::images::{Pin, runs_architecture};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refusal {
@@ -27,6 +28,7 @@ pub struct Filters<'a> {
     constraints: Vec<Constraint>,
     host_ports: BTreeSet<(i32, u32)>,
     generic: Vec<pb::GenericResource>,
+    pin: Option<Pin>,
 }
 
 impl<'a> Filters<'a> {
@@ -39,6 +41,7 @@ impl<'a> Filters<'a> {
             constraints: constraint::parse(constraints).unwrap_or_default(),
             host_ports: load::host_ports(task),
             generic: generic::reserved(task),
+            pin: Pin::of(task.spec.as_ref()),
         }
     }
 
@@ -54,7 +57,7 @@ impl<'a> Filters<'a> {
             Some(Refusal::Network)
         } else if !self.constraints.iter().all(|c| c.matches(node)) {
             Some(Refusal::Constraint)
-        } else if !self.platform(node) {
+        } else if !self.platform(node) || !self.pinned_image(node) {
             Some(Refusal::Platform)
         } else if self.host_ports.iter().any(|port| load.has_port(port)) {
             Some(Refusal::HostPort)
@@ -141,6 +144,18 @@ impl<'a> Filters<'a> {
                 && (wanted.os.is_empty() || wanted.os == actual.os)
         };
         wanted.is_empty() || wanted.iter().any(fits)
+    }
+
+    /// Docker's nodes and those of older releases ignore a pin, and run their own image.
+    fn pinned_image(&self, node: &pb::Node) -> bool {
+        if let Some(pin) = &self.pin
+            && let Some(description) = &node.description
+            && let Some(platform) = &description.platform
+            && crate::engine_stream::is_offered(node).is_some()
+        {
+            return runs_architecture(&platform.architecture, &pin.architecture);
+        }
+        true
     }
 
     fn max_replicas(&self, load: &Load) -> bool {

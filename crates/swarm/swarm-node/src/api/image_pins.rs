@@ -1,0 +1,171 @@
+//! Decides whether a service's image is pinned by its id, and when the pin moves to a new build.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use engine::toolkit::ImageStore;
+use engine::toolkit::syntax::Reference;
+use engine_types::Result;
+use futures_util::future::join_all;
+use raft_store::State;
+use swarm::images::{LABEL, Pin};
+use swarm_wire::pb;
+use swarm_wire::pb::task_spec::Runtime;
+
+use super::images::runs;
+use crate::node::Cluster;
+
+/// With this value of the label, each node runs its own image of the name.
+const UNPINNED: &str = "local";
+/// How long a node may take to say whether it has an image.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    /// Sets, keeps or removes the pin in a new `spec` for the service `old`. Returns a warning.
+    pub(super) async fn pin_image(
+        &self,
+        spec: &mut pb::ServiceSpec,
+        old: Option<&pb::Service>,
+    ) -> Result<Option<String>> {
+        let Some(pb::TaskSpec {
+            runtime: Some(Runtime::Container(container)),
+            force_update,
+            ..
+        }) = &mut spec.task
+        else {
+            return Ok(None);
+        };
+        // The leader refuses an invalid name, in Docker's words.
+        let Ok(reference) = Reference::parse(&container.image) else {
+            return Ok(None);
+        };
+        let store = ImageStore::new(&self.node.engine);
+        let was_looked_up = store.take_failed_lookup(&reference);
+        let old_task = old.and_then(|old| old.spec.as_ref()?.task.as_ref());
+        let sent = Pin::of_container(container);
+        // A client that sends another pin rolls the service back by itself.
+        let is_chosen = old.is_some() && sent.is_some() && sent != Pin::of(old_task);
+        if is_chosen
+            || container
+                .labels
+                .get(LABEL)
+                .is_some_and(|value| value == UNPINNED)
+        {
+            return Ok(None);
+        }
+        container.labels.remove(LABEL);
+        if reference.digest.is_some() {
+            return Ok(None);
+        }
+
+        let view = self.manager()?.view();
+        let name = container.image.clone();
+        let old_task = old_task.filter(|task| has_image(task, &reference));
+        let is_forced = old_task.is_none_or(|task| task.force_update != *force_update);
+        let mut pin = Pin::of(old_task);
+        // `service update --image` differs from `scale` only by the look-up before it. A client
+        // that leaves the label out has written the whole spec, as `stack deploy` does.
+        let is_deploy = is_forced || was_looked_up || (pin.is_some() && sent.is_none());
+        // An image that got its name before this time is no new build.
+        let since = match (&pin, old) {
+            (Some(pin), _) => Some(pin.time),
+            (None, Some(old)) if !is_forced => oldest_running_task(&view, old),
+            _ => None,
+        };
+        let mut warning = None;
+        let mut new = None;
+        match store.describe(&name) {
+            Ok(local) if pin.as_ref().is_some_and(|pin| pin.id == local.id) => {}
+            Ok(local) if since.is_some_and(|since| local.tagged <= since) => {}
+            Ok(_) if !is_deploy && pin.is_some() => {
+                warning = Some(format!(
+                    "this manager has a newer image {name}: `docker service update --force` deploys it"
+                ));
+            }
+            Ok(local) if is_deploy => {
+                pin = None;
+                if !local.is_published {
+                    let built = Pin {
+                        name: name.clone(),
+                        id: local.id,
+                        architecture: local.architecture,
+                        time: milliseconds(SystemTime::now()),
+                    };
+                    new = Some((built, local.is_by_id));
+                }
+            }
+            Err(_) if is_forced && pin.is_none() => {
+                new = newest_pin(&view, &reference).map(|pin| (pin, false));
+            }
+            _ => {}
+        }
+        let auth = container.pull_options.as_ref();
+        let auth = auth.map_or("", |options| &options.registry_auth);
+        if let Some((new, is_by_id)) = new
+            && (was_looked_up || is_by_id || !store.is_in_registry(&name, auth).await)
+            && !self.has_other_architectures(&view, &new).await
+        {
+            // The client is about to warn that nodes may run different images.
+            if was_looked_up {
+                warning = Some(format!(
+                    "image {name} is pinned to {:.19}: Pontoon's nodes get it from the managers, and need no registry",
+                    new.id
+                ));
+            }
+            pin = Some(new);
+        }
+        if let Some(pin) = pin {
+            container
+                .labels
+                .insert(LABEL.to_owned(), Pin { name, ..pin }.to_string());
+        }
+        Ok(warning)
+    }
+
+    /// Whether a node that cannot run the image has its own build of that name. A pin would shut
+    /// that node out.
+    async fn has_other_architectures(&self, view: &State, pin: &Pin) -> bool {
+        let mut answers = Vec::new();
+        for node in view.nodes.values() {
+            if !runs(node, &pin.architecture) {
+                answers.push(async move {
+                    let image =
+                        tokio::time::timeout(NODE_TIMEOUT, self.image_on(&node.id, &pin.name));
+                    matches!(image.await, Ok(Ok(image)) if runs(node, &image.architecture))
+                });
+            }
+        }
+        join_all(answers).await.contains(&true)
+    }
+}
+
+fn has_image(task: &pb::TaskSpec, reference: &Reference) -> bool {
+    let Some(Runtime::Container(container)) = &task.runtime else {
+        return false;
+    };
+    Reference::parse(&container.image).is_ok_and(|own| own.name() == reference.name())
+}
+
+/// Finds an image that was built on another manager: its copy here has no name.
+fn newest_pin(view: &State, reference: &Reference) -> Option<Pin> {
+    view.services
+        .values()
+        .filter_map(|service| service.spec.as_ref()?.task.as_ref())
+        .filter(|task| has_image(task, reference))
+        .filter_map(|task| Pin::of(Some(task)))
+        .max_by_key(|pin| pin.time)
+}
+
+/// Returns when it was created.
+fn oldest_running_task(view: &State, service: &pb::Service) -> Option<i64> {
+    let is_running = |status: &pb::TaskStatus| status.state() == pb::TaskState::Running;
+    view.service_tasks(&service.id)
+        .filter(|task| task.status.as_ref().is_some_and(is_running))
+        .filter_map(|task| SystemTime::try_from(task.meta?.created_at?).ok())
+        .map(milliseconds)
+        .min()
+}
+
+fn milliseconds(time: SystemTime) -> i64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+}

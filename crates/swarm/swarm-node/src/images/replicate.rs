@@ -1,0 +1,45 @@
+//! Copies the present and previous images of all services to this manager, so that they outlast
+//! the manager that built them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use retry::Backoff;
+use swarm::images::pins_of_services;
+use swarm::manager::Manager;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use super::fetch::Fetcher;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+
+/// `manager` returns this node's manager while it has one.
+pub async fn replicate(fetcher: Arc<Fetcher>, manager: impl Fn() -> Option<Manager>) {
+    let mut copies = BTreeMap::<String, AbortOnDropHandle<()>>::new();
+    loop {
+        sleep(INTERVAL).await;
+        let view = manager().map(|manager| manager.view()).unwrap_or_default();
+        let ids = pins_of_services(&view).map(|(_, pin)| pin.id);
+        let missing: BTreeSet<_> = ids.filter(|id| !fetcher.has(id)).collect();
+        copies.retain(|id, copy| missing.contains(id) && !copy.is_finished());
+        for id in missing {
+            let start = || AbortOnDropHandle::new(tokio::spawn(copy(fetcher.clone(), id.clone())));
+            copies.entry(id.clone()).or_insert_with(start);
+        }
+    }
+}
+
+async fn copy(fetcher: Arc<Fetcher>, id: String) {
+    let mut backoff = RETRY;
+    loop {
+        let Err(error) = fetcher.fetch(&id).wait().await else {
+            return;
+        };
+        warn!(image = id, %error, "failed to copy a service's image to this manager: trying again");
+        sleep(backoff.pause()).await;
+    }
+}
