@@ -8,6 +8,7 @@ mod filter;
 mod generic;
 mod load;
 mod spread;
+pub mod standalone;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
