@@ -33,6 +33,13 @@ pub fn install_compose(host: &Host) {
     std::os::unix::fs::symlink(compose, plugins.join("docker-compose")).unwrap();
 }
 
+/// Puts the Consul that `scripts/setup test` has installed on the host's path.
+pub fn install_consul(host: &Host) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let consul = root.join("../../target/clients/consul/bin/consul");
+    std::os::unix::fs::symlink(consul, host.dir().join("bin/consul")).unwrap();
+}
+
 /// Makes images from the machine's nginx and Redis, with busybox, that start like the official ones.
 pub fn import_servers(host: &Host) {
     for (name, program, arguments) in [

@@ -48,7 +48,9 @@ pages! {
     ipv6: "docs/ipv6.md";
     mesh: "docs/mesh.md";
     migrate: "docs/migrate.md";
+    one_engine: "docs/one-engine.md";
     policies: "docs/policies.md";
+    remote: "docs/remote.md";
     services: "docs/services.md";
     swarm: "docs/swarm.md";
     swarm_security: "docs/swarm-security.md";
@@ -139,11 +141,13 @@ fn run_pages(test: &str, paths: &[&'static str]) {
     if is_docker() {
         return lab::skip("the pages are about Pontoon");
     }
-    let mut parts = paths.iter().flat_map(|path| parse(path));
-    if parts.any(|part| matches!(part, Part::Lab(hosts) if hosts.contains("compose")))
-        && let Some(reason) = lab::missing_client("compose", "docker-compose")
-    {
-        return lab::skip(&reason);
+    for (client, program) in [("compose", "docker-compose"), ("consul", "consul")] {
+        let mut parts = paths.iter().flat_map(|path| parse(path));
+        if parts.any(|part| matches!(part, Part::Lab(hosts) if hosts.contains(client)))
+            && let Some(reason) = lab::missing_client(client, program)
+        {
+            return lab::skip(&reason);
+        }
     }
     if !enter_mount_namespace(test) {
         return;
@@ -203,6 +207,7 @@ impl Reader {
     /// * `swarm`, as the last word: h1 is the manager of a swarm, the others are workers
     /// * `ipv6`: the hosts have the addresses `fd99::1`, `fd99::2` …
     /// * `compose`: they have `docker compose`
+    /// * `consul`: they have `consul`
     /// * `servers`: they have the images `nginx:alpine` and `redis:alpine`
     /// * `docker`: they run Docker's own daemon
     /// * `stopped`: they run no daemon
@@ -239,6 +244,9 @@ impl Reader {
                     write_programs(host);
                     if is("compose") {
                         install_compose(host);
+                    }
+                    if is("consul") {
+                        machine::install_consul(host);
                     }
                     if is("docker") {
                         systemctl(host, "start docker");

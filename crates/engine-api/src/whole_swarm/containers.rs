@@ -1,0 +1,192 @@
+//! Passes a request about one container on to its node.
+
+use axum::Router;
+use axum::extract::{Path, Request, State};
+use axum::http::{Method, Uri};
+use axum::routing::{any, delete, get, post};
+use engine_types::{Error, Result};
+use futures_util::StreamExt as _;
+use serde_json::{Value, json};
+use swarm_node::NodeEngine;
+
+use super::find::{self, Kind, Need};
+use super::last_seen;
+use super::messages::{escape, items, lines, replace_parameter, set, text, with_query};
+use super::names::{self, Naming};
+use crate::backend::Api;
+use crate::body;
+use crate::params::Params;
+use crate::remote::Nodes;
+use crate::reply::{Reply, ok};
+
+pub fn routes() -> Router<Api> {
+    Router::new()
+        .route("/commit", post(commit))
+        .route("/containers/{id}", delete(remove))
+        .route("/containers/{id}/json", get(inspect))
+        .route("/containers/{id}/rename", post(rename))
+        .route("/containers/{id}/stats", get(stats))
+        .route("/containers/{id}/{*action}", any(act))
+}
+
+/// Returns a container's node and its path there. Also takes a link's name, `parent/alias`.
+async fn locate(
+    api: &Api,
+    nodes: &Nodes,
+    reference: &str,
+    need: Need,
+) -> Result<(find::Found, String)> {
+    let (_, name) = names::split(&api.backend.cluster.engines()?, reference);
+    let alias = name.find('/').map_or("", |slash| &name[slash..]);
+    let parent = reference.strip_suffix(alias).unwrap_or(reference);
+    let found = find::search(api, nodes, Kind::Container, parent, need)
+        .await?
+        .one()?;
+    let first = if alias.is_empty() {
+        &found.id
+    } else {
+        &found.name
+    };
+    let path = format!("/containers/{}{}", escape(first), escape(alias));
+    Ok((found, path))
+}
+
+async fn act(
+    State(api): State<Api>,
+    nodes: Nodes,
+    Path((mut reference, mut action)): Path<(String, String)>,
+    request: Request,
+) -> Reply {
+    if let Some(name) = action.strip_suffix("/attach/ws") {
+        reference = format!("{reference}/{name}");
+        action = "attach/ws".into();
+    }
+    if action != "attach/ws" {
+        action = escape(&action);
+    }
+    let (found, mut path) = locate(&api, &nodes, &reference, Need::KnownHolders).await?;
+    // The errors of `docker cp` name the container as the request does.
+    if action == "archive" && reference == found.name {
+        path = format!("/containers/{}", escape(&reference));
+    }
+    let target = with_query(&format!("{path}/{action}"), request.uri());
+    if action == "exec" {
+        return nodes.create_exec(&found.node.id, &target, request).await;
+    }
+    Ok(nodes.forward(&found.node.id, &target, request).await?)
+}
+
+async fn inspect(
+    State(api): State<Api>,
+    nodes: Nodes,
+    Path(reference): Path<String>,
+    uri: Uri,
+) -> Reply {
+    if let Some(container) = api.backend.cluster.task_container(&reference)?
+        && let Some(task) = container.task
+    {
+        let target = with_query(&format!("/containers/{}/json", container.name), &uri);
+        return nodes.inspect_task(&target, task).await;
+    }
+    let (found, path) = locate(&api, &nodes, &reference, Need::KnownHolders).await?;
+    let NodeEngine {
+        id, name, address, ..
+    } = found.node;
+    let target = with_query(&format!("{path}/json"), &uri);
+    let mut container: Value = nodes.ask(&id, Method::GET, &target).await?;
+    for exec in items(&mut container, "/ExecIDs") {
+        *exec = format!("{}@{id}", exec.as_str().unwrap_or_default()).into();
+    }
+    set(
+        &mut container,
+        "Node",
+        json!({"ID": id, "Name": name, "IP": address}),
+    );
+    ok(&container)
+}
+
+async fn stats(
+    State(api): State<Api>,
+    nodes: Nodes,
+    naming: Naming,
+    Path(reference): Path<String>,
+    request: Request,
+) -> Reply {
+    let (node, id) = find::container(&api, &nodes, &reference).await?;
+    let target = with_query(&format!("/containers/{id}/stats"), request.uri());
+    let response = nodes.forward(&node.id, &target, request).await?;
+    if !response.status().is_success() || naming == Naming::Short {
+        return Ok(response);
+    }
+    let samples = lines(response).map(move |mut sample| {
+        let name = format!("/{}{}", node.name, text(&sample, "name"));
+        set(&mut sample, "name", name);
+        sample
+    });
+    Ok(body::json_lines(
+        samples.take_until(api.stop.cancelled_owned()),
+    ))
+}
+
+async fn remove(
+    State(api): State<Api>,
+    nodes: Nodes,
+    Path(reference): Path<String>,
+    request: Request,
+) -> Reply {
+    let (found, path) = locate(&api, &nodes, &reference, Need::AllNodes).await?;
+    let target = with_query(&path, request.uri());
+    let response = nodes.forward(&found.node.id, &target, request).await?;
+    if response.status().is_success() {
+        last_seen::with(&found.node, |seen| seen.names.remove(&found.name));
+    }
+    Ok(response)
+}
+
+async fn rename(
+    State(api): State<Api>,
+    nodes: Nodes,
+    Path(reference): Path<String>,
+    params: Params,
+    request: Request,
+) -> Reply {
+    let (found, path) = locate(&api, &nodes, &reference, Need::KnownHolders).await?;
+    let (named, name) = names::split(&api.backend.cluster.engines()?, params.text("name"));
+    if named.is_some_and(|named| named.id != found.node.id) {
+        return Err(Error::invalid("a container cannot move to another node").into());
+    }
+    static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    // A node that hangs in a rename must not stop those on other nodes for good.
+    let _lock = tokio::time::timeout(find::LONG_WAIT, ONE_AT_A_TIME.lock()).await;
+    let mut holders = find::search(&api, &nodes, Kind::Container, name, Need::KnownHolders).await?;
+    holders
+        .found
+        .retain(|other| other.name == name && other.node.id != found.node.id);
+    if let Some(other) = holders.found.first() {
+        let message = format!(
+            "Conflict. The container name \"/{name}\" is already in use by container \"{}\" on \
+             node {}. You have to remove (or rename) that container to be able to reuse that name.",
+            other.id, other.node.name
+        );
+        return Err(Error::conflict(message).into());
+    }
+    holders.check_complete()?;
+    let target = format!("{path}/rename?name={}", escape(name));
+    let response = nodes.forward(&found.node.id, &target, request).await?;
+    if response.status().is_success() {
+        last_seen::with(&found.node, |seen| {
+            seen.names.remove(&found.name);
+            seen.add(name);
+        });
+    }
+    Ok(response)
+}
+
+async fn commit(State(api): State<Api>, nodes: Nodes, params: Params, request: Request) -> Reply {
+    let (node, id) = find::container(&api, &nodes, params.text("container")).await?;
+    let target = format!(
+        "/commit?{}",
+        replace_parameter(request.uri(), "container", &id)
+    );
+    Ok(nodes.forward(&node.id, &target, request).await?)
+}

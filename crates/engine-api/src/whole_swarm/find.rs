@@ -1,0 +1,313 @@
+//! Finds the node of a container, a volume or a local network.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http::Method;
+use engine_types::{Error, Filters, Result};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use serde_json::Value;
+use swarm_node::NodeEngine;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::messages::{filters_parameter, items, text};
+use super::{last_seen, names};
+use crate::backend::Api;
+use crate::remote::{LISTING_TIMEOUT, Nodes};
+
+/// A prefix of this length is taken to belong to one id in the whole swarm.
+pub const SHORT_ID: usize = 12;
+/// The wait for a node without whose answer the request fails.
+pub const LONG_WAIT: Duration = Duration::from_secs(5);
+/// The wait for a node that was silent before, once another has the object.
+const SHORT_WAIT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Kind {
+    Container,
+    Volume,
+    Network,
+}
+
+/// Says which nodes have to answer before a short name counts as unique.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Need {
+    /// The nodes that were last seen with the name.
+    KnownHolders,
+    /// Every node, because a mistake would lose data.
+    AllNodes,
+}
+
+/// How a reference matches. As on one engine, the first kind hides the later ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Match {
+    Name,
+    Task,
+    IdPrefix,
+}
+
+pub struct Found {
+    pub node: NodeEngine,
+    /// Empty for a volume.
+    pub id: String,
+    pub name: String,
+    /// The object's row in its node's listing.
+    pub row: Value,
+    matched: Match,
+}
+
+pub struct Search {
+    pub found: Vec<Found>,
+    /// The nodes that may have such an object but have not said so, each with the reason.
+    pub unknown: Vec<(NodeEngine, String)>,
+    kind: Kind,
+    name: String,
+    need: Need,
+}
+
+/// Returns the node and the full id of a container or a task's container.
+pub async fn container(api: &Api, nodes: &Nodes, reference: &str) -> Result<(NodeEngine, String)> {
+    let found = search(api, nodes, Kind::Container, reference, Need::KnownHolders)
+        .await?
+        .one()?;
+    Ok((found.node, found.id))
+}
+
+/// Asks the node that `reference` names, or else all nodes. The first answer is not enough even
+/// for an id: a node could claim another's container, and get what is copied into it.
+pub async fn search(
+    api: &Api,
+    nodes: &Nodes,
+    kind: Kind,
+    reference: &str,
+    need: Need,
+) -> Result<Search> {
+    let mut engines = api.backend.cluster.engines()?;
+    last_seen::retain(&engines);
+    let (chosen, name) = names::split(&engines, reference);
+    let need = if chosen.is_some() {
+        Need::AllNodes
+    } else {
+        need
+    };
+    match chosen {
+        Some(node) => engines = vec![node],
+        None => engines.retain(|node| node.is_offered || node.problem.is_none()),
+    }
+    let task = match kind {
+        Kind::Container => api.backend.cluster.task_container(name)?,
+        _ => None,
+    };
+    let mut answers = FuturesUnordered::new();
+    for node in &engines {
+        let task = task.as_ref().filter(|task| task.node_id == node.id);
+        let question = Question {
+            node: node.clone(),
+            kind,
+            name: name.to_owned(),
+            task: task.map(|task| task.name.clone()),
+        };
+        // It outlives the search, so that a late answer shows that the node is back.
+        answers.push(tokio::spawn(question.ask(nodes.clone())));
+    }
+    let mut search = Search {
+        found: Vec::new(),
+        unknown: Vec::new(),
+        kind,
+        name: name.to_owned(),
+        need,
+    };
+    let start = Instant::now();
+    while let Ok(Some(answer)) = timeout_at(start + search.patience(&engines), answers.next()).await
+    {
+        let (node, answer) = answer.map_err(Error::system)?;
+        engines.retain(|pending| pending.id != node.id);
+        match answer {
+            Ok(found) => search.found.extend(found),
+            Err(error) => search.unknown.push((node, error.message)),
+        }
+    }
+    for node in engines {
+        last_seen::with(&node, |seen| seen.is_silent = true);
+        let reason = silence(&node).message;
+        search.unknown.push((node, reason));
+    }
+    let best = search.found.iter().map(|found| found.matched).min();
+    search.found.retain(|found| Some(found.matched) == best);
+    search.found.sort_by(|a, b| a.node.name.cmp(&b.node.name));
+    Ok(search)
+}
+
+pub fn silence(node: &NodeEngine) -> Error {
+    Error::unavailable(format!("node {} does not answer", node.name))
+}
+
+impl Search {
+    fn patience(&self, pending: &[NodeEngine]) -> Duration {
+        let were_silent = pending
+            .iter()
+            .all(|node| last_seen::with(node, |seen| seen.is_silent));
+        let are_needed = self.found.is_empty() || pending.iter().any(|node| self.needs(node));
+        match (were_silent, are_needed) {
+            (true, false) => SHORT_WAIT,
+            (false, true) => LONG_WAIT,
+            _ => LISTING_TIMEOUT,
+        }
+    }
+
+    fn needs(&self, node: &NodeEngine) -> bool {
+        let has_id = |found: &Found| found.id.starts_with(&self.name);
+        if self.name.len() >= SHORT_ID && self.found.iter().any(has_id) {
+            return false;
+        }
+        // A name such as `db` is also the beginning of some ids.
+        let is_guess = !self.found.is_empty()
+            && self
+                .found
+                .iter()
+                .all(|found| found.matched == Match::IdPrefix);
+        let had_name = last_seen::with(node, |seen| seen.names.contains(&self.name));
+        self.need == Need::AllNodes || is_guess || self.kind == Kind::Container && had_name
+    }
+
+    /// Fails if a node that has to answer has not.
+    pub fn check_complete(&self) -> Result<()> {
+        let Some((_, reason)) = self.unknown.iter().find(|(node, _)| self.needs(node)) else {
+            return Ok(());
+        };
+        let mut message = format!(
+            "{reason}, and may have a {} {}",
+            self.kind.noun(),
+            self.name
+        );
+        if !self.found.is_empty() {
+            message += &format!(": use {} if you mean that one", self.full_names());
+        }
+        Err(Error::unavailable(message))
+    }
+
+    /// Returns the only match.
+    pub fn one(mut self) -> Result<Found> {
+        let name = &self.name;
+        if self.found.len() > 1 {
+            let noun = self.kind.noun();
+            return Err(Error::invalid(format!(
+                "{noun} {name} is ambiguous: use {}",
+                self.full_names()
+            )));
+        }
+        self.check_complete()?;
+        let mut missing = match self.kind {
+            Kind::Container => format!("No such container: {name}"),
+            Kind::Volume => format!("get {name}: no such volume"),
+            Kind::Network => format!("network {name} not found"),
+        };
+        for (_, reason) in &self.unknown {
+            missing += &format!(" ({reason})");
+        }
+        self.found.pop().ok_or_else(|| Error::not_found(missing))
+    }
+
+    fn full_names(&self) -> String {
+        let names = self
+            .found
+            .iter()
+            .map(|found| format!("{}/{}", found.node.name, found.name));
+        Vec::from_iter(names).join(" or ")
+    }
+}
+
+impl Kind {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Container => "container",
+            Self::Volume => "volume",
+            Self::Network => "network",
+        }
+    }
+}
+
+/// One node's part of a search.
+struct Question {
+    node: NodeEngine,
+    kind: Kind,
+    name: String,
+    /// The container's name, if `name` stands for a task on this node.
+    task: Option<String>,
+}
+
+impl Question {
+    async fn ask(self, nodes: Nodes) -> (NodeEngine, Result<Vec<Found>>) {
+        let answer = timeout(LONG_WAIT, self.matches(&nodes)).await;
+        let answer = answer.unwrap_or_else(|_| Err(silence(&self.node)));
+        last_seen::with(&self.node, |seen| {
+            seen.is_silent = answer.is_err();
+            if let (Kind::Container, Ok(found)) = (self.kind, &answer) {
+                seen.names.remove(&self.name);
+                for found in found {
+                    seen.add(&found.name);
+                }
+            }
+        });
+        (self.node, answer)
+    }
+
+    async fn matches(&self, nodes: &Nodes) -> Result<Vec<Found>> {
+        let names = [&self.name].into_iter().chain(&self.task);
+        let names = Vec::from_iter(names.map(|name| format!("^{name}$")));
+        let mut filters = vec![("name", names)];
+        if self.kind != Kind::Volume && self.name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            filters.push(("id", vec![self.name.clone()]));
+        }
+        if self.name.len() == 64 {
+            filters.reverse();
+        }
+        let (path, pointer) = match self.kind {
+            Kind::Container => ("/containers/json?all=1&", ""),
+            Kind::Volume => ("/volumes?", "/Volumes"),
+            Kind::Network => ("/networks?", ""),
+        };
+        for (key, values) in filters {
+            let filters = Filters(BTreeMap::from([(key.to_owned(), values)]));
+            let target = format!("{path}{}", filters_parameter(&filters));
+            let mut listing: Value = nodes.ask(&self.node.id, Method::GET, &target).await?;
+            let rows = items(&mut listing, pointer).iter_mut();
+            // Two are enough to show that the reference is ambiguous.
+            let found = Vec::from_iter(rows.filter_map(|row| self.check(row.take())).take(2));
+            if !found.is_empty() {
+                return Ok(found);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn check(&self, row: Value) -> Option<Found> {
+        let id = text(&row, "Id");
+        let name = match self.kind {
+            Kind::Container => names::container_name(&row),
+            Kind::Network if row["Scope"] != "local" => return None,
+            _ => text(&row, "Name"),
+        };
+        // The id becomes a part of paths.
+        if self.name.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            return None;
+        }
+        let matched = if name == self.name {
+            Match::Name
+        } else if self.task.as_deref() == Some(name) {
+            Match::Task
+        } else if id.starts_with(&self.name) {
+            Match::IdPrefix
+        } else {
+            return None;
+        };
+        Some(Found {
+            node: self.node.clone(),
+            id: id.to_owned(),
+            name: name.to_owned(),
+            row,
+            matched,
+        })
+    }
+}

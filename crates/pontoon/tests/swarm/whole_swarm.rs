@@ -1,0 +1,268 @@
+//! The endpoint of the whole swarm: listings, names, events, and nodes that do not answer.
+
+use lab::Host;
+use serde_json::{Value, json};
+
+use crate::common::background::Background;
+use crate::common::registry::{Options, Registry};
+use crate::common::swarm::swarm_join_as;
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, swarm_init, swarm_join,
+    wait_until,
+};
+
+const RUN: &str = "docker run -d --pull never --stop-timeout 0";
+const EVENT: &str = r#"--format '{{.Type}} {{.Actor.Attributes.name}} on {{index .Actor.Attributes "node.name"}}.'"#;
+
+#[test]
+fn three_nodes_are_one_engine() {
+    if skip_on_docker("Docker has no endpoint for a whole swarm") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[3]);
+    let hosts = lab.hosts();
+    let [h1, h2, h3] = &hosts;
+    let [all, second, worker] = hosts.each_ref().map(start);
+    refuses(&all, "docker ps", "only a manager serves the whole swarm");
+    swarm_init(h1);
+    swarm_join_as("manager", h2, h1);
+    let events = Background::start(&all, &format!("docker events -f event=create {EVENT}"));
+    wait_until(60, "the client has subscribed", || {
+        h1.ok("docker volume create probe && docker volume rm probe");
+        events.output().contains("on h1.")
+    });
+    swarm_join(h3, h1);
+    refuses(
+        &worker,
+        "docker ps",
+        "only a manager serves the whole swarm",
+    );
+    wait_for_nodes(&all);
+    wait_for_nodes(&second);
+
+    all.ok("docker network create -d bridge app");
+    all.ok(&format!(
+        "{RUN} --name h2/db --network app -p 8080:80 busybox sleep 600"
+    ));
+    h3.ok("docker create --name twin busybox true");
+    h1.ok("docker create --name twin busybox true");
+    all.ok(&format!("{RUN} --name h3/web busybox sleep 600"));
+    assert_eq!(second.ok("docker exec web echo hello"), "hello");
+    check_listings(&all, h2);
+    check_names(&all);
+    check_volumes(&all, &hosts);
+    check_images(&all, &hosts);
+    check_silent_node(&all, h3);
+    check_events(&all, h3, &events);
+    check_networks(&all, h3);
+    all.ok("docker system prune -f");
+    assert_eq!(all.ok("docker ps -aq"), "");
+    drop(events);
+    lab.assert_clean();
+}
+
+/// Starts a daemon, and returns a client of its second endpoint.
+fn start(host: &Host) -> Host {
+    let socket = host.dir().join("all.sock");
+    start_daemon(
+        host,
+        &[
+            &format!("--swarm-endpoint=unix://{}", socket.display()),
+            "--insecure-registry=198.18.0.0/15",
+        ],
+    );
+    host.import_busybox().unwrap();
+    host.with_socket(socket)
+}
+
+fn wait_for_nodes(all: &Host) {
+    eventually_eq(60, 3, || {
+        all.sh("docker info")
+            .stdout
+            .matches("Status: ready")
+            .count()
+    });
+}
+
+#[track_caller]
+fn refuses(host: &Host, line: &str, reason: &str) {
+    let output = host.sh(line);
+    assert!(
+        output.status != 0 && output.stderr.contains(reason),
+        "{line}: {}",
+        output.stderr
+    );
+}
+
+fn curl(all: &Host, options: &str, path: &str) -> String {
+    all.ok(&format!(
+        "curl -s {options} --unix-socket {} 'http://docker{path}'",
+        all.socket().display()
+    ))
+}
+
+fn ps(all: &Host, options: &str) -> String {
+    all.ok(&format!(
+        "docker ps --no-trunc --format '{{{{.Names}}}}' {options} | cut -d, -f1 | xargs"
+    ))
+}
+
+fn check_listings(all: &Host, h2: &Host) {
+    for (options, names) in [
+        ("-l", "h3/web"),
+        ("-s -f node=h2", "h2/db"),
+        ("-a -f name=h3/twin", "h3/twin"),
+        ("-f since=h1/twin", "h3/web"),
+        ("-n 1 -f before=h1/twin", "h3/twin"),
+    ] {
+        eventually_eq(30, (options, names.to_owned()), || {
+            (options, ps(all, options))
+        });
+    }
+    refuses(all, "docker ps -f colour=red", "invalid filter");
+    for (agent, names) in [
+        ("Docker-Client/20.10.24", json!(["/h3/web"])),
+        ("Docker-Client/29.4.0", json!(["/h3/web", "/web"])),
+        ("compose/v5.0.0", json!(["/web"])),
+    ] {
+        let rows = curl(all, &format!("-A {agent}"), "/containers/json?limit=1");
+        assert_eq!(
+            serde_json::from_str::<Value>(&rows).unwrap()[0]["Names"],
+            names
+        );
+    }
+    let address = h2.ok("docker info -f '{{.Swarm.NodeAddr}}'");
+    assert!(all.ok("docker ps").contains(&format!("{address}:8080->80")));
+    assert_eq!(
+        all.ok("docker info -f '{{.Containers}} {{.ContainersRunning}}'"),
+        "4 2"
+    );
+    assert!(
+        all.ok("docker system df --format '{{.Type}} {{.TotalCount}}'")
+            .contains("Containers 4")
+    );
+    assert!(curl(all, "", "/containers/db/stats?stream=0&one-shot=1").contains("\"/h2/db\""));
+}
+
+fn check_names(all: &Host) {
+    refuses(all, "docker rm twin", "use h1/twin or h3/twin");
+    refuses(all, "docker logs h2/web", "No such container");
+    refuses(all, "docker rename web db", "already in use");
+    refuses(all, "docker rename web h2/www", "cannot move");
+    all.ok("docker rename h3/web www && docker rename www web");
+    assert_eq!(
+        all.ok("docker inspect -f '{{.Node.Name}}' $(docker ps -lq) h1/twin"),
+        "h3\nh1"
+    );
+}
+
+fn check_volumes(all: &Host, [h1, h2, h3]: &[Host; 3]) {
+    let create = "docker volume create -d local --label com.docker.compose.project=shop";
+    h3.ok(&format!("{create} data"));
+    all.ok(&format!(
+        "{create} data && {create} more && docker volume create own"
+    ));
+    assert_eq!(
+        all.ok("docker volume ls -q | xargs"),
+        "h1/own h3/data h3/more"
+    );
+    all.ok("docker volume create h2/own");
+    h2.ok("docker volume inspect own");
+    refuses(all, "docker volume rm own", "ambiguous");
+    all.ok("docker volume rm h2/own more && docker volume inspect own && docker volume rm -f none");
+    assert_eq!(h1.ok("docker volume ls -q"), "own");
+}
+
+fn check_images(all: &Host, [h1, h2, h3]: &[Host; 3]) {
+    let id = all.ok("docker commit h3/twin team/made");
+    all.ok("docker save team/made >/dev/null && docker tag team/made again");
+    assert_eq!(h3.ok("docker images -q --no-trunc again"), id);
+    all.ok(&format!(
+        "docker save again | docker -H unix://{} load",
+        h1.socket().display()
+    ));
+    assert_eq!(all.ok("docker images -q --no-trunc again"), id);
+    let registry = Registry::start(h1, 5000, Options::default());
+    let name = format!("{}/made", registry.address);
+    h3.ok(&format!("docker tag again {name}"));
+    let pulled = all.ok(&format!("docker push {name} && docker pull {name}"));
+    assert!(pulled.contains("h2: Downloaded"), "{pulled}");
+    assert_eq!(h2.ok(&format!("docker images -q --no-trunc {name}")), id);
+    all.ok(&format!("docker rmi again team/made {name}"));
+    refuses(all, &format!("docker image inspect {id}"), "No such image");
+}
+
+fn check_silent_node(all: &Host, h3: &Host) {
+    let id = all.ok("docker network create h2/spare");
+    let pid = h3.daemon_pid().unwrap();
+    h3.ok(&format!("kill -STOP {pid}"));
+    let listing = curl(all, "-i", "/containers/json").to_lowercase();
+    assert!(
+        listing.contains("pontoon-warning: node h3") && listing.contains("/h2/db"),
+        "{listing}"
+    );
+    std::thread::scope(|scope| {
+        for line in [
+            "docker start twin",
+            "docker rm -f db",
+            "docker volume create data",
+            "docker volume rm own",
+        ] {
+            scope.spawn(move || refuses(all, line, "node h3"));
+        }
+        assert!(all.sh("docker info").stderr.contains("WARNING: node h3"));
+    });
+    all.ok("docker exec db true && docker volume rm h1/own");
+    all.ok(&format!("docker network rm {id}"));
+    h3.ok(&format!("kill -CONT {pid}"));
+}
+
+fn check_events(all: &Host, h3: &Host, events: &Background) {
+    wait_for_nodes(all);
+    let past = all.ok(&format!(
+        "docker events --since 1h --until 0s -f type=container -f event=create {EVENT}"
+    ));
+    let mut expected = vec![
+        "container db on h2.",
+        "container twin on h3.",
+        "container twin on h1.",
+        "container web on h3.",
+    ];
+    assert_eq!(Vec::from_iter(past.lines()), expected);
+    h3.restart_daemon().unwrap();
+    h3.ok("docker create --name late busybox true");
+    wait_until(60, "the events of h3 go on", || {
+        events.output().contains("late on h3.")
+    });
+    expected.push("network app on .");
+    let output = events.output();
+    for event in expected {
+        assert_eq!(output.matches(event).count(), 1, "{event} in {output}");
+    }
+}
+
+fn check_networks(all: &Host, h3: &Host) {
+    wait_for_nodes(all);
+    all.ok("docker start web && docker network connect app web && docker network create h3/side");
+    let listed =
+        all.ok("docker network ls -f name=app -f name=side --format '{{.Name}} {{.Driver}}'");
+    assert_eq!(listed, "app overlay\nh3/side bridge");
+    assert_eq!(
+        all.ok("docker network ls -q -f name=app -f dangling=true"),
+        ""
+    );
+    assert_eq!(
+        all.ok("docker network inspect -f '{{len .Containers}}' app side"),
+        "2\n0"
+    );
+    refuses(
+        all,
+        "docker network connect h3/side db",
+        "not on the container's node",
+    );
+    refuses(all, "docker network rm app", "active endpoints");
+    all.ok(
+        "docker network disconnect app h3/web && docker rm -f db web && docker network rm app side",
+    );
+    assert_eq!(h3.ok("docker network ls -q -f name=side"), "");
+}
