@@ -64,6 +64,9 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     }
     let (parts, warnings) = if params.flag("size") {
         listing::gather_slowly(&nodes, selected, Method::GET, &format!("{target}&size=1")).await?
+    } else if naming == Naming::Short {
+        // Compose takes a container that is not listed for one that does not exist.
+        listing::gather_completely(&nodes, selected, &target).await?
     } else {
         listing::gather(&nodes, selected, &target).await?
     };

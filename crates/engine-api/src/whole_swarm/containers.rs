@@ -155,6 +155,7 @@ async fn rename(
     if named.is_some_and(|named| named.id != found.node.id) {
         return Err(Error::invalid("a container cannot move to another node").into());
     }
+    let name = name.trim_start_matches('/');
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     // A node that hangs in a rename must not stop those on other nodes for good.
     let _lock = tokio::time::timeout(find::LONG_WAIT, ONE_AT_A_TIME.lock()).await;
@@ -163,12 +164,7 @@ async fn rename(
         .found
         .retain(|other| other.name == name && other.node.id != found.node.id);
     if let Some(other) = holders.found.first() {
-        let message = format!(
-            "Conflict. The container name \"/{name}\" is already in use by container \"{}\" on \
-             node {}. You have to remove (or rename) that container to be able to reuse that name.",
-            other.id, other.node.name
-        );
-        return Err(Error::conflict(message).into());
+        return Err(names::conflict(name, &other.id, &other.node).into());
     }
     holders.check_complete()?;
     let target = format!("{path}/rename?name={}", escape(name));

@@ -39,11 +39,13 @@ pub enum Need {
     AllNodes,
 }
 
-/// How a reference matches. As on one engine, the first kind hides the later ones.
+/// How a reference matches. On one node, the first kind hides the later ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
     Name,
     Task,
+    Id,
+    /// Fewer than [`SHORT_ID`] digits. A name such as `db` is also the beginning of some ids.
     IdPrefix,
 }
 
@@ -91,14 +93,15 @@ pub async fn search(
     } else {
         need
     };
-    match chosen {
-        Some(node) => engines = vec![node],
-        None => engines.retain(|node| node.is_offered || node.problem.is_none()),
-    }
     let task = match kind {
         Kind::Container => api.backend.cluster.task_container(name)?,
         _ => None,
     };
+    let has_task = |node: &NodeEngine| task.as_ref().is_some_and(|task| task.node_id == node.id);
+    match chosen {
+        Some(node) => engines = vec![node],
+        None => engines.retain(|node| node.is_offered || node.problem.is_none() || has_task(node)),
+    }
     let mut answers = FuturesUnordered::new();
     for node in &engines {
         let task = task.as_ref().filter(|task| task.node_id == node.id);
@@ -133,8 +136,12 @@ pub async fn search(
         let reason = silence(&node).message;
         search.unknown.push((node, reason));
     }
-    let best = search.found.iter().map(|found| found.matched).min();
-    search.found.retain(|found| Some(found.matched) == best);
+    // A name hides neither a task nor an id of another node: any node can make one up.
+    if search.has_exact_match() {
+        search
+            .found
+            .retain(|found| found.matched != Match::IdPrefix);
+    }
     search.found.sort_by(|a, b| a.node.name.cmp(&b.node.name));
     Ok(search)
 }
@@ -149,24 +156,26 @@ impl Search {
             .iter()
             .all(|node| last_seen::with(node, |seen| seen.is_silent));
         let are_needed = self.found.is_empty() || pending.iter().any(|node| self.needs(node));
-        match (were_silent, are_needed) {
-            (true, false) => SHORT_WAIT,
-            (false, true) => LONG_WAIT,
-            _ => LISTING_TIMEOUT,
+        if are_needed {
+            LONG_WAIT
+        } else if were_silent {
+            SHORT_WAIT
+        } else {
+            LISTING_TIMEOUT
         }
     }
 
+    fn has_exact_match(&self) -> bool {
+        self.found
+            .iter()
+            .any(|found| found.matched != Match::IdPrefix)
+    }
+
     fn needs(&self, node: &NodeEngine) -> bool {
-        let has_id = |found: &Found| found.id.starts_with(&self.name);
-        if self.name.len() >= SHORT_ID && self.found.iter().any(has_id) {
+        if self.found.iter().any(|found| found.matched == Match::Id) {
             return false;
         }
-        // A name such as `db` is also the beginning of some ids.
-        let is_guess = !self.found.is_empty()
-            && self
-                .found
-                .iter()
-                .all(|found| found.matched == Match::IdPrefix);
+        let is_guess = !self.found.is_empty() && !self.has_exact_match();
         let had_name = last_seen::with(node, |seen| seen.names.contains(&self.name));
         self.need == Need::AllNodes || is_guess || self.kind == Kind::Container && had_name
     }
@@ -274,8 +283,9 @@ impl Question {
             let mut listing: Value = nodes.ask(&self.node.id, Method::GET, &target).await?;
             let rows = items(&mut listing, pointer).iter_mut();
             // Two are enough to show that the reference is ambiguous.
-            let found = Vec::from_iter(rows.filter_map(|row| self.check(row.take())).take(2));
-            if !found.is_empty() {
+            let mut found = Vec::from_iter(rows.filter_map(|row| self.check(row.take())).take(2));
+            if let Some(best) = found.iter().map(|found| found.matched).min() {
+                found.retain(|found| found.matched == best);
                 return Ok(found);
             }
         }
@@ -297,10 +307,12 @@ impl Question {
             Match::Name
         } else if self.task.as_deref() == Some(name) {
             Match::Task
-        } else if id.starts_with(&self.name) {
-            Match::IdPrefix
-        } else {
+        } else if !id.starts_with(&self.name) {
             return None;
+        } else if self.name.len() >= SHORT_ID {
+            Match::Id
+        } else {
+            Match::IdPrefix
         };
         Some(Found {
             node: self.node.clone(),

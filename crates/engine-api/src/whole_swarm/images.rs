@@ -8,21 +8,23 @@ use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::IntoResponse as _;
 use axum::routing::{get, post};
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 use tokio::time::timeout;
 
-use super::find::silence;
+use super::find::{LONG_WAIT, SHORT_ID, silence};
 use super::listing::{self, Parts, WORK_TIMEOUT, Warnings};
-use super::messages::{Local, add, escape, items, lines, replace_parameter, set, target, text};
+use super::messages::{Local, add, escape, items, lines, replace_parameter, target, text};
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
-use crate::remote::{LISTING_TIMEOUT, Nodes, read_json};
+use crate::remote::{Answers, Nodes, read_json};
 use crate::reply::Reply;
+
+const NAME_LISTS: [&str; 2] = ["RepoTags", "RepoDigests"];
 
 pub fn routes() -> Router<Api> {
     Router::new()
@@ -35,8 +37,11 @@ async fn list(State(api): State<Api>, nodes: Nodes, params: Params, uri: Uri) ->
     let mut filters = params.filters()?;
     let selected = listing::select(&api, &mut filters)?;
     let query = replace_parameter(&uri, "filters", &json!(filters.0).to_string());
-    let (parts, warnings) =
-        listing::gather(&nodes, selected, &format!("/images/json?{query}")).await?;
+    let target = format!("/images/json?{query}");
+    let ((parts, warnings), skipped) = tokio::try_join!(
+        listing::gather(&nodes, selected, &target),
+        listing::not_dangling(&nodes, "/images/json", &filters),
+    )?;
     let mut by_id = BTreeMap::new();
     for (_, mut part) in parts {
         for row in items(&mut part, "") {
@@ -46,22 +51,24 @@ async fn list(State(api): State<Api>, nodes: Nodes, params: Params, uri: Uri) ->
                 .or_insert_with(|| row.take());
         }
     }
+    by_id.retain(|id, _| !skipped.contains(id));
     let mut images = Vec::from_iter(by_id.into_values());
+    for image in &mut images {
+        for key in NAME_LISTS {
+            if let Some(Value::Array(names)) = image.get_mut(key) {
+                names.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+                names.dedup();
+            }
+        }
+    }
     images.sort_by_key(|image| Reverse(image["Created"].as_i64()));
     warnings.reply(&images)
 }
 
 /// Adds the names and containers that the same image has on another node.
 fn merge(image: &mut Value, other: &Value) {
-    for key in ["RepoTags", "RepoDigests"] {
-        let names = [&image[key], &other[key]]
-            .into_iter()
-            .filter_map(Value::as_array)
-            .flatten();
-        let mut names = Vec::from_iter(names.filter_map(Value::as_str).map(str::to_owned));
-        names.sort();
-        names.dedup();
-        set(image, key, names);
+    for key in NAME_LISTS {
+        add(image, json!({key: other[key]}));
     }
     // The number is -1 if it was not counted.
     if let Some(containers) = other["Containers"].as_u64() {
@@ -70,26 +77,86 @@ fn merge(image: &mut Value, other: &Value) {
 }
 
 /// Returns the nodes that have an image of this name or id, this manager first.
-async fn holders(nodes: &Nodes, name: &str) -> Result<(Parts, Warnings)> {
-    let answers = nodes
-        .ask_all::<Value>(&format!("/images/{}/json", escape(name)))
-        .await?;
-    let mut holders = answers.found;
-    holders.sort_by_key(|(node, _)| !node.is_own);
+async fn holders(api: &Api, nodes: &Nodes, name: &str) -> Result<(Parts, Warnings)> {
+    let all = api.backend.cluster.engines()?;
+    let target = format!("/images/{}/json", escape(name));
+    let Answers { mut found, failed } =
+        listing::ask_within::<Value>(LONG_WAIT, nodes, all, Method::GET, &target).await;
+    found.sort_by_key(|(node, _)| !node.is_own);
+    let digits = name.trim_start_matches("sha256:");
+    let prefix = format!("sha256:{digits}");
+    let has_id = |(_, image): &(NodeEngine, Value)| text(image, "Id").starts_with(&prefix);
     // A name such as `db` on one node may be the beginning of an id on another.
-    let prefix = format!("sha256:{}", name.trim_start_matches("sha256:"));
-    let is_named = |(_, image): &(NodeEngine, Value)| !text(image, "Id").starts_with(&prefix);
-    if holders.iter().any(is_named) {
-        holders.retain(is_named);
-    } else if holders
-        .windows(2)
-        .any(|pair| pair[0].1["Id"] != pair[1].1["Id"])
-    {
+    let is_short = digits.len() < SHORT_ID;
+    let is_id = found.iter().any(has_id) && (!is_short || found.iter().all(has_id));
+    found.retain(|holder| has_id(holder) == is_id);
+    if is_id && differ(&found) {
         return Err(Error::invalid(format!(
             "several images have an id that begins with {name}"
         )));
     }
-    Ok((holders, Warnings::unless_not_found(answers.failed)))
+    for (node, error) in &failed {
+        let is_needed = node.is_own || is_id && is_short;
+        if is_needed && node.is_offered && error.kind == ErrorKind::Unavailable {
+            return Err(Error::unavailable(format!(
+                "{error}, and may have an image {name}"
+            )));
+        }
+    }
+    Ok((found, Warnings::unless_not_found(failed)))
+}
+
+fn differ(holders: &Parts) -> bool {
+    holders
+        .windows(2)
+        .any(|pair| pair[0].1["Id"] != pair[1].1["Id"])
+}
+
+/// Keeps the holders of this manager's image. If the manager has none, the others have to agree.
+fn keep_one_image(name: &str, holders: &mut Parts) -> Result<()> {
+    if let Some((_, own)) = holders.iter().find(|(node, _)| node.is_own) {
+        let id = own["Id"].clone();
+        holders.retain(|(_, image)| image["Id"] == id);
+    }
+    if differ(holders) {
+        return Err(Error::conflict(format!(
+            "{name} stands for different images on the nodes: use an id, or remove the others"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns a node that has all these images, or `None` if this manager is to answer.
+async fn source(
+    api: &Api,
+    nodes: &Nodes,
+    names: &[String],
+    copies: bool,
+) -> Result<Option<NodeEngine>> {
+    let mut are_here = true;
+    for name in names {
+        are_here &= api.backend.engine.image_inspect(name).await.is_ok();
+    }
+    if are_here {
+        return Ok(None);
+    }
+    let mut sources = api.backend.cluster.engines()?;
+    for name in names {
+        let (mut holders, _) = holders(api, nodes, name).await?;
+        if holders.is_empty() {
+            return Ok(None);
+        }
+        if copies {
+            keep_one_image(name, &mut holders)?;
+        }
+        sources.retain(|source| holders.iter().any(|(node, _)| node.id == source.id));
+    }
+    if sources.is_empty() {
+        return Err(Error::conflict(
+            "no node has all these images: save them one by one",
+        ));
+    }
+    Ok(sources.into_iter().next())
 }
 
 /// Sends `inspect`, `history`, `save` and `push` to a node that has the images.
@@ -103,44 +170,43 @@ async fn by_name(
 ) -> Reply {
     let names = match path.rsplit_once('/') {
         Some((name, "tag")) if request.method() == Method::POST => {
-            return tag(local, &nodes, name, request).await;
+            return tag(&api, local, &nodes, name, request).await;
         }
         Some((name, "push")) if params.optional("tag").is_some() => {
             vec![format!("{name}:{}", params.text("tag"))]
         }
         Some((name, "json" | "history" | "get")) => vec![name.to_owned()],
-        _ => Vec::from_iter(params.all("names").map(str::to_owned)),
+        None if path == "get" => Vec::from_iter(params.all("names").map(str::to_owned)),
+        _ => Vec::new(),
     };
-    for name in names {
-        if api.backend.engine.image_inspect(&name).await.is_err()
-            && let Some((node, _)) = holders(&nodes, &name).await?.0.first()
-        {
-            return Ok(nodes
-                .forward(&node.id, &target(request.uri()), request)
-                .await?);
-        }
+    let copies = !path.ends_with("/json") && !path.ends_with("/history");
+    match source(&api, &nodes, &names, copies).await? {
+        Some(node) => Ok(nodes
+            .forward(&node.id, &target(request.uri()), request)
+            .await?),
+        None => Ok(local.answer(request).await),
     }
-    Ok(local.answer(request).await)
 }
 
-async fn tag(local: Local, nodes: &Nodes, name: &str, request: Request) -> Reply {
-    let (mut holders, warnings) = holders(nodes, name).await?;
-    let Some(id) = holders.first().map(|(_, image)| image["Id"].clone()) else {
+async fn tag(api: &Api, local: Local, nodes: &Nodes, name: &str, request: Request) -> Reply {
+    let (mut holders, warnings) = holders(api, nodes, name).await?;
+    if holders.is_empty() {
         return Ok(warnings.attach(local.answer(request).await));
-    };
-    holders.retain(|(_, image)| image["Id"] == id);
+    }
+    keep_one_image(name, &mut holders)?;
     let target = target(request.uri());
     listing::work(nodes, holders, Method::POST, &target).await?;
     Ok(warnings.attach(StatusCode::CREATED.into_response()))
 }
 
 async fn remove(
+    State(api): State<Api>,
     Extension(local): Extension<Local>,
     nodes: Nodes,
     Path(name): Path<String>,
     request: Request,
 ) -> Reply {
-    let (holders, warnings) = holders(&nodes, &name).await?;
+    let (holders, warnings) = holders(&api, &nodes, &name).await?;
     if holders.is_empty() {
         return Ok(warnings.attach(local.answer(request).await));
     }
@@ -154,7 +220,7 @@ async fn remove(
     warnings.reply(&steps)
 }
 
-/// Pulls on all nodes. Shows this manager's progress, and one line for each other node.
+/// Pulls here and on the active nodes. Shows the progress here, and one line for each other node.
 async fn pull(
     State(api): State<Api>,
     Extension(local): Extension<Local>,
@@ -172,13 +238,10 @@ async fn pull(
         return Ok(response);
     }
     let others = FuturesUnordered::new();
-    for node in api
-        .backend
-        .cluster
-        .engines()?
-        .into_iter()
-        .filter(|node| !node.is_own)
-    {
+    let mut engines = api.backend.cluster.engines()?;
+    // A node that takes no containers needs no registry password.
+    engines.retain(|node| !node.is_own && node.availability == "active");
+    for node in engines {
         let nodes = nodes.clone();
         let target = target.clone();
         let mut request = Request::default();
@@ -204,7 +267,7 @@ async fn pull_on(
     request: Request,
 ) -> Result<String> {
     let awake = timeout(
-        LISTING_TIMEOUT,
+        LONG_WAIT,
         nodes.ask::<Value>(&node.id, Method::GET, "/version"),
     );
     awake.await.map_err(|_| silence(node))??;

@@ -1,20 +1,24 @@
 //! Asks all nodes, and warns of those that are missing in the answer.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use axum::extract::Request;
 use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use engine_types::{Error, ErrorKind, Filters, Result};
 use futures_util::future;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use swarm_node::NodeEngine;
 use tokio::time::timeout;
 
-use super::find::silence;
+use super::find::{LONG_WAIT, silence};
+use super::messages::{filters_parameter, items, text};
 use super::{last_seen, names};
 use crate::backend::Api;
-use crate::remote::{Answers, Nodes};
+use crate::remote::{Answers, Nodes, read_json};
 use crate::reply::{Reply, ok};
 
 /// How long a node may measure, delete or download files.
@@ -94,6 +98,24 @@ pub async fn gather(
     Ok((found, Warnings(warnings.collect())))
 }
 
+/// Like [`gather`], but waits longer, and fails if a node is silent that does not count as down.
+pub async fn gather_completely(
+    nodes: &Nodes,
+    selected: Vec<NodeEngine>,
+    target: &str,
+) -> Result<(Parts, Warnings)> {
+    let answers = ask_within::<Value>(LONG_WAIT, nodes, selected, Method::GET, target).await;
+    let mut warnings = Warnings::default();
+    for (node, error) in answers.failed {
+        let is_silent = node.problem.is_none() && error.kind == ErrorKind::Unavailable;
+        if is_silent || answers.found.is_empty() {
+            return Err(error);
+        }
+        warnings.0.push(error.message);
+    }
+    Ok((answers.found, warnings))
+}
+
 /// Sends a request that takes long to the nodes that answer a quick one. Fails if one of these does.
 pub async fn gather_slowly(
     nodes: &Nodes,
@@ -107,12 +129,63 @@ pub async fn gather_slowly(
 
 /// Sends a request to the nodes of an earlier answer. Waits for all of them, also after an error.
 pub async fn work(nodes: &Nodes, earlier: Parts, method: Method, target: &str) -> Result<Parts> {
+    let selected = Vec::from_iter(earlier.into_iter().map(|(node, _)| node));
+    let answers = ask_within(WORK_TIMEOUT, nodes, selected, method, target).await;
+    match answers.failed.into_iter().next() {
+        Some((_, error)) => Err(error),
+        None => Ok(answers.found),
+    }
+}
+
+/// Asks nodes at once, with more time than a listing has.
+pub async fn ask_within<T: DeserializeOwned>(
+    wait: Duration,
+    nodes: &Nodes,
+    selected: Vec<NodeEngine>,
+    method: Method,
+    target: &str,
+) -> Answers<T> {
     let method = &method;
-    let asked = earlier.into_iter().map(|(node, _)| async move {
-        let answer = timeout(WORK_TIMEOUT, nodes.ask(&node.id, method.clone(), target)).await;
-        let named = |e: Error| Error::new(e.kind, format!("{e} (node {})", node.name));
-        let answer = answer.map_err(|_| silence(&node))?.map_err(named)?;
-        Ok((node, answer))
+    let asked = selected.into_iter().map(|node| async move {
+        let answer = async {
+            let mut request = Request::default();
+            *request.method_mut() = method.clone();
+            let response = nodes.send(&node.id, target, request).await?;
+            let named = |e: Error| Error::new(e.kind, format!("{e} (node {})", node.name));
+            read_json::<T>(response).await.map_err(named)
+        };
+        let answer = timeout(wait, answer).await;
+        (node, answer)
     });
-    future::join_all(asked).await.into_iter().collect()
+    let mut found = Vec::new();
+    let mut failed = Vec::new();
+    for (node, answer) in future::join_all(asked).await {
+        match answer.unwrap_or_else(|_| Err(silence(&node))) {
+            Ok(answer) => found.push((node, answer)),
+            Err(error) => failed.push((node, error)),
+        }
+    }
+    Answers { found, failed }
+}
+
+/// Returns the ids that a listing with `dangling=true` leaves out, because they are not dangling on
+/// some node. Scripts remove what it lists, and that acts on all nodes.
+pub async fn not_dangling(
+    nodes: &Nodes,
+    path: &str,
+    filters: &Filters,
+) -> Result<BTreeSet<String>> {
+    let mut ids = BTreeSet::new();
+    let wanted = filters.get("dangling").concat().to_lowercase();
+    if !matches!(wanted.as_str(), "1" | "t" | "true") {
+        return Ok(ids);
+    }
+    let opposite = Filters(BTreeMap::from([("dangling".into(), vec!["false".into()])]));
+    let target = format!("{path}?{}", filters_parameter(&opposite));
+    for (_, mut part) in nodes.ask_all::<Value>(&target).await?.found {
+        for row in items(&mut part, "") {
+            ids.insert(text(row, "Id").to_owned());
+        }
+    }
+    Ok(ids)
 }

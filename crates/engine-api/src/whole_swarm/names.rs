@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use axum::extract::FromRequestParts;
 use axum::http::header;
 use axum::http::request::Parts;
+use engine_types::Error;
 use serde_json::Value;
 use swarm_node::NodeEngine;
 
@@ -88,4 +89,13 @@ pub fn split<'a>(nodes: &[NodeEngine], reference: &'a str) -> (Option<NodeEngine
         Some(node) => (Some(node.clone()), name),
         None => (None, reference),
     }
+}
+
+/// Returns Docker's error for a container name that is taken, with the node of its holder.
+pub fn conflict(name: &str, holder: &str, node: &NodeEngine) -> Error {
+    Error::conflict(format!(
+        "Conflict. The container name \"/{name}\" is already in use by container {holder:?} on \
+         node {}. You have to remove (or rename) that container to be able to reuse that name.",
+        node.name
+    ))
 }

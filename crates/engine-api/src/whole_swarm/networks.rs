@@ -1,6 +1,5 @@
 //! The networks that nodes share, and the local ones of each node.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::Router;
@@ -41,25 +40,14 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     let mut filters = params.filters()?;
     let selected = listing::select(&api, &mut filters)?;
     let target = format!("/networks?{}", filters_parameter(&filters));
-    let (mut parts, warnings) = listing::gather(&nodes, selected, &target).await?;
+    let ((mut parts, warnings), mut skipped) = tokio::try_join!(
+        listing::gather(&nodes, selected, &target),
+        listing::not_dangling(&nodes, "/networks", &filters),
+    )?;
     parts.sort_by_key(|(node, _)| !node.is_own);
-    let mut skipped = BTreeSet::new();
-    let dangling = filters.get("dangling").first().cloned();
-    // A shared network is only dangling if no node uses it.
-    if matches!(dangling.as_deref(), Some("1" | "true")) {
-        filters.0.insert("dangling".into(), vec!["false".into()]);
-        let target = format!("/networks?{}", filters_parameter(&filters));
-        let awake = Vec::from_iter(parts.iter().map(|(node, _)| node.clone()));
-        for (_, mut used) in listing::gather(&nodes, awake, &target).await?.0 {
-            skipped.extend(
-                items(&mut used, "")
-                    .iter()
-                    .map(|row| text(row, "Id").to_owned()),
-            );
-        }
-    }
     // Other nodes keep a removed network for a moment, so the manager's list counts.
-    let has_all_shared = dangling.is_none() && parts.iter().any(|(node, _)| node.is_own);
+    let has_all_shared =
+        filters.get("dangling").is_empty() && parts.iter().any(|(node, _)| node.is_own);
     let mut networks = Vec::new();
     for (node, mut part) in parts {
         for row in items(&mut part, "") {

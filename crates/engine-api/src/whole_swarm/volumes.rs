@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use axum::Router;
 use axum::extract::{Path, Request, State};
+use axum::http::Method;
 use axum::routing::{get, post};
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Filters, Result};
-use serde_json::json;
+use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 
-use super::find::{self, Kind, Need};
+use super::find::{self, Kind, LONG_WAIT, Need};
 use super::listing;
 use super::messages::{escape, filters_parameter, items, post_json, with_query};
 use super::names::{self, Naming};
@@ -94,8 +95,16 @@ async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result
             "/volumes?{}",
             filters_parameter(&Filters(BTreeMap::from([label])))
         );
-        let (parts, _) = listing::gather(nodes, candidates.clone(), &target).await?;
-        if let Some((node, _)) = parts
+        let answers = listing::ask_within::<Value>(
+            LONG_WAIT,
+            nodes,
+            candidates.clone(),
+            Method::GET,
+            &target,
+        )
+        .await;
+        if let Some((node, _)) = answers
+            .found
             .into_iter()
             .find(|(_, part)| has_unpinned(&part["Volumes"]))
         {
@@ -106,7 +115,7 @@ async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result
     candidates.into_iter().next().ok_or_else(none)
 }
 
-fn has_unpinned(volumes: &serde_json::Value) -> bool {
+fn has_unpinned(volumes: &Value) -> bool {
     let mut volumes = volumes.as_array().into_iter().flatten();
     volumes.any(|volume| volume["Labels"][PINNED].is_null())
 }

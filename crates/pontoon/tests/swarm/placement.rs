@@ -5,7 +5,8 @@ use lab::Host;
 use crate::common::background::Background;
 use crate::common::swarm::{CREATE_SERVICE, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, skip_on_docker, start_daemon, swarm_init, swarm_join_all, wait_until,
+    Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, swarm_init, swarm_join_all,
+    wait_until,
 };
 
 /// A client of h1's endpoint, in a swarm of three nodes.
@@ -125,6 +126,14 @@ fn check_rules(client: &Client) {
     client.refuses("-e 'constraint:node==/(/'", "invalid constraint:node");
     client.refuses("--name h3/db", "is already in use");
     client.refuses("--name h9/x", "the swarm has no node h9");
+    for options in [
+        "--name h3//db",
+        "-v h2//tmp:/v",
+        "--network h2/container:db",
+    ] {
+        client.refuses(options, "expected NODE/NAME");
+    }
+    client.refuses("--network h2/host", "use --network host");
     client.refuses("--name 'a&b'", "Invalid container name");
 }
 
@@ -134,11 +143,16 @@ fn check_resources(client: &Client) {
     let most = memory / 3 * 2;
     h1.ok(&format!(
         "{CREATE_SERVICE} --name task --constraint node.hostname==h1 --reserve-memory {most} \
-         -p 7000:80 -p mode=host,published=7002,target=80 busybox sleep 600"
+         --reserve-cpu 0.25 -p 7000:80 -p mode=host,published=7002,target=80 busybox sleep 600"
     ));
     wait_for_replicas(60, h1, "task", "1/1");
     assert_eq!(client.race("memory", &format!("-m {most}")), "h2 h3");
     client.refuses(&format!("-m {most}"), "insufficient resources on 3 nodes");
+    client.places("--cpus 0.5 -m 64m -e constraint:node==h1", "h1");
+    let mib = most >> 20;
+    eventually_eq(60, format!("0.75 {} 0 {mib} 0 {mib}", mib + 64), || {
+        client.ok("docker info | awk '/Reserved/ { print $4 }' | xargs")
+    });
     client.refuses("--cpus 9999", "insufficient resources on 3 nodes");
     assert_eq!(client.race("port", "-p 7001-7003:81-83"), "h2 h3");
     client.refuses("-p 7002:80", "port already in use on 3 nodes");
@@ -218,6 +232,14 @@ fn check_unavailable_nodes(client: &Client) {
     start_daemon(h3, &["--manager-access=false"]);
     wait_until(60, "the refusal of h3", || {
         let line = client.line("docker create --pull never --name h3/x busybox true");
+        h1.sh(&line).stderr.contains("node h3 refuses")
+    });
+    h1.ok("docker node update --availability active h3");
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name hidden --constraint node.hostname==h3 busybox sleep 600"
+    ));
+    wait_until(60, "the reason why a task is out of reach", || {
+        let line = client.line("docker top hidden.1");
         h1.sh(&line).stderr.contains("node h3 refuses")
     });
     client.places("-v another:/v -e constraint:node!=h1", "h2");

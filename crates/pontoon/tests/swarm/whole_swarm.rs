@@ -49,14 +49,18 @@ fn three_nodes_are_one_engine() {
     all.ok(&format!("{RUN} --name h3/web busybox sleep 600"));
     assert_eq!(second.ok("docker exec web echo hello"), "hello");
     check_listings(&all, h2);
-    check_names(&all);
+    check_names(&all, h3);
     check_volumes(&all, &hosts);
     check_images(&all, &hosts);
+    check_image_versions(&all, &hosts);
     check_silent_node(&all, h3);
     check_events(&all, h3, &events);
     check_networks(&all, h3);
-    all.ok("docker system prune -f");
-    assert_eq!(all.ok("docker ps -aq"), "");
+    lists(
+        &all,
+        "docker system prune -f >/dev/null && docker ps -aq",
+        "",
+    );
     drop(events);
     lab.assert_clean();
 }
@@ -94,16 +98,18 @@ fn refuses(host: &Host, line: &str, reason: &str) {
     );
 }
 
+/// Repeats a listing, which leaves out a node that is slow.
+fn lists(all: &Host, line: &str, expected: &str) {
+    eventually_eq(60, (line, 0, expected.to_owned()), || {
+        let output = all.sh(line);
+        (line, output.status, output.stdout.trim_end().to_owned())
+    });
+}
+
 fn curl(all: &Host, options: &str, path: &str) -> String {
     all.ok(&format!(
         "curl -s {options} --unix-socket {} 'http://docker{path}'",
         all.socket().display()
-    ))
-}
-
-fn ps(all: &Host, options: &str) -> String {
-    all.ok(&format!(
-        "docker ps --no-trunc --format '{{{{.Names}}}}' {options} | cut -d, -f1 | xargs"
     ))
 }
 
@@ -115,9 +121,8 @@ fn check_listings(all: &Host, h2: &Host) {
         ("-f since=h1/twin", "h3/web"),
         ("-n 1 -f before=h1/twin", "h3/twin"),
     ] {
-        eventually_eq(30, (options, names.to_owned()), || {
-            (options, ps(all, options))
-        });
+        let ps = "docker ps --no-trunc --format '{{.Names}}'";
+        lists(all, &format!("{ps} {options} | cut -d, -f1"), names);
     }
     refuses(all, "docker ps -f colour=red", "invalid filter");
     for (agent, names) in [
@@ -125,35 +130,49 @@ fn check_listings(all: &Host, h2: &Host) {
         ("Docker-Client/29.4.0", json!(["/h3/web", "/web"])),
         ("compose/v5.0.0", json!(["/web"])),
     ] {
-        let rows = curl(all, &format!("-A {agent}"), "/containers/json?limit=1");
-        assert_eq!(
-            serde_json::from_str::<Value>(&rows).unwrap()[0]["Names"],
-            names
-        );
+        eventually_eq(60, names, || {
+            let rows = curl(all, &format!("-A {agent}"), "/containers/json?limit=1");
+            serde_json::from_str::<Value>(&rows).unwrap()[0]["Names"].clone()
+        });
     }
     let address = h2.ok("docker info -f '{{.Swarm.NodeAddr}}'");
-    assert!(all.ok("docker ps").contains(&format!("{address}:8080->80")));
-    assert_eq!(
-        all.ok("docker info -f '{{.Containers}} {{.ContainersRunning}}'"),
-        "4 2"
+    lists(
+        all,
+        &format!("docker ps | grep -c '{address}:8080->80'"),
+        "1",
     );
-    assert!(
-        all.ok("docker system df --format '{{.Type}} {{.TotalCount}}'")
-            .contains("Containers 4")
+    lists(
+        all,
+        "docker info -f '{{.Containers}} {{.ContainersRunning}}'",
+        "4 2",
+    );
+    lists(
+        all,
+        "docker system df | awk '/^Containers/ { print $2 }'",
+        "4",
     );
     assert!(curl(all, "", "/containers/db/stats?stream=0&one-shot=1").contains("\"/h2/db\""));
 }
 
-fn check_names(all: &Host) {
+fn check_names(all: &Host, h3: &Host) {
     refuses(all, "docker rm twin", "use h1/twin or h3/twin");
     refuses(all, "docker logs h2/web", "No such container");
     refuses(all, "docker rename web db", "already in use");
     refuses(all, "docker rename web h2/www", "cannot move");
     all.ok("docker rename h3/web www && docker rename www web");
-    assert_eq!(
-        all.ok("docker inspect -f '{{.Node.Name}}' $(docker ps -lq) h1/twin"),
-        "h3\nh1"
+    refuses(all, "docker rename web h3//db", "already in use");
+    lists(
+        all,
+        "docker inspect -f '{{.Node.Name}}' $(docker ps -lq) h1/twin",
+        "h3\nh1",
     );
+    let id = all.ok("docker inspect -f '{{.Id}}' db");
+    h3.ok(&format!("docker rename twin {id}"));
+    refuses(all, &format!("docker rm {id}"), "ambiguous");
+    all.ok(&format!("docker rename h3/{id} other"));
+    h3.ok("docker rename other twin");
+    // The manager has now seen the name on h3 again.
+    all.ok("docker inspect h3/twin");
 }
 
 fn check_volumes(all: &Host, [h1, h2, h3]: &[Host; 3]) {
@@ -162,10 +181,7 @@ fn check_volumes(all: &Host, [h1, h2, h3]: &[Host; 3]) {
     all.ok(&format!(
         "{create} data && {create} more && docker volume create own"
     ));
-    assert_eq!(
-        all.ok("docker volume ls -q | xargs"),
-        "h1/own h3/data h3/more"
-    );
+    lists(all, "docker volume ls -q | xargs", "h1/own h3/data h3/more");
     all.ok("docker volume create h2/own");
     h2.ok("docker volume inspect own");
     refuses(all, "docker volume rm own", "ambiguous");
@@ -181,35 +197,73 @@ fn check_images(all: &Host, [h1, h2, h3]: &[Host; 3]) {
         "docker save again | docker -H unix://{} load",
         h1.socket().display()
     ));
-    assert_eq!(all.ok("docker images -q --no-trunc again"), id);
+    lists(all, "docker images -q --no-trunc again", &id);
     let registry = Registry::start(h1, 5000, Options::default());
     let name = format!("{}/made", registry.address);
     h3.ok(&format!("docker tag again {name}"));
+    h1.ok("docker node update --availability pause h3");
     let pulled = all.ok(&format!("docker push {name} && docker pull {name}"));
     assert!(pulled.contains("h2: Downloaded"), "{pulled}");
+    assert!(!pulled.contains("h3"), "{pulled}");
+    h1.ok("docker node update --availability active h3");
     assert_eq!(h2.ok(&format!("docker images -q --no-trunc {name}")), id);
     all.ok(&format!("docker rmi again team/made {name}"));
     refuses(all, &format!("docker image inspect {id}"), "No such image");
 }
 
+/// One name stands for different images, and one image has a name on only some nodes.
+fn check_image_versions(all: &Host, [h1, h2, h3]: &[Host; 3]) {
+    let import = |host: &Host, name: &str| {
+        let label = format!("LABEL made={name}-on-{}", host.name);
+        host.ok(&format!(
+            "tar c -T /dev/null | docker import -c '{label}' - {name}"
+        ))
+    };
+    import(h2, "app");
+    import(h3, "app");
+    refuses(all, "docker tag app copy", "different images");
+    refuses(all, "docker save app", "different images");
+    let id = import(h1, "app");
+    import(h2, "tool");
+    refuses(all, "docker save app tool", "no node has all");
+
+    let socket = h2.socket();
+    h1.ok(&format!(
+        "docker save {id} | docker -H unix://{} load",
+        socket.display()
+    ));
+    let unnamed = import(h2, "");
+    let dangling = "docker images -q --no-trunc -f dangling=true -f label=made";
+    assert!(h2.ok(dangling).contains(&id));
+    lists(all, dangling, &unnamed);
+}
+
 fn check_silent_node(all: &Host, h3: &Host) {
+    let image = all.ok("docker image inspect -f '{{slice .Id 7 15}}' tool");
+    let remove_image = format!("docker rmi {image}");
     let id = all.ok("docker network create h2/spare");
     let pid = h3.daemon_pid().unwrap();
     h3.ok(&format!("kill -STOP {pid}"));
-    let listing = curl(all, "-i", "/containers/json").to_lowercase();
-    assert!(
-        listing.contains("pontoon-warning: node h3") && listing.contains("/h2/db"),
-        "{listing}"
-    );
+    wait_until(60, "a listing that warns of h3", || {
+        let listing = curl(all, "-i", "/containers/json").to_lowercase();
+        listing.contains("pontoon-warning: node h3") && listing.contains("/h2/db")
+    });
     std::thread::scope(|scope| {
         for line in [
             "docker start twin",
             "docker rm -f db",
             "docker volume create data",
             "docker volume rm own",
+            "docker create --pull never --name web busybox true",
+            &remove_image,
         ] {
             scope.spawn(move || refuses(all, line, "node h3"));
         }
+        scope.spawn(|| {
+            let listing = curl(all, "-i -A compose/v5.0.0", "/containers/json");
+            let is_refused = listing.starts_with("HTTP/1.1 503");
+            assert!(is_refused || listing.contains("h3 is down"), "{listing}");
+        });
         assert!(all.sh("docker info").stderr.contains("WARNING: node h3"));
     });
     all.ok("docker exec db true && docker volume rm h1/own");
@@ -219,16 +273,15 @@ fn check_silent_node(all: &Host, h3: &Host) {
 
 fn check_events(all: &Host, h3: &Host, events: &Background) {
     wait_for_nodes(all);
-    let past = all.ok(&format!(
-        "docker events --since 1h --until 0s -f type=container -f event=create {EVENT}"
-    ));
+    let past =
+        format!("docker events --since 1h --until 0s -f type=container -f event=create {EVENT}");
     let mut expected = vec![
         "container db on h2.",
         "container twin on h3.",
         "container twin on h1.",
         "container web on h3.",
     ];
-    assert_eq!(Vec::from_iter(past.lines()), expected);
+    lists(all, &past, &expected.join("\n"));
     h3.restart_daemon().unwrap();
     h3.ok("docker create --name late busybox true");
     wait_until(60, "the events of h3 go on", || {
@@ -244,16 +297,16 @@ fn check_events(all: &Host, h3: &Host, events: &Background) {
 fn check_networks(all: &Host, h3: &Host) {
     wait_for_nodes(all);
     all.ok("docker start web && docker network connect app web && docker network create h3/side");
-    let listed =
-        all.ok("docker network ls -f name=app -f name=side --format '{{.Name}} {{.Driver}}'");
-    assert_eq!(listed, "app overlay\nh3/side bridge");
-    assert_eq!(
-        all.ok("docker network ls -q -f name=app -f dangling=true"),
-        ""
+    lists(
+        all,
+        "docker network ls -f name=app -f name=side --format '{{.Name}} {{.Driver}}'",
+        "app overlay\nh3/side bridge",
     );
-    assert_eq!(
-        all.ok("docker network inspect -f '{{len .Containers}}' app side"),
-        "2\n0"
+    lists(all, "docker network ls -q -f name=app -f dangling=true", "");
+    lists(
+        all,
+        "docker network inspect -f '{{len .Containers}}' app side",
+        "2\n0",
     );
     refuses(
         all,

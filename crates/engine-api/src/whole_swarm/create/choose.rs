@@ -11,6 +11,7 @@ use super::needs::Needs;
 use super::rules::{Rule, Subject};
 use super::survey::{Choice, Survey};
 use crate::routes::inventory::{Container, Image, Inventory};
+use crate::whole_swarm::names::conflict;
 
 type Node = (NodeEngine, Inventory);
 
@@ -84,11 +85,7 @@ fn free_name(survey: &Survey, wanted: &str) -> Result<String> {
     } else {
         &other.id
     };
-    Err(Error::conflict(format!(
-        "Conflict. The container name \"/{wanted}\" is already in use by container {other:?} on \
-         node {}. You have to remove (or rename) that container to be able to reuse that name.",
-        node.name
-    )))
+    Err(conflict(wanted, other, node))
 }
 
 /// Returns whether Compose recreates `old`, which it stops only after it has created `new`.

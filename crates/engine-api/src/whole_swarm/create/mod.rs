@@ -18,6 +18,7 @@ use swarm_node::placement::Usage;
 use self::choose::choose;
 use self::needs::Needs;
 use self::survey::Survey;
+use super::last_seen;
 use super::messages::{escape, post_json};
 use crate::backend::Api;
 use crate::body::Json;
@@ -86,6 +87,9 @@ async fn create(
     };
 
     let survey = Survey::take(&api, &nodes, &needs.question).await?;
+    if !needs.name.is_empty() && params.text("name").trim_start_matches('/') == needs.name {
+        survey.check_silent_nodes(&needs.name)?;
+    }
     let (choice, _claim) = survey.claim(&needs.question.volumes, |survey| {
         choose(survey, planner, &needs, container)
     })?;
@@ -102,6 +106,7 @@ async fn create(
     let request = post_json(&request)?;
     let mut response: CreateResponse =
         read_json(nodes.send(&choice.node.id, &target, request).await?).await?;
+    last_seen::with(&choice.node, |seen| seen.add(&choice.container.name));
     response
         .warnings
         .get_or_insert_default()

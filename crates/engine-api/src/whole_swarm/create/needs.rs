@@ -11,7 +11,7 @@ use super::rules::{self, Rule, Subject};
 use crate::backend::Api;
 use crate::remote::Nodes;
 use crate::routes::inventory::Question;
-use crate::whole_swarm::find;
+use crate::whole_swarm::{find, names};
 
 #[derive(Default)]
 pub struct Needs {
@@ -73,16 +73,21 @@ impl Needs {
 
     /// Pins the container to the node of `node/name`, and returns the name.
     fn local_name(&mut self, kind: &str, reference: &str) -> Result<String> {
-        let Some((node, name)) = reference.split_once('/') else {
+        let Some((node, _)) = reference.split_once('/') else {
             return Ok(reference.to_owned());
         };
-        let Some(node) = self.engines.iter().find(|e| e.name == node || e.id == node) else {
+        let (Some(node), name) = names::split(&self.engines, reference) else {
             return Err(Error::invalid(format!(
                 "{kind} {reference}: the swarm has no node {node}"
             )));
         };
-        self.pins
-            .push((node.id.clone(), format!("{kind} {reference}")));
+        // This manager's authorization plugins have taken `h2//etc` for a volume, not a bind mount.
+        if name.contains(['/', ':']) {
+            return Err(Error::invalid(format!(
+                "{kind} {reference}: expected NODE/NAME"
+            )));
+        }
+        self.pins.push((node.id, format!("{kind} {reference}")));
         Ok(name.to_owned())
     }
 
@@ -130,6 +135,12 @@ impl Needs {
             }
             None => self.local_name("network", reference)?,
         };
+        // An authorization plugin that forbids the host's network looks for exactly `host`.
+        if name == "host" && reference.contains('/') {
+            return Err(Error::invalid(format!(
+                "network {reference}: use --network host -e constraint:node==NODE"
+            )));
+        }
         self.question.networks.insert(name.clone());
         Ok(name)
     }

@@ -6,16 +6,15 @@ use std::time::{Duration, Instant};
 
 use axum::http::Method;
 use engine_types::{Error, Result};
-use futures_util::future::join_all;
 use swarm_node::NodeEngine;
-use tokio::time::timeout;
 
 use crate::backend::Api;
-use crate::remote::Nodes;
+use crate::remote::{Answers, Nodes};
 use crate::routes::inventory::{Container, Inventory, Question, image_and_paths};
+use crate::whole_swarm::find::LONG_WAIT;
+use crate::whole_swarm::last_seen;
+use crate::whole_swarm::listing::ask_within;
 
-/// How long a node that was too slow for a listing gets for its second try.
-const SECOND_TRY: Duration = Duration::from_secs(3);
 /// How long a creation is remembered after its end. No survey takes as long.
 const REMEMBERED: Duration = Duration::from_secs(30);
 
@@ -58,19 +57,16 @@ impl Survey {
         let own = image_and_paths(&api.backend.engine, question).await;
         let began = Instant::now();
         let target = question.target()?;
-        let first = nodes.ask_all(&target).await?;
-        let again = first
-            .failed
-            .iter()
-            .map(|(node, _)| timeout(SECOND_TRY, nodes.ask(&node.id, Method::GET, &target)));
-        let again = join_all(again).await;
-        let mut found = first.found;
-        let mut failed = Vec::new();
-        for ((node, error), answer) in first.failed.into_iter().zip(again) {
-            match answer {
-                Ok(Ok(inventory)) => found.push((node, inventory)),
-                _ => failed.push((node, error)),
-            }
+        let all = api.backend.cluster.engines()?;
+        let Answers { found, failed } =
+            ask_within::<Inventory>(LONG_WAIT, nodes, all, Method::GET, &target).await;
+        for (node, inventory) in &found {
+            last_seen::with(node, |seen| {
+                seen.names.clear();
+                for container in &inventory.containers {
+                    seen.add(&container.name);
+                }
+            });
         }
         Ok(Self {
             began,
@@ -78,6 +74,18 @@ impl Survey {
             found,
             failed,
         })
+    }
+
+    /// Fails if a node that has not answered was last seen with a container of this name.
+    pub fn check_silent_nodes(&self, name: &str) -> Result<()> {
+        for (node, error) in &self.failed {
+            if node.is_offered && last_seen::with(node, |seen| seen.names.contains(name)) {
+                return Err(Error::unavailable(format!(
+                    "{error}, and may have a container {name}: for a second one, write NODE/{name}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Calls `choose` with all earlier choices of this manager, and records its choice.
