@@ -199,7 +199,7 @@ fn remove_stale(file: &Path) {
 }
 
 fn ping(host: &Host) -> Result<()> {
-    let mut stream = UnixStream::connect(host.socket())?;
+    let mut stream = UnixStream::connect(host.daemon_socket())?;
     let timeout = Some(Duration::from_secs(2));
     stream.set_read_timeout(timeout)?;
     stream.set_write_timeout(timeout)?;

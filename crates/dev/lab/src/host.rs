@@ -20,6 +20,7 @@ pub struct Host {
     /// The host's address on the underlay.
     pub addr: Ipv4Addr,
     lab: String,
+    other_socket: Option<PathBuf>,
 }
 
 impl Host {
@@ -28,6 +29,7 @@ impl Host {
             name: name.into(),
             addr,
             lab: lab.into(),
+            other_socket: None,
         }
     }
 
@@ -41,7 +43,22 @@ impl Host {
         paths::netns(&self.lab, &self.name)
     }
 
+    /// Returns a handle whose clients talk to `socket` instead of the host's daemon.
+    #[must_use]
+    pub fn with_socket(&self, socket: PathBuf) -> Self {
+        Self {
+            other_socket: Some(socket),
+            ..self.clone()
+        }
+    }
+
+    /// The socket that the host's clients talk to.
     pub fn socket(&self) -> PathBuf {
+        let other = self.other_socket.clone();
+        other.unwrap_or_else(|| self.daemon_socket())
+    }
+
+    pub(crate) fn daemon_socket(&self) -> PathBuf {
         self.dir().join("docker.sock")
     }
 

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use lab::Host;
 
+use crate::common::engine_lab::EngineLab;
 use crate::common::{Shell as _, TestLab};
 
 /// `target/clients`.
@@ -40,8 +41,7 @@ fn run(host: &Host, command: &str) -> String {
 
 #[test]
 fn docker_py() {
-    let lab = TestLab::new(&[1]);
-    let [host] = lab.hosts();
+    let (lab, host) = EngineLab::start();
     assert_eq!(run(&host, "python docker_py.py"), "done");
     lab.assert_clean();
 }
@@ -68,8 +68,7 @@ fn compose() {
     if let Some(reason) = lab::missing_client("compose", "docker-compose") {
         return lab::skip(&reason);
     }
-    let lab = TestLab::new(&[1]);
-    let [host] = lab.hosts();
+    let (lab, host) = EngineLab::start();
     let compose = |arguments: &str| {
         run(
             &host,
@@ -92,10 +91,10 @@ fn compose() {
     assert!(compose("logs --no-color db").contains("ready"));
     assert_eq!(compose("exec -T db cat /data/stock"), "3");
     compose("down --volumes --rmi local --timeout 1");
-    assert_eq!(
-        host.ok("docker ps -aq; docker volume ls -q; docker network ls -q --filter type=custom"),
-        ""
-    );
+    assert_eq!(host.ok("docker ps -aq; docker volume ls -q"), "");
+    // A swarm has networks of its own.
+    let networks = host.ok("docker network ls");
+    assert!(!networks.contains("shop"), "{networks}");
     lab.assert_clean();
 }
 

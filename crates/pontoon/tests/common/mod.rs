@@ -13,6 +13,7 @@
 pub mod background;
 pub mod container;
 pub mod dns_server;
+pub mod engine_lab;
 pub mod error_table;
 pub mod etcd;
 pub mod flannel;
@@ -25,6 +26,7 @@ pub mod plugin;
 pub mod proxy_header;
 pub mod random;
 pub mod registry;
+pub mod sshd;
 pub mod swarm;
 pub mod timers;
 pub mod vpn;
@@ -101,12 +103,10 @@ impl TestLab {
         let lab = Self::without_daemons(hosts_per_segment);
         std::thread::scope(|scope| {
             for host in lab.all_hosts() {
-                scope.spawn(move || {
-                    start_daemon(&host, flags);
-                    host.import_busybox().unwrap();
-                });
+                scope.spawn(move || start_daemon(&host, flags));
             }
         });
+        share_busybox(&lab.all_hosts());
         lab
     }
 
@@ -182,6 +182,23 @@ impl Drop for TestLab {
             eprintln!("--- log of {}\n{tail}", host.name);
         }
     }
+}
+
+/// Gives all hosts the image `busybox` with one id, as a registry would. Otherwise the tasks of a
+/// swarm would depend on the manager that has pinned its own.
+pub fn share_busybox(hosts: &[Host]) {
+    let (first, others) = hosts.split_first().unwrap();
+    first.import_busybox().unwrap();
+    if others.is_empty() {
+        return;
+    }
+    let archive = first.dir().join("shared-image.tar");
+    first.ok(&format!("docker save busybox >{}", archive.display()));
+    std::thread::scope(|scope| {
+        for host in others {
+            scope.spawn(|| host.ok(&format!("docker load <{}", archive.display())));
+        }
+    });
 }
 
 /// Starts the engine under test on this host.

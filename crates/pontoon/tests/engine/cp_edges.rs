@@ -1,6 +1,7 @@
 //! `docker cp` with links, owners, folders in the way, read-only places, and stopped containers.
 
-use crate::common::{Shell as _, TestLab, skip_on_docker};
+use crate::common::engine_lab::EngineLab;
+use crate::common::{Shell as _, skip_on_docker};
 
 /// Commands and what they print. `$L` lists files in the container with owner, size and target.
 const COPIES: &[(&str, &str)] = &[
@@ -58,8 +59,7 @@ fn cp_of_links_owners_folders_and_read_only_places() {
     if skip_on_docker("Docker 20.10 looks up the container's user in the host's list of users") {
         return;
     }
-    let lab = TestLab::new(&[1]);
-    let [h1] = lab.hosts();
+    let (lab, h1) = EngineLab::start();
     let dir = h1.dir().join("cp").display().to_string();
     h1.ok(&format!(
         "mkdir -p {dir}/src/sub; cd {dir}/src; echo hi >f; chown 1000:1001 f; ln -s f link; ln -s link chain"

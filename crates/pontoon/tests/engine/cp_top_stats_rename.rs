@@ -1,12 +1,12 @@
 //! `docker cp`, `top`, `stats`, `rename`, `system prune` and `system df`.
 
+use crate::common::Shell as _;
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab};
+use crate::common::engine_lab::{EngineLab, listed_name};
 
 #[test]
 fn cp_top_stats_prune_df_and_rename() {
-    let lab = TestLab::new(&[1]);
-    let [h1] = lab.hosts();
+    let (lab, h1) = EngineLab::start();
     run(&h1, "c1", "");
     let dir = h1.dir().display().to_string();
     h1.ok(&format!(
@@ -39,7 +39,7 @@ fn cp_top_stats_prune_df_and_rename() {
 
     assert_eq!(
         h1.ok("docker stats --no-stream --format '{{.Name}} {{.PIDs}}'"),
-        "c1 1"
+        listed_name("c1") + " 1"
     );
     let stats =
         h1.ok("docker stats --no-stream --format '{{.MemUsage}} {{.CPUPerc}} {{.NetIO}}' c1");
@@ -60,7 +60,10 @@ fn cp_top_stats_prune_df_and_rename() {
 
     h1.ok("docker create --name unused busybox true");
     h1.ok("docker volume create unused && docker system prune -f -a --volumes --filter label!=x");
-    assert_eq!(h1.ok("docker ps -a --format '{{.Names}}'"), "c1");
+    assert_eq!(
+        h1.ok("docker ps -a --format '{{.Names}}'"),
+        listed_name("c1")
+    );
     assert_eq!(
         h1.ok("docker system df --format '{{.Type}} {{.TotalCount}} {{.Active}}' | head -2"),
         "Images 1 1\nContainers 1 1"

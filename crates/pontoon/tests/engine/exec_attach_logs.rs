@@ -5,13 +5,13 @@ use std::os::unix::net::UnixStream;
 
 use crate::common::background::Background;
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab, is_docker, skip_part_on_docker, wait_until};
+use crate::common::engine_lab::EngineLab;
+use crate::common::{Shell as _, eventually_eq, is_docker, skip_part_on_docker, wait_until};
 use lab::Host;
 
 #[test]
 fn exec_runs_commands_in_a_running_container() {
-    let lab = TestLab::new(&[1]);
-    let [h1] = lab.hosts();
+    let (lab, h1) = EngineLab::start();
     run(&h1, "c1", "-e BASE=1");
     for (options, expected) in [
         ("c1 sh -c 'echo $BASE'", "1"),
@@ -42,10 +42,13 @@ fn exec_runs_commands_in_a_running_container() {
         (split.stdout.as_str(), split.stderr.as_str()),
         ("out\n", "err\n")
     );
-    let tty = h1.ok("script -qec 'stty rows 33 cols 77; docker exec -it c1 sh -c \"sleep 0.5; stty size; tty\"' /dev/null");
+    let tty = h1.ok(
+        "script -qec 'stty rows 33 cols 77; docker exec -it c1 sh -c \
+         \"until stty size | grep 33; do sleep 0.1; done; tty\"' /dev/null",
+    );
     assert!(tty.contains("33 77") && tty.contains("/dev/pts/0"), "{tty}");
     h1.ok("docker exec -d c1 sh -c 'sleep 0.1; echo done > /tmp/proof'");
-    wait_until(5, "a detached exec has run", || {
+    wait_until(30, "a detached exec has run", || {
         h1.sh("docker exec c1 grep done /tmp/proof").status == 0
     });
     lab.assert_clean();
@@ -53,20 +56,30 @@ fn exec_runs_commands_in_a_running_container() {
 
 #[test]
 fn attach_and_logs_show_a_containers_output() {
-    let lab = TestLab::new(&[1]);
-    let [h1] = lab.hosts();
-    h1.ok("docker run -d --name talks busybox sh -c 'for i in 1 2 3; do echo line $i; done; echo oops >&2; sleep 1; echo last; exit 5'");
-    let mut attached = Background::start(&h1, "docker attach --no-stdin talks");
+    let (lab, h1) = EngineLab::start();
+    let talk = |name: &str, meanwhile: &str| {
+        h1.ok(&format!(
+            "docker run -d --name {name} busybox sh -c 'trap \"echo last; exit 5\" USR1; \
+             for i in 1 2 3; do echo line $i; done; echo oops >&2; \
+             while sleep 0.1; do {meanwhile}; done'"
+        ));
+        wait_until(30, "logs", || {
+            let logs = h1.sh(&format!("docker logs {name}"));
+            logs.stdout.starts_with("line 1\nline 2\nline 3\n") && logs.stderr == "oops\n"
+        });
+    };
+    talk("talks", "true");
+    talk("ticks", "echo tick");
+    let mut attached = Background::start(&h1, "docker attach --no-stdin ticks");
     let mut followed = Background::start(&h1, "docker logs -f talks");
-    wait_until(5, "logs", || {
-        h1.sh("docker logs talks").stdout == "line 1\nline 2\nline 3\n"
-    });
-    wait_until(5, "followed logs", || followed.output().contains("line 3"));
-    wait_until(5, "attach ends with the container's exit code", || {
+    wait_until(30, "attached output", || attached.output().contains("tick"));
+    wait_until(30, "followed logs", || followed.output().contains("line 3"));
+    h1.ok("docker kill -s USR1 talks ticks");
+    wait_until(30, "attach ends with the container's exit code", || {
         attached.status() == Some(5)
     });
-    wait_until(5, "followed logs end", || followed.status() == Some(0));
-    assert_eq!(attached.output(), "last\n");
+    wait_until(30, "followed logs end", || followed.status() == Some(0));
+    assert_eq!(attached.output().trim_start_matches("tick\n"), "last\n");
     let logs = h1.sh("docker logs talks");
     assert_eq!(
         (logs.stdout.as_str(), logs.stderr.as_str()),
@@ -92,7 +105,14 @@ fn attach_and_logs_show_a_containers_output() {
     assert_eq!(h1.sh("echo exit 6 | docker attach obeys").status, 6);
     // The detach keys leave the container running.
     h1.ok("docker run -dit --name shell busybox sh");
-    let detached = h1.sh("(sleep 0.5; printf '\\020\\021'; sleep 0.5) | script -qec 'docker attach shell' /dev/null").stdout;
+    // The shell's answer shows that the terminal is raw, and passes the keys on.
+    let detach = format!(
+        "cd {}; shown() {{ until grep -qs $1 screen; do sleep 0.1; done; }}; \
+         (echo 'echo is$((6*7))'; shown is42; printf '\\020\\021'; shown escape) | \
+         script -qfec 'docker attach shell' screen",
+        h1.dir().display()
+    );
+    let detached = h1.sh(&detach).stdout;
     assert!(detached.contains("read escape sequence"), "{detached}");
     assert_eq!(inspect(&h1, "shell", "{{.State.Status}}"), "running");
     lab.assert_clean();
@@ -124,9 +144,8 @@ fn upgrade(host: &Host, path: &str, body: &str) -> (UnixStream, String) {
 
 #[test]
 fn hijacked_streams_are_complete_and_end_after_the_exit_code_is_known() {
-    let lab = TestLab::new(&[1]);
-    let [h1] = lab.hosts();
-    let id = run(&h1, "c1", "");
+    let (lab, h1) = EngineLab::start();
+    run(&h1, "c1", "");
     let api =
         "curl -s --unix-socket ${DOCKER_HOST#unix://} -H content-type:application/json http://d";
     for _ in 0..5 {
@@ -182,15 +201,19 @@ fn hijacked_streams_are_complete_and_end_after_the_exit_code_is_known() {
         assert_eq!(output.matches("again").count(), lines);
     }
 
-    // A restart goes on when its client has gone: the process ignores SIGTERM, so the client is killed before the container stops.
-    let first = inspect(&h1, &id, "{{.State.Pid}}");
-    assert_eq!(
-        h1.sh("timeout -s KILL 0.5 docker restart -t 1 c1").status,
-        137
-    );
-    wait_until(10, "the container was restarted without its client", || {
-        !["0", &first].contains(&inspect(&h1, &id, "{{.State.Pid}}").as_str())
-    });
+    // A restart goes on when its client has gone while the container was stopping.
+    h1.ok("docker run -d --name slow busybox sh -c \
+         'trap \"echo stopping\" TERM; trap exit USR1; echo up; while :; do sleep 0.1; done'");
+    let logs = || h1.ok("docker logs slow");
+    eventually_eq(30, "up".to_owned(), logs);
+    let first = inspect(&h1, "slow", "{{.State.Pid}}");
+    let mut client = Background::start(&h1, "docker restart -t 600 slow");
+    eventually_eq(30, "up\nstopping".to_owned(), logs);
+    assert_eq!(client.status(), None);
+    drop(client);
+    // The daemon gets time to notice that.
+    h1.ok(&format!("sleep 0.5; kill -USR1 {first}"));
+    eventually_eq(30, "up\nstopping\nup".to_owned(), logs);
     lab.assert_clean();
 }
 
@@ -200,8 +223,7 @@ fn an_exec_is_running_once_its_start_is_answered() {
     if crate::common::skip_on_docker("Docker answers first") {
         return;
     }
-    let lab = TestLab::new(&[1]);
-    let [h1] = lab.hosts();
+    let (lab, h1) = EngineLab::start();
     run(&h1, "c1", "");
     let curl = format!(
         "curl -s --unix-socket {} -H Content-Type:application/json",

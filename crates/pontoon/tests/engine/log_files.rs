@@ -2,6 +2,7 @@
 
 use crate::common::background::Background;
 use crate::common::container::inspect;
+use crate::common::engine_lab::EngineLab;
 use crate::common::{
     Shell as _, TestLab, is_docker, skip_on_docker, skip_part_on_docker, start_daemon, wait_until,
 };
@@ -58,8 +59,7 @@ fn rotated_logs_lose_no_line_also_when_the_daemon_is_killed() {
 
 #[test]
 fn log_options_are_checked() {
-    let lab = TestLab::new(&[1]);
-    let [h1] = lab.hosts();
+    let (lab, h1) = EngineLab::start();
     for (options, error) in [
         (
             "--log-driver nope",
