@@ -148,6 +148,7 @@ vm-bench: build
 bench: build
 	@scripts/setup bench
 	scripts/bench target/release/pontoon
+	target/release/bench one-engine target/release/pontoon
 	cargo bench --quiet -p netstate --bench services
 	cargo bench --quiet -p drivers --bench ingress
 	cargo test --quiet --release -p swarm --lib -- --ignored --nocapture reconciler::speed::

@@ -3,17 +3,18 @@
 use std::time::Instant;
 
 use anyhow::Result;
+use lab::Host;
 
 use crate::world::World;
 
 /// A container that runs `true` and is removed.
 pub fn run_and_remove(world: &World) -> Result<f64> {
-    time(world, "run --rm busybox true")
+    time(&world.h1, "run --rm busybox true")
 }
 
 pub fn run_without_network(world: &World) -> Result<f64> {
     let took = time(
-        world,
+        &world.h1,
         "run -d --name bench --network none busybox sleep 36000",
     )?;
     world.h1.docker_ok("rm -f bench")?;
@@ -21,17 +22,17 @@ pub fn run_without_network(world: &World) -> Result<f64> {
 }
 
 pub fn exec(world: &World) -> Result<f64> {
-    time(world, "exec c1 true")
+    time(&world.h1, "exec c1 true")
 }
 
 pub fn remove_running(world: &World) -> Result<f64> {
     world.run("bench", "")?;
-    time(world, "rm -f bench")
+    time(&world.h1, "rm -f bench")
 }
 
-/// Milliseconds that the stock CLI takes for a command on h1.
-fn time(world: &World, command: &str) -> Result<f64> {
+/// Milliseconds that the stock CLI takes for a command.
+pub fn time(host: &Host, command: &str) -> Result<f64> {
     let began = Instant::now();
-    world.h1.docker_ok(command)?;
+    host.docker_ok(command)?;
     Ok(began.elapsed().as_secs_f64() * 1000.0)
 }

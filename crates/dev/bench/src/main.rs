@@ -9,7 +9,8 @@
 //!
 //! `bench PONTOON [--format table|json] [--only WORD]…`; `bench dns-load SERVER NAME`, `tcp-serve HOW PORT`,
 //! `tcp-load ADDRESS CLIENTS` and `tcp-connects ADDRESS CLIENTS` are this program inside a container's network namespace.
-//! `bench scale --help` lists the measurements of large hosts and swarms.
+//! `bench scale --help` lists the measurements of large hosts and swarms, and
+//! `bench one-engine --help` those of the whole swarm as one engine.
 
 #![forbid(unsafe_code)]
 
@@ -28,10 +29,12 @@ mod measures;
 mod memory;
 mod mixed;
 mod name_server;
+mod one_engine;
 mod podman;
 mod process;
 mod publish;
 mod pull;
+mod registry;
 mod report;
 mod scale;
 mod service;
@@ -127,7 +130,16 @@ impl Worlds {
         }
         let mut figures = figures.into_iter();
         let ours = figures.next().unwrap_or_default();
-        let row = |(other, theirs): (&Other, Vec<_>)| Row::new(measure, *other, &ours, &theirs);
+        let row = |(other, theirs): (&Other, Vec<_>)| {
+            Row::new(
+                measure.name,
+                measure.unit,
+                measure.aim,
+                &other.name(),
+                &ours,
+                &theirs,
+            )
+        };
         Ok(measure.others.iter().zip(figures).map(row).collect())
     }
 }
@@ -137,6 +149,7 @@ fn main() -> Result<()> {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
         ["scale", ..] => return scale::run(&args),
+        ["one-engine", ..] => return one_engine::run(&args),
         ["dns-load", server, name] => return dns::load(server, name).map(|load| load.print()),
         ["tcp-serve", how, port] => return balance::serve(how, port),
         ["tcp-load", to, clients] => {

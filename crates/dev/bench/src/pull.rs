@@ -3,14 +3,14 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::registry;
 use crate::world::World;
 
 const LAYERS: u64 = 25;
@@ -24,46 +24,14 @@ pub fn big(world: &World) -> Result<f64> {
     if !dir.exists() {
         write_image(&dir).context("cannot write the registry's image")?;
     }
-    let mut registry = serve(world, &dir)?;
+    let registry = registry::serve(&world.h1, &dir)?;
     let began = Instant::now();
     let pulled = world.h1.docker_ok(&format!("pull -q {IMAGE}"));
     let took = began.elapsed();
-    registry.kill()?;
-    registry.wait()?;
+    drop(registry);
     pulled?;
     world.h1.docker_ok(&format!("rmi {IMAGE}"))?;
     Ok(took.as_secs_f64() * 1000.0)
-}
-
-fn serve(world: &World, dir: &Path) -> Result<Child> {
-    let config = dir.join("config.yml");
-    let root = dir.display();
-    fs::write(
-        &config,
-        format!(
-            "version: 0.1\nlog: {{level: error, accesslog: {{disabled: true}}}}\n\
-             storage: {{filesystem: {{rootdirectory: {root}}}}}\nhttp: {{addr: '127.0.0.1:5000'}}\n"
-        ),
-    )?;
-    let registry = world
-        .h1
-        .command("docker-registry")
-        .arg("serve")
-        .arg(&config)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .context("cannot start docker-registry")?;
-    let began = Instant::now();
-    let answers = ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/5000"];
-    while world.h1.exec(&answers)?.status != 0 {
-        if began.elapsed() > Duration::from_secs(20) {
-            bail!("the registry does not listen");
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    Ok(registry)
 }
 
 /// Writes the image as docker-registry keeps it on disk: blobs by digest, and files that link a repository to them.
@@ -121,8 +89,8 @@ fn write_image(root: &Path) -> Result<()> {
     )
 }
 
-/// Files that compress to about half, as programs do.
-fn layer(number: u64) -> Result<Vec<u8>> {
+/// Packs 40 MiB of files that compress to about half, as programs do.
+pub fn layer(number: u64) -> Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
     let mut random = number + 1;
     for file in 0..FILES {

@@ -1,6 +1,6 @@
 //! Prints the table of all figures.
 
-use crate::measures::{Aim, Measure, Other};
+use crate::measures::Aim;
 use crate::statistics::Spread;
 
 #[derive(Default)]
@@ -10,7 +10,7 @@ pub struct Report {
 }
 
 pub struct Row {
-    name: &'static str,
+    name: String,
     unit: &'static str,
     aim: Aim,
     ours: Spread,
@@ -21,15 +21,22 @@ pub struct Row {
 
 impl Row {
     /// `ours` and `theirs` have the figures of the same rounds.
-    pub fn new(measure: &Measure, other: Other, ours: &[f64], theirs: &[f64]) -> Self {
+    pub fn new(
+        name: &str,
+        unit: &'static str,
+        aim: Aim,
+        other: &str,
+        ours: &[f64],
+        theirs: &[f64],
+    ) -> Self {
         let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs);
         Self {
-            name: measure.name,
-            unit: measure.unit,
-            aim: measure.aim,
+            name: name.to_owned(),
+            unit,
+            aim,
             ratio: Spread::of(ratios.collect()),
             ours: Spread::of(ours.to_vec()),
-            other: other.name(),
+            other: other.to_owned(),
             theirs: Spread::of(theirs.to_vec()),
         }
     }
