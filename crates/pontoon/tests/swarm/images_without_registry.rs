@@ -122,7 +122,7 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     // A service without a pin, as from an earlier release, gets one only with a new build.
     wait_for_replicas(60, &h1, "web", "1/1");
     h1.ok(&format!(
-        "docker service update -d --container-label-rm pontoon.image --image {APP} web"
+        "docker service update -d --container-label-rm pontoon.image --force --image {APP} web"
     ));
     assert!(!template(&h1, "web").contains("pontoon.image"));
 
@@ -152,8 +152,9 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     let lost = build(&h1, "busybox", 5);
     h1.ok(&format!(
         "{CREATE} {ON_WORKER} --name lost --replicas 0 {APP} sleep 1000 && ! docker rmi {lost} && \
-         docker rmi -f {lost} && docker service scale -d lost=1"
+         docker rmi -f {lost}"
     ));
+    h1.ok("docker service scale -d lost=1");
     wait_for_tasks(&h2, "lost", &[&own]);
     lab.assert_clean();
 }
@@ -169,11 +170,12 @@ fn transfers_and_rollbacks_outlast_the_manager_that_built_the_image() {
     swarm_join(&h4, &h1);
     swarm_join_as("manager", &h2, &h1);
     swarm_join_as("manager", &h3, &h1);
-    let deploy = |manager: &Host, flags: &str| {
-        manager.ok(&format!(
+    let file = h1.dir().join("shop.yml").display().to_string();
+    h1.ok(&format!(
             r#"echo '{{version: "3.8", services: {{web: {{image: "{APP}", command: sleep 1000, stop_grace_period: 0s,
-               deploy: {{placement: {{constraints: [node.labels.web==1]}}}}}}}}}}' | docker stack deploy {flags} -c - shop"#
-        ));
+               deploy: {{placement: {{constraints: [node.labels.web==1]}}}}}}}}}}' >{file}"#));
+    let deploy = |manager: &Host, flags: &str| {
+        manager.ok(&format!("docker stack deploy {flags} -c {file} shop"));
         template(manager, "shop_web")
     };
     // One manager has an older image of that name, and one has none.

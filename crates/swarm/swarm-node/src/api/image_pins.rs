@@ -68,50 +68,50 @@ impl Cluster {
         // An image that got its name before this time is no new build.
         let since = match (&pin, old) {
             (Some(pin), _) => Some(pin.time),
-            (None, Some(old)) if !is_forced => oldest_running_task(&view, old),
+            (None, Some(old)) if old_task.is_some() => oldest_running_task(&view, old),
             _ => None,
         };
+        let local = store.describe(&name).ok();
+        let new_build = local.as_ref().filter(|local| {
+            let is_pinned = pin.as_ref().is_some_and(|pin| pin.id == local.id);
+            !is_pinned && since.is_none_or(|since| local.tagged > since)
+        });
         let mut warning = None;
-        let mut new = None;
-        match store.describe(&name) {
-            Ok(local) if pin.as_ref().is_some_and(|pin| pin.id == local.id) => {}
-            Ok(local) if since.is_some_and(|since| local.tagged <= since) => {}
-            Ok(_) if !is_deploy && pin.is_some() => {
-                warning = Some(format!(
-                    "this manager has a newer image {name}: `docker service update --force` deploys it"
-                ));
+        if is_deploy {
+            let former = pin.clone();
+            if let Some(build) = new_build {
+                pin = (!build.is_published).then(|| Pin {
+                    name: name.clone(),
+                    id: build.id.clone(),
+                    architecture: build.architecture.clone(),
+                    time: milliseconds(SystemTime::now()),
+                });
+            } else if local.is_none() && old_task.is_none() {
+                pin = newest_pin(&view, &reference);
             }
-            Ok(local) if is_deploy => {
+            let auth = container.pull_options.as_ref();
+            let auth = auth.map_or("", |options| &options.registry_auth);
+            let is_absent = was_looked_up || local.is_some_and(|local| local.is_by_id);
+            if pin.is_some() && !is_absent && store.is_in_registry(&name, auth).await {
                 pin = None;
-                if !local.is_published {
-                    let built = Pin {
-                        name: name.clone(),
-                        id: local.id,
-                        architecture: local.architecture,
-                        time: milliseconds(SystemTime::now()),
-                    };
-                    new = Some((built, local.is_by_id));
+            }
+            if let Some(new) = &pin
+                && pin != former
+            {
+                if self.has_other_architectures(&view, new).await {
+                    pin = None;
+                } else if was_looked_up {
+                    // The client is about to warn that nodes may run different images.
+                    warning = Some(format!(
+                        "image {name} is pinned to {:.19}: nodes with Pontoon 0.4.0 or later get it from the managers, and need no registry",
+                        new.id
+                    ));
                 }
             }
-            Err(_) if is_forced && pin.is_none() => {
-                new = newest_pin(&view, &reference).map(|pin| (pin, false));
-            }
-            _ => {}
-        }
-        let auth = container.pull_options.as_ref();
-        let auth = auth.map_or("", |options| &options.registry_auth);
-        if let Some((new, is_by_id)) = new
-            && (was_looked_up || is_by_id || !store.is_in_registry(&name, auth).await)
-            && !self.has_other_architectures(&view, &new).await
-        {
-            // The client is about to warn that nodes may run different images.
-            if was_looked_up {
-                warning = Some(format!(
-                    "image {name} is pinned to {:.19}: Pontoon's nodes get it from the managers, and need no registry",
-                    new.id
-                ));
-            }
-            pin = Some(new);
+        } else if new_build.is_some() && pin.is_some() {
+            warning = Some(format!(
+                "this manager has a newer image {name}: `docker service update --force` deploys it"
+            ));
         }
         if let Some(pin) = pin {
             container
