@@ -29,7 +29,7 @@ pub fn read(options: &Options) -> Result<Option<Tls>> {
     }
     let path = |flag: &str, name: &str| {
         let given = options.non_empty(flag).map(PathBuf::from);
-        given.unwrap_or_else(|| default_dir().join(name))
+        given.unwrap_or_else(|| api_client::tls::certificate_dir().join(name))
     };
     let chain_file = path("tlscert", "cert.pem");
     let chain = certificates("tlscert", chain_file.clone())?;
@@ -66,14 +66,4 @@ fn certificates(flag: &str, file: PathBuf) -> Result<Vec<CertificateDer<'static>
         bail!("--{flag} {} contains no certificate", file.display());
     }
     Ok(found)
-}
-
-/// Returns dockerd's default directory for certificates.
-fn default_dir() -> PathBuf {
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-    let given = variable("DOCKER_CERT_PATH").or_else(|| variable("DOCKER_CONFIG"));
-    given.map_or_else(
-        || PathBuf::from(variable("HOME").unwrap_or_else(|| "/root".into())).join(".docker"),
-        PathBuf::from,
-    )
 }

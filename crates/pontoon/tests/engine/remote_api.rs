@@ -75,6 +75,15 @@ fn stock_cli_uses_the_api_over_mutual_tls() {
     ));
     assert!(attached.contains("\n42"), "{attached}");
 
+    if !is_docker() {
+        let pontoon = crate::common::binary();
+        h2.ok(&format!(
+            "DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH={dir} {} policy ls -H tcp://{}:2376",
+            pontoon.display(),
+            h1.addr
+        ));
+    }
+
     for (client, refusal) in [
         (
             remote(&format!("--tls --tlscacert {dir}/ca.pem")),

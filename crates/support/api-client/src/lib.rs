@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod ssh;
+pub mod tls;
 
 use std::time::Duration;
 
@@ -72,11 +73,16 @@ pub async fn connect(host: &str) -> Result<Box<dyn Stream>> {
                 .await
                 .with_context(unreachable)?,
         ),
-        Some(("tcp", address)) => Box::new(
-            TcpStream::connect(address)
+        Some(("tcp", address)) => {
+            let tcp = TcpStream::connect(address)
                 .await
-                .with_context(unreachable)?,
-        ),
+                .with_context(unreachable)?;
+            tcp.set_nodelay(true)?;
+            if tls::is_wanted() {
+                return Ok(Box::new(tls::handshake(address, tcp).await?));
+            }
+            Box::new(tcp)
+        }
         Some(("ssh", _)) => Box::new(ssh::connect(host).context("cannot run ssh")?),
         _ => bail!(
             "unable to parse host \"{host}\": want unix:///path, tcp://host:port or ssh://user@host"
@@ -90,7 +96,10 @@ async fn exchange(
     timeout: Duration,
 ) -> Result<Response<Vec<u8>>> {
     let path = request.uri().clone();
-    let response = tokio::time::timeout(timeout, send(connect(host).await?, request)).await;
+    let stream = tokio::time::timeout(timeout, connect(host))
+        .await
+        .context(NO_ANSWER)??;
+    let response = tokio::time::timeout(timeout, send(stream, request)).await;
     let (head, body) = match response.context(NO_ANSWER)? {
         Ok(response) => response.into_parts(),
         Err(error) if host.starts_with("ssh://") => {
