@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio_util::sync::CancellationToken;
 
+use crate::cut_streams::CutStreams;
 use crate::system::SystemInfo;
 
 /// The parts of the engine behind the API.
@@ -27,4 +28,5 @@ pub struct Api {
     pub backend: Arc<Backend>,
     /// Cancelled when the server stops; ends responses that would go on for ever.
     pub stop: CancellationToken,
+    pub cut_streams: CutStreams,
 }

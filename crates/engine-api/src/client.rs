@@ -1,15 +1,33 @@
 //! Who has sent a request: for authorization plugins, and for the log of a node that a manager asks.
 
 use admission::Source;
-use axum::extract::Request;
+use axum::extract::{FromRequestParts, Request};
+use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderName, HeaderValue};
+use engine_types::Error;
 use rustls::pki_types::CertificateDer;
 use swarm_node::Asker;
 
 use crate::connection::ClientCertificates;
+use crate::reply::Failure;
 
 /// The header in which a manager names its client.
 pub const CLIENT: HeaderName = HeaderName::from_static("pontoon-client");
+
+/// Refuses a request that no manager has sent. Such routes would lead other clients round the rules
+/// of authorization plugins.
+pub struct FromManager;
+
+impl<S: Send + Sync> FromRequestParts<S> for FromManager {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
+        match parts.extensions.get::<Asker>() {
+            Some(_) => Ok(Self),
+            None => Err(Error::forbidden("only a manager of the swarm may use this route").into()),
+        }
+    }
+}
 
 /// Returns the certificates of the manager that asks, or of the TLS client.
 pub fn certificates(request: &Extensions) -> Option<&[CertificateDer<'static>]> {

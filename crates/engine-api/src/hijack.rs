@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use engine::{Attached, StdStream};
 use futures_util::future::{BoxFuture, try_join};
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::upgrade::{Parts, downcast};
@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, c
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::io::ReaderStream;
+use tokio_util::io::{ReaderStream, StreamReader};
 
 use crate::body;
 use crate::detach::DetachKeys;
@@ -132,8 +132,13 @@ async fn take_over(io: Upgraded) -> Client {
     }
 }
 
-/// Copies between a client and a server, until both have finished or one of them is gone.
-pub async fn splice(client: OnUpgrade, server: impl AsyncRead + AsyncWrite) {
+/// Copies between a client and a server, until both have finished or one of them is gone. If the
+/// server's connection breaks, `on_cut` is called before the client can notice.
+pub async fn splice(
+    client: OnUpgrade,
+    server: impl AsyncRead + AsyncWrite,
+    on_cut: impl Fn() + Send,
+) {
     let Ok(client) = client.await else {
         return;
     };
@@ -156,22 +161,20 @@ pub async fn splice(client: OnUpgrade, server: impl AsyncRead + AsyncWrite) {
         }
         Ok(())
     };
-    let download = async {
-        copy_buf(
-            &mut BufReader::with_capacity(BUFFER, from_server),
-            &mut writer,
-        )
-        .await?;
-        writer.shutdown().await
-    };
     let gone = async {
         gone.await;
         tokio::time::sleep(LINGER).await;
     };
-    tokio::select! {
-        _ = try_join(upload, download) => {}
-        () = gone => {}
-    }
+    let download = async {
+        let chunks = ReaderStream::with_capacity(from_server, BUFFER);
+        let mut from_server = StreamReader::new(chunks.inspect_err(move |_| on_cut()));
+        tokio::select! {
+            copied = copy_buf(&mut from_server, &mut writer) => copied?,
+            () = gone => return Err(std::io::ErrorKind::BrokenPipe.into()),
+        };
+        writer.shutdown().await
+    };
+    let _ = try_join(upload, download).await;
 }
 
 /// Waits until the client has read the response head, but not longer than a second.

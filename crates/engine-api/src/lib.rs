@@ -22,6 +22,7 @@ mod backend;
 mod body;
 mod client;
 mod connection;
+mod cut_streams;
 mod detach;
 mod drain;
 mod events;

@@ -38,6 +38,7 @@ pub async fn serve<L>(
     let api = Api {
         backend: Arc::new(backend),
         stop: CancellationToken::new(),
+        cut_streams: Default::default(),
     };
     let stop = api.stop.clone();
     let mut shared = Shared::new(&api.backend.system.load().server_header());

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use crate::backend::Api;
 use crate::client::{self, CLIENT};
+use crate::cut_streams::CutStreams;
 use crate::version::{ApiVersion, MAX_VERSION};
 use crate::{hijack, reply};
 
@@ -32,6 +33,7 @@ const MAX_ANSWERS: usize = 256 << 20;
 #[derive(Clone)]
 pub struct Nodes {
     cluster: Cluster,
+    cut_streams: CutStreams,
     client: HeaderValue,
     version: ApiVersion,
 }
@@ -48,6 +50,7 @@ impl FromRequestParts<Api> for Nodes {
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Infallible> {
         Ok(Self {
             cluster: api.backend.cluster.clone(),
+            cut_streams: api.cut_streams.clone(),
             client: client::name(&parts.extensions),
             version: parts.extensions.get().copied().unwrap_or(MAX_VERSION),
         })
@@ -68,7 +71,9 @@ impl Nodes {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let node = hyper::upgrade::on(&mut response).await;
             let node = TokioIo::new(node.map_err(Error::unavailable)?);
-            tokio::spawn(hijack::splice(client, node));
+            let cut_streams = self.cut_streams.clone();
+            let path: String = target.split('?').take(1).collect();
+            tokio::spawn(hijack::splice(client, node, move || cut_streams.add(&path)));
         }
         response.headers_mut().remove(header::TRANSFER_ENCODING);
         Ok(response)

@@ -1,5 +1,7 @@
 //! On a manager, requests about a container that is not here go to the node of the task of that name.
 
+use std::time::Duration;
+
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::middleware::Next;
@@ -10,10 +12,12 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use swarm_node::Asker;
 
-use super::nodes::{LISTING_TIMEOUT, Nodes, read_json};
+use super::nodes::{Nodes, read_json};
 use crate::backend::Api;
 use crate::reply::{Reply, created, ok};
 
+/// How long `docker inspect TASK` waits for a node before it shows the task alone.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// What may be done to a task. The swarm alone starts, changes and removes its container.
 const ACTIONS: [&str; 13] = [
     "archive",
@@ -51,9 +55,14 @@ pub async fn reach_tasks(
         local.is_err_and(|error| error.kind == ErrorKind::NotFound)
     };
     let parts = Vec::from_iter(uri.path().splitn(4, '/'));
+    // docker-py escapes the id.
     if let ["", "exec", id, action] = parts[..]
-        && let Some((id, node_id)) = id.split_once('@')
+        && let Some((id, node_id)) = id.split_once('@').or_else(|| id.split_once("%40"))
     {
+        if action == "json" && api.cut_streams.take(&format!("/exec/{id}/start")) {
+            let message = "the connection to the node broke: output is missing, and the command may still run";
+            return Err(Error::unavailable(message).into());
+        }
         let target = format!("/exec/{id}/{action}{query}");
         return Ok(nodes.forward(node_id, &target, request).await?);
     }
@@ -95,7 +104,7 @@ impl Nodes {
         }
 
         let asked = self.ask(&task.node_id, Method::GET, target);
-        let answer = tokio::time::timeout(LISTING_TIMEOUT, asked).await;
+        let answer = tokio::time::timeout(INSPECT_TIMEOUT, asked).await;
         let answer = answer.unwrap_or_else(|_| Err(Error::unavailable("its node does not answer")));
         // After this status, `docker inspect` goes on to the task.
         let missing =

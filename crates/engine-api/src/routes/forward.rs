@@ -10,6 +10,7 @@ use engine_types::{Error, Result};
 use hyper_util::rt::TokioIo;
 
 use crate::backend::Api;
+use crate::client::FromManager;
 use crate::hijack::{splice, switching_protocols};
 use crate::params::Params;
 use crate::remote::{Nodes, read_json};
@@ -63,7 +64,11 @@ async fn to_service(
         };
         match connect.await {
             Ok(node) => {
-                tokio::spawn(splice(hyper::upgrade::on(request), TokioIo::new(node)));
+                tokio::spawn(splice(
+                    hyper::upgrade::on(request),
+                    TokioIo::new(node),
+                    || (),
+                ));
                 return Ok(switching_protocols(CONTENT_TYPE));
             }
             Err(failure) => error = failure,
@@ -73,6 +78,7 @@ async fn to_service(
 }
 
 async fn to_container(
+    _: FromManager,
     State(api): State<Api>,
     Path(id): Path<String>,
     params: Params,
@@ -86,7 +92,7 @@ async fn to_container(
         .cluster
         .connect_to_port(&id, port(&params)?)
         .await?;
-    tokio::spawn(splice(hyper::upgrade::on(request), server));
+    tokio::spawn(splice(hyper::upgrade::on(request), server, || ()));
     Ok(switching_protocols(CONTENT_TYPE))
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
 
 use axum::Router;
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::routing::get;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -12,10 +12,10 @@ use engine::Engine;
 use engine_types::container::HostConfig;
 use engine_types::{Error, ErrorKind, Filters, PortMap, Result};
 use serde::{Deserialize, Serialize};
-use swarm_node::Asker;
 use swarm_node::placement::{HostPorts, Usage};
 
 use crate::backend::Api;
+use crate::client::FromManager;
 use crate::params::Params;
 use crate::reply::{Reply, ok};
 
@@ -60,7 +60,6 @@ pub struct Inventory {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Container {
     pub id: String,
     pub name: String,
@@ -79,14 +78,7 @@ pub fn routes() -> Router<Api> {
     Router::new().route("/pontoon/inventory", get(inventory))
 }
 
-async fn inventory(
-    State(api): State<Api>,
-    manager: Option<Extension<Asker>>,
-    params: Params,
-) -> Reply {
-    if manager.is_none() {
-        return Err(Error::forbidden("only a manager of the swarm gets the inventory").into());
-    }
+async fn inventory(State(api): State<Api>, _: FromManager, params: Params) -> Reply {
     let json = BASE64_URL_SAFE_NO_PAD
         .decode(params.text("question"))
         .map_err(Error::invalid)?;

@@ -30,6 +30,7 @@ use serde_json::{Map, Value, json};
 
 use crate::backend::Api;
 use crate::body::Json;
+use crate::client::FromManager;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::{Reply, no_content, ok};
@@ -138,7 +139,7 @@ async fn containers(nodes: Nodes, RawQuery(query): RawQuery) -> Reply {
     ok(&json!({"Containers": containers, "Warnings": warnings}))
 }
 
-async fn question(State(api): State<Api>, Json(question): Json<Value>) -> Reply {
+async fn question(_: FromManager, State(api): State<Api>, Json(question): Json<Value>) -> Reply {
     let answer = api.backend.cluster.answer(&question.to_string()).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], answer).into_response())
 }
@@ -193,7 +194,7 @@ async fn rotate_keys(State(api): State<Api>) -> Reply {
     no_content()
 }
 
-async fn fetch_image(State(api): State<Api>, params: Params) -> Reply {
+async fn fetch_image(_: FromManager, State(api): State<Api>, params: Params) -> Reply {
     api.backend.cluster.fetch_image(params.text("id")).await?;
     no_content()
 }

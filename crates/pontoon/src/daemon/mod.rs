@@ -352,7 +352,8 @@ async fn start_cluster(
         generic_resources: settings.generic_resources.clone(),
         engine_version: ENGINE_VERSION.into(),
         stand_in: stand_in.clone(),
-        manager_access: settings.manager_access.then_some(manager_connections),
+        engine_api: manager_connections,
+        manager_access: settings.manager_access,
         tunnels: swarm_node::Tunnels {
             to_pontoon: tunnel("tunnel.sock"),
             to_docker: tunnel("docker-tunnel.sock"),

@@ -105,8 +105,8 @@ fn a_manager_reaches_a_task_on_another_node_and_its_streams_end_cleanly() {
         h1.ok("docker inspect -f '{{.State.Status}}' web.1"),
         "created"
     );
-    let listed = h1.ok(&format!("{pontoon} ps -a | awk '{{print $1, $2}}'"));
-    assert_eq!(listed, format!("NODE NAME\nh1 web.1\nh2 {full_name}"));
+    let listed = || h1.ok(&format!("{pontoon} ps -a | awk '{{print $1, $2}}'"));
+    eventually_eq(60, format!("NODE NAME\nh1 web.1\nh2 {full_name}"), listed);
     h1.ok("docker rm web.1");
 
     // The server answers only after the client has finished sending.
@@ -160,6 +160,34 @@ fn a_manager_reaches_a_task_on_another_node_and_its_streams_end_cleanly() {
     wait_until(60, "the node closes its sockets", || {
         sockets(&h2) < before[1] + 4
     });
+
+    // A copy that fills a slow link leaves room for a listing.
+    h1.ok("tc qdisc add dev eth0 root tbf rate 2mbit burst 16k latency 100ms");
+    let copy = Background::start(&h1, "docker exec -i web.1 sh -c 'cat >/slow' </dev/zero");
+    let copied = format!("docker exec {container} find /slow -size +500k");
+    wait_until(60, "the link is full", || !h2.sh(&copied).stdout.is_empty());
+    wait_until(60, "h2 is listed", || {
+        h1.ok(&format!("{pontoon} ps")).contains("h2")
+    });
+    h1.ok("tc qdisc del dev eth0 root");
+    drop(copy);
+
+    // A NAT forgets the connections. The node is back at once, and the exec still runs there.
+    let stream = open_stream(&h1, "web.1");
+    for port in h2
+        .ok("ss -Htn dport 2377 | awk '{print $4}' | cut -d: -f2")
+        .lines()
+    {
+        h2.ok(&format!(
+            "iptables -A INPUT -p tcp --dport {port} -j REJECT --reject-with tcp-reset"
+        ));
+    }
+    h1.sh("docker top web.1");
+    wait_until(60, "the client hears of it", || {
+        stream.output().contains("output is missing")
+    });
+    ends_with_a_failure(stream);
+    h2.ok("iptables -F INPUT");
 
     let stream = open_stream(&h1, "web.1");
     h2.kill_daemon().unwrap();
@@ -225,6 +253,18 @@ fn only_current_managers_reach_a_node_and_the_node_decides() {
         "not a swarm manager",
     );
 
+    for route in [
+        "containers/app/forward",
+        "pontoon/question",
+        "pontoon/fetch-image",
+    ] {
+        let answer = h3.ok(&format!(
+            "curl -s -X POST --unix-socket {} d/{route}",
+            h3.socket().display()
+        ));
+        assert!(answer.contains("only a manager"), "{route}: {answer}");
+    }
+
     // A follower asks the node itself.
     let follower = node_id(&h4);
     let stream = open_stream(&h4, "app.h2");
@@ -252,9 +292,13 @@ fn only_current_managers_reach_a_node_and_the_node_decides() {
     answer("AuthZPlugin.AuthZReq", json!({"Allow": true}));
 
     // With a third manager, the follower can be removed without hearing of it.
+    h3.ok("docker create busybox true");
     h1.ok("docker node promote h3");
     eventually_eq(60, "Reachable".into(), || {
         h1.ok("docker node ls -f name=h3 --format '{{.ManagerStatus}}'")
+    });
+    wait_until(60, "a manager that refuses others lists itself", || {
+        h3.sh(&format!("{pontoon} ps -a | grep ^h3")).status == 0
     });
     h4.ok(&format!(
         "iptables -A INPUT -s {},{} -j DROP",

@@ -23,8 +23,10 @@ pub struct Config {
     pub engine_version: String,
     /// Where managers keep the swarm's objects, if not themselves.
     pub swarm_store: Option<ExternalStore>,
-    /// Takes managers' connections to the Engine API. `None` if this node refuses them.
-    pub manager_access: Option<swarm::engine_stream::Connections>,
+    /// Takes managers' connections to the Engine API.
+    pub engine_api: swarm::engine_stream::Connections,
+    /// Whether the managers of other nodes may use it.
+    pub manager_access: bool,
     pub tunnels: Tunnels,
     pub stand_in: stand_in::StandIn,
 }

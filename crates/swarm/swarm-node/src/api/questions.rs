@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use axum::body::to_bytes;
 use axum::http::{Request, header};
 use engine_types::{Error, Result};
+use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use swarm::engine_stream::is_offered;
@@ -49,10 +49,10 @@ impl Cluster {
         };
         let total = &AtomicUsize::new(0);
         let by_stream = join_all(current.into_iter().map(|node| async move {
-            let json = tokio::time::timeout(time, self.ask_engine(&node, question))
+            let json = tokio::time::timeout(time, self.ask_engine(&node, question, total))
                 .await
                 .ok()??;
-            (total.fetch_add(json.len(), Ordering::Relaxed) < MAX_ANSWERS).then_some((node, json))
+            Some((node, json))
         }));
         let (by_broker, by_stream) = tokio::join!(by_broker, by_stream);
         let mut answers = by_broker.map_err(errors::from_status)?;
@@ -62,16 +62,26 @@ impl Cluster {
         Ok(answers.into_iter().filter_map(read).collect())
     }
 
-    async fn ask_engine(&self, node_id: &str, question: &str) -> Option<Vec<u8>> {
+    async fn ask_engine(
+        &self,
+        node_id: &str,
+        question: &str,
+        total: &AtomicUsize,
+    ) -> Option<Vec<u8>> {
         let request =
             Request::post("/pontoon/question").header(header::CONTENT_TYPE, "application/json");
         let request = request.body(question.to_owned().into()).ok()?;
         let response = self.call(node_id, request).await.ok()?;
-        Some(
-            to_bytes(response.into_body(), MAX_ANSWER)
-                .await
-                .ok()?
-                .into(),
-        )
+        let mut chunks = response.into_body().into_data_stream();
+        let mut json = Vec::new();
+        while let Some(chunk) = chunks.try_next().await.ok()? {
+            json.extend_from_slice(&chunk);
+            if json.len() > MAX_ANSWER
+                || total.fetch_add(chunk.len(), Ordering::Relaxed) > MAX_ANSWERS
+            {
+                return None;
+            }
+        }
+        Some(json)
     }
 }

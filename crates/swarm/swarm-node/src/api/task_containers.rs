@@ -1,5 +1,6 @@
 //! Finds the container of a task, on whichever node it is. None of this needs a quorum.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engine_types::{Error, Result, swarm as api};
@@ -39,7 +40,7 @@ impl Cluster {
             return Ok(None);
         };
         let view = manager.view();
-        if let Some(task) = in_slot(&view, reference) {
+        if let Some(task) = in_slot(&view, reference)? {
             return Ok(Some(TaskContainer::of(task)));
         }
         if reference.len() < SHORT_ID {
@@ -87,9 +88,13 @@ impl Cluster {
 }
 
 /// Returns the task that runs in a slot, or else the last one that has run there.
-fn in_slot<'a>(view: &'a State, reference: &str) -> Option<&'a Arc<pb::Task>> {
-    let (service, slot) = reference.split_once('.')?;
-    let service = view.services.values().find(|s| s.name() == service)?;
+fn in_slot<'a>(view: &'a State, reference: &str) -> Result<Option<&'a Arc<pb::Task>>> {
+    let Some((service, slot)) = reference.split_once('.') else {
+        return Ok(None);
+    };
+    let Some(service) = view.services.values().find(|s| s.name() == service) else {
+        return Ok(None);
+    };
     let is_in_slot = |task: &pb::Task| {
         if task.slot != 0 {
             return task.slot.to_string() == slot;
@@ -98,17 +103,27 @@ fn in_slot<'a>(view: &'a State, reference: &str) -> Option<&'a Arc<pb::Task>> {
         task.node_id == slot || node.is_some_and(|node| node.name() == slot)
     };
     let tasks = view.service_tasks(&service.id);
-    let tasks = tasks.filter(|task| is_in_slot(task) && !container_id(task).is_empty());
-    tasks.max_by_key(|task| {
+    let tasks =
+        Vec::from_iter(tasks.filter(|task| is_in_slot(task) && !container_id(task).is_empty()));
+    let is_current =
+        |task: &pb::Task| runs(task) && task.desired_state() <= pb::TaskState::Complete;
+    let global = tasks
+        .iter()
+        .filter(|task| task.slot == 0 && is_current(task));
+    if BTreeSet::from_iter(global.map(|task| &task.node_id)).len() > 1 {
+        return Err(Error::invalid(format!(
+            "several nodes have the host name {slot}: use the node's id"
+        )));
+    }
+    Ok(tasks.into_iter().max_by_key(|task| {
         let created = task.meta.as_ref().and_then(|meta| meta.created_at);
-        let is_current = runs(task) && task.desired_state() <= pb::TaskState::Complete;
         let has_started = state(task) >= pb::TaskState::Starting;
         (
-            is_current,
+            is_current(task),
             has_started,
             created.map(|time| (time.seconds, time.nanos)),
         )
-    })
+    }))
 }
 
 fn state(task: &pb::Task) -> pb::TaskState {

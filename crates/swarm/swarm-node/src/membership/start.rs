@@ -216,9 +216,7 @@ impl LocalNode {
         let agent = Agent::start(agent_config, identity.clone(), executor)
             .await
             .map_err(errors::from_ca)?;
-        if let Some(api) = &self.config.manager_access {
-            agent.offer_engine(api.clone());
-        }
+        agent.offer_engine(self.config.engine_api.clone(), self.config.manager_access);
         context.images.set_agent(&agent);
         let role = Role {
             identity: identity.clone(),

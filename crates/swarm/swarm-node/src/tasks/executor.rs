@@ -43,7 +43,7 @@ impl Executor for NodeExecutor {
         plugins.sort_by(|a, b| (&a.r#type, &a.name).cmp(&(&b.r#type, &b.name)));
         let labels = self.config.engine_labels.load();
         let labels = labels.iter();
-        let is_open = self.config.manager_access.is_some();
+        let is_open = self.config.manager_access;
         let host_networks = self.context.networks.host_networks();
         pb::NodeDescription {
             hostname: cnm::host_name(),
@@ -136,7 +136,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn answer(&self, question: &str) -> Vec<u8> {
-        if self.config.manager_access.is_none() {
+        if !self.config.manager_access {
             return Vec::new();
         }
         questions::answer(&self.context, question).await

@@ -11,22 +11,26 @@ use swarm_wire::pb;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
 
-use super::shared::Shared;
+use super::shared::{Shared, Status};
 use crate::engine_stream::{Connections, offer};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 /// How often to look whether a manager of Docker or of an earlier release has been upgraded.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(super) async fn run(agent: &Shared, api: &Connections) {
+pub(super) async fn run(agent: &Shared, api: &Connections, to_others: bool) {
     let mut status = agent.status.subscribe();
-    // The stored list may name a manager that was removed while this node was off.
-    let _ = status.wait_for(|status| status.node.is_some()).await;
     let mut current = BTreeMap::<_, DropGuard>::new();
     let mut offers = FuturesUnordered::new();
     loop {
         let mut former = std::mem::take(&mut current);
-        let managers = status.borrow_and_update().managers.clone();
+        let Status {
+            mut managers, node, ..
+        } = status.borrow_and_update().clone();
+        // Until the first session, the list may name a manager that was removed long ago.
+        if !to_others || node.is_none() {
+            managers.retain(|manager| manager.node_id == agent.identity.node_id);
+        }
         for manager in managers {
             let key = (manager.node_id.clone(), manager.addr.clone());
             let guard = former.remove(&key).unwrap_or_else(|| {

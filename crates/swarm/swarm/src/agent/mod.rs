@@ -122,11 +122,11 @@ impl Agent {
         self.0.shared.status.subscribe()
     }
 
-    /// Lets the managers use this node's Engine API, until the agent stops.
-    pub fn offer_engine(&self, api: crate::engine_stream::Connections) {
+    /// Offers this node's Engine API to its own manager, and `to_others`, until the agent stops.
+    pub fn offer_engine(&self, api: crate::engine_stream::Connections, to_others: bool) {
         let agent = self.0.clone();
         self.0.background.spawn(async move {
-            let offered = engine_offer::run(&agent.shared, &api);
+            let offered = engine_offer::run(&agent.shared, &api, to_others);
             agent.stop.run_until_cancelled(offered).await
         });
     }

@@ -8,9 +8,10 @@ use std::time::Duration;
 use h2::client::SendRequest;
 use hyper::Request;
 use hyper::body::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::pipe::{self, Reader, Stream, Writer};
@@ -32,9 +33,11 @@ impl Engines {
     pub async fn keep(
         &self,
         node_id: &str,
-        io: impl AsyncRead + AsyncWrite + Unpin,
+        mut io: TlsStream<TcpStream>,
         end: impl Future<Output = ()>,
     ) -> io::Result<()> {
+        let (tcp, session) = io.get_mut();
+        pipe::shorten_queues(tcp, session)?;
         let handshake = h2::client::Builder::new()
             .enable_push(false)
             .initial_window_size(pipe::STREAM_WINDOW)

@@ -45,7 +45,8 @@ pub(crate) async fn offer(
     let tls = dial::handshake(addr, Arc::new(config), MANAGER);
     let tls = timeout(pipe::ANSWER_TIMEOUT, tls).await?;
     let mut tls = tls.map_err(io::Error::other)?;
-    let (_, session) = tls.get_ref();
+    let (tcp, session) = tls.get_mut();
+    pipe::shorten_queues(tcp, session)?;
     if session.alpn_protocol() != Some(ENGINE_PROTOCOL) {
         let _ = tls.shutdown().await;
         return Err(io::ErrorKind::Unsupported.into());

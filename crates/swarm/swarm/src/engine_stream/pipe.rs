@@ -9,6 +9,7 @@ use std::time::Duration;
 use h2::{Ping, PingPong, RecvStream, SendStream};
 use hyper::body::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 pub(super) const MAX_STREAMS: u32 = 2000;
@@ -16,7 +17,7 @@ pub(super) const MAX_STREAMS: u32 = 2000;
 pub(super) const STREAM_WINDOW: u32 = 1 << 20;
 /// Streams that nobody reads can never use it up.
 pub(super) const CONNECTION_WINDOW: u32 = MAX_STREAMS * STREAM_WINDOW;
-pub(super) const MAX_FRAME: u32 = 64 << 10;
+pub(super) const MAX_FRAME: u32 = 32 << 10;
 pub(super) const MAX_HEADERS: u32 = 4 << 10;
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -96,10 +97,21 @@ impl AsyncWrite for Writer {
     }
 }
 
+/// Keeps unsent data in h2, where streams take turns. On a slow link, one stream would otherwise
+/// fill the socket for seconds.
+pub(super) fn shorten_queues<T>(
+    tcp: &TcpStream,
+    tls: &mut rustls::ConnectionCommon<T>,
+) -> io::Result<()> {
+    tls.set_buffer_limit(Some(MAX_FRAME as usize));
+    socket2::SockRef::from(tcp).set_tcp_notsent_lowat(MAX_FRAME)
+}
+
 /// Returns when the other side stops answering. The pings also keep a NAT's mapping.
 pub(super) async fn silence(mut pings: Option<PingPong>) -> io::Error {
     while let Some(pings) = &mut pings {
-        sleep(PING_INTERVAL).await;
+        // h2 does not read while it cannot send its ping, so both sides must not ping at once.
+        sleep(retry::jittered(PING_INTERVAL)).await;
         let Ok(Ok(_)) = timeout(ANSWER_TIMEOUT, pings.ping(Ping::opaque())).await else {
             break;
         };
