@@ -1,7 +1,7 @@
-# Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs every test.
+# Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need root (network namespaces) and Debian 12.
 
-.PHONY: help demo check test test-area test-all dockerd-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-area test-all long-test dockerd-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -19,9 +19,10 @@ AREAS := kernel $(patsubst crates/pontoon/tests/%/main.rs,%,$(wildcard crates/po
 help:
 	@echo "make demo      a lab of three hosts, the walkthrough, a ping across hosts"
 	@echo "make check     formatting, clippy and the tests that need no kernel or server"
-	@echo "make test      every lint and test, some in a virtual machine; writes nothing to the tree"
+	@echo "make test      the lints and tests, some in a virtual machine; writes nothing to the tree"
 	@echo "make test-area AREA=…  the tests of one area that need the kernel: $(AREAS)"
 	@echo "make test-all  the long tests that make test leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
+	@echo "make long-test the longest end-to-end tests: large swarms with Docker, and failures of pontoon node add"
 	@echo "make dockerd-test  the end-to-end tests against Docker's own daemon"
 	@echo "make slow-links-test  the tests of managers, gossip and updates over links with delay, loss and reordering"
 	@echo "make fix       formats and applies what clippy can mend"
@@ -69,6 +70,11 @@ test-area:
 
 test-all:
 	@scripts/test-all $(PARTS)
+
+long-test:
+	@scripts/setup test
+	cargo nextest run --locked --workspace --no-fail-fast --profile long
+	@scripts/test-report target/nextest/long/junit.xml
 
 dockerd-test:
 	@scripts/setup test

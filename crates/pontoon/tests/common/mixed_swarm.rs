@@ -34,12 +34,10 @@ pub fn hosts<const N: usize>(engines: [Engine; N]) -> (TestLab, [Host; N]) {
     let hosts: [Host; N] = lab.hosts();
     std::thread::scope(|scope| {
         for (host, engine) in hosts.iter().zip(engines) {
-            scope.spawn(move || {
-                start(host, engine, &[]);
-                host.import_busybox().unwrap();
-            });
+            scope.spawn(move || start(host, engine, &[]));
         }
     });
+    super::share_busybox(&hosts);
     (lab, hosts)
 }
 
