@@ -1,4 +1,4 @@
-//! Who has sent a request: for authorization plugins, and for the log of a node that a manager asks.
+//! Identifies the sender of a request, for authorization plugins and the log.
 
 use admission::Source;
 use axum::extract::{FromRequestParts, Request};
@@ -14,8 +14,8 @@ use crate::reply::Failure;
 /// The header in which a manager names its client.
 pub const CLIENT: HeaderName = HeaderName::from_static("pontoon-client");
 
-/// Refuses a request that no manager has sent. Such routes would lead other clients round the rules
-/// of authorization plugins.
+/// Refuses a request that no manager has sent. Other clients could use these routes to bypass
+/// authorization plugins.
 pub struct FromManager;
 
 impl<S: Send + Sync> FromRequestParts<S> for FromManager {

@@ -19,7 +19,7 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 /// How much longer requests that change something may take: a container in the middle of a restart should not stay stopped.
 const CHANGE_GRACE: Duration = Duration::from_secs(12);
 
-/// What a listener's clients see as the engine.
+/// Selects whether a listener serves this node or the whole swarm.
 #[derive(Clone, Copy)]
 pub enum Scope {
     Node,

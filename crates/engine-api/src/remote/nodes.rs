@@ -1,4 +1,4 @@
-//! The manager's side: asks nodes for a client.
+//! The manager's side: sends a client's requests to nodes.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -107,24 +107,30 @@ impl Nodes {
 
     /// Gets `target` from all nodes at once, within the time for a listing.
     pub async fn ask_all<T: DeserializeOwned>(&self, target: &str) -> Result<Answers<T>> {
-        Ok(self.ask_each(self.cluster.engines()?, target).await)
+        let all = self.cluster.engines()?;
+        Ok(self
+            .ask_each(LISTING_TIMEOUT, all, Method::GET, target)
+            .await)
     }
 
-    /// Does the same for some nodes.
+    /// Sends a request without a body to these nodes at once.
     pub async fn ask_each<T: DeserializeOwned>(
         &self,
+        wait: Duration,
         nodes: Vec<NodeEngine>,
+        method: Method,
         target: &str,
     ) -> Answers<T> {
         let total = AtomicUsize::new(0);
         let asked = nodes.iter().map(|node| async {
             let answer = async {
-                let response = self.send(&node.id, target, Request::default()).await?;
-                let named = |e: Error| Error::new(e.kind, format!("node {}: {e}", node.name));
+                let mut request = Request::default();
+                *request.method_mut() = method.clone();
+                let response = self.send(&node.id, target, request).await?;
+                let named = |e: Error| Error::new(e.kind, format!("{e} (node {})", node.name));
                 read_counted(response, &total).await.map_err(named)
             };
-            let silent = |_| Error::unavailable(format!("node {} does not answer", node.name));
-            timeout(LISTING_TIMEOUT, answer).await.map_err(silent)?
+            timeout(wait, answer).await.map_err(|_| silence(node))?
         });
         let answers = future::join_all(asked).await;
         let mut found = Vec::new();
@@ -137,6 +143,10 @@ impl Nodes {
         }
         Answers { found, failed }
     }
+}
+
+pub fn silence(node: &NodeEngine) -> Error {
+    Error::unavailable(format!("node {} does not answer", node.name))
 }
 
 /// Reads a node's answer, or its error. An empty body counts as `null`.

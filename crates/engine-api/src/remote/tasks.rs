@@ -18,7 +18,7 @@ use crate::reply::{Reply, created, ok};
 
 /// How long `docker inspect TASK` waits for a node before it shows the task alone.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// What may be done to a task. The swarm alone starts, changes and removes its container.
+/// The requests that reach a task. Only the swarm starts, changes and removes its container.
 const ACTIONS: [&str; 13] = [
     "archive",
     "attach",

@@ -26,7 +26,7 @@ use crate::backend::Api;
 use crate::body;
 use crate::events::EventQuery;
 use crate::params::Params;
-use crate::remote::{LISTING_TIMEOUT, Nodes, read_json};
+use crate::remote::{LISTING_TIMEOUT, Nodes, read_json, silence};
 use crate::reply::Reply;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -187,12 +187,12 @@ impl Source {
             }
             let refusal = read_json::<()>(response).await.err();
             Err(refusal
-                .unwrap_or_else(|| find::silence(node))
+                .unwrap_or_else(|| silence(node))
                 .context(format!("node {}", node.name)))
         };
         timeout(LISTING_TIMEOUT, opened)
             .await
-            .map_err(|_| find::silence(node))?
+            .map_err(|_| silence(node))?
     }
 
     /// Subscribes, and returns the past events that the client has asked for.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::messages::{filters_parameter, items, text};
 use super::{last_seen, names};
 use crate::backend::Api;
-use crate::remote::{LISTING_TIMEOUT, Nodes};
+use crate::remote::{LISTING_TIMEOUT, Nodes, silence};
 
 /// A prefix of this length is taken to belong to one id in the whole swarm.
 pub const SHORT_ID: usize = 12;
@@ -144,10 +144,6 @@ pub async fn search(
     }
     search.found.sort_by(|a, b| a.node.name.cmp(&b.node.name));
     Ok(search)
-}
-
-pub fn silence(node: &NodeEngine) -> Error {
-    Error::unavailable(format!("node {} does not answer", node.name))
 }
 
 impl Search {

@@ -15,13 +15,13 @@ use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 use tokio::time::timeout;
 
-use super::find::{LONG_WAIT, SHORT_ID, silence};
+use super::find::{LONG_WAIT, SHORT_ID};
 use super::listing::{self, Parts, WORK_TIMEOUT, Warnings};
 use super::messages::{Local, add, escape, items, lines, replace_parameter, target, text};
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
-use crate::remote::{Answers, Nodes, read_json};
+use crate::remote::{Answers, Nodes, read_json, silence};
 use crate::reply::Reply;
 
 const NAME_LISTS: [&str; 2] = ["RepoTags", "RepoDigests"];
@@ -80,8 +80,9 @@ fn merge(image: &mut Value, other: &Value) {
 async fn holders(api: &Api, nodes: &Nodes, name: &str) -> Result<(Parts, Warnings)> {
     let all = api.backend.cluster.engines()?;
     let target = format!("/images/{}/json", escape(name));
-    let Answers { mut found, failed } =
-        listing::ask_within::<Value>(LONG_WAIT, nodes, all, Method::GET, &target).await;
+    let Answers { mut found, failed } = nodes
+        .ask_each::<Value>(LONG_WAIT, all, Method::GET, &target)
+        .await;
     found.sort_by_key(|(node, _)| !node.is_own);
     let digits = name.trim_start_matches("sha256:");
     let prefix = format!("sha256:{digits}");

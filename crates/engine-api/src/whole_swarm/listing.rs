@@ -3,22 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use axum::extract::Request;
 use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use engine_types::{Error, ErrorKind, Filters, Result};
-use futures_util::future;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use swarm_node::NodeEngine;
-use tokio::time::timeout;
 
-use super::find::{LONG_WAIT, silence};
+use super::find::LONG_WAIT;
 use super::messages::{filters_parameter, items, text};
 use super::{last_seen, names};
 use crate::backend::Api;
-use crate::remote::{Answers, Nodes, read_json};
+use crate::remote::{Answers, LISTING_TIMEOUT, Nodes};
 use crate::reply::{Reply, ok};
 
 /// How long a node may measure, delete or download files.
@@ -81,7 +77,9 @@ pub async fn gather(
     selected: Vec<NodeEngine>,
     target: &str,
 ) -> Result<(Parts, Warnings)> {
-    let Answers { found, mut failed } = nodes.ask_each(selected, target).await;
+    let Answers { found, mut failed } = nodes
+        .ask_each(LISTING_TIMEOUT, selected, Method::GET, target)
+        .await;
     for (node, _) in &found {
         last_seen::with(node, |seen| seen.is_silent = false);
     }
@@ -104,7 +102,9 @@ pub async fn gather_completely(
     selected: Vec<NodeEngine>,
     target: &str,
 ) -> Result<(Parts, Warnings)> {
-    let answers = ask_within::<Value>(LONG_WAIT, nodes, selected, Method::GET, target).await;
+    let answers = nodes
+        .ask_each::<Value>(LONG_WAIT, selected, Method::GET, target)
+        .await;
     let mut warnings = Warnings::default();
     for (node, error) in answers.failed {
         let is_silent = node.problem.is_none() && error.kind == ErrorKind::Unavailable;
@@ -116,7 +116,7 @@ pub async fn gather_completely(
     Ok((answers.found, warnings))
 }
 
-/// Sends a request that takes long to the nodes that answer a quick one. Fails if one of these does.
+/// Finds the nodes that answer, and then sends them a slow request. Fails if it fails on any.
 pub async fn gather_slowly(
     nodes: &Nodes,
     selected: Vec<NodeEngine>,
@@ -130,42 +130,11 @@ pub async fn gather_slowly(
 /// Sends a request to the nodes of an earlier answer. Waits for all of them, also after an error.
 pub async fn work(nodes: &Nodes, earlier: Parts, method: Method, target: &str) -> Result<Parts> {
     let selected = Vec::from_iter(earlier.into_iter().map(|(node, _)| node));
-    let answers = ask_within(WORK_TIMEOUT, nodes, selected, method, target).await;
+    let answers = nodes.ask_each(WORK_TIMEOUT, selected, method, target).await;
     match answers.failed.into_iter().next() {
         Some((_, error)) => Err(error),
         None => Ok(answers.found),
     }
-}
-
-/// Asks nodes at once, with more time than a listing has.
-pub async fn ask_within<T: DeserializeOwned>(
-    wait: Duration,
-    nodes: &Nodes,
-    selected: Vec<NodeEngine>,
-    method: Method,
-    target: &str,
-) -> Answers<T> {
-    let method = &method;
-    let asked = selected.into_iter().map(|node| async move {
-        let answer = async {
-            let mut request = Request::default();
-            *request.method_mut() = method.clone();
-            let response = nodes.send(&node.id, target, request).await?;
-            let named = |e: Error| Error::new(e.kind, format!("{e} (node {})", node.name));
-            read_json::<T>(response).await.map_err(named)
-        };
-        let answer = timeout(wait, answer).await;
-        (node, answer)
-    });
-    let mut found = Vec::new();
-    let mut failed = Vec::new();
-    for (node, answer) in future::join_all(asked).await {
-        match answer.unwrap_or_else(|_| Err(silence(&node))) {
-            Ok(answer) => found.push((node, answer)),
-            Err(error) => failed.push((node, error)),
-        }
-    }
-    Answers { found, failed }
 }
 
 /// Returns the ids that a listing with `dangling=true` leaves out, because they are not dangling on

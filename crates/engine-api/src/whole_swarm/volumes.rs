@@ -95,14 +95,9 @@ async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result
             "/volumes?{}",
             filters_parameter(&Filters(BTreeMap::from([label])))
         );
-        let answers = listing::ask_within::<Value>(
-            LONG_WAIT,
-            nodes,
-            candidates.clone(),
-            Method::GET,
-            &target,
-        )
-        .await;
+        let answers = nodes
+            .ask_each::<Value>(LONG_WAIT, candidates.clone(), Method::GET, &target)
+            .await;
         if let Some((node, _)) = answers
             .found
             .into_iter()

@@ -172,7 +172,7 @@ impl Needs {
         Ok(())
     }
 
-    /// Pins the container to the node of another one. Returns that node's word for the other one.
+    /// Pins the container to the node of another one. Returns the other container's id.
     async fn container(&mut self, api: &Api, nodes: &Nodes, reference: &str) -> Result<String> {
         let (node, local) = match find::container(api, nodes, reference).await {
             // Clients take a 404 for a missing image.

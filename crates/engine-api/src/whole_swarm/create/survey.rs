@@ -13,7 +13,6 @@ use crate::remote::{Answers, Nodes};
 use crate::routes::inventory::{Container, Inventory, Question, image_and_paths};
 use crate::whole_swarm::find::LONG_WAIT;
 use crate::whole_swarm::last_seen;
-use crate::whole_swarm::listing::ask_within;
 
 /// How long a creation is remembered after its end. No survey takes as long.
 const REMEMBERED: Duration = Duration::from_secs(30);
@@ -58,8 +57,9 @@ impl Survey {
         let began = Instant::now();
         let target = question.target()?;
         let all = api.backend.cluster.engines()?;
-        let Answers { found, failed } =
-            ask_within::<Inventory>(LONG_WAIT, nodes, all, Method::GET, &target).await;
+        let Answers { found, failed } = nodes
+            .ask_each::<Inventory>(LONG_WAIT, all, Method::GET, &target)
+            .await;
         for (node, inventory) in &found {
             last_seen::with(node, |seen| {
                 seen.names.clear();

@@ -19,7 +19,7 @@ use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::error::{Doing, blocking};
 use crate::image::file::ImageFile;
 
-/// The level at which one core compresses faster than a gigabit link carries.
+/// A low level, because a layer is compressed again for each node.
 const ZSTD_LEVEL: i32 = 1;
 
 /// The description of an image that an engine can send.
