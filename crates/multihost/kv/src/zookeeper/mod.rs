@@ -10,13 +10,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
-use zookeeper_client::{
-    AddWatchMode, Client, Connector, Error as ZkError, EventType, SessionId, SessionState, Stat,
-};
+use zookeeper_client::{AddWatchMode, Client, Error as ZkError, EventType, SessionId, Stat};
 
-use self::nodes::{DIRECTORY, REQUEST_TIMEOUT, bounded, check, is_race, write};
-use self::session::Session;
+use self::nodes::{DIRECTORY, bounded, check, is_race, write};
+use self::session::{Session, connect, is_connected};
 use crate::keys::Keys;
 use crate::{Entry, Error, Event, Expected, Lease, Location, Options, Result, Store, Watch};
 
@@ -48,22 +45,17 @@ impl ZooKeeper {
         })
     }
 
-    async fn connect(&self, connector: Connector) -> Result<Client, ZkError> {
-        let connect = connector.with_fail_eagerly().connect(&self.servers);
-        timeout(REQUEST_TIMEOUT, connect)
-            .await
-            .unwrap_or(Err(ZkError::Timeout))
-    }
-
     async fn client(&self) -> Result<Client> {
         let mut slot = self.client.lock().await;
         // A server that was restored from a backup refuses the sessions that have seen later changes, so none is waited for.
         if let Some(client) = slot.as_ref().filter(|client| is_connected(client)) {
             return Ok(client.clone());
         }
-        let client = self
-            .connect(Client::connector().with_session_timeout(SESSION))
-            .await?;
+        let client = connect(
+            &self.servers,
+            Client::connector().with_session_timeout(SESSION),
+        )
+        .await?;
         Ok(slot.insert(client).clone())
     }
 
@@ -159,11 +151,6 @@ impl ZooKeeper {
     }
 }
 
-fn is_connected(client: &Client) -> bool {
-    let state = client.state();
-    !state.is_terminated() && state != SessionState::Disconnected
-}
-
 #[async_trait]
 impl Store for ZooKeeper {
     async fn get(&self, key: &str) -> Result<Option<Entry>> {
@@ -244,7 +231,7 @@ impl Store for ZooKeeper {
         let connector = Client::connector()
             .with_session_timeout(ttl)
             .with_detached();
-        let session = Arc::new(self.connect(connector).await?);
+        let session = Arc::new(connect(&self.servers, connector).await?);
         let id = session.session_id().to_string();
         let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
         leases.retain(|_, session| session.strong_count() > 0);
@@ -253,7 +240,11 @@ impl Store for ZooKeeper {
         if granted < ttl {
             tracing::warn!(asked = ?ttl, ?granted, "ZooKeeper allows no longer session, so this host counts as gone sooner: raise its maxSessionTimeout");
         }
-        Ok(Lease::start(id, granted, Session(session)))
+        let session = Session {
+            client: session,
+            servers: self.servers.clone(),
+        };
+        Ok(Lease::start(id, granted, session))
     }
 
     async fn remaining(&self, _: &Entry) -> Result<Option<Duration>> {
