@@ -13,6 +13,21 @@ const CLUSTER_ID: &str = "forwarded_cert_org";
 const REMOTE_ADDR: &str = "remote_addr";
 /// Its presence says that the call was forwarded already.
 pub(super) const REDIRECT: &str = "redirect";
+const SECOND_REDIRECT: &str = "pontoon-second-redirect";
+
+/// Lets a call pass two managers, because the first may not know yet that the second leads no
+/// more. A third hop means that managers take each other for the leader.
+pub(super) fn count_hop(headers: &mut HeaderMap) -> Result<(), Status> {
+    if headers.contains_key(SECOND_REDIRECT) {
+        return Err(Status::resource_exhausted(
+            "more than one redirect to leader from: this manager",
+        ));
+    }
+    if headers.contains_key(REDIRECT) {
+        headers.insert(SECOND_REDIRECT, HeaderValue::from_static("true"));
+    }
+    Ok(())
+}
 
 /// Names `caller` as the origin of a call that this manager forwards.
 pub(super) fn set_origin(headers: &mut HeaderMap, caller: &TlsClient) -> Result<(), Status> {
@@ -63,4 +78,21 @@ pub(super) fn origin(headers: &HeaderMap, forwarder: &TlsClient) -> Option<TlsCl
         addr: addr.unwrap_or(forwarder.addr),
         subject: subject(),
     })
+}
+
+#[test]
+fn a_call_passes_two_managers_and_keeps_its_origin() {
+    let client = |addr: &str| TlsClient {
+        addr: addr.parse().unwrap(),
+        subject: None,
+    };
+    let mut headers = HeaderMap::new();
+    let mut caller = client("192.0.2.1:1");
+    for _ in 0..2 {
+        count_hop(&mut headers).unwrap();
+        set_origin(&mut headers, &caller).unwrap();
+        caller = origin(&headers, &client("192.0.2.2:2")).unwrap();
+    }
+    assert_eq!(caller.addr.to_string(), "192.0.2.1:1");
+    assert!(count_hop(&mut headers).is_err());
 }

@@ -17,7 +17,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, Response};
 
-use super::forwarded::{REDIRECT, set_origin};
+use super::forwarded::{count_hop, set_origin};
 use super::grpc_store::store_status;
 use super::peers::Peers;
 use crate::ca::certificate::Subject;
@@ -121,12 +121,7 @@ impl Leadership {
     }
 
     async fn forward(&self, leader: u64, mut request: Request) -> Result<Response<Body>, Status> {
-        if request.headers().contains_key(REDIRECT) {
-            // Each of two managers takes the other one for the leader.
-            return Err(Status::resource_exhausted(
-                "more than one redirect to leader from: this manager",
-            ));
-        }
+        count_hop(request.headers_mut())?;
         let caller = request.extensions().get::<TlsClient>().cloned();
         set_origin(request.headers_mut(), caller.as_ref().unwrap_or(&self.own))?;
         let mut channel = self.peers.channel(leader).await?;
