@@ -96,10 +96,12 @@ impl StandIn {
         if let Some(role) = &wanted.role
             && !wanted.grace.is_zero()
         {
+            // The borrow has to end here: the controller writes the channel with its state locked.
+            let endpoints = networks.local_endpoints().borrow().clone();
             let orders = Orders {
                 role: role.clone(),
                 grace: wanted.grace,
-                endpoints: LocalEndpoints::clone(&networks.local_endpoints().borrow()),
+                endpoints: LocalEndpoints::clone(&endpoints),
                 namespaces: networks.endpoint_namespaces(),
             };
             self.configure(Some(orders)).await;
