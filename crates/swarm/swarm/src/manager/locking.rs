@@ -46,10 +46,10 @@ async fn follow(cluster: &ClusterStore, identity: &Identity, lock: Lock) -> Resu
             info!("this manager's files are encrypted as the swarm's autolock setting says");
         }
         // The other managers use the key of an external store, too.
-        match store.status().borrow().is_external {
-            true => Ok(()),
-            false => identity.replace_store_key(&store),
+        if store.status().borrow().is_external {
+            return Ok(());
         }
+        identity.replace_store_key(&store)
     });
     done.await
         .map_err(|error| Error::Other(error.to_string()))?
