@@ -13,7 +13,7 @@
 //! the lab. Addresses are from the range for benchmarks (RFC 2544), which Docker does not use.
 //! A host runs its own daemon, Pontoon or Docker, with its own data, socket and cgroups, and is driven by the stock
 //! `docker` CLI. [`Lab::partition`], [`Lab::loss`] and [`Lab::slow_down`] act in the switch:
-//! a host's own link stays up.
+//! a host's own link stays up. [`Lab::put_behind`] moves hosts behind a NAT or a firewall.
 //!
 //! A lab is a directory below [`ROOT`]. A test's lab is removed when its [`Lab`] is dropped, also after a panic, and that of a killed
 //! test by the next test. A named lab stays until [`Lab::down`]. The lab uses the programs `ip` and `nft`, because it
@@ -26,12 +26,14 @@ mod cgroup;
 mod cleanup;
 mod daemon;
 mod disk;
+mod home;
 mod host;
 mod image;
 mod logs;
 mod mounts;
 mod paths;
 mod process;
+mod router;
 mod run;
 mod skip;
 mod slow_link;
@@ -44,6 +46,7 @@ pub use host::Host;
 pub use image::busybox_tar;
 pub use logs::keep_log;
 pub use paths::ROOT;
+pub use router::Router;
 pub use run::Output;
 pub use skip::{missing_client, skip, skip_part};
 pub use store_server::StoreServer;
@@ -134,18 +137,19 @@ impl Lab {
     /// Names of the hosts, h1 first.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         let mut hosts: Vec<_> = self.state.hosts.iter().collect();
-        hosts.sort_by_key(|(_, host)| host.addr);
+        hosts.sort_by_key(|(name, _)| (name.len(), *name));
         hosts.into_iter().map(|(name, _)| name.as_str())
     }
 
     /// One of [`Self::hosts`], or `outside`: a client beyond the router that runs no daemon.
     pub fn host(&self, name: &str) -> Result<Host> {
         let addr = self.state.address(name)?;
+        let addr = self.state.home(name).map_or(addr, |home| home.addr);
         Ok(Host::new(&self.state.name, name, addr))
     }
 
     /// Separates these hosts from all others and from outside. They still reach each other. Several
-    /// partitions add up.
+    /// partitions add up. Hosts behind one [`Router`] are cut off together.
     pub fn partition(&mut self, hosts: &[&str]) -> Result<()> {
         for host in hosts {
             self.state.address(host)?;

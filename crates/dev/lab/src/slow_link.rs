@@ -21,7 +21,7 @@ impl Lab {
     /// so packets overtake each other. Needs `vde_switch` and `wirefilter`.
     pub fn slow_down(&mut self, host: &str, delay_ms: u32, loss_percent: f32) -> Result<()> {
         self.speed_up(host)?;
-        let segment = self.state.segment(host)?;
+        let bridge = self.state.bridge(host)?;
         let switch = paths::netns(self.name(), SWITCH);
         let dir = self.slow_link_dir(host);
         std::fs::create_dir(&dir)?;
@@ -33,7 +33,7 @@ impl Lab {
              tuntap add {host}-b mode tap
              link set {host}-a master {host}-far up
              link set {host}-a type bridge_slave learning off
-             link set {host}-b master seg{segment} up\n"
+             link set {host}-b master {bridge} up\n"
         );
         ip(&switch, &devices)?;
         let dir = dir.display();
@@ -50,15 +50,21 @@ impl Lab {
         ip(&switch, &format!("link set {host} master {host}-far\n"))
     }
 
+    /// Gives a host a round trip of 150 ms, 1 % loss, and an MTU of 1,280 that no router reports.
+    pub fn bad_link(&mut self, host: &str) -> Result<()> {
+        self.slow_down(host, 75, 1.0)?;
+        self.swallow(host, 1280)
+    }
+
     /// Ends [`Self::slow_down`]. The packets that are being delayed are lost.
     pub fn speed_up(&mut self, host: &str) -> Result<()> {
-        let segment = self.state.segment(host)?;
+        let bridge = self.state.bridge(host)?;
         let dir = self.slow_link_dir(host);
         if !dir.exists() {
             return Ok(());
         }
         let switch = paths::netns(self.name(), SWITCH);
-        let bypass = format!("link set {host}-b nomaster\nlink set {host} master seg{segment}\n");
+        let bypass = format!("link set {host}-b nomaster\nlink set {host} master {bridge}\n");
         ip(&switch, &bypass)?;
         for file in ["wire.pid", "hub.pid"] {
             let pid = std::fs::read_to_string(dir.join(file))?.trim().parse()?;

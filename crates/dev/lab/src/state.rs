@@ -38,6 +38,17 @@ pub(crate) struct State {
 pub(crate) struct HostState {
     /// Starts at 1; segment 0 is outside.
     pub segment: u8,
+    /// The public address. At home, it is the router's.
+    pub addr: Ipv4Addr,
+    #[serde(default)]
+    pub home: Option<AtHome>,
+}
+
+/// The place of a host behind a router.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AtHome {
+    /// The name of the home's first host.
+    pub name: String,
     pub addr: Ipv4Addr,
 }
 
@@ -62,7 +73,12 @@ impl State {
             .flat_map(|(segment, count)| std::iter::repeat_n(segment, *count));
         let hosts = (1u8..).zip(places).map(|(number, segment)| {
             let addr = Ipv4Addr::new(198, 18, segment, 10 + number);
-            (format!("h{number}"), HostState { segment, addr })
+            let host = HostState {
+                segment,
+                addr,
+                home: None,
+            };
+            (format!("h{number}"), host)
         });
         Ok(Self {
             name: name.to_string(),
@@ -81,7 +97,7 @@ impl State {
         of_hosts.chain([0]).collect()
     }
 
-    /// Address of a host or of outside.
+    /// Public address of a host or of outside.
     pub fn address(&self, name: &str) -> Result<Ipv4Addr> {
         match self.hosts.get(name) {
             Some(host) => Ok(host.addr),
@@ -93,6 +109,18 @@ impl State {
     /// Segment of a host or of outside.
     pub fn segment(&self, name: &str) -> Result<u8> {
         Ok(self.address(name)?.octets()[2])
+    }
+
+    pub fn home(&self, name: &str) -> Option<&AtHome> {
+        self.hosts.get(name)?.home.as_ref()
+    }
+
+    /// Returns the bridge of the switch that a host is plugged into.
+    pub fn bridge(&self, name: &str) -> Result<String> {
+        match self.home(name) {
+            Some(home) => Ok(format!("{}-lan", home.name)),
+            None => Ok(format!("seg{}", self.segment(name)?)),
+        }
     }
 
     /// All hosts and `outside`, with their segments.

@@ -10,7 +10,7 @@ use crate::run::{self, in_namespace};
 use crate::state::State;
 
 pub(crate) const SWITCH: &str = "switch";
-const ROUTER: &str = "router";
+pub(crate) const ROUTER: &str = "router";
 
 pub(crate) fn build(state: &State) -> Result<()> {
     let path = |name: &str| netns(&state.name, name);
@@ -32,15 +32,15 @@ pub(crate) fn build(state: &State) -> Result<()> {
         plug(
             &mut switch,
             &format!("r{segment}"),
-            segment,
+            &format!("seg{segment}"),
             &end,
             &path(ROUTER),
         )?;
         writeln!(router, "addr add 198.18.{segment}.1/24 dev {end}")?;
         writeln!(router, "link set {end} up")?;
     }
-    for (name, segment) in &stations {
-        plug(&mut switch, name, *segment, "eth0", &path(name))?;
+    for (name, _) in &stations {
+        plug(&mut switch, name, &state.bridge(name)?, "eth0", &path(name))?;
     }
     ip(&path(SWITCH), &switch)?;
     ip(&path(ROUTER), &router)?;
@@ -61,7 +61,7 @@ pub(crate) fn build(state: &State) -> Result<()> {
 pub(crate) fn replug(state: &State, host: &str) -> Result<()> {
     let mut script = String::new();
     let peer = netns(&state.name, host);
-    plug(&mut script, host, state.segment(host)?, "eth0", &peer)?;
+    plug(&mut script, host, &state.bridge(host)?, "eth0", &peer)?;
     ip(&netns(&state.name, SWITCH), &script)
 }
 
@@ -136,18 +136,24 @@ fn faults(state: &State) -> Result<String> {
     ))
 }
 
-/// Commands that add a port to the segment's bridge. Its other end is `end` in the namespace at `peer`.
-fn plug(script: &mut String, port: &str, segment: u8, end: &str, peer: &Path) -> Result<()> {
+/// Commands that add a port to a bridge. Its other end is `end` in the namespace at `peer`.
+pub(crate) fn plug(
+    script: &mut String,
+    port: &str,
+    bridge: &str,
+    end: &str,
+    peer: &Path,
+) -> Result<()> {
     let peer = peer.display();
     writeln!(
         script,
         "link add {port} type veth peer name {end} netns {peer}"
     )?;
-    writeln!(script, "link set {port} master seg{segment} up")?;
+    writeln!(script, "link set {port} master {bridge} up")?;
     Ok(())
 }
 
-fn make_namespace(path: &Path) -> Result<()> {
+pub(crate) fn make_namespace(path: &Path) -> Result<()> {
     std::fs::write(path, "")?;
     run::program(&["unshare", &format!("--net={}", path.display()), "true"])
         .context("cannot create a network namespace")
@@ -158,6 +164,6 @@ pub(crate) fn ip(netns: &Path, script: &str) -> Result<()> {
 }
 
 /// Writes a sysctl from inside the namespace, because `/proc/sys/net` shows that of the calling process.
-fn set_sysctl(netns: &Path, key: &str, value: &str) -> Result<()> {
+pub(crate) fn set_sysctl(netns: &Path, key: &str, value: &str) -> Result<()> {
     in_namespace(netns, &["tee", &format!("/proc/sys/{key}")], value)
 }

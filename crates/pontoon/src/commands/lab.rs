@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use lab::Lab;
+use lab::{Lab, Router};
 
 use super::table::Table;
 
@@ -80,6 +80,15 @@ pub fn command() -> Command {
                 Arg::new("format").long("format").default_value("table").value_parser(["table", "json"]).help("Output format"),
             ),
         )
+        .subcommand(
+            sub("router", "Put hosts on a private network behind a router, which takes the first host's address").arg(hosts()).arg(
+                Arg::new("kind")
+                    .long("kind")
+                    .default_value(Router::PortKeeping.name())
+                    .value_parser(Router::ALL.map(Router::name))
+                    .help("Kind of NAT or firewall"),
+            ),
+        )
         .subcommand(sub("partition", "Cut hosts off from all others").arg(hosts()))
         .subcommand(
             sub("loss", "Drop packets of a host at random").arg(host()).arg(
@@ -123,6 +132,12 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
             };
             Err(host.command(program).args(args).exec())
                 .with_context(|| format!("cannot run {program}"))
+        }
+        "router" => {
+            let wanted = m.get_one::<String>("kind").map_or("", String::as_str);
+            let kind = Router::ALL.into_iter().find(|kind| kind.name() == wanted);
+            let kind = kind.context("unknown kind of router")?;
+            Lab::open(name)?.put_behind(kind, &hosts().collect::<Vec<_>>())
         }
         "partition" => Lab::open(name)?.partition(&hosts().collect::<Vec<_>>()),
         "loss" => {

@@ -8,4 +8,5 @@
 mod docker;
 mod import_circles;
 mod retries;
+mod routers;
 mod underlay;
