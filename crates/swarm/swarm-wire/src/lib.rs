@@ -56,6 +56,7 @@ mod tests {
                     ..Default::default()
                 }],
                 root_ca: b"r".to_vec(),
+                directory: Vec::new(),
                 node: Some(pb::Node {
                     vxlanudp_port: 4789,
                     ..Default::default()

@@ -25,6 +25,7 @@
 
 pub mod agent;
 mod allocator;
+pub mod anywhere;
 pub mod ca;
 mod constraint;
 pub mod control;

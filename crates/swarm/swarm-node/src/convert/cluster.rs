@@ -1,5 +1,6 @@
 //! The swarm itself: settings, CA and join tokens.
 
+use ::swarm::anywhere::is_internal_label;
 use engine_types::{Base64, Error, Result, swarm};
 use swarm_wire::pb;
 
@@ -51,11 +52,16 @@ pub fn cluster_info(cluster: &pb::Cluster) -> swarm::ClusterInfo {
     }
 }
 
+fn without_internal_labels(mut annotations: pb::Annotations) -> pb::Annotations {
+annotations.labels.retain(|name, _| !is_internal_label(name));
+annotations
+}
+
 fn spec_json(spec: pb::ClusterSpec) -> swarm::Spec {
     let raft = spec.raft.unwrap_or_default();
     let ca = spec.ca_config.unwrap_or_default();
     swarm::Spec {
-        annotations: annotations_json(spec.annotations.as_ref()),
+        annotations: annotations_json(spec.annotations.map(without_internal_labels).as_ref()),
         orchestration: swarm::OrchestrationConfig {
             task_history_retention_limit: spec
                 .orchestration
@@ -131,7 +137,7 @@ pub fn cluster_spec_pb(spec: swarm::Spec) -> Result<pb::ClusterSpec> {
         annotations: annotations_pb(swarm::Annotations {
             name: or(spec.annotations.name, "default".into()),
             ..spec.annotations
-        }),
+        }).map(without_internal_labels),
         acceptance_policy: None,
         orchestration: Some(pb::OrchestrationConfig {
             task_history_retention_limit: spec

@@ -1,5 +1,6 @@
 //! Nodes.
 
+use ::swarm::anywhere::is_internal_label;
 use ::swarm::ca::expired;
 use engine_types::{Base64, Error, Result, swarm};
 use swarm_wire::pb;
@@ -52,6 +53,7 @@ fn description(d: Option<&pb::NodeDescription>) -> swarm::NodeDescription {
     let mut engine = d.engine.clone().unwrap_or_default();
     engine.labels.remove(::swarm::HOST_NETWORKS_LABEL);
     engine.labels.remove(::swarm::engine_stream::LABEL);
+    engine.labels.retain(|name, _| !is_internal_label(name));
     let platform = d.platform.clone().unwrap_or_default();
     let resources = d.resources.clone().unwrap_or_default();
     swarm::NodeDescription {

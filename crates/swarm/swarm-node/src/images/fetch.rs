@@ -172,11 +172,11 @@ impl Fetcher {
     }
 
     async fn ask_all(&self, id: &str, except: &BTreeSet<String>) -> Result<Sender> {
-        let managers = self.agent.wait().await.borrow().managers.clone();
+        let status = self.agent.wait().await.borrow().clone();
         let mut answers = FuturesUnordered::new();
-        for manager in managers {
+        for manager in &status.managers {
             if manager.node_id != self.identity.node_id && !except.contains(&manager.addr) {
-                answers.push(self.ask(manager.addr, id));
+                answers.push(self.ask(manager.addr.clone(), status.routes_to(manager), id));
             }
         }
         let mut error = Error::not_found(format!("no manager has {id}"));
@@ -195,8 +195,8 @@ impl Fetcher {
         Err(error)
     }
 
-    async fn ask(&self, addr: String, id: &str) -> Result<Sender, Status> {
-        let client = Client::connect(&self.identity, &addr).await?;
+    async fn ask(&self, addr: String, routes: Vec<agent::Route>, id: &str) -> Result<Sender, Status> {
+        let client = Client::connect(&self.identity, &addr, routes).await?;
         let offer = serde_json::from_slice(&client.describe(id).await?);
         let offer = offer.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Sender {

@@ -1,8 +1,9 @@
 //! Keeps a session open with one of the managers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use retry::Backoff;
+use tokio::net::TcpStream;
 use tonic::{Code, Status};
 use tracing::{debug, info};
 
@@ -10,17 +11,26 @@ use super::session;
 use super::shared::Shared;
 use crate::ca::{Error, request};
 use crate::rpc::status_text;
+use crate::tls::dial::{Route, race};
 
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
 const RETRY: Backoff = Backoff::new(SHORT_PAUSE, Duration::from_secs(8));
+/// With the tunnel, pauses stay short for a while after a session: a router that gets a new address
+/// is away for seconds, and the node has to be back before the leader replaces its tasks.
+const HURRY_TIME: Duration = Duration::from_secs(30);
+const HURRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(agent: &Shared) {
     let mut backoff = RETRY;
     let mut session_id = String::new();
     // Number of managers to try before the next long pause.
     let mut left = 0_usize;
+    let mut last_session = Instant::now();
     loop {
-        let Some(addr) = agent.remotes().select(rand::random_range(0.0..1.0)) else {
+        if agent.has_tunnel() {
+            agent.remotes().add(agent.join_addrs.iter().cloned());
+        }
+        let Some(mut addr) = agent.remotes().select(rand::random_range(0.0..1.0)) else {
             agent.disconnected("no manager is known".into());
             return;
         };
@@ -28,8 +38,14 @@ pub(super) async fn run(agent: &Shared) {
         let ended = if agent.identity.has_expired() {
             replace_certificate(agent, &addr).await
         } else {
-            session::run(agent, &addr, &mut session_id, &mut registered).await
+            match connect(agent, &mut addr).await {
+                Ok(tcp) => session::run(agent, &addr, tcp, &mut session_id, &mut registered).await,
+                Err(status) => status,
+            }
         };
+        if registered {
+            last_session = Instant::now();
+        }
         if ended.code() == Code::Ok {
             debug!(reason = ended.message(), "opening the session again");
             continue;
@@ -49,6 +65,9 @@ pub(super) async fn run(agent: &Shared) {
             left = managers;
             pause = backoff.exact_pause();
         }
+        if agent.has_tunnel() && last_session.elapsed() < HURRY_TIME {
+            pause = pause.min(HURRY_PAUSE);
+        }
         info!(
             manager = addr,
             status = status_text(&ended),
@@ -60,6 +79,25 @@ pub(super) async fn run(agent: &Shared) {
         // All agents lose their sessions at once, so they spread over the whole pause.
         tokio::time::sleep(pause.mul_f64(rand::random_range(0.0..1.0))).await;
     }
+}
+
+/// Connects to the `chosen` manager. With the tunnel, a node need not reach every manager: it tries
+/// the others as well, and `chosen` becomes the one that answers.
+async fn connect(agent: &Shared, chosen: &mut String) -> Result<TcpStream, Status> {
+    let mut addrs = vec![chosen.clone()];
+    if agent.has_tunnel() {
+        addrs.extend(agent.remotes().others(chosen));
+    }
+    let routes = addrs
+        .iter()
+        .map(|addr| Route::to(&agent.dial_address(addr)))
+        .collect();
+    let (index, tcp) = race(routes).await?;
+    for silent in &addrs[..index] {
+        agent.remotes().observe(silent, false);
+    }
+    *chosen = addrs.swap_remove(index);
+    Ok(tcp)
 }
 
 /// A node that was switched off for long has an expired certificate, with which no manager opens a session.

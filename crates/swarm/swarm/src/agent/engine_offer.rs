@@ -22,11 +22,20 @@ pub(super) async fn run(agent: &Shared, api: &Connections, to_others: bool) {
     let mut status = agent.status.subscribe();
     let mut current = BTreeMap::<_, DropGuard>::new();
     let mut offers = FuturesUnordered::new();
+    let mut public_addr = None;
     loop {
         let mut former = std::mem::take(&mut current);
         let Status {
             mut managers, node, ..
         } = status.borrow_and_update().clone();
+        let seen = node
+            .as_ref()
+            .and_then(|node| Some(node.status.as_ref()?.addr.clone()));
+        if public_addr.is_some() && public_addr != seen && agent.has_tunnel() {
+            // The connections from the former address are dead, and would take long to time out.
+            former.clear();
+        }
+        public_addr = seen;
         // Until the first session, the list may name a manager that was removed long ago.
         if !to_others || node.is_none() {
             managers.retain(|manager| manager.node_id == agent.identity.node_id);
@@ -53,10 +62,13 @@ async fn keep_offering(agent: &Shared, manager: pb::Peer, api: &Connections) {
     let mut backoff = RETRY;
     loop {
         let mut status = agent.status.subscribe();
-        let addr = agent.dial_address(&manager.addr);
-        let ended = offer(&agent.identity, &manager.node_id, &addr, api).await;
+        let mut routes = status.borrow().routes_to(&manager);
+        for route in &mut routes {
+            route.addr = agent.dial_address(&route.addr);
+        }
+        let ended = offer(&agent.identity, &manager.node_id, routes, api).await;
         debug!(
-            manager = addr,
+            manager = manager.addr,
             ?ended,
             "the connection for the Engine API ended"
         );

@@ -6,10 +6,19 @@ use async_trait::async_trait;
 use swarm_wire::pb;
 use tokio::sync::mpsc;
 
+use crate::anywhere::Directory;
+
 /// Runs tasks on this node. Errors become task states.
 #[async_trait]
 pub trait Executor: Send + Sync + 'static {
     async fn describe(&self) -> pb::NodeDescription;
+    /// Called before stored tasks resume, and whenever the tunnel's directory has changed. In a
+    /// session it comes before `configure`, the keys and all tasks, which wait for it.
+    async fn set_directory(&self, _directory: Arc<Directory>) {}
+    /// Returns an IPv4 socket inside the tunnel, where each manager answers on port 2377.
+    fn tunnel_socket(&self) -> Option<tokio::net::TcpSocket> {
+        None
+    }
     /// Called at the start of a session and when the node object has changed (availability, role,
     /// network attachments). Returns whether it succeeded; if not, it is called again later.
     async fn configure(&self, node: &pb::Node) -> bool;

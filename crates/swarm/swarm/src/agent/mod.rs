@@ -11,6 +11,7 @@
 mod connection;
 mod database;
 mod dependencies;
+mod directory;
 mod engine_offer;
 mod executor;
 mod logs;
@@ -36,15 +37,19 @@ use tonic::transport::Channel;
 use tracing::warn;
 
 use self::database::{Database, Write};
+use self::directory::LocalDirectory;
 use self::remotes::Remotes;
 use self::renewal::Renewal;
 use self::shared::Shared;
 use self::worker::Worker;
+use crate::anywhere::Directory;
 use crate::ca::{Error, Identity};
 use crate::rpc::with_deadline;
 
+pub use self::directory::stored_directory;
 pub use self::executor::{Dependencies, Executor, TaskController, TaskError};
 pub use self::shared::{OwnManager, Status};
+pub use crate::tls::dial::Route;
 
 /// Returns the managers (`host:port`) that are stored in `dir`.
 pub fn known_managers(dir: &Path) -> Vec<String> {
@@ -81,11 +86,15 @@ impl Agent {
         identity: Identity,
         executor: Arc<dyn Executor>,
     ) -> Result<Self, Error> {
+        let local_directory = LocalDirectory::load(&config.dir)?;
+        let directory = local_directory.current();
         let (database, stored, writer) = Database::open(&config.dir)?;
         let remotes = Remotes::load(&config.dir, &config.managers);
-        let worker = Worker::start(executor, database.clone(), stored).await;
+        executor.set_directory(directory.clone()).await;
+        let worker = Worker::start(executor.clone(), database.clone(), stored).await;
         let status = Status {
             managers: remotes.peers(),
+            executor: Some(Arc::downgrade(&executor)),
             ..Default::default()
         };
         let channel = watch::Sender::new(None);
@@ -99,6 +108,10 @@ impl Agent {
                 channel,
                 remotes: Mutex::new(remotes),
                 key_times: Default::default(),
+                join_addrs: config.managers,
+                local_directory: Mutex::new(local_directory),
+                applied_directory: directory.clone().into(),
+                directory: watch::Sender::new(directory),
             },
             database,
             writer: Mutex::new(Some(writer)),
@@ -120,6 +133,11 @@ impl Agent {
 
     pub fn status(&self) -> watch::Receiver<Status> {
         self.0.shared.status.subscribe()
+    }
+
+    /// Returns the tunnel's directory. Until the first session, it is the stored one.
+    pub fn directory(&self) -> watch::Receiver<Arc<Directory>> {
+        self.0.shared.directory.subscribe()
     }
 
     /// Offers this node's Engine API to its own manager, and `to_others`, until the agent stops.
@@ -186,6 +204,7 @@ impl Agent {
         inner.stop.cancel();
         inner.background.close();
         inner.background.wait().await;
+        inner.shared.local_directory().save();
         inner.shared.channel.send_replace(None);
         let disconnect = |status: &mut Status| status.connected = false;
         inner.shared.status.send_modify(disconnect);

@@ -135,6 +135,17 @@ impl Remotes {
         chosen.map(|(addr, _)| addr.clone())
     }
 
+    /// Returns all managers but `chosen`. The one that has failed last comes last.
+    pub fn others(&self, chosen: &str) -> Vec<String> {
+        let mut others: Vec<_> = self
+            .known
+            .iter()
+            .filter(|(addr, _)| *addr != chosen)
+            .collect();
+        others.sort_by_key(|(_, remote)| remote.failed);
+        others.into_iter().map(|(addr, _)| addr.clone()).collect()
+    }
+
     /// Notes whether a manager works. One that has failed is only chosen when no other works.
     pub fn observe(&mut self, addr: &str, works: bool) {
         let last = self.known.values().map(|remote| remote.failed).max();

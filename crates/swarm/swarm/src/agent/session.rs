@@ -2,14 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use retry::Backoff;
 use swarm_wire::pb;
 use swarm_wire::pb::dispatcher_client::DispatcherClient;
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::client::TlsStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tracing::{debug, info, warn};
@@ -17,11 +20,14 @@ use tracing::{debug, info, warn};
 use super::logs;
 use super::shared::Shared;
 use crate::ca::MANAGER;
+use crate::ca::certificate::Leaf;
 use crate::rpc::{RPC_TIMEOUT, with_deadline};
-use crate::tls::dial::{MAX_MESSAGE, connect};
+use crate::tls::dial::{self, MAX_MESSAGE};
 
 /// How often to check whether the node's description has changed.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
+/// The longest pause between heartbeats in a swarm with the tunnel. Some NATs forget after 30 s.
+const NAT_KEEPALIVE: Duration = Duration::from_secs(20);
 /// Pauses before the executor gets a node object again that it could not apply.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
@@ -46,10 +52,11 @@ type UntilFailure = Result<Infallible, Status>;
 pub(super) async fn run(
     agent: &Shared,
     addr: &str,
+    tcp: TcpStream,
     id: &mut String,
     registered: &mut bool,
 ) -> Status {
-    match open(agent, addr, id).await {
+    match open(agent, addr, tcp, id).await {
         Ok((session, stream)) => {
             *registered = true;
             *id = session.id.clone();
@@ -64,15 +71,19 @@ pub(super) async fn run(
 async fn open<'a>(
     agent: &'a Shared,
     addr: &str,
+    tcp: TcpStream,
     id: &str,
 ) -> Result<(Session<'a>, Streaming<pb::SessionMessage>), Status> {
     let tls = agent.identity.live.get().client.clone();
-    let channel = connect(&agent.dial_address(addr), tls, MANAGER).await?;
+    let io = dial::within_deadline(addr, dial::handshake(tcp, tls, MANAGER)).await?;
+    let answered = peer(&io);
+    let channel = dial::channel(addr, io).await?;
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let description = describe(agent).await;
     let request = pb::SessionRequest {
         description: Some(description.clone()),
         session_id: id.to_owned(),
+        directory_digest: agent.local_directory().digest(),
     };
     let opened = timeout(RPC_TIMEOUT, async {
         let mut stream = client.session(request).await?.into_inner();
@@ -83,6 +94,21 @@ async fn open<'a>(
         .await
         .map_err(|_| Status::deadline_exceeded("session initiation timed out"))?;
     let (stream, first) = opened?;
+    let mut managers = first
+        .managers
+        .iter()
+        .filter_map(|manager| manager.peer.as_ref());
+    if !managers.any(|manager| manager.addr == addr)
+        && let Some((manager_id, at)) = answered
+        && manager_id != agent.identity.node_id
+    {
+        agent.local_directory().note_address(manager_id, at);
+    }
+    if first.directory.is_empty() && agent.has_tunnel() {
+        warn!(
+            "the leader does not know `pontoon swarm anywhere`: this node keeps its tunnel, but learns of no changes. Upgrade the managers"
+        );
+    }
     let session = Session {
         agent,
         client,
@@ -93,11 +119,18 @@ async fn open<'a>(
         unapplied_keys: watch::Sender::default(),
     };
     info!(manager = addr, "opened a session with the manager");
-    session.handle(first).await;
+    session.handle(first).await?;
     agent.reporter().report_all();
     agent.channel.send_replace(Some(channel));
     agent.status.send_modify(|status| status.connected = true);
     Ok((session, stream))
+}
+
+/// Returns the node id and the address of the manager at the other end.
+fn peer(io: &TlsStream<TcpStream>) -> Option<(String, SocketAddr)> {
+    let (tcp, tls) = io.get_ref();
+    let leaf = Leaf::from_der(tls.peer_certificates()?.first()?).ok()?;
+    Some((leaf.subject.node_id, tcp.peer_addr().ok()?))
 }
 
 /// Returns the executor's description of the node, with the root CA that it trusts and its certificate's issuer.
@@ -138,13 +171,13 @@ impl Session<'_> {
             let beat = timeout(RPC_TIMEOUT, beat).await;
             let response = beat.map_err(|_| Status::deadline_exceeded("heartbeat timed out"))??;
             self.agent.remotes().retry_save();
+            self.agent.local_directory().save();
             let period = response.into_inner().period.unwrap_or_default();
-            sleep(
-                Duration::try_from(period)
-                    .unwrap_or_default()
-                    .max(Duration::from_millis(10)),
-            )
-            .await;
+            let mut period = Duration::try_from(period).unwrap_or_default();
+            if self.agent.has_tunnel() {
+                period = period.min(NAT_KEEPALIVE);
+            }
+            sleep(period.max(Duration::from_millis(10))).await;
         }
     }
 
@@ -155,7 +188,7 @@ impl Session<'_> {
             let keys = self.unapplied_keys.borrow().clone();
             tokio::select! {
                 message = stream.message() => {
-                    self.handle(message?.ok_or_else(|| closed("session"))?).await;
+                    self.handle(message?.ok_or_else(|| closed("session"))?).await?;
                     backoff.reset();
                 }
                 () = sleep(backoff.pause()), if unapplied || !keys.is_empty() => {
@@ -176,7 +209,35 @@ impl Session<'_> {
         }
     }
 
-    async fn handle(&self, message: pb::SessionMessage) {
+    async fn handle(&self, message: pb::SessionMessage) -> Result<(), Status> {
+        // The phase comes first: it decides whether gossip and tasks may send outside the tunnel.
+        if !message.directory.is_empty() {
+            self.update_directory(&message.directory).await?;
+        }
+        if message.directory.is_empty() || message.node.is_some() {
+            self.update_node(message).await;
+        }
+        self.agent.update_detours();
+        Ok(())
+    }
+
+    async fn update_directory(&self, difference: &[u8]) -> Result<(), Status> {
+        let difference = serde_json::from_slice(difference).map_err(|error| {
+            Status::internal(format!("cannot read the tunnel's directory: {error}"))
+        })?;
+        self.agent.local_directory().apply(difference);
+        let directory = self.agent.local_directory().current();
+        let mut applied = self.agent.applied_directory.lock().await;
+        if *applied != directory || *self.agent.directory.borrow() != directory {
+            self.agent.directory.send_replace(directory.clone());
+            let executor = self.agent.worker.executor();
+            executor.set_directory(directory.clone()).await;
+            *applied = directory;
+        }
+        Ok(())
+    }
+
+    async fn update_node(&self, message: pb::SessionMessage) {
         self.agent.remotes().replace(&message.managers);
         let managers = message
             .managers

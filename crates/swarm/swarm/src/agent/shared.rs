@@ -1,18 +1,22 @@
 //! What the agent's session and the rest of the agent share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use swarm_wire::pb;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+use super::directory::{Detours, LocalDirectory};
+use super::executor::Executor;
 use super::remotes::Remotes;
 use super::renewal::Renewal;
 use super::reporter::Reporter;
 use super::worker::Worker;
+use crate::anywhere::Directory;
 use crate::ca::Identity;
+use crate::tls::dial::Route;
 
 /// The manager on this host. Its advertised address may belong to a router (NAT, an elastic IP) and be unreachable from the host.
 #[derive(Clone, Debug)]
@@ -30,7 +34,30 @@ pub struct Status {
     pub connected: bool,
     pub node: Option<pb::Node>,
     pub managers: Vec<pb::Peer>,
+    /// Further addresses of the managers, by node id. There are none without the tunnel.
+    pub(super) detours: BTreeMap<String, Detours>,
+    /// Makes the sockets for detours through the tunnel.
+    pub(super) executor: Option<Weak<dyn Executor>>,
     pub error: String,
+}
+
+impl Status {
+    /// Returns the routes to a manager in the order to try them, the advertised address first.
+    pub fn routes_to(&self, manager: &pb::Peer) -> Vec<Route> {
+        let mut routes = vec![Route::to(&manager.addr)];
+        let Some(detours) = self.detours.get(&manager.node_id) else {
+            return routes;
+        };
+        routes.extend(detours.joined_at.map(|addr| Route::to(&addr.to_string())));
+        let executor = self.executor.as_ref().and_then(Weak::upgrade);
+        if let Some(socket) = executor.and_then(|executor| executor.tunnel_socket()) {
+            routes.push(Route {
+                addr: detours.in_tunnel.to_string(),
+                socket: Some(socket),
+            });
+        }
+        routes
+    }
 }
 
 pub(super) struct Shared {
@@ -44,9 +71,38 @@ pub(super) struct Shared {
     /// Subsystem and Lamport time of the keys that the executor has.
     pub key_times: tokio::sync::Mutex<BTreeSet<(String, u64)>>,
     pub renewal: Renewal,
+    /// The addresses in the join command, which no manager may advertise.
+    pub join_addrs: Vec<String>,
+    pub local_directory: Mutex<LocalDirectory>,
+    pub directory: watch::Sender<Arc<Directory>>,
+    /// The directory that the executor has. A session may end while the executor takes a new one.
+    pub applied_directory: tokio::sync::Mutex<Arc<Directory>>,
 }
 
 impl Shared {
+    pub fn local_directory(&self) -> MutexGuard<'_, LocalDirectory> {
+        self.local_directory
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the swarm runs the tunnel, so that this node may be behind NAT.
+    pub fn has_tunnel(&self) -> bool {
+        !self.directory.borrow().switch.is_off()
+    }
+
+    pub fn update_detours(&self) {
+        let directory = self.local_directory();
+        self.status.send_if_modified(|status| {
+            let ids = status.managers.iter().map(|manager| &manager.node_id);
+            let others = ids.filter(|id| **id != self.identity.node_id);
+            let detours = others
+                .filter_map(|id| Some((id.clone(), directory.detours(id)?)))
+                .collect();
+            std::mem::replace(&mut status.detours, detours) != status.detours
+        });
+    }
+
     pub fn remotes(&self) -> MutexGuard<'_, Remotes> {
         self.remotes.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -18,15 +18,19 @@ pub fn host_networks_label(networks: &[IpNet]) -> (String, String) {
     (HOST_NETWORKS_LABEL.to_owned(), networks.join(","))
 }
 
-/// Returns the networks that a node reports. Of Docker's nodes, only the address is known.
-pub fn host_networks(node: &pb::Node) -> Vec<IpNet> {
+pub(crate) fn reported_networks(node: &pb::Node) -> impl Iterator<Item = IpNet> {
     let engine = node.description.as_ref().and_then(|d| d.engine.as_ref());
     let label = engine.and_then(|engine| engine.labels.get(HOST_NETWORKS_LABEL));
-    let reported = label
+    label
         .into_iter()
         .flat_map(|text| text.split(','))
         .take(MAX_PER_NODE)
-        .filter_map(|text| text.parse().ok());
+        .filter_map(|text| text.parse().ok())
+}
+
+/// Returns the networks that a node reports. Of Docker's nodes, only the address is known.
+pub fn host_networks(node: &pb::Node) -> Vec<IpNet> {
+    let reported = reported_networks(node);
     let status = node.status.as_ref();
     let address = status.and_then(|status| status.addr.parse::<IpAddr>().ok());
     reported.chain(address.map(IpNet::from)).collect()

@@ -58,6 +58,7 @@ impl Identity {
             token: token.to_owned(),
             availability,
             path,
+            has_tunnel: true,
             ..Default::default()
         };
         let cert_pem = issue(client, asked).await?;

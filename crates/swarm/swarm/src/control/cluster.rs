@@ -9,6 +9,7 @@ use tonic::Status;
 use super::cluster_spec::check;
 use super::refusal::Refusal;
 use super::{Control, nodes, root};
+use crate::anywhere::rules;
 use crate::ca::{UnlockKey, token};
 
 impl Control {
@@ -37,6 +38,7 @@ impl Control {
             }
             cluster.root_ca = Some(root.clone());
             let mut spec = spec.clone();
+            rules::update_cluster(tx, &cluster, &mut spec).map_err(Refusal::precondition)?;
             if let Some(ca) = &mut spec.ca_config {
                 // The CA's key is stored in `root_ca`. The spec is visible to users.
                 ca.signing_ca_cert.clear();

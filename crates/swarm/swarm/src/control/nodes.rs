@@ -9,6 +9,7 @@ use tonic::Status;
 
 use super::Control;
 use super::refusal::Refusal;
+use crate::anywhere::{numbers, rules};
 use crate::ca::certificate::Leaf;
 use crate::ext::{NodeExt, TaskExt};
 use crate::network_keys;
@@ -33,6 +34,7 @@ impl Control {
                 .as_ref()
                 .clone();
             check_role(tx, &node, &spec)?;
+            rules::check_node_spec(tx.state(), &node, &spec).map_err(Refusal::invalid)?;
             node.meta.get_or_insert_default().version = Some(pb::Version { index: version });
             node.spec = Some(spec.clone());
             Ok(tx.update(node)?)
@@ -109,6 +111,7 @@ fn blacklist(tx: &mut Tx, node: &pb::Node) -> Result<(), Refusal> {
         .blacklisted_certificates
         .insert(node.id.clone(), entry);
     expire_blacklist(&mut cluster);
+    numbers::retire(tx.state(), node, &mut cluster);
     network_keys::revoke_all(&mut cluster);
     Ok(tx.update(cluster)?)
 }

@@ -32,17 +32,18 @@ pub struct Asker {
 /// Leads to the API's server. A Unix socket tells the end of a client's input from its leaving.
 pub type Connections = mpsc::Sender<(UnixStream, Asker)>;
 
-/// Serves the manager `manager_id` at `addr` until the connection ends. Fails with `Unsupported` if
-/// the manager is Docker's or of an earlier release.
+/// Serves the manager `manager_id` by one of `routes` until the connection ends. Fails with
+/// `Unsupported` if the manager is Docker's or of an earlier release.
 pub(crate) async fn offer(
     identity: &Identity,
     manager_id: &str,
-    addr: &str,
+    routes: Vec<dial::Route>,
     api: &Connections,
 ) -> io::Result<()> {
     let mut config = (*identity.live.get().client).clone();
     config.alpn_protocols.insert(0, ENGINE_PROTOCOL.into());
-    let tls = dial::handshake(addr, Arc::new(config), MANAGER);
+    let (_, tcp) = dial::race(routes).await.map_err(io::Error::other)?;
+    let tls = dial::handshake(tcp, Arc::new(config), MANAGER);
     let tls = timeout(pipe::ANSWER_TIMEOUT, tls).await?;
     let mut tls = tls.map_err(io::Error::other)?;
     let (tcp, session) = tls.get_mut();

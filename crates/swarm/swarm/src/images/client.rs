@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use crate::ca::{Identity, MANAGER};
-use crate::tls::dial::connect;
+use crate::tls::dial;
 
 pub(crate) const PATH: &str = "/pontoon.Images";
 
@@ -30,9 +30,16 @@ const BUSY_ATTEMPTS: usize = 3600;
 pub struct Client(Channel);
 
 impl Client {
-    pub async fn connect(identity: &Identity, addr: &str) -> Result<Self, Status> {
+    /// Connects to the manager at `addr`, by the first route that answers.
+    pub async fn connect(
+        identity: &Identity,
+        addr: &str,
+        routes: Vec<dial::Route>,
+    ) -> Result<Self, Status> {
         let tls = identity.live.get().client.clone();
-        Ok(Self(connect(addr, tls, MANAGER).await?))
+        let (_, tcp) = dial::race(routes).await?;
+        let io = dial::within_deadline(addr, dial::handshake(tcp, tls, MANAGER)).await?;
+        Ok(Self(dial::channel(addr, io).await?))
     }
 
     /// Fails with `NotFound` if the manager lacks the image, or serves no images.

@@ -15,6 +15,8 @@ use tracing::info;
 
 use super::approval::check_approval;
 use super::background::Background;
+use crate::anywhere::rules::{MANAGERS_NEED, NEEDS_TUNNEL};
+use crate::anywhere::{Phase, Switch};
 use crate::ca::certificate::Subject;
 use crate::ca::external::ExternalCa;
 use crate::ca::root::{DEFAULT_EXPIRY, RootCa};
@@ -70,7 +72,16 @@ impl Certificates {
 
     /// Refuses a node that would advertise an address behind NAT: it would get tasks that nobody
     /// reaches. Through a load balancer in front of the managers, the source address means nothing.
-    fn check_path(&self, path: &pb::JoinPath, seen: IpAddr) -> Result<(), Status> {
+    fn check_path(
+        &self,
+        path: &pb::JoinPath,
+        seen: IpAddr,
+        role: pb::NodeRole,
+    ) -> Result<(), Status> {
+        let has_tunnel = Switch::of(&self.cluster.view()).phase == Phase::On;
+        if has_tunnel && role == pb::NodeRole::Worker {
+            return Ok(());
+        }
         let group = self.cluster.store.status();
         let is_direct = group
             .borrow()
@@ -78,9 +89,16 @@ impl Certificates {
             .values()
             .any(|m| m.addr == path.manager_addr);
         match path.node_ip.parse::<IpAddr>() {
+            Ok(own) if is_direct && own != seen && has_tunnel => {
+                Err(Status::failed_precondition(format!(
+                    "this node is behind NAT (its address is {own}, but the manager sees {seen}): \
+                     {MANAGERS_NEED}"
+                )))
+            }
             Ok(own) if is_direct && own != seen => Err(Status::failed_precondition(format!(
                 "this node is behind NAT: its address is {own}, but the manager sees {seen}, so other \
-                 nodes would not reach its containers. Forward 7946/tcp, 7946/udp and the data path \
+                 nodes would not reach its containers. Run `pontoon swarm anywhere on` on a \
+                 manager, and join again. Or forward 7946/tcp, 7946/udp and the data path \
                  port (4789/udp by default) to it and join with --advertise-addr {seen}, or connect \
                  the nodes by a VPN. To join all the same, use --advertise-addr {own}"
             ))),
@@ -119,8 +137,11 @@ impl Certificates {
         } else {
             limited.as_ref().ok_or_else(invalid)?.role
         };
+        if !request.has_tunnel && !Switch::of(&self.cluster.view()).is_off() {
+            return Err(Status::failed_precondition(NEEDS_TUNNEL));
+        }
         if let Some(path) = &request.path {
-            self.check_path(path, seen)?;
+            self.check_path(path, seen, role)?;
         }
         let node_id = new_id();
         let signed = self.sign(&cluster, &node_id, role, request.csr);

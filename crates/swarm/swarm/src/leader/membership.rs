@@ -9,6 +9,8 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::roles::desired;
+use crate::anywhere::Switch;
+use crate::anywhere::rules::MANAGERS_NEED;
 use crate::ca::{Identity, MANAGER};
 use crate::manager::access::caller;
 use crate::manager::grpc_store::store_status;
@@ -38,10 +40,14 @@ impl Membership {
         let answer = timeout(DIAL_BACK, answer).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         answer.map(drop).map_err(|status| {
-            Status::unknown(format!(
+            let mut text = format!(
                 "could not connect to prospective new cluster member using its advertised address: {}",
                 crate::rpc::status_text(&status)
-            ))
+            );
+            if !Switch::of(&self.store.view()).is_off() {
+                text = format!("{text}: {MANAGERS_NEED}");
+            }
+            Status::unknown(text)
         })
     }
 

@@ -16,7 +16,7 @@ use tracing::info;
 
 use crate::ca::{Identity, MANAGER};
 use crate::rpc::RPC_TIMEOUT;
-use crate::tls::dial::handshake;
+use crate::tls::dial::{Route, connect_tcp, handshake};
 
 /// Pause between two looks at a leader that is alive.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -60,7 +60,8 @@ pub(super) async fn run(store: Store, identity: Identity) {
 async fn wait_until_closed(addr: &str, identity: &Identity) {
     let client = identity.live.get().client.clone();
     let connected = async {
-        let stream = handshake(addr, client, MANAGER).await.ok()?;
+        let tcp = connect_tcp(Route::to(addr)).await.ok()?;
+        let stream = handshake(tcp, client, MANAGER).await.ok()?;
         let http = http2::Builder::new(TokioExecutor::new());
         http.handshake::<_, Body>(TokioIo::new(stream)).await.ok()
     };

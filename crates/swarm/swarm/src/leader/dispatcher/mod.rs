@@ -3,6 +3,7 @@
 mod assignment_stream;
 pub(super) mod assignments;
 mod changes;
+mod directory;
 mod liveness;
 pub(super) mod node_sessions;
 pub(super) mod node_status;
@@ -26,6 +27,7 @@ use tonic::{Request, Response, Status};
 use tracing::{debug, info, warn};
 
 use self::assignment_stream::dispatcher_stopped;
+use self::directory::Publisher;
 use self::node_sessions::NodeSessions;
 use self::ready_nodes::{ReadyNode, ReadyNodes};
 use self::session_stream::must_disconnect;
@@ -33,6 +35,7 @@ use self::sessions::Sessions;
 use self::status_reports::Reports;
 use super::background::{Background, end_stream};
 use crate::allocator::attachment_addresses;
+use crate::anywhere::rules::admit;
 use crate::ext::{NodeExt, TaskExt};
 use crate::id::new_id;
 use crate::manager::access::{Caller, caller};
@@ -47,6 +50,7 @@ pub(crate) struct Dispatcher {
     cluster: ClusterStore,
     sessions: Arc<Sessions>,
     ready_nodes: ReadyNodes,
+    directory: Publisher,
     reports: Arc<Reports>,
     background: Background,
 }
@@ -82,8 +86,17 @@ impl Dispatcher {
             let background = background.clone();
             async move { changes::run(store, &sessions, background).await }
         });
+        let directory = Publisher::new(cluster.clone());
+        background.spawn({
+            let directory = directory.clone();
+            let background = background.clone();
+            async move {
+                background.until_stopping(directory.run()).await;
+            }
+        });
         Self {
             cluster,
+            directory,
             sessions,
             ready_nodes,
             reports,
@@ -121,9 +134,11 @@ impl Dispatcher {
         request: pb::SessionRequest,
     ) -> Result<String, Status> {
         let state = self.cluster.view();
-        if !state.nodes.contains_key(&caller.node_id) {
+        let Some(stored) = state.nodes.get(&caller.node_id) else {
             return Err(Status::not_found("node not found"));
-        }
+        };
+        // The transaction checks again. A refused attempt must not count as a heartbeat.
+        admit(&state, stored, request.description.as_ref()).map_err(Status::failed_precondition)?;
         let addr = self.node_addr(caller);
         let session_id = {
             let mut nodes = self.sessions.lock();
@@ -206,7 +221,10 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         request: Request<pb::SessionRequest>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let caller = caller(&request)?;
-        let session_id = self.register(&caller, request.into_inner()).await?;
+        let mut request = request.into_inner();
+        let known_digest = std::mem::take(&mut request.directory_digest);
+        let session_id = self.register(&caller, request).await?;
+        let directory = self.directory.subscribe(known_digest);
         let (sink, stream) = mpsc::channel(1);
         let dispatcher = self.clone();
         self.background.spawn(async move {
@@ -215,6 +233,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
                 &dispatcher.sessions,
                 &caller.node_id,
                 &session_id,
+                directory,
                 &sink,
             );
             let ended = dispatcher.background.until_stopping(messages).await;

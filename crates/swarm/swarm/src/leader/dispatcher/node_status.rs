@@ -8,6 +8,7 @@ use swarm_wire::pb;
 use swarm_wire::pb::node_status::State;
 use tonic::Status;
 
+use crate::anywhere::rules::admit;
 use crate::ext::NodeExt;
 use crate::manager::grpc_store::store_status;
 
@@ -40,7 +41,7 @@ pub fn mark_ready(
         message: String::new(),
         addr: addr.to_string(),
     };
-    let description = description.cloned().or_else(|| node.description.clone());
+    let description = admit(tx.state(), &node, description).map_err(Status::failed_precondition)?;
     if node.status.as_ref() == Some(&status) && node.description == description {
         return Ok(());
     }

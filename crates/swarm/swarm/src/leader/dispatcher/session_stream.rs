@@ -1,4 +1,5 @@
-//! The stream of a session: the node's own object, the managers, the encryption keys and the root CA.
+//! The stream of a session: the node's own object, the managers, the encryption keys, the root CA
+//! and the tunnel's directory.
 
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use swarm_wire::pb;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::directory::Subscription;
 use super::sessions::Sessions;
 use crate::manager::access;
 use crate::manager::grpc_store::ClusterStore;
@@ -20,6 +22,7 @@ pub async fn run(
     sessions: &Sessions,
     node_id: &str,
     session_id: &str,
+    mut directory: Subscription,
     sink: &mpsc::Sender<Result<pb::SessionMessage, Status>>,
 ) -> Option<Status> {
     let mut changed = sessions.subscribe_node(node_id);
@@ -36,13 +39,23 @@ pub async fn run(
             sessions.lock().remove(node_id);
             return Some(access::removed(node_id));
         };
+        let difference = directory.take();
         if !sent.is_some_and(|sent| sent.is_same(&next)) {
-            sink.send(Ok(next.message(session_id))).await.ok()?;
+            sink.send(Ok(next.message(session_id, difference)))
+                .await
+                .ok()?;
+        } else if !difference.is_empty() {
+            let message = pb::SessionMessage {
+                directory: difference,
+                ..Default::default()
+            };
+            sink.send(Ok(message)).await.ok()?;
         }
         sent = Some(next);
         tokio::select! {
             _ = changed.changed() => {}
             _ = group.changed() => {}
+            () = directory.changed() => {}
             () = sink.closed() => return None,
         }
     }
@@ -95,7 +108,7 @@ impl Contents {
             && self.managers == other.managers
     }
 
-    fn message(&self, session_id: &str) -> pb::SessionMessage {
+    fn message(&self, session_id: &str, directory: Vec<u8>) -> pb::SessionMessage {
         let root_ca = self.cluster.root_ca.as_ref();
         pb::SessionMessage {
             session_id: session_id.to_owned(),
@@ -103,6 +116,7 @@ impl Contents {
             managers: self.managers.clone(),
             network_bootstrap_keys: self.cluster.network_bootstrap_keys.clone(),
             root_ca: root_ca.map(|ca| ca.ca_cert.clone()).unwrap_or_default(),
+            directory,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The gRPC services as clients see them: which certificates may call what, and how sessions work.
 
+mod anywhere;
 mod gate;
 mod leadership;
 mod shared_key;
@@ -283,7 +284,7 @@ async fn a_node_needs_a_session_and_has_one_at_a_time() {
     // A node may continue its open session.
     let again = pb::SessionRequest {
         session_id: other.session_id.clone(),
-        description: None,
+        ..Default::default()
     };
     let mut third = worker.session(again).await.unwrap().into_inner();
     assert_eq!(

@@ -1,0 +1,126 @@
+//! This node's copy of the tunnel's directory. It is on disk unless the switch is off, so that a
+//! node that restarts without a manager sends nothing in the clear.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use disk::Survives;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use crate::anywhere::{Difference, Directory};
+use crate::ca::Error;
+
+/// A manager answers on this port in the tunnel, whichever one it has on its host.
+const PORT_IN_TUNNEL: u16 = 2377;
+
+/// The addresses to try for a manager that does not answer at its advertised one.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Detours {
+    pub joined_at: Option<SocketAddr>,
+    pub in_tunnel: SocketAddr,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Stored {
+    directory: Directory,
+    /// By manager: an address at which it has answered, but which it does not advertise.
+    joined_at: BTreeMap<String, SocketAddr>,
+}
+
+impl disk::json::Record for Stored {
+    const FORMAT: u32 = 1;
+}
+
+pub(super) struct LocalDirectory {
+    path: PathBuf,
+    stored: Stored,
+    unsaved: bool,
+    has_warned: bool,
+}
+
+/// Returns the directory that is stored in `dir`. Without one, its switch is off.
+pub fn stored_directory(dir: &Path) -> Result<Arc<Directory>, Error> {
+    Ok(LocalDirectory::load(dir)?.current())
+}
+
+impl LocalDirectory {
+    pub fn load(dir: &Path) -> Result<Self, Error> {
+        let path = dir.join("directory.json");
+        let stored = disk::json::load(&path).map_err(|error| {
+            Error::Other(format!(
+                "{}: {error}: restore the file, or leave the swarm and join again",
+                path.display()
+            ))
+        })?;
+        Ok(Self {
+            path,
+            stored: stored.unwrap_or_default(),
+            unsaved: false,
+            has_warned: false,
+        })
+    }
+
+    pub fn digest(&self) -> Vec<u8> {
+        self.stored.directory.digest()
+    }
+
+    /// Returns the managers' directory, with the addresses that only this node knows.
+    pub fn current(&self) -> Arc<Directory> {
+        let mut directory = self.stored.directory.clone();
+        for (id, addr) in &self.stored.joined_at {
+            if let Some(member) = directory.members.get_mut(id)
+                && !member.endpoints.contains(&addr.ip())
+            {
+                member.endpoints.push(addr.ip());
+            }
+        }
+        Arc::new(directory)
+    }
+
+    pub fn note_address(&mut self, manager_id: String, addr: SocketAddr) {
+        self.stored.joined_at.insert(manager_id, addr);
+    }
+
+    pub fn detours(&self, manager_id: &str) -> Option<Detours> {
+        let member = self.stored.directory.members.get(manager_id)?;
+        Some(Detours {
+            joined_at: self.stored.joined_at.get(manager_id).copied(),
+            in_tunnel: (member.address(), PORT_IN_TUNNEL).into(),
+        })
+    }
+
+    /// Applies a difference. New members can wait for the next [`Self::save`], since many may join
+    /// at once.
+    pub fn apply(&mut self, difference: Difference) {
+        let directory = &mut self.stored.directory;
+        let switch = directory.switch;
+        let members = directory.members.len();
+        directory.apply(difference);
+        self.unsaved |= !switch.is_off() || !directory.switch.is_off();
+        if directory.switch != switch || directory.members.len() <= members {
+            self.save();
+        }
+    }
+
+    /// Writes the file if it is out of date.
+    pub fn save(&mut self) {
+        if !self.unsaved {
+            return;
+        }
+        let saved = if self.stored.directory.switch.is_off() {
+            disk::remove_file(&self.path, Survives::PowerCut)
+        } else {
+            disk::json::save(&self.path, &self.stored, Survives::PowerCut)
+        };
+        if let Err(error) = &saved
+            && !self.has_warned
+        {
+            warn!(%error, "failed to store the tunnel's directory: trying again");
+        }
+        self.unsaved = saved.is_err();
+        self.has_warned = saved.is_err();
+    }
+}

@@ -1,0 +1,29 @@
+//! The control side of `pontoon swarm anywhere`, which puts all traffic between nodes into a tunnel.
+//!
+//! | fact | stored in | written by |
+//! |---|---|---|
+//! | [`Switch`]: phase and ports | a label of the cluster | the command |
+//! | [`Report`]: a node's public key and addresses | an engine label | the node, in its session |
+//! | a node's number | an engine label | the leader |
+//!
+//! Clients cannot write engine labels, and the Engine API hides all of these labels. The leader
+//! derives the [`Directory`] from them, and sends its differences in each node's session.
+
+mod directory;
+pub(crate) mod numbers;
+mod report;
+pub(crate) mod rules;
+mod switch;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::directory::Difference;
+pub use self::directory::{Directory, Member, RELAY_LABEL};
+pub use self::report::Report;
+pub use self::rules::check_members;
+pub use self::switch::{DEFAULT_PORT, Phase, Switch};
+
+/// Whether a label of the cluster or of an engine is one that clients neither see nor set.
+pub fn is_internal_label(name: &str) -> bool {
+    [switch::LABEL, report::LABEL, numbers::LABEL].contains(&name)
+}
