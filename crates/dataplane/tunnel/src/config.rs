@@ -10,6 +10,8 @@ use aws_lc_rs::hmac;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use crate::host_key::{HostKey, PublicKey};
+
 /// The complete configuration of a tunnel.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Config {
@@ -25,11 +27,21 @@ pub struct Config {
     pub framing: Framing,
 }
 
+impl Config {
+    pub(crate) fn swarm(&self) -> Option<&Swarm> {
+        match &self.framing {
+            Framing::Swarm(swarm) => Some(swarm),
+            _ => None,
+        }
+    }
+}
+
 /// How a packet is carried to another host.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Framing {
     Plain(Plain),
     Mesh(Mesh),
+    Swarm(Swarm),
     Overlay(Overlay),
     DockerEsp(DockerEsp),
 }
@@ -95,10 +107,11 @@ impl PairKey {
 pub enum KeyKind {
     /// Derived from a secret that all hosts share. Packets have format 1.
     Shared = 0,
-    /// A lasting key of two hosts. It carries only the TLS connections that yield session keys.
-    /// Packets have format 2.
+    /// A lasting key of two hosts. It carries only the TLS connections that yield session keys,
+    /// or in a swarm the messages between the tunnels. Packets have format 2.
     Bootstrap = 1,
-    /// Exported from a TLS connection between two hosts. Packets have format 2.
+    /// Exported from a TLS connection between two hosts, or in a swarm the result of a handshake.
+    /// Packets have format 2.
     Session = 2,
 }
 
@@ -114,6 +127,103 @@ pub struct Overlay {
     pub hosts: BTreeSet<Ipv4Addr>,
     /// UDP port of the tunnels on all hosts.
     pub port: u16,
+}
+
+/// Encrypted packets between the nodes of a swarm, wherever they are: as in a [`Mesh`], but the
+/// process agrees on keys and exchanges addresses itself, and only with the peers that it needs.
+///
+/// With the unspecified IPv6 address in [`Config::listen`], both families are used, or only IPv4
+/// on a host without IPv6. A packet that is too long for its path is sent in fragments.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Swarm {
+    /// This node's virtual address. Those of all nodes are from one /16.
+    pub address: Ipv4Addr,
+    pub key: HostKey,
+    /// As in [`Mesh`].
+    pub counter: PathBuf,
+    /// The port at which nodes accept TCP connections from those whose UDP is blocked.
+    pub tcp_port: u16,
+    /// This node listens at that port.
+    pub accepts_tcp: bool,
+    /// As in [`SwarmPeer`]. With `None`, this node relays nothing.
+    pub relay_rank: Option<u32>,
+    pub peers: Vec<SwarmPeer>,
+    /// Peers to which the best path is found and kept even without traffic.
+    pub probed: BTreeSet<Ipv4Addr>,
+}
+
+/// Another node of a swarm.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SwarmPeer {
+    /// Its virtual address.
+    pub address: Ipv4Addr,
+    pub public_key: PublicKey,
+    /// Where it might receive UDP. TCP goes to the same IP addresses.
+    pub endpoints: BTreeSet<SocketAddr>,
+    pub accepts_tcp: bool,
+    /// `None` if it does not relay. Each node keeps in touch with the first relays that answer it,
+    /// by rank and then by address. So all nodes must be given the same ranks.
+    pub relay_rank: Option<u32>,
+}
+
+/// The path to a node of a [`Swarm`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PathStatus {
+    pub kind: PathKind,
+    /// The virtual address of the node that relays.
+    pub relay: Option<Ipv4Addr>,
+    /// The longest IP packet that is known to cross the underlay on this path. `None` until it has
+    /// been measured, and over TCP.
+    pub mtu: Option<u16>,
+    /// The age of the session key.
+    pub key_age: Option<Duration>,
+    pub why_not_direct: Option<NotDirect>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PathKind {
+    /// Nothing has been sent lately.
+    #[default]
+    Idle,
+    /// Packets wait for the peer, which has not answered so far.
+    Unreachable,
+    /// UDP to a private address in one of this host's subnets.
+    Lan,
+    Direct,
+    /// UDP to a relay.
+    Relayed,
+    /// TCP to the peer, or to a relay.
+    Tcp,
+}
+
+/// Why packets go through a relay or over TCP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NotDirect {
+    LittleTraffic,
+    Searching,
+    UdpBlocked,
+    PeerUdpBlocked,
+    NoCommonFamily,
+    SymmetricNat,
+    PeerSymmetricNat,
+    NoHairpin,
+    NoAnswer,
+}
+
+impl fmt::Display for NotDirect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::LittleTraffic => "too little traffic to look for a direct path",
+            Self::Searching => "still looking for a direct path",
+            Self::UdpBlocked => "UDP is blocked at this node",
+            Self::PeerUdpBlocked => "UDP is blocked at the other node",
+            Self::NoCommonFamily => "one node has only IPv4 and the other only IPv6",
+            Self::SymmetricNat => "this node is behind a NAT that changes ports",
+            Self::PeerSymmetricNat => "the other node is behind a NAT that changes ports",
+            Self::NoHairpin => "both nodes are behind one NAT without hairpinning",
+            Self::NoAnswer => "no address of the other node answers over UDP",
+        })
+    }
 }
 
 /// Encrypted packets to and from the hosts of a swarm that run Docker's daemon: plain ESP, as their kernel sends and expects it.
@@ -212,10 +322,24 @@ impl Association {
     pub fn in_mesh(from: Ipv4Addr, to: Ipv4Addr, secret: [u8; 36]) -> Self {
         let (key, salt) = secret.split_at(32);
         Self {
-            spi: to.to_bits() << 16 | from.to_bits() & 0xffff,
+            spi: Self::spi(from, to),
             key: key.to_vec(),
             salt: [salt[0], salt[1], salt[2], salt[3]],
         }
+    }
+
+    /// The same in a swarm, whose keys have 128 bits.
+    pub(crate) fn in_swarm(from: Ipv4Addr, to: Ipv4Addr, secret: [u8; 32]) -> Self {
+        let [.., a, b, c, d] = secret;
+        Self {
+            spi: Self::spi(from, to),
+            key: secret[..16].to_vec(),
+            salt: [a, b, c, d],
+        }
+    }
+
+    fn spi(from: Ipv4Addr, to: Ipv4Addr) -> u32 {
+        to.to_bits() << 16 | from.to_bits() & 0xffff
     }
 }
 
@@ -270,6 +394,9 @@ pub struct PeerStatus {
     pub received_bytes: u64,
     /// Packets to or from it that were dropped: `unreachable`, `unknown key`, `forged` or `repeated`.
     pub dropped: BTreeMap<String, u64>,
+    /// Only in a [`Swarm`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<PathStatus>,
 }
 
 impl PeerStatus {
@@ -288,6 +415,7 @@ impl PeerStatus {
             received_packets: 0,
             received_bytes: 0,
             dropped: BTreeMap::new(),
+            path: None,
         }
     }
 }

@@ -11,7 +11,8 @@
 //! That is format 1. The two highest bits of the IV are the [`KeyKind`]; they are 0 in format 1, and
 //! 3 is left for a later format. Format 2 has random bits in place of the sequence number, which
 //! are XORed into the salt. A virtual machine that is restored with its memory repeats its packet
-//! numbers under the same key, but draws other bits and so has other nonces.
+//! numbers under the same key, but draws other bits and so has other nonces. In a swarm, the four
+//! highest of these bits are [`Marks`].
 
 use std::ops::Range;
 
@@ -45,6 +46,34 @@ pub struct Key<const CHECK_VALUE: usize> {
     salt: [u8; 4],
 }
 
+/// How many session keys a node of a swarm can have for one peer.
+pub const SLOTS: u8 = 8;
+
+/// The part of a swarm's packet that is authenticated but can be read without a key.
+#[derive(Clone, Copy)]
+pub struct Marks {
+    /// The sender has addressed it to a relay. Others may reach a relay by mistake, as two homes
+    /// can use the same private address.
+    pub is_relayed: bool,
+    /// Where the receiver keeps the session key.
+    pub slot: u8,
+}
+
+impl Marks {
+    pub fn of(packet: &[u8]) -> Self {
+        let bits = packet.get(4).map_or(0, |byte| byte >> 4);
+        Self {
+            is_relayed: bits >= SLOTS,
+            slot: bits % SLOTS,
+        }
+    }
+
+    /// Writes the marks over the highest of a packet's random bits.
+    pub fn over(self, random: u32) -> u32 {
+        u32::from(self.is_relayed) << 31 | u32::from(self.slot) << 28 | random & 0x0fff_ffff
+    }
+}
+
 /// The contents of an ESP packet.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Opened {
@@ -73,6 +102,11 @@ impl<const CHECK_VALUE: usize> Key<CHECK_VALUE> {
     /// The length of the ESP packet for this much data.
     pub fn sealed_len(data: usize) -> usize {
         HEADER + (data + 2).next_multiple_of(ALIGNMENT) + CHECK_VALUE
+    }
+
+    /// How much data fits into an ESP packet of at most this length.
+    pub fn room_in(sealed: usize) -> usize {
+        (sealed / ALIGNMENT * ALIGNMENT).saturating_sub(HEADER + 2 + CHECK_VALUE)
     }
 
     /// Encrypts `data` into an ESP packet, which is as long as [`Self::sealed_len`] says. Returns `None` if that fails; the

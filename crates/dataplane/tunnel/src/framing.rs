@@ -1,17 +1,15 @@
 //! The framings behind one interface.
 
-use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::Instant;
 
 use anyhow::Result;
 
 use crate::config::{self, Config, Status};
 use crate::docker_esp::DockerEsp;
-use crate::esp_udp::EspUdp;
+use crate::esp_udp::{EspUdp, Swarm};
 use crate::offload::Offload;
 use crate::plain::Plain;
-use crate::udp::{Outgoing, Udp};
+use crate::wire::{Endpoint, Io};
 
 pub enum Framing {
     Plain(Plain),
@@ -22,14 +20,21 @@ pub enum Framing {
 impl Framing {
     /// `former` is the framing before a change of the configuration.
     pub fn new(config: &Config, former: Option<&Self>) -> Result<Self> {
+        let is_swarm = config.swarm().is_some();
         let former_esp = former.and_then(|former| match former {
-            Self::EspUdp(esp) => Some(esp),
+            Self::EspUdp(esp) if esp.swarm.is_some() == is_swarm => Some(esp),
             _ => None,
         });
         let port = config.vxlan_port;
         Ok(match &config.framing {
             config::Framing::Plain(plain) => Self::Plain(Plain::new(plain)),
             config::Framing::Mesh(mesh) => Self::EspUdp(EspUdp::new(mesh, port, former_esp)?),
+            config::Framing::Swarm(swarm) => Self::EspUdp(EspUdp::of_swarm(
+                swarm,
+                config.listen.port(),
+                port,
+                former_esp,
+            )?),
             config::Framing::Overlay(overlay) => {
                 Self::EspUdp(EspUdp::of_overlay(overlay, port, former_esp)?)
             }
@@ -44,36 +49,42 @@ impl Framing {
     }
 
     /// Sends a packet from the TUN device to the host that its destination is behind.
-    pub fn send(&self, packet: &mut [u8], offload: &Offload, out: &mut Outgoing, socket: &Udp) {
+    pub fn send(&self, packet: &mut [u8], offload: &Offload, io: &mut Io) {
         match self {
-            Self::Plain(plain) => plain.send(packet, offload, out, socket),
-            Self::EspUdp(esp) => esp.send(packet, offload, out, socket),
-            Self::DockerEsp(esp) => esp.send(packet, offload, out, socket),
+            Self::Plain(plain) => plain.send(packet, offload, io.out, io.wire),
+            Self::EspUdp(esp) => esp.send(packet, offload, io),
+            Self::DockerEsp(esp) => esp.send(packet, offload, io.out, io.wire),
         }
     }
 
-    /// Returns the place of the packet that a datagram contains. Bytes before the datagram can be overwritten. `reply` sends
+    /// Returns the place of the packet that a datagram contains. Bytes before the datagram can be overwritten. `io` sends
     /// answers, and packets for other hosts.
     pub fn receive(
         &self,
         buffer: &mut [u8],
         datagram: Range<usize>,
-        from: SocketAddr,
-        now: Instant,
-        reply: (&mut Outgoing, &Udp),
+        from: Endpoint,
+        io: &mut Io,
     ) -> Option<Range<usize>> {
         match self {
             Self::Plain(plain) => plain.receive(buffer, datagram),
-            Self::EspUdp(esp) => esp.receive(buffer, datagram, from, now, reply),
+            Self::EspUdp(esp) => esp.receive(buffer, datagram, from, io),
             Self::DockerEsp(esp) => esp.receive(buffer, datagram),
         }
     }
 
-    /// Must be called about once a second.
-    pub fn poll(&self, socket: &Udp) {
+    pub fn swarm(&self) -> Option<&Swarm> {
+        match self {
+            Self::EspUdp(esp) => esp.swarm.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// Must be called about once a second, and ten times as often in a swarm.
+    pub fn poll(&self, io: &mut Io) {
         match self {
             Self::Plain(_) => {}
-            Self::EspUdp(esp) => esp.poll(socket),
+            Self::EspUdp(esp) => esp.poll(io),
             Self::DockerEsp(esp) => esp.poll(),
         }
     }

@@ -1,8 +1,10 @@
 //! Internals that the fuzz targets need. Not for other users.
 
+use std::cell::RefCell;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
@@ -11,13 +13,35 @@ use crate::framing::Framing;
 use crate::gro::Merger;
 use crate::offload::{HEADER, Offload};
 use crate::pump::HEADROOM;
-use crate::udp::{Outgoing, Udp};
+use crate::wire::{Endpoint, Io, Outgoing, Wire};
 
-/// A tunnel without a device. It sends real datagrams, so all hosts that it hears of must be on loopback.
+/// Keeps datagrams instead of sending them.
+#[derive(Default)]
+struct Recorder(RefCell<Vec<Vec<u8>>>);
+
+impl Wire for Recorder {
+    fn transmit(&self, _: Endpoint, data: &[u8], size: usize) -> io::Result<()> {
+        self.0
+            .borrow_mut()
+            .extend(data.chunks(size).map(<[u8]>::to_vec));
+        Ok(())
+    }
+
+    fn transmit_with_ttl(&self, to: SocketAddr, datagram: &[u8], _: u8) -> io::Result<()> {
+        self.transmit(to.into(), datagram, datagram.len())
+    }
+
+    fn connect(&self, _: SocketAddr) {}
+
+    fn keep(&self, _: SocketAddr) {}
+}
+
+/// A tunnel without a device and without sockets.
 pub struct Tunnel {
     framing: Framing,
     merger: Merger,
-    socket: Udp,
+    wire: Recorder,
+    now: Instant,
     out: Outgoing,
 }
 
@@ -33,13 +57,27 @@ impl Tunnel {
         Ok(Self {
             framing: Framing::new(&config, None)?,
             merger: Merger::new(config.vxlan_port, true),
-            socket: Udp::bind(config.listen)?,
+            wire: Recorder::default(),
+            now: Instant::now(),
             out: Outgoing::new(),
         })
     }
 
-    pub fn poll(&self) {
-        self.framing.poll(&self.socket);
+    /// Lets time pass, and handles the timers.
+    pub fn poll(&mut self, after: Duration) {
+        self.now += after;
+        self.framing
+            .poll(&mut Io::new(self.now, &mut self.out, &self.wire));
+    }
+
+    /// Takes the datagrams that it has sent.
+    pub fn sent(&self) -> Vec<Vec<u8>> {
+        self.wire.0.take()
+    }
+
+    /// Encrypts any bytes as a message to another node of a swarm.
+    pub fn seal_message(&self, to: Ipv4Addr, message: &[u8]) -> Option<Vec<u8>> {
+        self.framing.swarm()?.seal_message(to, message)
     }
 
     pub fn status(&self) -> Status {
@@ -52,10 +90,10 @@ impl Tunnel {
         if let Some((header, packet)) = packet.split_first_chunk_mut::<HEADER>()
             && let Some(offload) = Offload::parse(header)
         {
-            let Self { framing, out, .. } = self;
-            framing.send(packet, &offload, out, &self.socket);
+            let io = &mut Io::new(self.now, &mut self.out, &self.wire);
+            self.framing.send(packet, &offload, io);
         }
-        self.out.flush(&self.socket);
+        self.out.flush(&self.wire);
     }
 
     /// Handles datagrams that have arrived together, and returns the packets for the device.
@@ -72,14 +110,13 @@ impl Tunnel {
         for datagram in datagrams {
             let range = start..start + datagram.len();
             start = range.end;
-            let reply = (&mut self.out, &self.socket);
-            let now = Instant::now();
-            if let Some(packet) = { &self.framing }.receive(&mut buffer, range, from, now, reply) {
+            let io = &mut Io::new(self.now, &mut self.out, &self.wire);
+            if let Some(packet) = self.framing.receive(&mut buffer, range, from.into(), io) {
                 self.merger.push(&mut buffer, packet, &mut write);
             }
         }
         self.merger.flush(&mut buffer, &mut write);
-        self.out.flush(&self.socket);
+        self.out.flush(&self.wire);
         packets
     }
 }

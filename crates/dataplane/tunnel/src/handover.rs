@@ -3,13 +3,18 @@
 //! Closing a queue or a socket drops the packets in it. So this process gets the same ones, and
 //! begins to read them when the other one has stopped. That needs no help from the other process.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use socket2::{Socket, Type};
 
 use crate::config::Config;
+
+const STATE: &str = "pontoon-sessions";
 
 /// Returns pairs of a queue of the configured device and a socket at the configured address.
 pub fn inherit(predecessor: Pid, config: &Config) -> io::Result<Vec<(OwnedFd, Socket)>> {
@@ -41,4 +46,18 @@ pub fn inherit(predecessor: Pid, config: &Config) -> io::Result<Vec<(OwnedFd, So
         return Err(io::Error::other("it has another device or port"));
     }
     Ok(queues.into_iter().zip(sockets).collect())
+}
+
+/// Creates the file in memory to which a swarm's tunnel writes its sessions when it stops. Only
+/// those who may read the memory of this process can open it.
+pub fn create_state() -> io::Result<File> {
+    Ok(memfd_create(STATE, MemfdFlags::CLOEXEC)?.into())
+}
+
+/// Opens that file of the predecessor. It is empty until the predecessor has stopped.
+pub fn open_state(predecessor: Pid) -> Option<File> {
+    let name = PathBuf::from(format!("/memfd:{STATE} (deleted)"));
+    let entries = std::fs::read_dir(format!("/proc/{}/fd", predecessor.as_raw_nonzero())).ok()?;
+    let mut paths = entries.flatten().map(|entry| entry.path());
+    File::open(paths.find(|path| path.read_link().is_ok_and(|target| target == name))?).ok()
 }

@@ -21,47 +21,63 @@
 //! | `gso.rs`, `gro.rs` | segmentation and receive offload |
 //! | `esp_udp/`, `docker_esp/`, `plain.rs` | framings: ESP in UDP, Docker's ESP, flannel's `udp` |
 //! | `esp.rs`, `replay.rs`, `keys.rs` | AES-GCM, replay protection, keys |
-//! | `endpoints.rs` | keepalives, NAT hole punching, and relays for hosts behind symmetric NAT |
+//! | `endpoints/`, `relays.rs` | the paths to a peer: keepalives, roaming, the choice of relays |
+//! | `esp_udp/swarm/` | what a swarm adds: home relays, and the messages between the tunnels |
+//! | `member/` | its cores: Noise handshake, sessions, hole punching, path MTU |
+//! | `fragment.rs` | fits packets into the path MTU |
+//! | `wire.rs`, `udp.rs`, `tcp.rs` | the network, which tests replace by a simulation |
 //! | `handover.rs` | takes over from the former process at an upgrade |
 
 mod checksum;
 mod cipher;
 mod config;
 mod counter;
+pub mod device;
 mod docker_esp;
 mod endpoints;
 mod esp;
 mod esp_udp;
+mod fragment;
 mod framing;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod gro;
 mod gso;
 mod handover;
+mod host_key;
 mod keys;
 mod layout;
+mod local;
+mod member;
 mod offload;
 mod peer;
 mod plain;
 mod process;
 mod pump;
+mod relays;
 mod replay;
+mod sockets;
 mod spi_probe;
+mod swarm_host;
 mod sys;
+mod tcp;
 #[cfg(test)]
 mod tests;
 mod tun;
 mod udp;
 mod vxlan_queue;
 mod waiting;
+mod wire;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 pub use config::{
-    Association, Config, DockerEsp, Framing, KeyKind, KeyStatus, KeyUse, Mesh, Overlay, PairKey,
-    Peer, PeerStatus, Plain, SpiHash, Status, SwarmKey,
+    Association, Config, DockerEsp, Framing, KeyKind, KeyStatus, KeyUse, Mesh, NotDirect, Overlay,
+    PairKey, PathKind, PathStatus, Peer, PeerStatus, Plain, SpiHash, Status, Swarm, SwarmKey,
+    SwarmPeer,
 };
+pub use host_key::{HostKey, PublicKey};
 pub use process::serve;
 pub use spi_probe::probe_spi_hashes;
 

@@ -1,28 +1,28 @@
 //! Another host of a mesh or swarm: its keys, its paths, and what has been exchanged with it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use anyhow::Result;
 
 use crate::config::{Association, KeyKind, PeerStatus};
 use crate::counter::Counters;
-use crate::endpoints::{Current, Paths};
+use crate::endpoints::{Current, Paths, Route};
 use crate::esp::{self, Esp, Opened};
 use crate::keys::Keys;
+use crate::member::message::{ADDRESS_LEN, read_address, write_address};
 use crate::replay::{FAR_AHEAD, Window};
-use crate::sys::fresh_random;
-use crate::udp::{Outgoing, Udp};
+use crate::sys::{fresh_random, lock};
+use crate::wire::{Endpoint, Io, Outgoing};
 
 /// Messages between the tunnels themselves. An answer has the number of the ping, and the address from which that came.
 /// In format 2, the highest number that its sender has received follows. Others are ignored.
 const PING: u8 = 1;
 const ANSWER: u8 = 2;
-const ADDRESS_LEN: usize = 16 + 2;
-/// How far the packets that arrive first in a handover may be out of order.
-const REORDERED: u64 = 256;
+/// How far the packets that arrive first in a handover or a session may be out of order.
+pub const REORDERED: u64 = 256;
 
 /// What the daemon says about a peer.
 pub struct PeerConfig {
@@ -85,6 +85,7 @@ pub struct State {
     paths: Mutex<Paths>,
     seen_at: Mutex<Option<SocketAddr>>,
     sent_bytes: AtomicU64,
+    fragment_id: AtomicU16,
     /// By [`Reason`].
     dropped: [AtomicU64; REASONS.len()],
 }
@@ -92,7 +93,7 @@ pub struct State {
 #[derive(Default)]
 struct Received {
     /// The last packets; `None` until one of them is known to be fresh. A sender's numbers go up, whichever key they are for.
-    window: Option<Window>,
+    window: Option<Box<Window>>,
     /// The window began with a packet that was not known to be fresh. See [`Peer::accept`].
     is_provisional: bool,
     /// The number of the first answer to a ping.
@@ -115,6 +116,7 @@ impl Peer {
                 paths: Mutex::default(),
                 seen_at: Mutex::default(),
                 sent_bytes: AtomicU64::default(),
+                fragment_id: AtomicU16::default(),
                 dropped: Default::default(),
             })
         };
@@ -128,6 +130,23 @@ impl Peer {
             peer.paths().check_current();
         }
         Ok(peer)
+    }
+
+    /// A node of a swarm. The daemon gives it no keys.
+    pub fn lazy(address: Ipv4Addr, counters: &Counters) -> Result<Self> {
+        let config = PeerConfig {
+            address,
+            send: Vec::new(),
+            receive: Vec::new(),
+            endpoints: Vec::new(),
+        };
+        let peer = Self::new(&config, None, counters)?;
+        *peer.paths() = Paths::lazy();
+        Ok(peer)
+    }
+
+    pub fn next_fragment_id(&self) -> u16 {
+        self.state.fragment_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Takes the number for the next packet. Returns `None` if it must not be used yet.
@@ -144,7 +163,7 @@ impl Peer {
     pub fn accept(&self, number: u64, opened: &Opened, now: Instant, in_handover: bool) -> bool {
         let mut received = lock(&self.state.received);
         if in_handover && received.window.is_none() {
-            received.window = Some(Window::after(number.saturating_sub(REORDERED)));
+            received.window = Some(Window::after(number.saturating_sub(REORDERED)).into());
             received.is_provisional = true;
         }
         let window = received.window.as_mut();
@@ -154,6 +173,45 @@ impl Peer {
         received.packets += 1;
         received.bytes += opened.data.len() as u64;
         is_new
+    }
+
+    /// The highest number received, once a packet was known to be fresh.
+    pub fn highest(&self) -> Option<u64> {
+        lock(&self.state.received)
+            .window
+            .as_deref()
+            .map(Window::highest)
+    }
+
+    /// Begins to accept the numbers after `last`, unless packets are accepted already.
+    pub fn begin_window(&self, last: u64) {
+        lock(&self.state.received)
+            .window
+            .get_or_insert_with(|| Window::after(last).into());
+    }
+
+    /// Follows a peer whose fresh packet shows that it has started again with lower numbers.
+    /// Returns whether it has.
+    pub fn rewind_window(&self, fresh: u64) -> bool {
+        let mut received = lock(&self.state.received);
+        let window = received.window.as_deref_mut();
+        let window = window.filter(|window| window.is_far_ahead_of(fresh));
+        window
+            .map(|window| *window = Window::after(fresh))
+            .is_some()
+    }
+
+    /// Continues after the highest number that the peer has received. If that is ahead, this host
+    /// was restored from a snapshot. If the gap is wider, the peer starts a new window instead.
+    pub fn skip_used_numbers(&self, highest: u64) {
+        let next = self.state.next.load(Ordering::Relaxed);
+        if (next..=next + FAR_AHEAD).contains(&highest) {
+            self.state.next.fetch_max(highest + 1, Ordering::Relaxed);
+        }
+    }
+
+    pub fn set_seen_at(&self, address: SocketAddr) {
+        *lock(&self.state.seen_at) = Some(address);
     }
 
     /// Refuses from now on what the peer has sent before its first answer.
@@ -185,36 +243,36 @@ impl Peer {
     }
 
     /// The address and the key for a packet, if the peer can be reached.
-    pub fn route(&self, is_control: bool) -> Option<(SocketAddr, &Esp)> {
-        Some((self.current()?.address, self.keys.chosen(is_control)?))
+    pub fn route(&self, is_control: bool) -> Option<(Endpoint, &Esp)> {
+        Some((
+            self.current()?.route.endpoint()?,
+            self.keys.chosen(is_control)?,
+        ))
     }
 
     /// Pings the addresses that are due, under all keys.
-    pub fn poll(&self, relays: &[SocketAddr], counters: &Counters, socket: &Udp) {
+    pub fn poll(&self, relays: &[Route], counters: &Counters, io: &Io) {
         let now = Instant::now();
         self.keys.choose(now);
         let due = self.paths().poll(now, relays);
         if due.is_empty() {
             return;
         }
+        // They overtake an answer in `io`. So the peer's answer comes before its waiting packets.
         let mut out = Outgoing::new();
+        let io = &mut Io::new(now, &mut out, io.wire);
         for address in due {
             if let Some(number) = self.next_number(counters) {
                 self.paths().pinged(now, address, number);
                 for key in self.keys.all() {
-                    send_message(key, &[PING], number, address, (&mut out, socket));
+                    send_message(key, &[PING], number, address, io);
                 }
             }
         }
-        out.flush(socket);
+        io.flush();
     }
 
-    pub fn handle_message(
-        &self,
-        message: &Message,
-        counters: &Counters,
-        reply: (&mut Outgoing, &Udp),
-    ) -> Next {
+    pub fn handle_message(&self, message: &Message, counters: &Counters, reply: &mut Io) -> Next {
         let next = match message.bytes {
             [PING] => self.handle_ping(message, counters, reply),
             [ANSWER, answer @ ..] => self.handle_answer(message, answer),
@@ -223,21 +281,13 @@ impl Peer {
         next.unwrap_or(Next::Nothing)
     }
 
-    fn handle_ping(
-        &self,
-        ping: &Message,
-        counters: &Counters,
-        reply: (&mut Outgoing, &Udp),
-    ) -> Option<Next> {
+    fn handle_ping(&self, ping: &Message, counters: &Counters, reply: &mut Io) -> Option<Next> {
         let key = self.keys.get(ping.key)?;
         let mut answer = vec![ANSWER];
         answer.extend(ping.number.to_be_bytes());
-        answer.extend(ipv6(ping.from.ip()).octets());
-        answer.extend(ping.from.port().to_be_bytes());
+        answer.extend(write_address(ping.from));
         if key.kind() != KeyKind::Shared {
-            let received = lock(&self.state.received);
-            let highest = received.window.as_ref().map_or(0, Window::highest);
-            answer.extend(highest.to_be_bytes());
+            answer.extend(self.highest().unwrap_or(0).to_be_bytes());
         }
         send_message(key, &answer, self.next_number(counters)?, ping.from, reply);
         let is_first_copy =
@@ -265,23 +315,18 @@ impl Peer {
         self.keys.handle_answer(now, message.key, ping);
         // Nobody else can have answered, and nobody before the ping was sent.
         if self.paths().handle_answer(now, ping) {
-            let mut received = lock(&state.received);
-            let window = received.window.as_ref();
-            if window.is_none_or(|window| window.is_far_ahead_of(message.number)) {
-                received.window = Some(Window::after(message.number));
-            }
-            received.first_answer.get_or_insert(message.number);
+            self.rewind_window(message.number);
+            self.begin_window(message.number);
+            lock(&state.received)
+                .first_answer
+                .get_or_insert(message.number);
             // Through another host, the peer sees that host's address.
             if !message.is_relayed {
-                *lock(&state.seen_at) = read_address(seen_at);
+                self.set_seen_at(read_address(*seen_at));
             }
         }
-        // This host was restored from a snapshot, and the peer takes its packets for replays. If
-        // the gap is wider, the peer starts a new window instead.
-        if let Some(highest) = rest.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
-            && (next..=next + FAR_AHEAD).contains(&highest)
-        {
-            state.next.fetch_max(highest + 1, Ordering::Relaxed);
+        if let Some(highest) = rest.first_chunk() {
+            self.skip_used_numbers(u64::from_be_bytes(*highest));
         }
         (was_reached != [true; 2]).then_some(Next::SendWaiting)
     }
@@ -295,7 +340,9 @@ impl Peer {
         let dropped = dropped.map(|(reason, count)| (reason.to_string(), load(count)));
         PeerStatus {
             address: self.address,
-            endpoint: current.map(|current| current.address),
+            endpoint: current
+                .and_then(|current| current.route.endpoint())
+                .map(Endpoint::address),
             relayed: current.is_some_and(|current| current.relayed),
             key: self.keys.status(Instant::now()),
             seen_at: *lock(&state.seen_at),
@@ -306,39 +353,17 @@ impl Peer {
             received_packets: received.packets,
             received_bytes: received.bytes,
             dropped: dropped.filter(|(_, count)| *count > 0).collect(),
+            path: None,
         }
     }
 }
 
-fn send_message(
-    key: &Esp,
-    message: &[u8],
-    number: u64,
-    to: SocketAddr,
-    (out, socket): (&mut Outgoing, &Udp),
-) {
-    out.push(socket, to, Esp::sealed_len(message.len()), |packet| {
+fn send_message(key: &Esp, message: &[u8], number: u64, to: SocketAddr, io: &mut Io) {
+    io.push(to.into(), Esp::sealed_len(message.len()), |packet| {
         key.seal_salted((number, fresh_random()?), message, esp::NONE, packet)
     });
 }
 
 fn add(counter: &AtomicU64, more: usize) {
     counter.fetch_add(more as u64, Ordering::Relaxed);
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn ipv6(address: IpAddr) -> Ipv6Addr {
-    match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped(),
-        IpAddr::V6(address) => address,
-    }
-}
-
-fn read_address(bytes: &[u8]) -> Option<SocketAddr> {
-    let (address, port) = bytes.split_first_chunk::<16>()?;
-    let port = u16::from_be_bytes(port.try_into().ok()?);
-    Some((IpAddr::from(*address).to_canonical(), port).into())
 }

@@ -7,7 +7,7 @@ use crate::checksum::Sum;
 use crate::config;
 use crate::gso::{Checksums, segments};
 use crate::offload::Offload;
-use crate::udp::{Outgoing, Udp};
+use crate::wire::{Outgoing, Wire};
 
 const HEADER: usize = 20;
 
@@ -36,7 +36,13 @@ impl Plain {
         Some(route.2)
     }
 
-    pub fn send(&self, packet: &mut [u8], offload: &Offload, out: &mut Outgoing, socket: &Udp) {
+    pub fn send(
+        &self,
+        packet: &mut [u8],
+        offload: &Offload,
+        out: &mut Outgoing,
+        socket: &dyn Wire,
+    ) {
         let Some(host) = decrement_ttl(packet).and_then(|to| self.route(to)) else {
             return;
         };

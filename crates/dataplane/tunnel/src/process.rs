@@ -8,17 +8,22 @@ use anyhow::{Context as _, Result};
 use arc_swap::ArcSwap;
 use rustix::process::Pid;
 use sidecar::Control;
+use socket2::Type;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::config::{self, Config, Status};
-use crate::esp_udp::HANDOVER;
+use crate::esp_udp::{HANDOVER, TICK};
 use crate::framing::Framing;
 use crate::handover::inherit;
 use crate::pump::Pump;
+use crate::sockets::Sockets;
+use crate::swarm_host::{self, SwarmHost};
+use crate::sys;
 use crate::tun::Tun;
 use crate::udp::Udp;
+use crate::wire::{Io, Outgoing};
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// In a handover, packets wait until the paths to their receivers are found again.
@@ -84,6 +89,9 @@ struct Tunnel {
     is_successor: bool,
     /// When the pumps were started.
     started: Instant,
+    swarm_host: Option<SwarmHost>,
+    /// For the packets that timers cause.
+    out: Outgoing,
 }
 
 fn configure(
@@ -92,23 +100,29 @@ fn configure(
     predecessor: Option<Pid>,
     failed: &UnboundedSender<io::Error>,
 ) -> Result<Status> {
-    let Some(config) = config else {
-        *tunnel = None;
+    let Some(mut config) = config else {
+        if let Some(tunnel) = tunnel.take() {
+            tunnel.stop();
+        }
         return Ok(Status::default());
     };
-    let former = tunnel.as_ref().map(|tunnel| tunnel.framing.load_full());
-    let former = former.as_deref();
+    if config.swarm().is_some() {
+        config.listen = swarm_host::supported(config.listen);
+    }
     match tunnel {
         Some(running) if running.has_same_ends(&config) => {
             if running.config != config {
-                let framing = Framing::new(&config, former)?;
+                if let (Some(host), Some(swarm)) = (&mut running.swarm_host, config.swarm()) {
+                    host.listen(config.listen, swarm, false)?;
+                }
+                let framing = Framing::new(&config, Some(&running.framing.load()))?;
                 running.framing.store(Arc::new(framing));
                 running.config = config;
             }
             running.start_pumps(failed)?;
         }
         _ => {
-            let mut next = Tunnel::open(config, former, predecessor)?;
+            let mut next = Tunnel::open(config, tunnel.as_ref(), predecessor)?;
             // Peers would take the packets of the former process for replays once they have one
             // of this process, whose numbers are far ahead.
             if !next.is_successor {
@@ -122,7 +136,10 @@ fn configure(
 }
 
 impl Tunnel {
-    fn open(config: Config, former: Option<&Framing>, predecessor: Option<Pid>) -> Result<Self> {
+    fn open(config: Config, running: Option<&Self>, predecessor: Option<Pid>) -> Result<Self> {
+        let swarm_host = Self::open_swarm_host(&config, running, predecessor)?;
+        let former = running.map(|running| running.framing.load_full());
+        let former = former.as_deref();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let (bind, queues): (fn(_) -> _, _) = match config.framing {
             // Each raw socket would get a copy of every packet.
@@ -130,8 +147,10 @@ impl Tunnel {
             _ => (Udp::bind, cores.min(MAX_QUEUES)),
         };
         let framing = Arc::new(ArcSwap::from_pointee(Framing::new(&config, former)?));
-        let predecessor =
-            predecessor.filter(|_| matches!(config.framing, config::Framing::Mesh(_)));
+        let predecessor = match config.framing {
+            config::Framing::Mesh(_) | config::Framing::Swarm(_) => predecessor,
+            _ => None,
+        };
         let inherited = match predecessor.map(|process| inherit(process, &config)) {
             Some(Ok(ends)) => ends,
             Some(Err(error)) => {
@@ -157,6 +176,9 @@ impl Tunnel {
             let udp = socket.map_or_else(|| bind(config.listen), Udp::inherit);
             let udp =
                 udp.with_context(|| format!("cannot receive packets at {}", config.listen))?;
+            if config.swarm().is_some() {
+                udp.forbid_fragments()?;
+            }
             Ok((tun, udp))
         });
         Ok(Self {
@@ -164,9 +186,41 @@ impl Tunnel {
             pumps: Vec::new(),
             is_successor: predecessor.is_some(),
             started: Instant::now(),
+            swarm_host,
+            out: Outgoing::new(),
             framing,
             config,
         })
+    }
+
+    /// Fails if another program has one of a swarm's ports, even one that would share it.
+    fn open_swarm_host(
+        config: &Config,
+        running: Option<&Self>,
+        predecessor: Option<Pid>,
+    ) -> Result<Option<SwarmHost>> {
+        let Some(swarm) = config.swarm() else {
+            return Ok(None);
+        };
+        let port = config.listen.port();
+        if predecessor.is_none()
+            && running.is_none_or(|running| running.config.listen.port() != port)
+        {
+            let bound = sys::bind(config.listen, Type::DGRAM, false);
+            bound.with_context(|| format!("cannot listen on UDP port {port}"))?;
+        }
+        let tcp_port = running.and_then(|running| running.swarm_host.as_ref()?.tcp_port());
+        let is_ours = predecessor.is_some() || tcp_port == Some(swarm.tcp_port);
+        let mut host = SwarmHost::new(predecessor)?;
+        host.listen(config.listen, swarm, is_ours)?;
+        Ok(Some(host))
+    }
+
+    fn stop(mut self) {
+        self.pumps.clear();
+        if let (Some(host), Some(swarm)) = (&mut self.swarm_host, self.framing.load().swarm()) {
+            host.save(swarm);
+        }
     }
 
     /// Does nothing if they run already.
@@ -178,21 +232,35 @@ impl Tunnel {
         if let (true, Framing::EspUdp(esp)) = (self.is_successor, &**self.framing.load()) {
             esp.begin_handover(self.started.into_std());
         }
+        if let (Some(host), Some(swarm)) = (&mut self.swarm_host, self.framing.load().swarm()) {
+            host.update_addresses(swarm);
+            host.restore(swarm);
+        }
         for (tun, udp) in self.ends.drain(..) {
             let (port, framing) = (self.config.vxlan_port, self.framing.clone());
-            self.pumps
-                .push(Pump::start(tun, udp, port, framing, failed.clone())?);
+            let tcp = self.swarm_host.as_ref().map(|host| host.tcp.clone());
+            let sockets = Sockets { udp, tcp };
+            let reads_tcp = self.pumps.is_empty();
+            let pump = Pump::start(tun, sockets, reads_tcp, port, framing, failed.clone())?;
+            self.pumps.push(pump);
         }
         Ok(())
     }
 
     /// Returns how soon to call it again.
-    fn poll(&self) -> Duration {
+    fn poll(&mut self) -> Duration {
+        let framing = self.framing.load();
+        if let (Some(host), Some(swarm)) = (&mut self.swarm_host, framing.swarm()) {
+            host.update_addresses(swarm);
+        }
         if let Some(pump) = self.pumps.first() {
-            self.framing.load().poll(pump.socket());
+            let now = Instant::now().into_std();
+            framing.poll(&mut Io::new(now, &mut self.out, pump.sockets()));
         }
         if self.is_successor && self.started.elapsed() < HANDOVER {
             POLL_IN_HANDOVER
+        } else if self.swarm_host.is_some() {
+            TICK
         } else {
             POLL_EVERY
         }
@@ -200,11 +268,17 @@ impl Tunnel {
 
     /// Whether device and socket can stay as they are.
     fn has_same_ends(&self, config: &Config) -> bool {
-        let framing = self.config.framing.clone();
-        self.config
-            == Config {
-                framing,
-                ..config.clone()
-            }
+        let Config {
+            device,
+            netns,
+            listen,
+            vxlan_port,
+            framing: _,
+        } = &self.config;
+        *device == config.device
+            && *netns == config.netns
+            && *listen == config.listen
+            && *vxlan_port == config.vxlan_port
+            && self.swarm_host.is_some() == config.swarm().is_some()
     }
 }

@@ -16,8 +16,9 @@ use tokio::sync::mpsc::UnboundedSender;
 use crate::framing::Framing;
 use crate::gro::Merger;
 use crate::offload::{HEADER, Offload};
+use crate::sockets::Sockets;
 use crate::tun::Tun;
-use crate::udp::{Outgoing, Udp};
+use crate::wire::{Endpoint, Io, Outgoing, Received};
 
 /// Longer than any packet or batch of datagrams.
 const MAX_RECEIVED: usize = 1 << 16;
@@ -36,10 +37,12 @@ pub struct Pump {
 }
 
 impl Pump {
-    /// `failed` gets the error if the thread has to stop.
+    /// `failed` gets the error if the thread has to stop. Only one pump `reads_tcp`, so that the
+    /// packets of a connection stay in order.
     pub fn start(
         tun: Tun,
-        udp: Udp,
+        sockets: Sockets,
+        reads_tcp: bool,
         vxlan_port: Option<u16>,
         framing: Arc<ArcSwap<Framing>>,
         failed: UnboundedSender<io::Error>,
@@ -48,14 +51,14 @@ impl Pump {
         let stop = eventfd(0, EventfdFlags::CLOEXEC)?;
         let ends = Arc::new(Ends {
             tun,
-            udp,
+            sockets,
             framing,
             stop,
         });
         let shared = ends.clone();
         let thread = std::thread::Builder::new().name("pump".into());
         let thread = thread.spawn(move || {
-            if let Err(error) = run(&shared, merger) {
+            if let Err(error) = run(&shared, merger, reads_tcp) {
                 let _ = failed.send(error);
             }
         })?;
@@ -65,8 +68,8 @@ impl Pump {
         })
     }
 
-    pub fn socket(&self) -> &Udp {
-        &self.ends.udp
+    pub fn sockets(&self) -> &Sockets {
+        &self.ends.sockets
     }
 }
 
@@ -79,18 +82,24 @@ impl Drop for Pump {
 
 struct Ends {
     tun: Tun,
-    udp: Udp,
+    sockets: Sockets,
     framing: Arc<ArcSwap<Framing>>,
     stop: OwnedFd,
 }
 
-fn run(ends: &Ends, merger: Merger) -> io::Result<()> {
+fn run(ends: &Ends, merger: Merger, reads_tcp: bool) -> io::Result<()> {
     let (mut to_network, mut to_device) = (ToNetwork::new(), ToDevice::new(merger));
     let mut sources = vec![
         PollFd::new(&ends.stop, PollFlags::IN),
-        PollFd::new(&ends.udp, PollFlags::IN),
+        PollFd::new(&ends.sockets.udp, PollFlags::IN),
         PollFd::new(&ends.tun, PollFlags::IN),
     ];
+    let tcp = if reads_tcp {
+        ends.sockets.tcp.as_ref()
+    } else {
+        None
+    };
+    sources.extend(tcp.map(|tcp| PollFd::new(tcp, PollFlags::IN)));
     let vxlan_queue = ends.tun.vxlan_queue.as_ref();
     sources.extend(vxlan_queue.map(|queue| PollFd::new(queue, PollFlags::IN)));
     loop {
@@ -100,7 +109,19 @@ fn run(ends: &Ends, merger: Merger) -> io::Result<()> {
             return Ok(());
         }
         if received {
-            to_device.take_turn(ends)?;
+            to_device.take_turn(ends, |buffer| {
+                let Received { len, size, from } = ends.sockets.udp.receive(buffer)?;
+                Ok(Received {
+                    len,
+                    size,
+                    from: from.into(),
+                })
+            })?;
+        }
+        if let Some(tcp) = tcp
+            && !sources[3].revents().is_empty()
+        {
+            to_device.take_turn(ends, |buffer| tcp.receive(buffer))?;
         }
         if let Some(queue) = vxlan_queue {
             to_network.take_turn(ends, |buffer| queue.read(buffer))?;
@@ -128,7 +149,7 @@ impl ToNetwork {
         ends: &Ends,
         read: impl Fn(&mut [u8]) -> io::Result<usize>,
     ) -> io::Result<()> {
-        let udp = &ends.udp;
+        let mut io = Io::new(Instant::now(), &mut self.out, &ends.sockets);
         for _ in 0..TURN {
             let len = match read(&mut self.buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -137,12 +158,10 @@ impl ToNetwork {
             if let Some((header, packet)) = self.buffer[..len].split_first_chunk_mut::<HEADER>()
                 && let Some(offload) = Offload::parse(header)
             {
-                ends.framing
-                    .load()
-                    .send(packet, &offload, &mut self.out, udp);
+                ends.framing.load().send(packet, &offload, &mut io);
             }
         }
-        self.out.flush(udp);
+        io.flush();
         Ok(())
     }
 }
@@ -163,8 +182,12 @@ impl ToDevice {
         }
     }
 
-    fn take_turn(&mut self, ends: &Ends) -> io::Result<()> {
-        let Ends { tun, udp, .. } = ends;
+    fn take_turn(
+        &mut self,
+        ends: &Ends,
+        receive: impl Fn(&mut [u8]) -> io::Result<Received<Endpoint>>,
+    ) -> io::Result<()> {
+        let Ends { tun, sockets, .. } = ends;
         // The device may be down, which is like a packet that is lost on its way.
         let mut refused = false;
         let mut write = |offload: &Offload, buffer: &[u8], parts: &[Range<usize>]| {
@@ -173,7 +196,8 @@ impl ToDevice {
                 refused |= error.raw_os_error() == Some(libc::EINVAL) && offload.tunnel.is_some();
             }
         };
-        let (buffer, now) = (&mut self.buffer, Instant::now());
+        let buffer = &mut self.buffer;
+        let mut io = Io::new(Instant::now(), &mut self.out, sockets);
         // Packets up to here may still be in the merger.
         let mut used = 0;
         for _ in 0..TURN {
@@ -182,7 +206,7 @@ impl ToDevice {
                 used = 0;
             }
             let start = used + HEADROOM;
-            let received = match udp.receive(&mut buffer[start..]) {
+            let received = match receive(&mut buffer[start..]) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 received => received?,
             };
@@ -190,14 +214,13 @@ impl ToDevice {
             used = start + received.len;
             for start in (start..used).step_by(received.size.max(1)) {
                 let datagram = start..used.min(start + received.size);
-                let reply = (&mut self.out, udp);
-                if let Some(packet) = framing.receive(buffer, datagram, received.from, now, reply) {
+                if let Some(packet) = framing.receive(buffer, datagram, received.from, &mut io) {
                     self.merger.push(buffer, packet, &mut write);
                 }
             }
         }
         self.merger.flush(buffer, &mut write);
-        self.out.flush(udp);
+        io.flush();
         if refused {
             self.merger.leave_vxlan_alone();
         }

@@ -1,13 +1,32 @@
-//! System calls that the libraries lack.
+//! System calls that the libraries lack, and shorthands for others.
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use socket2::Socket;
+use socket2::{Domain, Socket, Type};
 
 /// Room for the bursts of several senders.
 const BUFFER: usize = 4 << 20;
+
+/// Binds a socket, for both families if the address is IPv6's unspecified one. Unless the port
+/// `is_shared`, that fails if any other socket has it.
+pub fn bind(address: SocketAddr, kind: Type, is_shared: bool) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(!address.ip().is_unspecified())?;
+    }
+    socket.set_reuse_address(kind == Type::STREAM)?;
+    socket.set_reuse_port(is_shared)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 pub fn enlarge_buffers(socket: &Socket) {
     for (forced, limited) in [

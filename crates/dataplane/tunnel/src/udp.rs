@@ -7,11 +7,9 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 
 use socket2::{Domain, MsgHdr, Protocol, SockAddr, Socket, Type};
 
-use crate::sys::{enlarge_buffers, set_option};
+use crate::sys::{bind, enlarge_buffers, set_option};
+use crate::wire::Received;
 
-/// The kernel accepts this many segments in one call, and this much data.
-const MAX_SEGMENTS: usize = 64;
-const MAX_BATCH: usize = 65_000;
 /// A control message with a number of two or four bytes: length, level, type, value and padding.
 const CONTROL: usize = 24;
 
@@ -23,26 +21,10 @@ pub struct Udp {
     batches: bool,
 }
 
-/// Datagrams of the same size from one sender; the last may be shorter.
-pub struct Received {
-    pub len: usize,
-    pub size: usize,
-    pub from: SocketAddr,
-}
-
 impl Udp {
     /// The port can be shared with the process that will replace this one.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = Socket::new(
-            Domain::for_address(address),
-            Type::DGRAM,
-            Some(Protocol::UDP),
-        )?;
-        if address.is_ipv6() {
-            socket.set_only_v6(!address.ip().is_unspecified())?;
-        }
-        socket.set_reuse_port(true)?;
-        socket.bind(&address.into())?;
+        let socket = bind(address, Type::DGRAM, true)?;
         enlarge_buffers(&socket);
         // Kernels before 5.0 lack it, and return one datagram at a time.
         let _ = set_option(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
@@ -83,36 +65,82 @@ impl Udp {
 
     /// Sends `data` as datagrams of `size` bytes each; the last may be shorter. Waits while the network is busy.
     pub fn send(&self, to: SocketAddr, data: &[u8], size: usize) -> io::Result<()> {
-        let to = SockAddr::from(match (to.ip(), self.v6) {
-            (IpAddr::V4(ip), true) => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
-            _ => to,
-        });
+        let to = self.destination(to);
         if self.batches && data.len() > size {
-            let mut control = [0; CONTROL];
-            let used = mem::size_of::<libc::cmsghdr>() + 2;
-            control[..8].copy_from_slice(&(used as u64).to_ne_bytes());
-            control[8..12].copy_from_slice(&libc::SOL_UDP.to_ne_bytes());
-            control[12..16].copy_from_slice(&libc::UDP_SEGMENT.to_ne_bytes());
-            control[16..18].copy_from_slice(&(size as u16).to_ne_bytes());
-            let buffers = [IoSlice::new(data)];
-            let message = MsgHdr::new()
-                .with_addr(&to)
-                .with_buffers(&buffers)
-                .with_control(&control);
-            match self.socket.sendmsg(&message, 0) {
+            let option = [libc::SOL_UDP, libc::UDP_SEGMENT];
+            match self.send_with(&to, data, option, &(size as u16).to_ne_bytes()) {
                 // The path does not take them together: they are too long, or the device cannot compute checksums.
                 Err(error)
                     if matches!(
                         error.raw_os_error(),
                         Some(libc::EINVAL | libc::EIO | libc::EMSGSIZE)
                     ) => {}
-                sent => return sent.map(drop),
+                sent => return sent,
             }
         }
         for datagram in data.chunks(size) {
             self.socket.send_to(datagram, &to)?;
         }
         Ok(())
+    }
+
+    /// Sends a datagram to an IPv4 address.
+    pub fn send_with_ttl(&self, to: SocketAddr, datagram: &[u8], ttl: u8) -> io::Result<()> {
+        let option = [libc::SOL_IP, libc::IP_TTL];
+        self.send_with(
+            &self.destination(to),
+            datagram,
+            option,
+            &i32::from(ttl).to_ne_bytes(),
+        )
+    }
+
+    /// Has datagrams sent whole or not at all, whatever ICMP has said about their path.
+    pub fn forbid_fragments(&self) -> io::Result<()> {
+        let socket = &self.socket;
+        if self.v6 {
+            set_option(
+                socket,
+                libc::SOL_IPV6,
+                libc::IPV6_MTU_DISCOVER,
+                libc::IPV6_PMTUDISC_PROBE,
+            )?;
+        }
+        set_option(
+            socket,
+            libc::SOL_IP,
+            libc::IP_MTU_DISCOVER,
+            libc::IP_PMTUDISC_PROBE,
+        )
+    }
+
+    fn destination(&self, to: SocketAddr) -> SockAddr {
+        SockAddr::from(match to.ip() {
+            IpAddr::V4(ip) if self.v6 => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
+            _ => to,
+        })
+    }
+
+    /// Sends with one control message.
+    fn send_with(
+        &self,
+        to: &SockAddr,
+        data: &[u8],
+        [level, kind]: [i32; 2],
+        value: &[u8],
+    ) -> io::Result<()> {
+        let mut control = [0; CONTROL];
+        let used = mem::size_of::<libc::cmsghdr>() + value.len();
+        control[..8].copy_from_slice(&(used as u64).to_ne_bytes());
+        control[8..12].copy_from_slice(&level.to_ne_bytes());
+        control[12..16].copy_from_slice(&kind.to_ne_bytes());
+        control[16..used].copy_from_slice(value);
+        let buffers = [IoSlice::new(data)];
+        let message = MsgHdr::new()
+            .with_addr(to)
+            .with_buffers(&buffers)
+            .with_control(&control);
+        self.socket.sendmsg(&message, 0).map(drop)
     }
 
     /// Does not wait.
@@ -167,58 +195,5 @@ impl Udp {
 impl AsFd for Udp {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
-    }
-}
-
-/// Collects datagrams for one receiver, and sends them in one call.
-pub struct Outgoing {
-    buffer: Vec<u8>,
-    used: usize,
-    to: Option<SocketAddr>,
-    size: usize,
-}
-
-impl Outgoing {
-    pub fn new() -> Self {
-        Self {
-            buffer: vec![0; MAX_BATCH + usize::from(u16::MAX)],
-            used: 0,
-            to: None,
-            size: 0,
-        }
-    }
-
-    /// Adds a datagram of `len` bytes, which `write` fills in, unless it returns `None`. First sends what was collected if the
-    /// datagram does not fit to it.
-    pub fn push(
-        &mut self,
-        socket: &Udp,
-        to: SocketAddr,
-        len: usize,
-        write: impl FnOnce(&mut [u8]) -> Option<()>,
-    ) {
-        let last_is_short = self.size > 0 && !self.used.is_multiple_of(self.size);
-        let full = self.used + len > MAX_BATCH || self.used >= self.size * MAX_SEGMENTS;
-        if self.to != Some(to) || last_is_short || full || len > self.size {
-            self.flush(socket);
-            self.to = Some(to);
-            self.size = len;
-        }
-        let datagram = self.buffer.get_mut(self.used..self.used + len);
-        if datagram.and_then(write).is_some() {
-            self.used += len;
-        }
-    }
-
-    pub fn flush(&mut self, socket: &Udp) {
-        if let Some(to) = self.to.take()
-            && self.used > 0
-            && let Err(error) = socket.send(to, &self.buffer[..self.used], self.size)
-        {
-            // Like a packet that is lost on its way.
-            tracing::trace!(%error, %to, "failed to send packets");
-        }
-        self.used = 0;
-        self.size = 0;
     }
 }

@@ -3,12 +3,13 @@
 //! The first packets of a container often come before its host and the others have found each other. As with ARP, the latest of
 //! them wait a moment.
 
-use std::collections::VecDeque;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::Ipv4Addr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::offload::Offload;
+use crate::wire::Endpoint;
 
 /// How many packets wait, for all hosts together.
 pub const MOST: usize = 512;
@@ -25,12 +26,12 @@ pub struct Packet {
 pub enum Origin {
     Device(Offload),
     /// Another host has sent it, for this one to pass it on.
-    Host(SocketAddr),
+    Host(Endpoint),
 }
 
 impl Packet {
-    pub fn is_too_old(&self) -> bool {
-        self.since.elapsed() > LONGEST
+    pub fn is_too_old(&self, now: Instant) -> bool {
+        now - self.since > LONGEST
     }
 }
 
@@ -41,17 +42,33 @@ pub struct Waiting(Mutex<Queue>);
 struct Queue {
     packets: VecDeque<Packet>,
     bytes: usize,
+    counts: BTreeMap<Ipv4Addr, usize>,
+}
+
+impl Queue {
+    /// Removes the oldest packet of the host with the most, so that a flood to a dead host does
+    /// not displace the first packets to others.
+    fn evict(&mut self) -> Option<Packet> {
+        let (&host, count) = self.counts.iter_mut().max_by_key(|(_, count)| **count)?;
+        *count -= 1;
+        if *count == 0 {
+            self.counts.remove(&host);
+        }
+        let oldest = self.packets.iter().position(|packet| packet.to == host)?;
+        self.packets.remove(oldest)
+    }
 }
 
 impl Waiting {
-    /// Returns the oldest packets if they have to make room.
+    /// Returns the packets that have to make room.
     pub fn push(&self, packet: Packet) -> Vec<Packet> {
         let mut queue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         queue.bytes += packet.data.len();
+        *queue.counts.entry(packet.to).or_default() += 1;
         queue.packets.push_back(packet);
         let mut dropped = Vec::new();
         while (queue.packets.len() > MOST || queue.bytes > MOST_BYTES)
-            && let Some(oldest) = queue.packets.pop_front()
+            && let Some(oldest) = queue.evict()
         {
             queue.bytes -= oldest.data.len();
             dropped.push(oldest);

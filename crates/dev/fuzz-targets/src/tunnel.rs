@@ -4,11 +4,14 @@
 //! Input is a sequence of `type ‖ u16 length ‖ bytes`. Types are 0 for a datagram, 1 for the contents of an encrypted one, and 2 for
 //! a packet of the device.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use tunnel::fuzzing::Tunnel;
-use tunnel::{Association, Framing, KeyKind, Mesh, PairKey, Peer, Plain};
+use tunnel::{
+    Association, Framing, HostKey, KeyKind, Mesh, PairKey, Peer, Plain, Swarm, SwarmPeer,
+};
 
 const VXLAN_PORT: u16 = 6784;
 const OWN: Ipv4Addr = Ipv4Addr::new(240, 67, 0, 1);
@@ -44,8 +47,7 @@ fn seal(association: &Association, number: u64, contents: &[u8]) -> Vec<u8> {
 
 /// A host of a mesh, and another one that answers its first ping.
 pub fn mesh(data: &[u8]) {
-    let other = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let from = other.local_addr().unwrap();
+    let from = SocketAddr::from(([192, 0, 2, 2], 6783));
     let keys = Association::in_mesh(OTHER, OWN, [7; 36]);
     let dir = tempfile::tempdir().unwrap();
     let config = Framing::Mesh(Mesh {
@@ -65,9 +67,8 @@ pub fn mesh(data: &[u8]) {
         }],
     });
     let mut tunnel = Tunnel::new(config, VXLAN_PORT).unwrap();
-    tunnel.poll();
-    let mut ping = [0; 100];
-    other.recv(&mut ping).unwrap();
+    tunnel.poll(Duration::ZERO);
+    let ping = tunnel.sent().remove(0);
     // Type, number of the ping, address, port, padding, and no next header.
     let answer = [&[2], &ping[8..HEADER], &[0; 18], &[0, 59]].concat();
     let mut number = 1 << 40;
@@ -90,7 +91,58 @@ pub fn mesh(data: &[u8]) {
         let source = packet.get(12..16);
         assert_eq!(source, Some(&OTHER.octets()[..]));
     }
-    tunnel.poll();
+    tunnel.poll(Duration::ZERO);
+}
+
+/// Two nodes of a swarm that have a session. Type 1 is a message between their tunnels.
+pub fn swarm(data: &[u8]) {
+    let dir = tempfile::tempdir().unwrap();
+    let key = |node: Ipv4Addr| HostKey::from([node.octets()[3]; 32]);
+    let endpoint = |node: Ipv4Addr| SocketAddr::from(([192, 0, 2, node.octets()[3]], 6783));
+    let [mut own, mut other] = [(OWN, OTHER), (OTHER, OWN)].map(|(address, peer)| {
+        let config = Swarm {
+            address,
+            key: key(address),
+            counter: dir.path().join("counter"),
+            tcp_port: 6783,
+            accepts_tcp: true,
+            relay_rank: Some(0),
+            peers: vec![SwarmPeer {
+                address: peer,
+                public_key: key(peer).public().unwrap(),
+                endpoints: [endpoint(peer)].into(),
+                accepts_tcp: true,
+                relay_rank: Some(0),
+            }],
+            probed: [peer].into(),
+        };
+        Tunnel::new(Framing::Swarm(config), VXLAN_PORT).unwrap()
+    });
+    let exchange = |own: &mut Tunnel, other: &mut Tunnel| {
+        own.poll(Duration::from_millis(100));
+        other.poll(Duration::from_millis(100));
+        for packet in other.receive(&own.sent(), endpoint(OWN)) {
+            assert_eq!(packet.get(12..16), Some(&OWN.octets()[..]));
+        }
+        // The other node's device sends nothing, and a message never counts as data.
+        assert!(own.receive(&other.sent(), endpoint(OTHER)).is_empty());
+    };
+    exchange(&mut own, &mut other);
+    let path = own.status().peers.remove(0).path.unwrap();
+    assert!(path.key_age.is_some());
+    for (kind, bytes) in inputs(data) {
+        let datagram = match kind {
+            0 => Some(bytes.to_vec()),
+            1 => other.seal_message(OWN, bytes),
+            _ => {
+                own.send(bytes);
+                None
+            }
+        };
+        assert!(own.receive(datagram.as_slice(), endpoint(OTHER)).is_empty());
+        exchange(&mut own, &mut other);
+    }
+    own.status();
 }
 
 /// A host that sends packets as they are, as flannel does.

@@ -67,6 +67,7 @@ targets! {
     swarm_wire_messages => swarm_wire::messages,
     tunnel_mesh => tunnel::mesh,
     tunnel_plain => tunnel::plain,
+    tunnel_swarm => tunnel::swarm,
 }
 
 /// A target that never gets past the checksum would find nothing.

@@ -19,7 +19,7 @@ use crate::esp_udp::{IP_HEADER, put_header_back};
 use crate::gso::{Checksums, segments};
 use crate::offload::Offload;
 use crate::replay::Window;
-use crate::udp::{Outgoing, Udp};
+use crate::wire::{Endpoint, Outgoing, Wire};
 
 /// How many runs of sequence numbers are remembered for each key.
 const RUNS: usize = 64;
@@ -111,7 +111,13 @@ impl DockerEsp {
         })
     }
 
-    pub fn send(&self, packet: &mut [u8], offload: &Offload, out: &mut Outgoing, socket: &Udp) {
+    pub fn send(
+        &self,
+        packet: &mut [u8],
+        offload: &Offload,
+        out: &mut Outgoing,
+        socket: &dyn Wire,
+    ) {
         let destination = packet.get(16..).and_then(|rest| rest.first_chunk::<4>());
         // VXLAN devices send no other IP headers.
         let Some(destination) = destination.filter(|_| packet[0] == 0x45) else {
@@ -130,7 +136,7 @@ impl DockerEsp {
             add(&sender.traffic.sent_packets, 1);
             add(&sender.traffic.sent_bytes, packet.len());
             let len = ShortEsp::sealed_len(data.len());
-            out.push(socket, (host, 0).into(), len, |sealed| {
+            out.push(socket, Endpoint::Udp((host, 0).into()), len, |sealed| {
                 { &sender.esp }.seal(number ^ sender.mask, data, header[9], sealed)
             });
         });

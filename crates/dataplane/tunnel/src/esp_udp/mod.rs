@@ -10,7 +10,9 @@
 //! In a mesh, an SPI consists of the numbers of the receiver and the sender. A packet for another host is passed on to that host as
 //! it is, if its sender is a peer, too.
 
-use std::collections::HashMap;
+mod swarm;
+
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::Path;
@@ -22,13 +24,17 @@ use anyhow::{Result, bail};
 use crate::checksum::Sum;
 use crate::config::{self, KeyKind, KeyStatus, Status};
 use crate::counter::Counters;
-use crate::esp::{self, Esp, IPV4, Opened};
+use crate::endpoints::Route;
+use crate::esp::{self, Esp, IPV4, Marks, Opened};
 use crate::gso::{Checksums, segments};
+use crate::layout::{UDP, number};
 use crate::offload::Offload;
 use crate::peer::{Message, Next, Peer, PeerConfig, Reason};
 use crate::sys::fresh_random;
-use crate::udp::{Outgoing, Udp};
 use crate::waiting::{Origin, Packet, Waiting};
+use crate::wire::{Endpoint, Io};
+use crate::{fragment, relays};
+pub use swarm::{Swarm, TICK};
 
 pub const IP_HEADER: usize = 20;
 const DONT_FRAGMENT: u8 = 0x40;
@@ -44,7 +50,7 @@ pub struct EspUdp {
     /// See [`config::Mesh::control_port`].
     control_port: Option<u16>,
     counters: Arc<Counters>,
-    checksums: Checksums,
+    vxlan_port: Option<u16>,
     peers: HashMap<Ipv4Addr, Arc<Peer>>,
     /// The keys of packets to this host, with their senders.
     openers: HashMap<u32, (Arc<Peer>, Vec<Opener>)>,
@@ -53,6 +59,17 @@ pub struct EspUdp {
     waiting: Arc<Waiting>,
     /// When the handover from a former process ends.
     handover: OnceLock<Instant>,
+    /// In a swarm, it has the keys and sends the pings.
+    pub swarm: Option<Box<Swarm>>,
+}
+
+/// How a packet of the device is sent.
+struct Sealing<'a> {
+    to: Endpoint,
+    key: &'a Esp,
+    marks: Option<Marks>,
+    /// The most data in one ESP packet.
+    room: usize,
 }
 
 /// A key that decrypts, and the position among the peer's keys of the one that answers.
@@ -80,6 +97,30 @@ impl EspUdp {
         Ok(Self {
             relay: true,
             control_port: Some(config.control_port),
+            ..framing
+        })
+    }
+
+    /// `port` is that of the UDP socket.
+    pub fn of_swarm(
+        config: &config::Swarm,
+        port: u16,
+        vxlan_port: Option<u16>,
+        former: Option<&Self>,
+    ) -> Result<Self> {
+        let framing = Self::build(
+            config.address,
+            &config.counter,
+            std::iter::empty(),
+            vxlan_port,
+            former,
+        )?;
+        let former = former.and_then(|former| former.swarm.as_deref());
+        let swarm = Swarm::new(config, port, framing.counters.clone(), former)?;
+        Ok(Self {
+            relay: config.relay_rank.is_some(),
+            peers: swarm.peers(),
+            swarm: Some(Box::new(swarm)),
             ..framing
         })
     }
@@ -139,7 +180,8 @@ impl EspUdp {
             address,
             relay: false,
             control_port: None,
-            checksums: Checksums::Unfinished { vxlan_port },
+            vxlan_port,
+            swarm: None,
             counters,
             peers,
             openers,
@@ -159,23 +201,86 @@ impl EspUdp {
         self.handover.get().is_some_and(|end| now < *end)
     }
 
-    pub fn send(&self, packet: &mut [u8], offload: &Offload, out: &mut Outgoing, socket: &Udp) {
+    pub fn send(&self, packet: &mut [u8], offload: &Offload, io: &mut Io) {
         let destination = packet.get(16..).and_then(|rest| rest.first_chunk::<4>());
         let Some(destination) = destination.filter(|_| packet[0] >> 4 == 4) else {
             return;
         };
         let to = Ipv4Addr::from(*destination);
-        let is_control = self.is_control_packet(packet);
-        let peer = self.peers.get(&to);
-        let route = peer.and_then(|peer| Some((peer, peer.route(is_control)?)));
-        let Some((peer, (address, key))) = route else {
-            return self.hold(Packet {
+        if let Some(swarm) = &self.swarm {
+            let is_vxlan = packet[9] == UDP && number(packet, IP_HEADER + 2) == self.vxlan_port;
+            swarm.handle_demand(to, is_vxlan, io);
+        }
+        if self.try_send(to, packet, offload, io).is_none() {
+            let packet = Packet {
                 to,
                 origin: Origin::Device(*offload),
                 data: packet.to_vec(),
-                since: Instant::now(),
-            });
-        };
+                since: io.now,
+            };
+            self.hold(packet, io.now);
+        }
+    }
+
+    /// Returns `None` if there is no path or no key.
+    fn try_send(
+        &self,
+        to: Ipv4Addr,
+        packet: &mut [u8],
+        offload: &Offload,
+        io: &mut Io,
+    ) -> Option<()> {
+        let peer = self.peers.get(&to)?;
+        if let Some(swarm) = &self.swarm {
+            let way = swarm.way(to)?;
+            let sealing = Sealing {
+                to: way.hop.endpoint,
+                key: &way.session.ciphers.sealer,
+                marks: Some(Marks {
+                    is_relayed: way.hop.is_relay,
+                    slot: way.session.terms.peer_slot,
+                }),
+                room: Esp::room_in(way.longest_datagram.into()),
+            };
+            let longest = sealing.room + packet.len() - self.payload(packet).0.len();
+            let offload = fragment::fit_segments(packet, *offload, longest);
+            self.seal(peer, packet, &offload, sealing, io);
+        } else {
+            let (to, key) = peer.route(self.is_control_packet(packet))?;
+            let sealing = Sealing {
+                to,
+                key,
+                marks: None,
+                room: usize::MAX,
+            };
+            self.seal(peer, packet, offload, sealing, io);
+        }
+        Some(())
+    }
+
+    /// The part of a packet that is sent, and its next header.
+    fn payload<'a>(&self, packet: &'a [u8]) -> (&'a [u8], u8) {
+        if self.is_ordinary(packet) {
+            (&packet[IP_HEADER..], packet[9])
+        } else {
+            (packet, IPV4)
+        }
+    }
+
+    fn seal(
+        &self,
+        peer: &Peer,
+        packet: &mut [u8],
+        offload: &Offload,
+        sealing: Sealing,
+        io: &mut Io,
+    ) {
+        let Sealing {
+            to,
+            key,
+            marks,
+            room,
+        } = sealing;
         // Drawn after the packet was read: a snapshot that has these bits has the packet, too.
         let random = match key.kind() {
             KeyKind::Shared => Some(0),
@@ -185,24 +290,34 @@ impl EspUdp {
             return;
         };
         peer.count_sent(packet.len());
-        segments(packet, offload, self.checksums, |packet| {
-            let (data, next_header) = match self.is_ordinary(packet) {
-                true => (&packet[IP_HEADER..], packet[9]),
-                false => (packet, IPV4),
-            };
+        let mut emit = |data: &[u8], next_header| {
             let Some(number) = peer.next_number(&self.counters) else {
                 return;
             };
             random = random.wrapping_add(1);
-            out.push(socket, address, Esp::sealed_len(data.len()), |sealed| {
+            let random = marks.map_or(random, |marks| marks.over(random));
+            io.push(to, Esp::sealed_len(data.len()), |sealed| {
                 key.seal_salted((number, random), data, next_header, sealed)
             });
+        };
+        let checksums = Checksums::Unfinished {
+            vxlan_port: self.vxlan_port,
+        };
+        segments(packet, offload, checksums, |packet| {
+            let (data, next_header) = self.payload(packet);
+            if data.len() <= room {
+                emit(data, next_header);
+            } else {
+                fragment::split(packet, room, peer.next_fragment_id(), |part| {
+                    emit(part, IPV4)
+                });
+            }
         });
     }
 
     /// Keeps a packet until its receiver can be reached.
-    fn hold(&self, packet: Packet) {
-        let dropped = if packet.is_too_old() {
+    fn hold(&self, packet: Packet, now: Instant) {
+        let dropped = if packet.is_too_old(now) {
             vec![packet]
         } else {
             self.waiting.push(packet)
@@ -216,16 +331,18 @@ impl EspUdp {
     }
 
     /// Sends the packets whose receivers can be reached by now.
-    fn send_waiting(&self, out: &mut Outgoing, socket: &Udp) {
+    fn send_waiting(&self, io: &mut Io) {
         for mut packet in self.waiting.take() {
-            let peer = self.peers.get(&packet.to);
-            let is_control = self.is_control_packet(&packet.data);
             match packet.origin {
-                Origin::Host(from) => self.pass_on(&packet.data, from, (out, socket)),
-                Origin::Device(offload) if peer.is_some_and(|p| p.route(is_control).is_some()) => {
-                    self.send(&mut packet.data, &offload, out, socket);
+                Origin::Host(from) => self.pass_on(&packet.data, from, io),
+                Origin::Device(offload) => {
+                    if self
+                        .try_send(packet.to, &mut packet.data, &offload, io)
+                        .is_none()
+                    {
+                        self.hold(packet, io.now);
+                    }
                 }
-                Origin::Device(_) => self.hold(packet),
             }
         }
     }
@@ -254,11 +371,59 @@ impl EspUdp {
         &self,
         buffer: &mut [u8],
         datagram: Range<usize>,
-        from: SocketAddr,
-        now: Instant,
-        (out, socket): (&mut Outgoing, &Udp),
+        from: Endpoint,
+        io: &mut Io,
     ) -> Option<Range<usize>> {
         let packet = buffer.get_mut(datagram.clone())?;
+        let (sender, opened) = match &self.swarm {
+            Some(swarm) => self.open_in_swarm(swarm, packet, from, io)?,
+            None => self.open_with_given_keys(packet, from.address(), io)?,
+        };
+        let data = datagram.start + opened.data.start..datagram.start + opened.data.end;
+        if opened.next_header == IPV4 {
+            let inner = &buffer[data.clone()];
+            return (inner.get(12..16)? == sender.octets() && inner[0] >> 4 == 4).then_some(data);
+        }
+        put_header_back(buffer, data, opened.next_header, sender, self.address)
+    }
+
+    /// The receiver and the sender that a packet's SPI names.
+    fn ends(&self, packet: &[u8]) -> Option<[Ipv4Addr; 2]> {
+        let [a, b, ..] = self.address.octets();
+        let [c, d, e, f] = *packet.first_chunk()?;
+        Some([[a, b, c, d].into(), [a, b, e, f].into()])
+    }
+
+    /// Returns the sender and the data, if the packet has any for the device.
+    fn open_in_swarm(
+        &self,
+        swarm: &Swarm,
+        packet: &mut [u8],
+        from: Endpoint,
+        io: &mut Io,
+    ) -> Option<(Ipv4Addr, Opened)> {
+        let [receiver, sender] = self.ends(packet)?;
+        if receiver != self.address {
+            if Marks::of(packet).is_relayed {
+                self.pass_on(packet, from, io);
+            }
+            return None;
+        }
+        let outcome = swarm.receive(sender, packet, from, io);
+        if outcome.opens_way {
+            self.send_waiting(io);
+        }
+        Some((sender, outcome.data?))
+    }
+
+    /// The same with the keys of the daemon.
+    fn open_with_given_keys(
+        &self,
+        packet: &mut [u8],
+        from: SocketAddr,
+        io: &mut Io,
+    ) -> Option<(Ipv4Addr, Opened)> {
+        let now = io.now;
         let spi = u32::from_be_bytes(*packet.first_chunk()?);
         let Some((peer, openers)) = self.openers.get(&spi) else {
             if let IpAddr::V4(host) = from.ip()
@@ -266,7 +431,7 @@ impl EspUdp {
             {
                 peer.count_dropped(Reason::UnknownKey);
             }
-            self.pass_on(packet, from, (out, socket));
+            self.pass_on(packet, from.into(), io);
             return None;
         };
         let Some((kind, number)) = esp::kind_and_number(packet) else {
@@ -285,10 +450,10 @@ impl EspUdp {
                 from,
                 is_relayed: self.is_relay(peer, from),
             };
-            match peer.handle_message(&message, &self.counters, (out, socket)) {
+            match peer.handle_message(&message, &self.counters, io) {
                 Next::Nothing => {}
-                Next::Poll => peer.poll(&[], &self.counters, socket),
-                Next::SendWaiting => self.send_waiting(out, socket),
+                Next::Poll => peer.poll(&[], &self.counters, io),
+                Next::SendWaiting => self.send_waiting(io),
             }
             return None;
         }
@@ -306,41 +471,43 @@ impl EspUdp {
             peer.paths().handle_ping(from, is_relay)
         };
         if is_due.unwrap_or_else(learn) {
-            peer.poll(&[], &self.counters, socket);
+            peer.poll(&[], &self.counters, io);
         }
-        let data = datagram.start + opened.data.start..datagram.start + opened.data.end;
-        let sender = peer.address.octets();
-        if opened.next_header == IPV4 {
-            let source = buffer[data.clone()].get(12..16)?;
-            return (source == sender).then_some(data);
-        }
-        put_header_back(buffer, data, opened.next_header, peer.address, self.address)
+        Some((peer.address, opened))
     }
 
     /// Passes on a packet between two peers. Only directly to the receiver, so that no packet goes in circles.
-    fn pass_on(&self, packet: &[u8], from: SocketAddr, (out, socket): (&mut Outgoing, &Udp)) {
-        let peer = |at: usize| {
-            let [a, b, ..] = self.address.octets();
-            let [c, d] = *packet.get(at..)?.first_chunk()?;
-            self.peers.get(&[a, b, c, d].into()).filter(|_| self.relay)
-        };
-        let (Some(receiver), Some(sender)) = (peer(0), peer(2)) else {
+    fn pass_on(&self, packet: &[u8], from: Endpoint, io: &mut Io) {
+        if !self.relay {
+            return;
+        }
+        let peers = self
+            .ends(packet)
+            .map(|ends| ends.map(|end| self.peers.get(&end)));
+        let Some([Some(receiver), Some(sender)]) = peers else {
             return;
         };
-        let now = Instant::now();
-        let path = receiver.current().filter(|path| !path.relayed);
-        if let Some(path) = path.filter(|_| sender.paths().is_alive(now, from)) {
-            out.push(socket, path.address, packet.len(), |copy| {
+        let now = io.now;
+        let is_from_sender = sender.paths().is_alive(now, Route::At(from));
+        let link = receiver
+            .paths()
+            .link()
+            .and_then(|link| link.route.endpoint());
+        if is_from_sender && let Some(link) = link {
+            io.push(link, packet.len(), |copy| {
                 copy.copy_from_slice(packet);
                 Some(())
             });
         } else if self.is_in_handover(now) {
-            self.hold(Packet {
+            let packet = Packet {
                 to: receiver.address,
                 origin: Origin::Host(from),
                 data: packet.to_vec(),
                 since: now,
-            });
+            };
+            self.hold(packet, now);
+        } else if is_from_sender && let Some(swarm) = &self.swarm {
+            swarm.handle_missing_link(now, sender.address, receiver.address);
         }
     }
 
@@ -352,25 +519,44 @@ impl EspUdp {
         peers.any(|peer| peer.paths().origin(from) > own)
     }
 
-    /// Checks all paths. Must be called about once a second.
-    pub fn poll(&self, socket: &Udp) {
-        self.counters.keep_reserved();
-        let mut out = Outgoing::new();
-        self.send_waiting(&mut out, socket);
-        out.flush(socket);
-        if !self.is_in_handover(Instant::now()) {
-            self.peers.values().for_each(|peer| peer.end_handover());
+    /// The hosts of a mesh that may relay. Those that do so for some peer come first.
+    fn relays(&self) -> Vec<Route> {
+        if !self.relay {
+            return Vec::new();
         }
         let paths = self.peers.values().filter_map(|peer| peer.current());
-        let mut relays: Vec<_> = paths.filter(|path| self.relay && !path.relayed).collect();
-        relays.sort_by_key(|path| path.round_trip);
-        let relays: Vec<_> = relays.into_iter().map(|path| path.address).collect();
+        let (relayed, mut direct): (Vec<_>, Vec<_>) = paths.partition(|path| path.relayed);
+        let proven: BTreeSet<_> = relayed.iter().map(|path| path.route).collect();
+        direct.sort_by_key(|path| path.round_trip);
+        let mut relays = relays::near_and_far(&direct);
+        relays.sort_by_key(|path| !proven.contains(&path.route));
+        relays.iter().map(|path| path.route).collect()
+    }
+
+    /// Checks all paths. Must be called about once a second, and in a swarm each [`TICK`].
+    pub fn poll(&self, io: &mut Io) {
+        self.counters.keep_reserved();
+        self.send_waiting(io);
+        io.flush();
+        if let Some(swarm) = &self.swarm {
+            return swarm.poll(io);
+        }
+        if !self.is_in_handover(io.now) {
+            self.peers.values().for_each(|peer| peer.end_handover());
+        }
+        let relays = self.relays();
         for peer in self.peers.values() {
-            peer.poll(&relays, &self.counters, socket);
+            peer.poll(&relays, &self.counters, io);
         }
     }
 
     pub fn status(&self) -> Status {
+        if let Some(swarm) = &self.swarm {
+            return Status {
+                key: None,
+                peers: swarm.status(Instant::now()),
+            };
+        }
         let mut peers: Vec<_> = self.peers.values().map(|peer| peer.status()).collect();
         peers.sort_by_key(|peer| peer.address);
         let key = self.key.map(|(tag, since)| KeyStatus {

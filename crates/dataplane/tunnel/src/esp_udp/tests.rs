@@ -5,14 +5,17 @@ use std::sync::atomic::Ordering;
 
 use crate::config::{PairKey, SwarmKey};
 use crate::pump::HEADROOM;
+use crate::sockets::Sockets;
+use crate::udp::Udp;
 use crate::waiting;
+use crate::wire::Outgoing;
 
 use super::*;
 
 /// A host with a socket on loopback.
 struct Host {
     esp: EspUdp,
-    socket: Udp,
+    socket: Sockets,
     dir: tempfile::TempDir,
 }
 
@@ -58,8 +61,8 @@ fn config(own: u8, keys: &[Key], endpoint: SocketAddr, dir: &Path) -> config::Me
 
 /// Lets the hosts ping each other, and returns the packets that arrive at each meanwhile.
 fn exchange(a: &Host, b: &Host) -> [Vec<Vec<u8>>; 2] {
-    a.esp.poll(&a.socket);
-    b.esp.poll(&b.socket);
+    a.poll();
+    b.poll();
     let mut arrived = [Vec::new(), Vec::new()];
     for _ in 0..4 {
         arrived[0].extend(a.handle(&a.datagrams()));
@@ -83,13 +86,13 @@ impl Host {
         let config = config(own, &[PASSWORD], endpoint, dir.path());
         Self {
             esp: EspUdp::new(&config, None, None).unwrap(),
-            socket,
+            socket: socket.into(),
             dir,
         }
     }
 
     fn config(&self, keys: &[Key], other: &Self) -> config::Mesh {
-        let endpoint = other.socket.address().unwrap();
+        let endpoint = other.socket.udp.address().unwrap();
         config(
             self.esp.address.octets()[3],
             keys,
@@ -106,11 +109,20 @@ impl Host {
         self.esp.peers.values().next().unwrap()
     }
 
+    fn poll(&self) {
+        let mut out = Outgoing::new();
+        self.esp
+            .poll(&mut Io::new(Instant::now(), &mut out, &self.socket));
+    }
+
     fn send(&self, packet: &[u8]) {
         let mut out = Outgoing::new();
         let mut packet = packet.to_vec();
-        self.esp
-            .send(&mut packet, &Offload::default(), &mut out, &self.socket);
+        self.esp.send(
+            &mut packet,
+            &Offload::default(),
+            &mut Io::new(Instant::now(), &mut out, &self.socket),
+        );
         out.flush(&self.socket);
     }
 
@@ -118,7 +130,7 @@ impl Host {
     fn datagrams(&self) -> Vec<(Vec<u8>, SocketAddr)> {
         let mut all = Vec::new();
         let mut buffer = vec![0; 1 << 17];
-        while let Ok(received) = self.socket.receive(&mut buffer) {
+        while let Ok(received) = self.socket.udp.receive(&mut buffer) {
             let datagrams = buffer[..received.len].chunks(received.size);
             all.extend(datagrams.map(|datagram| (datagram.to_vec(), received.from)));
         }
@@ -131,9 +143,8 @@ impl Host {
         let packets = datagrams.iter().filter_map(|(datagram, from)| {
             let mut buffer = [&[0; HEADROOM], &datagram[..]].concat();
             let range = HEADROOM..buffer.len();
-            let reply = (&mut out, &self.socket);
-            let now = Instant::now();
-            let packet = self.esp.receive(&mut buffer, range, *from, now, reply)?;
+            let io = &mut Io::new(Instant::now(), &mut out, &self.socket);
+            let packet = self.esp.receive(&mut buffer, range, (*from).into(), io)?;
             Some(buffer[packet].to_vec())
         });
         let packets = packets.collect();
@@ -170,13 +181,13 @@ fn packet(from: u8, to: u8, data: &[u8]) -> Vec<u8> {
 fn packets_arrive_once_and_unchanged() {
     let [a, b] = hosts();
     for _ in 0..3 {
-        a.esp.poll(&a.socket);
-        b.esp.poll(&b.socket);
+        a.poll();
+        b.poll();
         a.handle(&a.datagrams());
         b.handle(&b.datagrams());
         a.handle(&a.datagrams());
     }
-    assert_eq!(a.esp.status().peers[0].seen_at, a.socket.address().ok());
+    assert_eq!(a.esp.status().peers[0].seen_at, a.socket.udp.address().ok());
     let sent = packet(1, 2, b"data");
     // A header that says more than the receiver knows.
     let mut fragment = packet(1, 2, b"more");
@@ -200,9 +211,9 @@ fn packets_arrive_once_and_unchanged() {
     assert_eq!(*dropped, expected.into());
 
     // The receiver starts again: nothing that was sent before is accepted.
-    let restarted = Host::new(2, b.socket, a.socket.address().unwrap());
+    let restarted = Host::new(2, b.socket.udp, a.socket.udp.address().unwrap());
     assert_eq!(restarted.handle(&datagrams), [[0; 0]; 0]);
-    restarted.esp.poll(&restarted.socket);
+    restarted.poll();
     a.handle(&a.datagrams());
     restarted.handle(&restarted.datagrams());
     assert_eq!(restarted.handle(&datagrams), [[0; 0]; 0]);
@@ -218,7 +229,7 @@ fn first_packets_wait_until_the_peer_answers() {
     for _ in 0..=waiting::MOST {
         a.send(&sent);
     }
-    a.esp.poll(&a.socket);
+    a.poll();
     let only_ping = b.datagrams();
     assert_eq!(only_ping.len(), 1);
     let status = &a.esp.status().peers[0];
@@ -284,7 +295,7 @@ fn bootstrap_key_carries_nothing_but_connections_between_daemons() {
     let key = a.peer().keys.get(0).unwrap();
     key.seal(number, b"data", 1, &mut sealed).unwrap();
     assert!(
-        b.handle(&[(sealed, a.socket.address().unwrap())])
+        b.handle(&[(sealed, a.socket.udp.address().unwrap())])
             .is_empty()
     );
 
@@ -330,7 +341,7 @@ fn successor_accepts_the_packets_on_their_way_and_no_older_ones_afterwards() {
     b.send(&back);
     assert_eq!(exchange(&a, &b), [[back], [there]]);
     b.esp.handover = OnceLock::new();
-    b.esp.poll(&b.socket);
+    b.poll();
     assert!(b.handle(&recorded).is_empty());
 }
 
@@ -373,7 +384,7 @@ fn keys_rotate_without_losing_a_packet_and_old_ones_are_refused() {
     let b = Udp::bind(([127, 0, 0, 2], port).into()).unwrap();
     let [mut a, mut b] = [(1, a), (2, b)].map(|(own, socket)| Host {
         esp: overlay(own, port, 0, None, dir.path()),
-        socket,
+        socket: socket.into(),
         dir: tempfile::tempdir().unwrap(),
     });
     exchange(&a, &b);

@@ -6,10 +6,22 @@
 //! * the address in use, every three seconds, which is also the keepalive for NAT;
 //! * all other addresses of the peer while none of its own is in use;
 //! * some hosts that could pass packets on, while no address answers.
+//!
+//! That is the schedule of a mesh, whose hosts expect it. A swarm has the one in `lazy`.
+
+mod demand;
+mod lazy;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::relays;
+use crate::wire::Endpoint;
+use demand::Demand;
+pub use lazy::{Rank, Surroundings};
 
 const PING_EVERY: Duration = Duration::from_secs(3);
 /// An answer that takes longer is taken for lost.
@@ -18,12 +30,51 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 pub const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Addresses that were learned from packets, and hosts that could pass packets on.
 const MAX_LEARNED: usize = 8;
-const MAX_UNANSWERED: usize = 4;
+const MAX_UNANSWERED: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct Paths {
-    paths: BTreeMap<SocketAddr, PathState>,
-    current: Option<SocketAddr>,
+    paths: BTreeMap<Route, PathState>,
+    current: Option<Route>,
+    /// Since when a path is being looked for.
+    search: Option<Instant>,
+    /// The schedule is that of a swarm. Only that uses the following fields.
+    is_lazy: bool,
+    pub demand: Demand,
+    /// See [`Self::link`].
+    link: Option<Route>,
+    link_search: Option<Instant>,
+}
+
+/// Identifies a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Route {
+    /// In a mesh, whose pings do not name their relay, this can be a relay's endpoint.
+    At(Endpoint),
+    /// Over the link to the relay with this virtual address.
+    Via(Ipv4Addr),
+}
+
+impl Route {
+    pub fn endpoint(self) -> Option<Endpoint> {
+        match self {
+            Self::At(endpoint) => Some(endpoint),
+            Self::Via(_) => None,
+        }
+    }
+
+    pub fn relay(self) -> Option<Ipv4Addr> {
+        match self {
+            Self::At(_) => None,
+            Self::Via(relay) => Some(relay),
+        }
+    }
+}
+
+impl From<SocketAddr> for Route {
+    fn from(address: SocketAddr) -> Self {
+        Self::At(address.into())
+    }
 }
 
 /// Why an address is known, from the weakest evidence that it is the peer's own to the strongest.
@@ -34,6 +85,8 @@ pub enum Origin {
     /// The peer sent a packet from there.
     #[default]
     Learned,
+    /// The peer named it.
+    Offered,
     /// The daemon named it.
     Configured,
 }
@@ -49,6 +102,12 @@ struct PathState {
     waiting_since: Option<Instant>,
     answered: Option<Instant>,
     round_trip: Duration,
+    /// How many more pings it gets without any demand, unless it answers.
+    tries: u8,
+    is_lan: bool,
+    has_tcp_hop: bool,
+    /// Where the peer saw the last ping come from.
+    seen_at: Option<SocketAddr>,
 }
 
 impl PathState {
@@ -73,7 +132,8 @@ impl PathState {
 /// How a peer is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Current {
-    pub address: SocketAddr,
+    pub route: Route,
+    pub rank: Rank,
     /// The address is another host's, which passes packets on.
     pub relayed: bool,
     pub round_trip: Duration,
@@ -81,29 +141,40 @@ pub struct Current {
 
 impl Paths {
     /// Replaces the addresses that the daemon knows.
-    pub fn configure(&mut self, addresses: impl IntoIterator<Item = SocketAddr>) {
+    pub fn configure(&mut self, addresses: impl IntoIterator<Item = impl Into<Route>>) {
         for path in self.paths.values_mut() {
             if path.origin == Origin::Configured {
                 path.origin = Origin::Learned;
             }
         }
         for address in addresses {
-            self.paths.entry(address).or_default().origin = Origin::Configured;
+            self.paths.entry(address.into()).or_default().origin = Origin::Configured;
         }
     }
 
     /// An unknown address counts as [`Origin::Relay`].
-    pub fn origin(&self, address: SocketAddr) -> Origin {
+    pub fn origin(&self, route: impl Into<Route>) -> Origin {
         self.paths
-            .get(&address)
+            .get(&route.into())
             .map_or(Origin::Relay, |path| path.origin)
     }
 
     pub fn current(&self) -> Option<Current> {
-        let address = self.current?;
-        let path = self.paths.get(&address)?;
+        self.describe(self.current?)
+    }
+
+    /// The best path without a relay. Only that carries the packets of others, so that none goes
+    /// in circles.
+    pub fn link(&self) -> Option<Current> {
+        self.describe(self.link.or(self.current)?)
+            .filter(|path| !path.relayed)
+    }
+
+    fn describe(&self, route: Route) -> Option<Current> {
+        let path = self.paths.get(&route)?;
         Some(Current {
-            address,
+            route,
+            rank: path.rank(route),
             relayed: path.origin == Origin::Relay,
             round_trip: path.round_trip,
         })
@@ -112,6 +183,7 @@ impl Paths {
     /// Handles a ping of the peer, which came from this address. If that is new, the next [`Self::poll`] tries it, and checks
     /// the current address, which the peer may have left. Returns whether to poll at once.
     pub fn handle_ping(&mut self, from: SocketAddr, is_relay: bool) -> bool {
+        let from = Route::from(from);
         if let Some(path) = self.paths.get_mut(&from) {
             // The peer may only now have learned of this host: an earlier ping was in vain.
             let is_waiting = self.current.is_none();
@@ -143,6 +215,7 @@ impl Paths {
     /// are pinged, and the packets' address is taken as soon as only that has answered. Returns whether to poll at once; `None` if the
     /// address is unknown.
     pub fn handle_data(&mut self, now: Instant, from: SocketAddr) -> Option<bool> {
+        let from = Route::from(from);
         if self.current == Some(from) {
             return Some(false);
         }
@@ -175,15 +248,21 @@ impl Paths {
     }
 
     /// Whether the peer has answered at this address lately.
-    pub fn is_alive(&self, now: Instant, address: SocketAddr) -> bool {
+    pub fn is_alive(&self, now: Instant, route: Route) -> bool {
+        let is_alive = if self.is_lazy {
+            PathState::is_usable
+        } else {
+            PathState::is_alive
+        };
         self.paths
-            .get(&address)
-            .is_some_and(|path| path.is_alive(now))
+            .get(&route)
+            .is_some_and(|path| is_alive(path, now))
     }
 
     /// Notes that a ping with this number has been sent.
-    pub fn pinged(&mut self, now: Instant, address: SocketAddr, number: u64) {
-        if let Some(path) = self.paths.get_mut(&address) {
+    pub fn pinged(&mut self, now: Instant, route: impl Into<Route>, number: u64) {
+        if let Some(path) = self.paths.get_mut(&route.into()) {
+            path.tries = path.tries.saturating_sub(1);
             path.pinged = Some(now);
             if path.unanswered.len() == MAX_UNANSWERED {
                 path.unanswered.remove(0);
@@ -195,28 +274,43 @@ impl Paths {
 
     /// Handles the answer to a ping. Returns whether it is one.
     pub fn handle_answer(&mut self, now: Instant, number: u64) -> bool {
-        let found = self.paths.values_mut().find_map(|path| {
+        let is_answer = self.note_answer(now, number).is_some();
+        if is_answer {
+            self.choose(now);
+        }
+        is_answer
+    }
+
+    fn note_answer(&mut self, now: Instant, number: u64) -> Option<(Route, &mut PathState)> {
+        let (route, path, pinged) = self.paths.iter_mut().find_map(|(route, path)| {
             let mut pings = path.unanswered.iter();
             let (_, pinged) = *pings.find(|(ping, _)| *ping == number)?;
-            Some((path, pinged))
-        });
-        let Some((path, pinged)) = found else {
-            return false;
-        };
+            Some((*route, path, pinged))
+        })?;
+        path.tries = 0;
         path.unanswered.clear();
         path.waiting_since = None;
         path.answered = Some(now);
         path.round_trip = now.saturating_duration_since(pinged);
-        self.choose(now);
-        true
+        Some((route, path))
     }
 
     /// Chooses an address and returns those to ping now. Call it about once a second. `relays` are hosts that could pass
     /// packets on, the best first.
-    pub fn poll(&mut self, now: Instant, relays: &[SocketAddr]) -> Vec<SocketAddr> {
+    pub fn poll(&mut self, now: Instant, relays: &[Route]) -> Vec<SocketAddr> {
         self.choose(now);
-        if self.current.is_none() {
-            for relay in relays.iter().take(MAX_LEARNED / 2) {
+        self.search = self.current.is_none().then(|| self.search.unwrap_or(now));
+        if let Some(since) = self.search
+            && !relays.is_empty()
+        {
+            let tried = || relays::in_turn(relays, MAX_LEARNED / 2, now - since);
+            self.paths.retain(|route, path| {
+                let is_silent = path
+                    .waiting_since
+                    .is_some_and(|at| now >= at + ANSWER_WITHIN);
+                path.origin != Origin::Relay || !is_silent || tried().any(|relay| relay == route)
+            });
+            for relay in tried() {
                 let unknown = PathState {
                     origin: Origin::Relay,
                     ..PathState::default()
@@ -242,12 +336,16 @@ impl Paths {
             let wanted = Some(**address) == current || !satisfied;
             new || (wanted && path.pinged.is_none_or(|at| now >= at + every))
         });
-        due.map(|(address, _)| *address).collect()
+        due.filter_map(|(route, _)| Some(route.endpoint()?.address()))
+            .collect()
     }
 
     /// Keeps the current address while it is good and direct. Otherwise takes the best: direct before relayed, then the
     /// shortest round trip.
     fn choose(&mut self, now: Instant) {
+        if self.is_lazy {
+            return self.choose_by_rank(now);
+        }
         let current = self.current.and_then(|address| self.paths.get(&address));
         if current.is_some_and(|path| path.is_good(now) && path.origin != Origin::Relay) {
             return;
@@ -275,7 +373,7 @@ mod tests {
 
     /// Lets seconds pass in which pings to these hosts are answered, after as many milliseconds as the host's number.
     fn pass(paths: &mut Paths, now: &mut Instant, seconds: u32, answering: &[u8], relays: &[u8]) {
-        let relays: Vec<_> = relays.iter().map(|host| address(*host)).collect();
+        let relays: Vec<_> = relays.iter().map(|host| address(*host).into()).collect();
         for _ in 0..seconds {
             for (number, to) in (1..).zip(paths.poll(*now, &relays)) {
                 paths.pinged(*now, to, number);
@@ -292,7 +390,7 @@ mod tests {
     fn current(paths: &Paths) -> Option<(SocketAddr, bool)> {
         paths
             .current()
-            .map(|current| (current.address, current.relayed))
+            .map(|current| (current.route.endpoint().unwrap().address(), current.relayed))
     }
 
     #[test]
@@ -316,6 +414,19 @@ mod tests {
         assert_eq!(current(&paths), Some((address(8), true)));
         pass(&mut paths, &mut now, 4, &[1, 8, 9], &[9, 8]);
         assert_eq!(current(&paths), Some((address(1), false)));
+    }
+
+    #[test]
+    fn the_only_relay_that_reaches_the_peer_is_found_behind_nearer_ones() {
+        let hosts: Vec<u8> = (10..30).collect();
+        let relays = relays::near_and_far(&hosts);
+        for (relay, seconds) in hosts.iter().map(|host| (*host, 10)).chain([(29, 1)]) {
+            let mut paths = Paths::default();
+            paths.configure([address(1)]);
+            pass(&mut paths, &mut Instant::now(), seconds, &[relay], &relays);
+            assert_eq!(current(&paths), Some((address(relay), true)));
+            assert!(paths.paths.len() < MAX_LEARNED);
+        }
     }
 
     #[test]

@@ -1,0 +1,90 @@
+//! The state that a node of a swarm has beyond that of any other peer.
+
+pub mod message;
+pub mod mtu;
+pub mod noise;
+pub mod punch;
+pub mod sessions;
+
+use std::net::Ipv4Addr;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, MutexGuard, OnceLock};
+
+use crate::config::KeyKind;
+use crate::endpoints::Route;
+use crate::host_key::{HostKey, PublicKey};
+use crate::sys::lock;
+use mtu::Mtu;
+use noise::Pair;
+use punch::{Distance, Punch};
+use sessions::{Ciphers, Sessions};
+
+pub struct Member {
+    pub public_key: PublicKey,
+    /// The virtual addresses of this node and of the member.
+    addresses: [Ipv4Addr; 2],
+    lasting: OnceLock<Option<Box<Lasting>>>,
+    contact: Mutex<Contact>,
+    /// It has timers that run out in less than a second.
+    pub is_awake: AtomicBool,
+}
+
+/// The keys that follow from the static keys of two nodes.
+pub struct Lasting {
+    pub pair: Pair,
+    /// They encrypt messages between the tunnels, and never data.
+    pub ciphers: Ciphers,
+}
+
+pub struct Contact {
+    pub sessions: Sessions,
+    pub punch: Punch,
+    pub distance: Distance,
+    mtu: Mtu,
+    measured_route: Option<Route>,
+}
+
+impl Member {
+    pub fn new(addresses: [Ipv4Addr; 2], public_key: PublicKey) -> Self {
+        Self {
+            public_key,
+            addresses,
+            lasting: OnceLock::new(),
+            contact: Mutex::new(Contact {
+                sessions: Sessions::new(addresses),
+                punch: Punch::default(),
+                distance: Distance::default(),
+                mtu: Mtu::default(),
+                measured_route: None,
+            }),
+            is_awake: AtomicBool::new(false),
+        }
+    }
+
+    /// Computes the keys at the first call. Returns `None` if the public key is unusable.
+    pub fn lasting(&self, own: &HostKey) -> Option<&Lasting> {
+        let compute = || {
+            let pair = Pair::new(own, self.public_key)?;
+            let [own, peer] = self.addresses.map(|address| address.octets());
+            let secrets = [[own, peer], [peer, own]].map(|way| pair.derive(way.as_flattened()));
+            let ciphers = Ciphers::new(KeyKind::Bootstrap, self.addresses, secrets)?;
+            Some(Box::new(Lasting { pair, ciphers }))
+        };
+        self.lasting.get_or_init(compute).as_deref()
+    }
+
+    /// Must not be called while another contact or any peer's paths are locked.
+    pub fn contact(&self) -> MutexGuard<'_, Contact> {
+        lock(&self.contact)
+    }
+}
+
+impl Contact {
+    /// The MTU of the route in use. That of the former route is forgotten.
+    pub fn mtu(&mut self, route: Route) -> &mut Mtu {
+        if self.measured_route.replace(route) != Some(route) {
+            self.mtu.reset();
+        }
+        &mut self.mtu
+    }
+}
