@@ -33,6 +33,12 @@ impl Gossip {
             .with(|agent, now| agent.set_bootstrap(now, addrs));
     }
 
+    /// Multiplies the interval of probes, and the timeouts of probes and connections, for paths
+    /// with long round trips.
+    pub fn set_slowdown(&self, factor: u32) {
+        self.handle.with(|agent, _| agent.set_slowdown(factor));
+    }
+
     /// Replaces the key ring, for key rotation; the first key becomes the primary. If any key has an invalid length, the
     /// old ring stays in use.
     pub fn set_keys(&self, keys: Vec<Vec<u8>>) {

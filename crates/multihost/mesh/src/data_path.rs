@@ -129,6 +129,8 @@ impl DataPath {
                 advertise: own.into(),
                 vtep: own.into(),
                 keys: vec![self.node.secret.key::<32>("gossip").into()],
+                tunnel_netns: None,
+                is_moving: false,
             };
             let started = PeerGossip::start(settings, self.networks.clone(), self.stand_in.clone());
             *gossip = Some(started.await.map_err(|error| anyhow::anyhow!("{error}"))?);
@@ -190,7 +192,7 @@ impl DataPath {
             })
         });
         tunnel::Config {
-            device: device::DEVICE.into(),
+            device: tunnel::device::NAME.into(),
             netns: None,
             listen: SocketAddr::new([0; 16].into(), PORT),
             vxlan_port: Some(VXLAN_PORT),

@@ -2,39 +2,24 @@
 
 use std::net::Ipv4Addr;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use netstate::nft::{
     Base, BaseKind, Chain, Family, Field, Hook, Rule, Statement, Table, Value, Verdict,
 };
-use netstate::{BridgePort, Link, LinkKind, Ns, Row};
+use netstate::{Ns, Row};
+use tunnel::device::{NAME, subnet};
 
-use crate::address::{VXLAN_PORT, subnet};
+use crate::address::VXLAN_PORT;
 
-pub const DEVICE: &str = "mesh0";
 const UDP: u8 = 17;
 
 pub fn rows(own: Ipv4Addr, mtu: u32) -> Vec<Row> {
     let inside = IpNet::V4(subnet());
-    let mut rows = vec![
-        Row::Link(Link {
-            ns: Ns::Host,
-            name: DEVICE.into(),
-            kind: LinkKind::Tun,
-            mac: None,
-            mtu: Some(mtu),
-            master: None,
-            port: BridgePort::default(),
-        }),
-        Row::Address {
-            ns: Ns::Host,
-            link: DEVICE.into(),
-            address: IpNet::V4(Ipv4Net::new_assert(own, subnet().prefix_len())),
-        },
-    ];
+    let mut rows = tunnel::device::rows(Ns::Host, own, mtu);
     let device = |field, not| Statement::Match {
         field,
         not,
-        value: Value::Ifname(DEVICE.into()),
+        value: Value::Ifname(NAME.into()),
     };
     let not_local = |field| Statement::Match {
         field,

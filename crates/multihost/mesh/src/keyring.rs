@@ -214,7 +214,7 @@ mod tests {
 
     impl Pair {
         fn new() -> Self {
-            let keys = IDS.map(|_| HostKey::generate());
+            let keys = IDS.map(|_| HostKey::generate().unwrap());
             let hosts = IDS.into_iter().zip(&keys).map(|(id, key)| {
                 let host = Host {
                     number: id.0 as u16,

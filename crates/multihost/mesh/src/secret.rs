@@ -2,10 +2,8 @@
 
 use std::num::NonZeroU32;
 
-use anyhow::{Result, anyhow};
-use aws_lc_rs::agreement::{self, X25519};
 use aws_lc_rs::{hmac, pbkdf2};
-use serde::{Deserialize, Serialize};
+pub use tunnel::{HostKey, PublicKey};
 
 const SALT: &[u8] = b"pontoon-mesh";
 /// Makes a guess at the password cost about a tenth of a second.
@@ -43,35 +41,6 @@ impl Secret {
         let mut mixed = [0; 32];
         mixed.copy_from_slice(hmac::sign(&secret, other).as_ref());
         Self(mixed)
-    }
-}
-
-pub type PublicKey = [u8; 32];
-
-/// A host's X25519 key, which it keeps as long as its id.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct HostKey([u8; 32]);
-
-impl HostKey {
-    pub fn generate() -> Self {
-        Self(rand::random())
-    }
-
-    fn private(&self) -> Result<agreement::PrivateKey> {
-        Ok(agreement::PrivateKey::from_private_key(&X25519, &self.0)?)
-    }
-
-    pub fn public(&self) -> Result<PublicKey> {
-        Ok(self.private()?.compute_public_key()?.as_ref().try_into()?)
-    }
-
-    /// The secret that this host shares with the owner of a public key.
-    pub fn agree(&self, other: &PublicKey) -> Result<[u8; 32]> {
-        let other = agreement::UnparsedPublicKey::new(&X25519, other);
-        let unusable = anyhow!("unusable public key");
-        agreement::agree(&self.private()?, other, unusable, |shared| {
-            Ok(shared.try_into()?)
-        })
     }
 }
 

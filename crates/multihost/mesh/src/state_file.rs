@@ -15,9 +15,13 @@ use crate::secret::HostKey;
 pub struct Identity {
     pub id: HostId,
     /// Hosts of protocol 1 have none.
-    #[serde(default = "HostKey::generate")]
+    #[serde(default = "new_key")]
     pub private_key: HostKey,
     pub records: Records,
+}
+
+fn new_key() -> HostKey {
+    HostKey::from(rand::random::<[u8; 32]>())
 }
 
 impl json::Record for Identity {
@@ -28,7 +32,7 @@ impl Identity {
     pub fn generate() -> Self {
         Self {
             id: HostId(rand::random()),
-            private_key: HostKey::generate(),
+            private_key: new_key(),
             records: Records::default(),
         }
     }

@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 use crate::learned::{Change, Learned};
 use crate::published::{Published, publish};
 use crate::records::{IDENTITIES, NAMES, PEERS, read_identity, read_name, read_peer};
+use crate::settings::Settings;
 
 /// A confirmation is a single datagram, so it is repeated after this time.
 const REPEAT: Duration = Duration::from_millis(100);
@@ -33,15 +34,16 @@ struct Incoming {
 }
 
 impl GossipExchange {
-    pub fn new(gossip: Gossip, events: mpsc::Receiver<Event>, vtep: IpAddr) -> Self {
+    pub fn new(gossip: Gossip, events: mpsc::Receiver<Event>, settings: &Settings) -> Self {
+        let mut learned = Learned::default();
+        if settings.is_moving {
+            learned.wait_for_moving_nodes(Instant::now());
+        }
         Self {
             gossip,
-            vtep,
+            vtep: settings.vtep,
             published: tokio::sync::Mutex::default(),
-            incoming: tokio::sync::Mutex::new(Incoming {
-                events,
-                learned: Learned::default(),
-            }),
+            incoming: tokio::sync::Mutex::new(Incoming { events, learned }),
             withdrawn: Mutex::default(),
         }
     }

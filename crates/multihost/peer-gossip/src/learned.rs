@@ -16,6 +16,8 @@ use crate::records::NAMES;
 
 /// Time that a node has to return and set its entries again.
 const GRACE: Duration = Duration::from_secs(2);
+/// Time that the other nodes have to follow this one into a swarm's tunnel or out of it.
+const MOVE: Duration = Duration::from_secs(15);
 
 /// An entry's network, endpoint and table.
 pub type EntryId = (String, String, String);
@@ -45,10 +47,17 @@ pub struct Learned {
     kept: BTreeMap<EntryId, Instant>,
     /// No entry of `kept` is due before this time.
     due: Option<Instant>,
+    /// Until when no network counts as synced, and the networks that wait for that time.
+    postponed: Option<(Instant, BTreeSet<String>)>,
     changes: VecDeque<Change>,
 }
 
 impl Learned {
+    /// Keeps the endpoints that this node knew before for a while, even if nobody announces them.
+    pub fn wait_for_moving_nodes(&mut self, now: Instant) {
+        self.postponed = Some((now + MOVE, BTreeSet::new()));
+    }
+
     pub fn handle_event(&mut self, now: Instant, event: Event) {
         match event {
             Event::NodeJoin { name, addr } => {
@@ -100,6 +109,10 @@ impl Learned {
             }
             // After a restart, this node remembers endpoints that nobody will delete any more.
             Event::Synced { network } => {
+                if let Some((_, networks)) = &mut self.postponed {
+                    networks.insert(network);
+                    return;
+                }
                 if !self.synced.insert(network.clone()) {
                     return;
                 }
@@ -130,10 +143,16 @@ impl Learned {
     }
 
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.due
+        let postponed = self.postponed.as_ref().map(|(until, _)| *until);
+        self.due.into_iter().chain(postponed).min()
     }
 
     pub fn handle_timeout(&mut self, now: Instant) {
+        if let Some((_, networks)) = self.postponed.take_if(|(until, _)| *until <= now) {
+            for network in networks {
+                self.handle_event(now, Event::Synced { network });
+            }
+        }
         let due: Vec<_> = self.kept.extract_if(.., |_, at| *at <= now).collect();
         due.into_iter().for_each(|(id, _)| self.delete(id));
         // Entries that are kept one after the other are deleted in a few batches.
@@ -180,6 +199,25 @@ mod tests {
 
     fn id(table: &str) -> EntryId {
         ("n1".into(), "ep1".into(), table.into())
+    }
+
+    #[test]
+    fn endpoints_stay_until_moving_nodes_have_had_their_time() {
+        let now = Instant::now();
+        let mut learned = Learned::default();
+        learned.wait_for_moving_nodes(now);
+        learned.handle_event(
+            now,
+            Event::Synced {
+                network: "n".into(),
+            },
+        );
+        assert_eq!(learned.poll_change(), None);
+        assert_eq!(learned.poll_timeout(), Some(now + MOVE));
+        learned.handle_timeout(now + MOVE);
+        let retain = Change::Retain("n".into(), BTreeSet::new());
+        assert_eq!(learned.poll_change(), Some(retain));
+        assert_eq!(learned.poll_timeout(), None);
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl PeerGossip {
     ) -> Result<Self> {
         stand_in.relieve().await;
         let (agent, events) = settings.start("").await?;
-        let exchange = GossipExchange::new(agent.clone(), events, settings.vtep);
+        let exchange = GossipExchange::new(agent.clone(), events, &settings);
         let mut gossip = Self {
             agent,
             settings: watch::Sender::new(settings),
@@ -123,6 +123,12 @@ impl PeerGossip {
         self.agent.leave().await;
         self.tasks.shutdown().await;
         self.stand_in.relieve().await;
+    }
+
+    /// Stops without telling the other nodes, which keep this one's entries for some seconds.
+    pub async fn stop(mut self) {
+        self.tasks.shutdown().await;
+        self.agent.stop().await;
     }
 
     /// Returns how far the withdrawal of these endpoints' names has spread. Endpoints are given by network and id.

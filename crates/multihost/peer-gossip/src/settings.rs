@@ -1,6 +1,7 @@
 //! The settings of a gossip agent, in the daemon and in its stand-in.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use engine_types::{Error, Result};
 use gossip::{Event, Gossip};
@@ -8,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 pub const GOSSIP_PORT: u16 = 7946;
+/// In a swarm's tunnel, a probe may need a handshake first, and both may go through a relay.
+const SLOWDOWN_IN_TUNNEL: u32 = 3;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Settings {
@@ -18,6 +21,12 @@ pub struct Settings {
     /// The address that other nodes send tunnelled packets to.
     pub vtep: IpAddr,
     pub keys: Vec<Vec<u8>>,
+    /// The network namespace of a swarm's tunnel, if the addresses are in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel_netns: Option<PathBuf>,
+    /// All nodes are moving to other addresses, so some are still missing when this one has joined.
+    #[serde(skip)]
+    pub is_moving: bool,
 }
 
 impl Settings {
@@ -30,7 +39,14 @@ impl Settings {
             advertise: SocketAddr::new(self.advertise, GOSSIP_PORT),
             keys: self.keys.clone(),
         };
-        let started = Gossip::start(config).await;
-        started.map_err(|e| Error::system(format!("start the gossip agent on {bind}: {e}")))
+        let failed = |e| Error::system(format!("start the gossip agent on {bind}: {e}"));
+        let Some(netns) = &self.tunnel_netns else {
+            return Gossip::start(config).await.map_err(failed);
+        };
+        let runtime = tokio::runtime::Handle::current();
+        let started = netstate::run_in_netns(netns, || runtime.block_on(Gossip::start(config)));
+        let (agent, events) = started.map_err(Error::system)?.map_err(failed)?;
+        agent.set_slowdown(SLOWDOWN_IN_TUNNEL);
+        Ok((agent, events))
     }
 }

@@ -122,6 +122,11 @@ impl Agent {
         self.next_reconnect = now;
     }
 
+    /// See [`crate::Gossip::set_slowdown`].
+    pub fn set_slowdown(&mut self, factor: u32) {
+        self.swim.set_slowdown(factor);
+    }
+
     pub fn join_network(&mut self, now: Instant, network: &str) {
         self.db.join_network(now, network);
     }

@@ -30,7 +30,7 @@ impl Agent {
         } else {
             CONNECT_TIMEOUT
         };
-        self.connect_within(to, exchange, timeout);
+        self.connect_within(to, exchange, timeout * self.swim.slowdown());
     }
 
     pub(super) fn connect_within(&mut self, to: SocketAddr, exchange: Exchange, timeout: Duration) {

@@ -30,6 +30,14 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_FORWARDED_PINGS: usize = 1024;
 
 impl Swim {
+    pub fn slowdown(&self) -> u32 {
+        self.prober.slowdown
+    }
+
+    pub fn set_slowdown(&mut self, factor: u32) {
+        self.prober.slowdown = factor.max(1);
+    }
+
     fn ping(&self, seq: u32, node: &str) -> Ping {
         Ping {
             seq,
@@ -77,7 +85,7 @@ impl Swim {
             origin: request.source.unwrap_or(from),
             origin_seq: request.seq,
             nack: request.nack,
-            deadline: now + PROBE_TIMEOUT,
+            deadline: now + PROBE_TIMEOUT * self.prober.slowdown,
         };
         self.prober.forwarded_pings.insert(seq, forwarded);
         let ping = self.ping(seq, &request.node).encode();
@@ -148,7 +156,7 @@ impl Swim {
             }
         }
         if self.prober.next <= now {
-            self.prober.next = now + PROBE_INTERVAL;
+            self.prober.next = now + PROBE_INTERVAL * self.prober.slowdown;
             if self.prober.current.is_none() && !self.has_left {
                 self.probe_next(now, rng);
             }
@@ -189,13 +197,13 @@ impl Swim {
             due.map(|m| (m.alive.node.clone(), m.alive.addr)).collect();
         for (name, to) in due {
             if let Some(member) = self.members.get_mut(&name) {
-                member.recheck_at = Some(now + RECHECK_INTERVAL);
+                member.recheck_at = Some(now + RECHECK_INTERVAL * self.prober.slowdown);
             }
             let seq = self.next_seq();
             let ping = self.ping(seq, &name).encode();
             self.prober
                 .recheck_pings
-                .insert(seq, (name, now + PROBE_INTERVAL));
+                .insert(seq, (name, now + PROBE_INTERVAL * self.prober.slowdown));
             self.send(to, vec![ping]);
         }
     }
@@ -244,8 +252,8 @@ impl Swim {
         self.prober.current = Some(Probe {
             seq,
             target,
-            indirect_at: Some(now + PROBE_TIMEOUT),
-            deadline: now + PROBE_INTERVAL * (self.health() + 1),
+            indirect_at: Some(now + PROBE_TIMEOUT * self.prober.slowdown),
+            deadline: now + PROBE_INTERVAL * self.prober.slowdown * (self.health() + 1),
             expected_nacks: 0,
             nacks: 0,
             stream_acked: false,
@@ -260,7 +268,7 @@ impl Swim {
             return;
         };
         if target.is_up() {
-            target.recheck_at = Some(now + RECHECK_INTERVAL);
+            target.recheck_at = Some(now + RECHECK_INTERVAL * self.prober.slowdown);
         }
         let (addr, versions) = (target.alive.addr, target.alive.versions);
         let helpers = self

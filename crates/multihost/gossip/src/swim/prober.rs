@@ -16,6 +16,8 @@ pub struct Prober {
     /// Names that are still to be probed in this pass over all members.
     pub round: Vec<String>,
     pub next: Instant,
+    /// The factor by which probes are rarer and wait longer than memberlist's on a LAN.
+    pub slowdown: u32,
     pub current: Option<Probe>,
     /// Pings sent for other nodes, by the sequence number that we used.
     pub forwarded_pings: BTreeMap<u32, ForwardedPing>,
@@ -50,6 +52,7 @@ impl Prober {
         Self {
             round: Vec::new(),
             next: now + PROBE_INTERVAL.mul_f64(rng.random()),
+            slowdown: 1,
             current: None,
             forwarded_pings: BTreeMap::new(),
             recheck_pings: BTreeMap::new(),
