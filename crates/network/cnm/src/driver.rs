@@ -269,6 +269,9 @@ pub struct Host {
     pub tunnel_source: Option<IpAddr>,
     /// The interface of a VPN. Unencrypted tunnelled packets leave the host by no other.
     pub vpn: Option<String>,
+    /// The namespace that has `vtep`, if that is an address in an encrypting tunnel between the
+    /// hosts. It then has the VXLAN sockets of all networks, and no way out but that tunnel.
+    pub vtep_ns: Option<Ns>,
     /// Whether sockets can be connected to one of a service's tasks directly.
     pub socket_balancing: bool,
     /// Whether a task can answer through the node that a packet came from.

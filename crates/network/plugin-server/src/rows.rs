@@ -18,6 +18,7 @@ pub(super) fn host() -> Host {
         vtep: None,
         tunnel_source: None,
         vpn: None,
+        vtep_ns: None,
         socket_balancing: false,
         fast_path: Err("the networks do not span hosts"),
         disabled_offload: None,

@@ -251,6 +251,11 @@ impl Kernel {
         let failed = |e: io::Error| Error::new("eBPF programs for links", e);
         let tunnel = self.tunnel(path)?;
         let uplink = self.uplink(path)?;
+        // The network's sockets may have moved from another namespace.
+        let mut others = self.fast_paths.iter().filter(|(ns, _)| *ns != path.sockets);
+        if others.any(|(_, other)| other.send.contains_key(&path.vni)) {
+            self.stop_fast_path(path.vni)?;
+        }
         self.load_fast_path(path.sockets)?;
         self.follow_firewall(desired);
         let Some(fast_path) = self.fast_paths.get_mut(path.sockets) else {

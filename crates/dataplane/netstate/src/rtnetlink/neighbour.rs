@@ -14,6 +14,7 @@ const RTM_GETNEIGH: u16 = 30;
 const NDA_DST: u16 = 1;
 const NDA_LLADDR: u16 = 2;
 const NDA_PROTOCOL: u16 = 12;
+const NUD_NOARP: u16 = 0x40;
 const NUD_PERMANENT: u16 = 0x80;
 const NTF_SELF: u8 = 2;
 
@@ -46,6 +47,17 @@ fn message(family: u8, ntf: u8, index: u32, kind: u16, flags: u16) -> Msg {
 
 pub fn dump() -> Msg {
     Msg::new(RTM_GETNEIGH, 0, &[0; NDMSG])
+}
+
+/// Deletes a dumped neighbour entry, if the kernel has learned its MAC.
+pub fn delete_learned(body: &[u8]) -> Option<Msg> {
+    if wire::u16_at(body, 8)? & (NUD_NOARP | NUD_PERMANENT) != 0 {
+        return None;
+    }
+    let rest = body.get(NDMSG..)?;
+    let ip = wire::ip(attr(rest, NDA_DST)?)?;
+    let mac = Mac(attr(rest, NDA_LLADDR)?.try_into().ok()?);
+    Some(neighbour(ip, mac, wire::u32_at(body, 4)?, RTM_DELNEIGH, 0))
 }
 
 /// Requests the forwarding entries of one link.

@@ -152,6 +152,8 @@ fn is_current(state: &State, id: &str, managed: Option<&Network>) -> Result<bool
     let differs = |known: &Network| {
         let mut known = known.clone();
         known.ipam.clone_from(&network.ipam);
+        // It changes with the VTEP, also while the network is in use.
+        known.tunnel_v6 = network.tunnel_v6;
         known != *network
     };
     if known.is_some_and(differs) && state.is_in_use(id) {

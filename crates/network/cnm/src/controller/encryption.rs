@@ -36,6 +36,9 @@ pub(super) fn update_encrypted_tunnel(context: &Context) {
 
 fn encrypted_tunnel(context: &Context) -> Option<EncryptedTunnel> {
     let state = context.state();
+    if state.host.vtep_ns.is_some() {
+        return None;
+    }
     let Some(IpAddr::V4(address)) = state.host.vtep else {
         return None;
     };

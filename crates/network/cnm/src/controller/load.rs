@@ -30,6 +30,7 @@ pub(super) fn load_state(
             vtep: store.all(VTEP)?.pop().map(|(_, vtep)| vtep),
             tunnel_source: None,
             vpn: None,
+            vtep_ns: None,
             socket_balancing: kernel.has_socket_balancing(),
             // All rules on that hook write to the frame.
             egress_chains: kernel.has_egress_chains() && !kernel.unsupported().payload_writes,

@@ -10,6 +10,7 @@ mod encryption;
 mod flow_names;
 mod gateway_bridge;
 mod host_networks;
+mod host_tunnel;
 mod ingress;
 mod load;
 mod metrics;

@@ -40,6 +40,10 @@ impl Tunnels for Controller {
     fn nodes(&self, own: IpAddr) -> BTreeMap<IpAddr, u32> {
         let mut state = self.0.state();
         let mut nodes = BTreeMap::new();
+        // The host's addresses do not reach nodes in the tunnel, which measures its paths itself.
+        if state.host.vtep_ns.is_some() && state.host.vtep != Some(own) {
+            return nodes;
+        }
         for network in state.all_networks().filter(|n| state.is_in_use(&n.id)) {
             let Some(mtu) = underlay_mtu(&state, network) else {
                 continue;
@@ -135,6 +139,10 @@ impl Tunnels for Controller {
 
     fn ingress(&self) -> Option<Ingress> {
         let state = self.0.state();
+        // No NIC sees the VXLAN packets, and probes would wake idle peers.
+        if state.host.vtep_ns.is_some() {
+            return None;
+        }
         let sandbox = state.ingress_sandbox()?;
         let inside = sandbox.endpoints.iter().find(|e| !e.is_gateway)?;
         let network = state.network(&inside.network).ok()?;

@@ -130,7 +130,7 @@ impl Controller {
     }
 }
 
-fn store<T: Serialize + DeserializeOwned>(
+pub(super) fn store<T: Serialize + DeserializeOwned>(
     context: &Context,
     table: Table,
     network: &str,

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use engine_types::Result;
 use engine_types::network::CreateOptions;
 use ipnet::IpNet;
-use netstate::{KernelNetwork, NetState};
+use netstate::{KernelNetwork, NetState, Ns};
 use tokio::sync::mpsc;
 
 use super::Controller;
@@ -56,6 +56,7 @@ impl Controller {
         if let Some(source) = tunnel_source(kernel.as_ref(), &store, state.host.vtep).await? {
             state.host.tunnel_source = Some(source.address);
             state.host.vpn = source.vpn;
+            state.host.vtep_ns = source.netns.map(Ns::Named);
         }
         state.host.kernel_esp = kernel_esp(kernel.as_ref(), state.host.vtep).await?;
         let context = Context::new(config, resolvers, kernel, store, Events(events), state);

@@ -102,7 +102,8 @@ impl Controller {
                 round_trip_microseconds: round_trips.get(&node).map(|time| time.as_micros() as u64),
                 mtu,
                 is_narrow: mtu < full,
-                is_encrypted: state.networks_to(node).any(is_encrypted),
+                is_encrypted: state.host.vtep_ns.is_some()
+                    || state.networks_to(node).any(is_encrypted),
             }
         });
         paths.collect()
@@ -128,8 +129,17 @@ async fn watch(context: &Context) -> Result<Instant> {
 
 async fn measure(context: Arc<Context>, nodes: Vec<IpAddr>) {
     let mut pings = JoinSet::new();
+    let ns = context
+        .state()
+        .host
+        .vtep_ns
+        .clone()
+        .unwrap_or(netstate::Ns::Host);
     for node in nodes {
-        pings.spawn_blocking(move || Some((node, explain::round_trip(node)?)));
+        let context = context.clone();
+        let ns = ns.clone();
+        let ping = move || Some((node, explain::round_trip(node)?));
+        pings.spawn(async move { context.run_in(&ns, ping).await.ok()? });
     }
     let times: BTreeMap<_, _> = pings.join_all().await.into_iter().flatten().collect();
     context.policies.watching().round_trips.0 = times;

@@ -30,6 +30,9 @@ const VPN_KINDS: [&str; 2] = ["tun", "wireguard"];
 pub(super) struct Source {
     pub address: IpAddr,
     pub vpn: Option<String>,
+    /// The name of the namespace that has the address, if that is not the host's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub netns: Option<String>,
 }
 
 impl Controller {
@@ -53,11 +56,15 @@ impl Controller {
                 vpn = Some(link.into());
             }
         }
-        let source = Source { address, vpn };
+        let source = Source {
+            address,
+            vpn,
+            netns: None,
+        };
         self.change_vtep(Some(address), Some(source)).await;
     }
 
-    async fn change_vtep(&self, vtep: Option<IpAddr>, source: Option<Source>) {
+    pub(super) async fn change_vtep(&self, vtep: Option<IpAddr>, source: Option<Source>) {
         let context = &self.0;
         if vtep.is_some()
             && let Err(error) = ensure_gateway_bridge(context).await
@@ -70,10 +77,17 @@ impl Controller {
         context.nodes_changed.notify_one();
         warn_if_delayed(context.store.set(TUNNEL_SOURCE, "", source.as_ref()));
         let vpn = source.as_ref().and_then(|source| source.vpn.clone());
+        let vtep_ns = source
+            .as_ref()
+            .and_then(|source| source.netns.clone())
+            .map(Ns::Named);
         let source = source.map(|source| source.address);
         let is_current = {
             let host = &context.state().host;
-            host.vtep == vtep && host.tunnel_source == source && host.vpn == vpn
+            host.vtep == vtep
+                && host.tunnel_source == source
+                && host.vpn == vpn
+                && host.vtep_ns == vtep_ns
         };
         if is_current {
             return;
@@ -84,6 +98,7 @@ impl Controller {
             state.host.kernel_esp = kernel_esp.unwrap_or(false);
             state.host.tunnel_source = source;
             state.host.vpn = vpn;
+            state.host.vtep_ns = vtep_ns;
             context.nodes_changed.notify_one();
             if let Err(error) = context.store.set(VTEP, "", vtep.as_ref()) {
                 tracing::warn!(%error, "cannot store the address of tunnels");
@@ -118,6 +133,7 @@ pub(super) async fn tunnel_source(
     Ok(is_own.then_some(Source {
         address: vtep,
         vpn: None,
+        netns: None,
     }))
 }
 

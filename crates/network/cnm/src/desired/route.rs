@@ -57,10 +57,11 @@ pub(crate) fn route(state: &State, source: &Sandbox, to: IpAddr) -> Option<Route
         Row::Link(Link { name, port, .. }) => *name == veth && port.isolated,
         _ => false,
     };
-    let encrypting = tunnels.and_then(|driver| driver.encrypting_devices(network));
-    let sockets = encrypting
-        .as_ref()
-        .map_or(Ns::Host, |devices| devices.ns.clone());
+    let encrypting = tunnels.and_then(|driver| {
+        let own = driver.encrypting_devices(network).map(|devices| devices.ns);
+        state.host.vtep_ns.clone().or(own)
+    });
+    let sockets = encrypting.clone().unwrap_or(Ns::Host);
     Some(Route {
         isolated: unpublished.iter().any(is_isolated),
         network: network.name.clone(),

@@ -11,6 +11,9 @@
 //! there too. So their packets can only leave through a process or the kernel's ESP, which encrypt them, and only packets that these
 //! have decrypted arrive. Whatever is missing or fails, nothing is ever sent or accepted in the clear, and no firewall rule is needed
 //! for that.
+//!
+//! While a tunnel encrypts everything between the hosts ([`Host::vtep_ns`]), its namespace takes
+//! the place of this one, for all networks.
 
 use std::net::IpAddr;
 
@@ -37,7 +40,9 @@ pub fn namespace() -> Ns {
 
 /// The namespace and the local address of a network's VXLAN sockets.
 pub fn socket(network: &Network, host: &Host) -> (Ns, Option<IpAddr>) {
-    if options::is_encrypted(network) {
+    if let Some(ns) = &host.vtep_ns {
+        (ns.clone(), host.vtep)
+    } else if options::is_encrypted(network) {
         (namespace(), host.vtep)
     } else {
         (Ns::Host, host.tunnel_source)

@@ -63,7 +63,9 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
             rows.extend(fast_path::rows(network, segment, host));
         }
     }
-    if options::is_encrypted(network) {
+    if let Some(sockets) = &host.vtep_ns {
+        rows.push(Row::Netns(sockets.clone()));
+    } else if options::is_encrypted(network) {
         rows.extend(encryption::rows(network, host));
     } else {
         rows.extend(firewall::network_rows(network, vxlan_port, host));
@@ -166,6 +168,9 @@ pub fn peer_rows(
     ];
     let mut rows: Vec<_> = known.into_iter().chain(flooded).collect();
     rows.extend(floating_addresses::known_row(network, address, host));
+    if host.vtep_ns.is_some() {
+        return rows;
+    }
     if !options::is_encrypted(network) {
         rows.extend(firewall::peer_rows(network, peer, host));
     } else if host.uses_docker_esp(&peer.host()) {

@@ -68,6 +68,7 @@ fn host() -> Host {
         vtep: Some(ip("192.0.2.1")),
         tunnel_source: Some(ip("192.0.2.1")),
         vpn: None,
+        vtep_ns: None,
         socket_balancing: true,
         fast_path: Err("off"),
         disabled_offload: None,
