@@ -51,6 +51,16 @@ pub trait ControlPlane: Send + Sync + 'static {
         Err(Error::unavailable("only swarms encrypt networks"))
     }
 
+    /// Whether all traffic between hosts runs in the tunnel of `pontoon swarm anywhere`.
+    fn is_anywhere(&self) -> bool {
+        false
+    }
+
+    /// Describes the path to an address in that tunnel. The error says why there is none.
+    async fn tunnel_path(&self, _host: IpAddr) -> Result<String> {
+        Err(Error::unavailable("this host is in no swarm"))
+    }
+
     /// The id of the network with this name, if a network can lose its name to another one.
     fn id_if_renamable(&self, _name: &str) -> Option<String> {
         None

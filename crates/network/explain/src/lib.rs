@@ -12,6 +12,7 @@
 //! | firewall | the network lets its containers talk to each other |
 //! | policy | names the rule that allows the connection, if either side has a policy |
 //! | encryption | the other host answers encrypted packets, if the network is encrypted |
+//! | tunnel | in its place while `pontoon swarm anywhere` is on: the path to the other node |
 //! | reply | an echo request is answered, or a port; if not, which rule dropped the packet |
 //! | path | says whether packets to another host take the fast path |
 //!
@@ -37,6 +38,7 @@ mod resolver_query;
 mod route;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 
 use engine_types::Result;
 use engine_types::pontoon::Explanation;
@@ -63,7 +65,7 @@ pub async fn explain(
         Target::Container(container) => container.name,
         Target::Named(text) => text,
     };
-    let mut report = Report::new(from.name, asked);
+    let mut report = Report::new(from.name, asked, networks.is_anywhere());
     run_steps(&mut report, kernel, networks, from, to, asked, port).await?;
     Ok(report.finish())
 }
@@ -116,7 +118,11 @@ async fn run_steps(
             .decisions(from.id, route.address, protocol, number)
             .await,
     );
-    encryption::check(report, networks, &route).await;
+    if report.is_anywhere {
+        tunnel::check(report, networks, &route).await;
+    } else {
+        encryption::check(report, networks, &route).await;
+    }
     let ends: Vec<_> = [ns]
         .into_iter()
         .chain(target.and_then(|target| target.ns))

@@ -24,6 +24,11 @@ pub(crate) async fn resolve(
         report.skipped("name", format!("{asked} is an address"));
         return [address].into();
     }
+    let gossip = if report.is_anywhere {
+        "pontoon node ls shows its paths"
+    } else {
+        "port 7946, TCP and UDP"
+    };
     let name = &source.name;
     if !source.has_resolver {
         report.skipped(
@@ -51,7 +56,7 @@ pub(crate) async fn resolve(
             format!("the resolver of {name} knows no address of {asked}"),
             format!(
                 "a container's name resolves while the container runs, is healthy, and shares a network with {name}; names from \
-                 other hosts arrive by gossip (port 7946, TCP and UDP): docker network inspect -v lists them"
+                 other hosts arrive by gossip ({gossip}): docker network inspect -v lists them"
             ),
         ),
         Ok(Err(error)) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => (

@@ -30,6 +30,10 @@ pub trait Networks: Send + Sync {
     fn refuses_lookup(&self, container: &str, name: &str) -> bool;
     /// How packets of an encrypted network get to another host. The error says why they do not.
     async fn encryption(&self, host: IpAddr) -> Result<Encryption>;
+    /// Whether all traffic between hosts runs in the tunnel of `pontoon swarm anywhere`.
+    fn is_anywhere(&self) -> bool;
+    /// Describes the path to an address in that tunnel. The error says why there is none.
+    async fn tunnel_path(&self, host: IpAddr) -> Result<String>;
 }
 
 #[derive(Clone, Debug)]

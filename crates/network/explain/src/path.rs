@@ -28,7 +28,7 @@ pub(crate) async fn check_path(
                 report.ok("path", text);
                 return Ok(());
             }
-            FastPathUse::NotSending if route.encrypted => {
+            FastPathUse::NotSending if route.encrypted && !report.is_anywhere => {
                 "the other host needs Docker's ESP format".into()
             }
             FastPathUse::NotSending => {

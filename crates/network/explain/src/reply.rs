@@ -60,6 +60,10 @@ pub(crate) async fn check_reply(
         Neighbour::Unknown => format!("{address} does not answer an echo request"),
     };
     let (text, advice) = match &route.to {
+        Destination::Remote(_) if report.is_anywhere => (
+            text,
+            "if the step tunnel is ok, run pontoon network explain on the other node".into(),
+        ),
         Destination::Remote(peer) => {
             let host = peer.vtep;
             let outcome = run_in(kernel, &Ns::Host, move || ping(host)).await;

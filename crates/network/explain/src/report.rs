@@ -2,19 +2,24 @@
 
 use engine_types::pontoon::{Encryption, Explanation, Step, StepState};
 
-pub(crate) struct Report(Explanation);
+pub(crate) struct Report {
+    found: Explanation,
+    /// Gossip and VXLAN run in a swarm's tunnel, so no advice may ask for their ports.
+    pub is_anywhere: bool,
+}
 
 impl Report {
-    pub fn new(from: &str, to: &str) -> Self {
-        Self(Explanation {
+    pub fn new(from: &str, to: &str, is_anywhere: bool) -> Self {
+        let found = Explanation {
             from: from.into(),
             to: to.into(),
             ..Explanation::default()
-        })
+        };
+        Self { found, is_anywhere }
     }
 
     pub fn finish(self) -> Explanation {
-        self.0
+        self.found
     }
 
     pub fn ok(&mut self, step: &str, text: impl Into<String>) {
@@ -26,33 +31,33 @@ impl Report {
     }
 
     pub fn problem(&mut self, step: &str, text: impl Into<String>, advice: impl Into<String>) {
-        if self.0.wrong.is_none() {
-            self.0.wrong = Some(step.into());
+        if self.found.wrong.is_none() {
+            self.found.wrong = Some(step.into());
         }
         self.add(step, StepState::Wrong, text.into(), advice.into());
     }
 
     pub fn has_problem(&self) -> bool {
-        self.0.wrong.is_some()
+        self.found.wrong.is_some()
     }
 
     pub fn is_wrong(&self, step: &str) -> bool {
-        self.0
+        self.found
             .steps
             .iter()
             .any(|own| own.name == step && own.state == StepState::Wrong)
     }
 
     pub fn set_reached(&mut self) {
-        self.0.reached = true;
+        self.found.reached = true;
     }
 
     pub fn set_encryption(&mut self, encryption: Encryption) {
-        self.0.encryption = Some(encryption);
+        self.found.encryption = Some(encryption);
     }
 
     fn add(&mut self, step: &str, state: StepState, text: String, advice: String) {
-        self.0.steps.push(Step {
+        self.found.steps.push(Step {
             name: step.into(),
             state,
             text,

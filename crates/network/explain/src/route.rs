@@ -42,6 +42,12 @@ pub(crate) fn check_endpoint(
         Destination::Unknown => format!("nobody is known at {address}"),
     };
     match (&route.to, route.multi_host) {
+        (Destination::Unknown, true) if report.is_anywhere => report.problem(
+            "endpoint",
+            text,
+            "no other host has announced this address: check that the container runs, and that its \
+             node is reached (pontoon node ls --probe)",
+        ),
         (Destination::Unknown, true) => report.problem(
             "endpoint",
             text,

@@ -106,6 +106,12 @@ impl Networks for FakeNetworks {
     fn route(&self, _: &str, _: IpAddr) -> Option<Route> {
         self.route.clone()
     }
+    fn is_anywhere(&self) -> bool {
+        false
+    }
+    async fn tunnel_path(&self, _: IpAddr) -> engine_types::Result<String> {
+        unreachable!()
+    }
     fn refuses_lookup(&self, _: &str, _: &str) -> bool {
         false
     }

@@ -140,6 +140,17 @@ impl Networks for Controller {
             .unwrap_or_default()
     }
 
+    fn is_anywhere(&self) -> bool {
+        let swarm = self.0.control_plane(Scope::Swarm);
+        swarm.is_some_and(|swarm| swarm.is_anywhere())
+    }
+
+    async fn tunnel_path(&self, host: IpAddr) -> Result<String> {
+        let swarm = self.0.control_plane(Scope::Swarm);
+        let none = || Error::unavailable("this host is in no swarm");
+        swarm.ok_or_else(none)?.tunnel_path(host).await
+    }
+
     async fn encryption(&self, host: IpAddr) -> Result<Encryption> {
         let swarm = self.0.control_plane(Scope::Swarm);
         let none = || Error::unavailable("this host is in no swarm");
