@@ -146,6 +146,14 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let arguments = logging::process_arguments("stand-in", &settings.log_level, settings.log_json);
     let stand_in = StandIn::new(exec_root, arguments, settings.away_grace);
     // Before the containers, which may need these networks.
+    let anywhere = swarm_node::Anywhere::restore(
+        data_root.join("swarm"),
+        kernel.clone(),
+        supervise_tunnel(settings, "anywhere.sock"),
+        networks.clone(),
+        stand_in.clone(),
+    )
+    .await;
     let mesh = mesh::start(settings, &networks, kernel, &stand_in).await?;
     let cluster_store = match &settings.cluster_store {
         Some(store) => Some(cluster_store::start(store, &system, &networks, &stand_in).await?),
@@ -171,6 +179,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         &engine,
         &networks,
         &stand_in,
+        anywhere,
     )
     .await?;
     if mesh.is_none() && cluster_store.is_none() && !cluster.has_membership() {
@@ -329,6 +338,7 @@ async fn start_cluster(
     engine: &engine::Engine,
     networks: &cnm::Controller,
     stand_in: &StandIn,
+    anywhere: Arc<swarm_node::Anywhere>,
 ) -> Result<swarm_node::Cluster> {
     let swarm_store = settings.swarm_store.as_ref().map(|store| {
         let opened = kv::open(&store.location, &store.options);
@@ -337,12 +347,7 @@ async fn start_cluster(
             store: opened.context("cannot use --swarm-store")?,
         })
     });
-    let tunnel = |socket: &str| {
-        Arc::new(tunnel::supervise(
-            settings.exec_root.join(socket),
-            logging::process_arguments("tunnel", &settings.log_level, settings.log_json),
-        ))
-    };
+    let tunnel = |socket| Arc::new(supervise_tunnel(settings, socket));
     let config = swarm_node::Config {
         swarm_store: swarm_store.transpose()?,
         dir: settings.data_root.join("swarm"),
@@ -359,6 +364,14 @@ async fn start_cluster(
             to_docker: tunnel("docker-tunnel.sock"),
         },
     };
-    let cluster = swarm_node::Cluster::start(config, engine.clone(), networks.clone()).await;
+    let cluster =
+        swarm_node::Cluster::start(config, engine.clone(), networks.clone(), anywhere).await;
     cluster.context("cannot restore this node's swarm membership")
+}
+
+fn supervise_tunnel(settings: &Settings, socket: &str) -> tunnel::Supervisor {
+    tunnel::supervise(
+        settings.exec_root.join(socket),
+        logging::process_arguments("tunnel", &settings.log_level, settings.log_json),
+    )
 }

@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use crate::convert::{inspect_json, network_spec_pb};
-use crate::encryption::describe;
+use crate::encryption::{describe, describe_in_tunnel};
 use crate::errors;
-use crate::node::{LocalNode, Member};
+use crate::node::{Cluster, LocalNode, Member};
 use crate::tasks::{ATTACH_TIMEOUT, Attachment};
 
 /// Pause between two attempts to reach a manager.
@@ -189,12 +189,19 @@ impl ControlPlane for SwarmControlPlane {
 
     async fn encryption(&self, host: IpAddr) -> Result<Encryption> {
         let member = self.member()?;
-        if member.context.tunnel_keys.borrow().is_empty() {
+        let anywhere = &member.context.anywhere;
+        if !anywhere.is_on() && member.context.tunnel_keys.borrow().is_empty() {
             return Err(Error::unavailable(
                 "this node has no keys yet, which it gets from a manager",
             ));
         }
         let ask = async || {
+            if let IpAddr::V4(address) = host
+                && anywhere.is_on()
+            {
+                anywhere.probe(&[address]).await;
+                return describe_in_tunnel(anywhere.paths().await, host);
+            }
             let (request, answer) = oneshot::channel();
             let _ = member.tunnel_status.send(request).await;
             let status = answer.await.map_err(|_| errors::not_in_swarm())?;
@@ -208,6 +215,15 @@ impl ControlPlane for SwarmControlPlane {
             }
             encryption => encryption,
         }
+    }
+
+    fn is_anywhere(&self) -> bool {
+        self.member().is_ok_and(|m| m.context.anywhere.is_on())
+    }
+
+    async fn tunnel_path(&self, host: IpAddr) -> Result<String> {
+        let cluster = Cluster { node: self.node()? };
+        cluster.explain_path(host).await
     }
 
     fn is_manager(&self) -> bool {

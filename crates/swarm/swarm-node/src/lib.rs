@@ -19,6 +19,7 @@
 //! | `images` | carries images that no registry has from managers to nodes |
 //! | `control_plane` | lets the managers create networks and allocate addresses for this host's containers |
 //! | `encryption` | tells the processes that encrypt packets between nodes (`tunnel`) the swarm's keys and hosts |
+//! | `anywhere` | keeps the VTEP and gossip on the host, or in the tunnel between all nodes |
 //! | `peer_exchange` | exchanges endpoints and names with other nodes by gossip |
 //!
 //! # A container joins an attachable network
@@ -29,11 +30,13 @@
 //!
 //! # What it does not do
 //!
-//! It decides nothing about the swarm: the managers do (`swarm`). It does not change the kernel's network.
+//! It decides nothing about the swarm: the managers do (`swarm`). In the kernel's network, it
+//! declares only the device and the keys of tunnels.
 
 #![forbid(unsafe_code)]
 
 mod addresses;
+mod anywhere;
 mod api;
 mod config;
 mod control_plane;
@@ -48,8 +51,9 @@ mod peer_exchange;
 mod tasks;
 
 pub use addresses::source_address;
+pub use anywhere::{Anywhere, NodePath, Paths};
 pub use api::placement;
-pub use api::{NodeEngine, Rotate, TaskContainer};
+pub use api::{ListedPath, NodeEngine, PathListing, Rotate, SetAnywhere, Switched, TaskContainer};
 pub use config::Config;
 pub use convert::generic_resources;
 pub use encryption::Tunnels;
@@ -57,4 +61,5 @@ pub use membership::metrics::{Metrics, Objects};
 pub use membership::state_file;
 pub use node::Cluster;
 pub use raft_store::External as ExternalStore;
+pub use swarm::anywhere::{Phase, Switch};
 pub use swarm::engine_stream::{Asker, Connections};

@@ -1,5 +1,6 @@
 //! This node's membership in a swarm, and the parts that run while it is a member.
 
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine_types::Result;
@@ -11,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::addresses::{Addresses, Followed};
+use crate::anywhere::{Anywhere, Paths};
 use crate::config::Config;
 use crate::encryption::StatusRequest;
 use crate::errors;
@@ -24,6 +26,19 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Describes this node's tunnel and its path to each other node, also on a locked manager.
+    pub async fn paths(&self) -> Result<Paths> {
+        if !self.node.has_stored_membership() {
+            return Err(errors::not_in_swarm());
+        }
+        Ok(self.node.anywhere.paths().await)
+    }
+
+    /// Looks for the best paths to these addresses in the tunnel for a while, even without traffic.
+    pub async fn probe_paths(&self, to: &[Ipv4Addr]) {
+        self.node.anywhere.probe(to).await;
+    }
+
     pub(crate) fn manager(&self) -> Result<Manager> {
         self.node.manager()
     }
@@ -43,6 +58,7 @@ pub struct LocalNode {
     pub config: Config,
     pub engine: engine::Engine,
     pub networks: cnm::Controller,
+    pub anywhere: Arc<Anywhere>,
     /// Held during init, join, leave and shutdown: only one runs at a time.
     pub transition: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
@@ -100,11 +116,17 @@ impl Member {
 }
 
 impl LocalNode {
-    pub fn new(config: Config, engine: engine::Engine, networks: cnm::Controller) -> Self {
+    pub fn new(
+        config: Config,
+        engine: engine::Engine,
+        networks: cnm::Controller,
+        anywhere: Arc<Anywhere>,
+    ) -> Self {
         Self {
             config,
             engine,
             networks,
+            anywhere,
             transition: tokio::sync::Mutex::new(()),
             membership: Mutex::new(Membership::Inactive {
                 error: String::new(),

@@ -36,6 +36,14 @@ pub(super) struct Source {
 }
 
 impl Controller {
+    /// Returns the VXLAN port of the overlay networks that have endpoints on this host.
+    pub fn vxlan_port(&self) -> Option<u16> {
+        let state = self.0.state();
+        let mut used = state.all_networks().filter(|n| state.is_in_use(&n.id));
+        used.find(|n| state.tunnel_driver(n).is_some())
+            .map(|n| n.vxlan_port)
+    }
+
     /// Sets this host's tunnel address; `None` while it shares no networks with others. Existing tunnels are changed.
     pub async fn set_vtep(&self, vtep: Option<IpAddr>) {
         match tunnel_source(self.0.kernel.as_ref(), &self.0.store, vtep).await {
@@ -179,9 +187,13 @@ pub(super) async fn change_tunnels(
         on_demand.map(|n| n.id.clone()).collect()
     };
     let locks = context.lock_network_rows(&networks).await;
+    let former_ns = context.state().host.vtep_ns.clone();
+    change(&mut context.state());
+    if context.state().host.vtep_ns != former_ns {
+        move_sockets(context, &networks).await;
+    }
     let rows: BTreeMap<_, _> = {
         let mut state = context.state();
-        change(&mut state);
         let mut rows: Vec<_> = Vec::new();
         for id in &networks {
             if let Some(services) = state.networks.services_mut(id) {
@@ -197,4 +209,23 @@ pub(super) async fn change_tunnels(
     drop(locks);
     update_services(context, &networks).await;
     changed
+}
+
+/// Replaces the VXLAN devices of one network after the other. In one batch, the first network would
+/// lack its peers until the last one is done. The caller applies all rows afterwards.
+async fn move_sockets(context: &Context, networks: &[String]) {
+    for id in networks {
+        let rows = {
+            let state = context.state();
+            let mut rows = peer_rows(&state, id, &state.destinations(id));
+            for (sandbox, endpoint) in state.endpoints_on(id) {
+                let owner = format!("endpoint/{}", endpoint.id);
+                rows.extend(sandbox_rows(&state, sandbox).remove_entry(&owner));
+            }
+            rows
+        };
+        if let Err(error) = context.set_rows(rows).await {
+            tracing::debug!(network = id, %error, "cannot move a network's VXLAN sockets");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The commands that a manager answers from the swarm's store: `docker swarm`, `node`, `service`, `secret` and `config`, and the
 //! swarm's part of `docker events`.
 
+mod anywhere;
 mod engines;
 pub mod events;
 mod forward;
@@ -10,6 +11,7 @@ mod join_tokens;
 mod logs;
 mod lookup;
 mod nodes;
+mod paths;
 pub mod placement;
 mod policies;
 mod questions;
@@ -21,6 +23,8 @@ mod task_containers;
 mod tasks;
 mod traffic;
 
+pub use self::anywhere::{SetAnywhere, Switched};
 pub use self::engines::NodeEngine;
+pub use self::paths::{ListedPath, PathListing};
 pub use self::swarm::Rotate;
 pub use self::task_containers::TaskContainer;

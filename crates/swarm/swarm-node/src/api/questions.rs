@@ -22,7 +22,7 @@ impl Cluster {
     /// Answers a manager's question, in JSON.
     pub async fn answer(&self, question: &str) -> Result<Vec<u8>> {
         let member = self.node.member().ok_or_else(errors::no_swarm_to_manage)?;
-        Ok(answer(&member.context, question).await)
+        Ok(answer(&member.context, question, true).await)
     }
 
     /// Returns the answers that arrive within `time` and can be read, by node.

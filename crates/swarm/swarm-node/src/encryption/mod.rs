@@ -19,7 +19,7 @@ use tunnel::{Config, DockerEsp, Framing, Overlay, SpiHash, Status, Supervisor, S
 
 use crate::peer_exchange::in_order_of_use;
 use spi_hashes::SpiHashes;
-pub use status::{TunnelStatus, describe};
+pub use status::{TunnelStatus, describe, describe_in_tunnel};
 
 /// The processes that encrypt packets between nodes.
 #[derive(Clone, Debug)]

@@ -4,7 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use engine_types::pontoon::{EncryptedPath, Encryption};
 use engine_types::{Error, Result};
-use tunnel::{PeerStatus, Status};
+use tunnel::{KeyStatus, PeerStatus, Status};
+
+use crate::anywhere::Paths;
 
 /// The state of both processes.
 #[derive(Debug, Default)]
@@ -32,7 +34,30 @@ pub fn describe(status: &TunnelStatus, host: IpAddr) -> Result<Encryption> {
             "the process that encrypts packets does not know it yet",
         ));
     };
-    Ok(Encryption {
+    Ok(encryption(path, peer, key))
+}
+
+/// Like [`describe`], for a node's address in the tunnel between all nodes.
+pub fn describe_in_tunnel(paths: Paths, host: IpAddr) -> Result<Encryption> {
+    let mut peers = paths.peers.into_iter().map(|peer| peer.status);
+    let Some(peer) = peers.find(|peer| peer.address == host) else {
+        let reason = paths
+            .error
+            .unwrap_or_else(|| "no node has this address".into());
+        return Err(Error::unavailable(reason));
+    };
+    let age = peer.path.as_ref().and_then(|path| path.key_age);
+    // Session keys have no tag.
+    let key = KeyStatus {
+        tag: 0,
+        age: age.unwrap_or_default(),
+    };
+    Ok(encryption(EncryptedPath::Udp, peer, &key))
+}
+
+fn encryption(path: EncryptedPath, peer: PeerStatus, key: &KeyStatus) -> Encryption {
+    let host = peer.address;
+    Encryption {
         host: host.to_string(),
         path,
         endpoint: match path {
@@ -47,7 +72,7 @@ pub fn describe(status: &TunnelStatus, host: IpAddr) -> Result<Encryption> {
         received_packets: peer.received_packets,
         received_bytes: peer.received_bytes,
         dropped: peer.dropped,
-    })
+    }
 }
 
 /// Adds up the counters of the kernel's keys for a host. Returns `None` if it has none.

@@ -41,9 +41,7 @@ impl Cluster {
         if let Some(member) = node.member() {
             node.stop_member(&member).await;
             unlock_key = member.identity.unlock_key();
-            if let Some(gossip) = member.context.gossip.lock().await.take() {
-                gossip.leave().await;
-            }
+            node.anywhere.leave_gossip().await;
             node.set_inactive(String::new());
         }
         if let Err(error) = node.resume(true, unlock_key.as_ref()).await {

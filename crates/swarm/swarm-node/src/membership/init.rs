@@ -72,7 +72,7 @@ impl Cluster {
         };
         if let Err(error) = self.node.start_member(member).await {
             manager.leave().await;
-            self.node.networks.set_vtep(None).await;
+            self.node.anywhere.stop().await;
             state_file::remove_dir(&config.dir)?;
             return Err(error);
         }

@@ -49,7 +49,7 @@ impl Cluster {
         let attempt = tokio::spawn(async move {
             let result = join.run(&node).await;
             if let Err(e) = &result {
-                node.networks.set_vtep(None).await;
+                node.anywhere.stop().await;
                 let _ = state_file::remove_dir(&node.config.dir);
                 node.set_inactive(e.message.clone());
             }

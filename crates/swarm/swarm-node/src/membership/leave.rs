@@ -22,9 +22,7 @@ impl Cluster {
                 warn!(error = %e, "cannot leave the ingress network");
             }
             node.disconnect_all(&networks).await;
-            if let Some(gossip) = member.context.gossip.lock().await.take() {
-                gossip.leave().await;
-            }
+            node.anywhere.leave_gossip().await;
             if let Some(manager) = member.manager.get() {
                 manager.leave().await;
             }
@@ -34,13 +32,15 @@ impl Cluster {
                 }
             }
             node.networks.set_control_plane(Scope::Swarm, None);
-            node.networks.set_vtep(None).await;
-        } else if !node.abort_join() {
+            node.anywhere.stop().await;
+        } else if node.abort_join() {
+            node.anywhere.stop().await;
+        } else {
             match (node.has_stored_membership(), force) {
                 (false, _) => return Err(errors::not_in_swarm()),
                 (true, false) if node.is_locked() => return Err(errors::must_unlock_to_leave()),
                 (true, false) => return Err(errors::membership_not_resumed()),
-                (true, true) => node.networks.set_vtep(None).await,
+                (true, true) => node.anywhere.stop().await,
             }
         }
         node.set_inactive(String::new());
@@ -71,11 +71,8 @@ impl Cluster {
         // A drained node has nothing to keep, so it leaves gossip at once.
         let networks = self.node.networks.local_endpoints().borrow().clone();
         let mut endpoints = networks.networks.values().flat_map(|n| n.values());
-        if member.is_drained()
-            && endpoints.all(|e| e.record.is_none())
-            && let Some(gossip) = member.context.gossip.lock().await.take()
-        {
-            gossip.leave().await;
+        if member.is_drained() && endpoints.all(|e| e.record.is_none()) {
+            self.node.anywhere.leave_gossip().await;
         }
     }
 }

@@ -129,6 +129,16 @@ async fn successor(member: &Member) -> Option<Addresses> {
     }
     let mut managers = member.agent.status().borrow().managers.clone();
     managers.retain(|manager| manager.addr != old.advertise.to_string());
+    // With the tunnel, a worker may reach its manager only at the address that it has joined at.
+    let directory = member.agent.directory().borrow().clone();
+    for manager in managers.clone() {
+        let known = directory.members.get(&manager.node_id);
+        let hosts = known.into_iter().flat_map(|known| &known.endpoints);
+        for addr in crate::peer_exchange::managers_at(hosts, std::slice::from_ref(&manager)) {
+            let node_id = manager.node_id.clone();
+            managers.push(swarm_wire::pb::Peer { node_id, addr });
+        }
+    }
     let ip = if !managers.is_empty() {
         // A route is not enough: without a VPN, the default route takes the managers' addresses.
         let manager = &managers[rand::random_range(0..managers.len())];
@@ -153,19 +163,6 @@ async fn successor(member: &Member) -> Option<Addresses> {
 }
 
 impl LocalNode {
-    pub(super) async fn set_vtep(&self, addresses: &Addresses, followed: &Followed) {
-        let vtep = addresses.data_path;
-        if vtep != addresses.local {
-            return self.networks.set_vtep(Some(vtep)).await;
-        }
-        let named = match followed.chosen_by {
-            // Older releases did not store whether the user named the interface.
-            Chooser::User | Chooser::Unknown => followed.data_path.as_deref(),
-            Chooser::Node => None,
-        };
-        self.networks.set_own_vtep(vtep, named).await;
-    }
-
     /// Catches up on what a member could not do if it started without its addresses.
     async fn use_addresses(self: &Arc<Self>, member: &Arc<Member>, has_waited: bool) {
         if has_waited {
@@ -179,7 +176,7 @@ impl LocalNode {
         }
         let _transition = self.transition.lock().await;
         if self.is_current(member) {
-            self.set_vtep(&member.addresses, &member.followed).await;
+            self.anywhere.refresh().await;
         }
     }
 
@@ -195,8 +192,9 @@ impl LocalNode {
         }
         self.stop_member(member).await;
         // The others keep what they know of this node's containers for a moment, until it is back.
-        if let Some(gossip) = member.context.gossip.lock().await.take() {
-            gossip.leave().await;
+        // In the tunnel, gossip keeps its address.
+        if !self.anywhere.is_on() {
+            self.anywhere.leave_gossip().await;
         }
         self.set_inactive(String::new());
         let unlock_key = member.identity.unlock_key();

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use cnm::model::Scope;
 use engine_types::{Error, Result};
 use swarm::agent::{self, Agent};
+use swarm::anywhere::Report;
 use swarm::ca::{Identity, UnlockKey};
 use swarm::manager::{self, Manager};
 use tokio::sync::mpsc;
@@ -17,11 +18,13 @@ use super::moved::{follow_address, note_interface, on_same_interfaces};
 use super::role::Role;
 use super::state_file::{self, StateFile};
 use crate::addresses::{self, Addresses};
+use crate::anywhere::{Anywhere, forward_manager_port};
 use crate::config::Config;
 use crate::control_plane::{SwarmControlPlane, reclaim_addresses};
 use crate::encryption::encrypt_tunnels;
 use crate::images::replicate;
 use crate::node::{Cluster, LocalNode, Member, Membership, OwnManager};
+use crate::peer_exchange::Contacts;
 use crate::tasks::{NodeContext, NodeExecutor};
 use crate::{errors, peer_exchange};
 
@@ -55,8 +58,9 @@ impl Cluster {
         config: Config,
         engine: engine::Engine,
         networks: cnm::Controller,
+        anywhere: Arc<Anywhere>,
     ) -> Result<Self> {
-        let node = Arc::new(LocalNode::new(config, engine, networks));
+        let node = Arc::new(LocalNode::new(config, engine, networks, anywhere));
         node.keep_pinned_images();
         if let Err(e) = node.resume(false, None).await {
             warn!(error = %e, "cannot resume this node's membership in the swarm");
@@ -197,10 +201,15 @@ impl LocalNode {
             self.engine.clone(),
             identity.clone(),
             self.networks.clone(),
+            self.anywhere.clone(),
             self.config.exec_root.clone(),
             forget,
         ));
-        self.set_vtep(&addresses, &state.interfaces).await;
+        let followed = state.interfaces.clone();
+        let key = self
+            .anywhere
+            .start(&identity.node_id, addresses, followed)
+            .await?;
         let agent_config = agent::Config {
             dir: self.config.dir.clone(),
             managers: new.managers,
@@ -208,10 +217,13 @@ impl LocalNode {
             availability: new.availability,
         };
         let executor = Arc::new(NodeExecutor {
-            node_id: identity.node_id.clone(),
             context: context.clone(),
             config: self.config.clone(),
-            addresses,
+            report: Report {
+                key,
+                advertise: addresses.advertise.ip(),
+                data_path: addresses.data_path,
+            },
         });
         let agent = Agent::start(agent_config, identity.clone(), executor)
             .await
@@ -234,6 +246,12 @@ impl LocalNode {
         background.spawn(role.follow());
         let own = manager.clone();
         background.spawn(replicate(context.images.clone(), move || own.get()));
+        let own = manager.clone();
+        background.spawn(forward_manager_port(
+            self.anywhere.clone(),
+            addresses.listen,
+            move || own.get().is_some(),
+        ));
         background.spawn(report_away_nodes(manager.clone(), context.clone()));
         background.spawn(update_gossip_bootstrap(
             agent.clone(),
@@ -318,14 +336,14 @@ async fn report_away_nodes(manager: OwnManager, context: Arc<NodeContext>) {
 /// to join through, so it uses a few of the other nodes. After its restart they take it for dead and might not contact it for
 /// half a minute.
 ///
-/// In return, gossip tells this node where the managers may be if all of them have moved.
+/// In return, gossip or the tunnel tells this node where the managers may be if all have moved.
 async fn update_gossip_bootstrap(
     agent: Agent,
     manager: OwnManager,
     context: Arc<NodeContext>,
     addresses: Addresses,
 ) {
-    let own = addresses.advertise.ip();
+    let mut directory = agent.directory();
     let mut status = agent.status();
     let mut first_seen = BTreeMap::new();
     let mut last_session = Instant::now();
@@ -334,14 +352,28 @@ async fn update_gossip_bootstrap(
             let status = status.borrow_and_update();
             (status.managers.clone(), status.connected)
         };
-        let mut nodes = peer_exchange::managers_to_join(&managers, own);
+        let in_tunnel = context.networks.vtep_in_tunnel();
+        let members = directory.borrow_and_update().clone();
+        let contacts = Contacts {
+            own: in_tunnel.unwrap_or(addresses.advertise.ip()),
+            tunnel: in_tunnel.is_some().then_some(&members),
+        };
+        let mut nodes = contacts.managers(&managers);
         if let (true, Some(manager)) = (nodes.is_empty(), manager.get()) {
-            nodes = peer_exchange::nodes_to_join(&manager.view(), own);
+            nodes = contacts.some_nodes(&manager.view());
         }
-        if let Some(gossip) = &*context.gossip.lock().await {
+        if in_tunnel.is_some() && !connected {
+            let paths = context.anywhere.paths().await;
+            let hosts = paths.hosts_of_managers(&members);
+            agent.add_managers(peer_exchange::managers_at(hosts.iter(), &managers));
+        }
+        if let Some(gossip) = &*context.gossip.lock().await
+            && in_tunnel == context.networks.vtep_in_tunnel()
+        {
             gossip.agent.set_bootstrap(nodes);
-            gossip.set_managers(peer_exchange::managers_to_join(&managers, own));
-            let peers = gossip.agent.cluster_peers().await;
+            gossip.set_managers(contacts.managers(&managers));
+            let mut peers = gossip.agent.cluster_peers().await;
+            peers.retain(|peer| !tunnel::device::is_inside(peer.addr));
             let now = Instant::now();
             let times = peers.into_iter().map(|peer| {
                 let time = first_seen.get(&peer.addr).copied();
@@ -363,6 +395,8 @@ async fn update_gossip_bootstrap(
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
+            changed = directory.changed() => if changed.is_err() { return },
+            () = context.anywhere.gossip_started.notified() => {}
             () = tokio::time::sleep(BOOTSTRAP_INTERVAL) => {}
         }
     }

@@ -28,6 +28,9 @@ fn missing_address(member: &Member) -> Option<String> {
 
 /// Compares the address that the managers see with those that this node has or advertises.
 fn nat(member: &Member) -> Option<String> {
+    if member.context.anywhere.is_on() {
+        return None;
+    }
     let status = member.agent.status().borrow().clone();
     let seen: IpAddr = status.node?.status?.addr.parse().ok()?;
     let advertised = member.addresses.advertise.ip();
@@ -45,9 +48,9 @@ fn nat(member: &Member) -> Option<String> {
     }
     Some(format!(
         "WARNING: this node advertises {advertised}, but the managers see it at {seen}: behind NAT, \
-         other nodes do not reach its containers. Forward 7946/tcp, 7946/udp and the data path port \
-         (4789/udp by default) to it and join again with --advertise-addr {seen}, or connect the \
-         nodes by a VPN"
+         other nodes do not reach its containers. Run `pontoon swarm anywhere on` on a manager. \
+         Or forward 7946/tcp, 7946/udp and the data path port (4789/udp by default) to this node \
+         and join again with --advertise-addr {seen}, or connect the nodes by a VPN"
     ))
 }
 

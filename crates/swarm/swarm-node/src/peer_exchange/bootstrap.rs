@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use peer_gossip::GOSSIP_PORT;
 use rand::seq::IteratorRandom as _;
+use swarm::anywhere::Directory;
 use swarm_wire::pb;
 
 use crate::addresses::DEFAULT_PORT;
@@ -31,13 +32,39 @@ pub fn in_order_of_use<'a>(
     keys
 }
 
-/// Gossip addresses of the managers (`host:2377`), without this node's own.
-pub fn managers_to_join(managers: &[pb::Peer], own: IpAddr) -> Vec<SocketAddr> {
-    let addresses = managers.iter().filter_map(|m| m.addr.parse().ok());
-    let others = addresses
-        .map(|a: SocketAddr| a.ip())
-        .filter(|ip| *ip != own);
-    others.map(|ip| SocketAddr::new(ip, GOSSIP_PORT)).collect()
+/// Finds the gossip addresses of other nodes.
+pub struct Contacts<'a> {
+    pub own: IpAddr,
+    /// The directory, if gossip is in the tunnel.
+    pub tunnel: Option<&'a Directory>,
+}
+
+impl Contacts<'_> {
+    pub fn managers(&self, managers: &[pb::Peer]) -> Vec<SocketAddr> {
+        let address = |manager: &pb::Peer| {
+            let host = manager.addr.parse::<SocketAddr>().ok();
+            self.address(&manager.node_id, host.map(|host| host.ip()))
+        };
+        managers.iter().filter_map(address).collect()
+    }
+
+    /// Chooses a few nodes that are not known to be down.
+    pub fn some_nodes(&self, state: &raft_store::State) -> Vec<SocketAddr> {
+        let down = i32::from(pb::node_status::State::Down);
+        let up = state.nodes.values().filter_map(|node| {
+            let status = node.status.as_ref().filter(|status| status.state != down)?;
+            self.address(&node.id, status.addr.parse().ok())
+        });
+        up.sample(&mut rand::rng(), SAMPLE)
+    }
+
+    fn address(&self, node: &str, host: Option<IpAddr>) -> Option<SocketAddr> {
+        let ip = match self.tunnel {
+            Some(directory) => directory.members.get(node)?.address().into(),
+            None => host?,
+        };
+        (ip != self.own).then_some(SocketAddr::new(ip, GOSSIP_PORT))
+    }
 }
 
 /// Returns where managers would listen on these nodes, if they use the same port as the known ones.
@@ -52,18 +79,6 @@ pub fn managers_at<'a>(
     nodes
         .map(|node| SocketAddr::new(*node, port).to_string())
         .collect()
-}
-
-/// Gossip addresses of some other nodes that are not known to be down.
-pub fn nodes_to_join(state: &raft_store::State, own: IpAddr) -> Vec<SocketAddr> {
-    let down = i32::from(pb::node_status::State::Down);
-    let statuses = state.nodes.values().filter_map(|n| n.status.as_ref());
-    let up = statuses.filter(|status| status.state != down);
-    let addresses = up.filter_map(|status| status.addr.parse::<IpAddr>().ok());
-    let others = addresses.filter(|ip| *ip != own);
-    others
-        .map(|ip| SocketAddr::new(ip, GOSSIP_PORT))
-        .sample(&mut rand::rng(), SAMPLE)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use peer_gossip::PeerGossip;
 use tokio::sync::Mutex;
 
-pub use bootstrap::{in_order_of_use, key_ring, managers_at, managers_to_join, nodes_to_join};
+pub use bootstrap::{Contacts, in_order_of_use, key_ring, managers_at};
 
 /// The gossip agent while this node is in a swarm; shared by those who start, use and stop it.
 pub type GossipSlot = Arc<Mutex<Option<PeerGossip>>>;

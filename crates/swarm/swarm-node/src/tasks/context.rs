@@ -14,6 +14,7 @@ use tracing::debug;
 use tunnel::SwarmKey;
 
 use super::attachments::{Attachment, Attachments};
+use crate::anywhere::Anywhere;
 use crate::images::{Fetcher, ServedImages};
 use crate::peer_exchange::GossipSlot;
 
@@ -26,6 +27,7 @@ pub struct NodeContext {
     pub attachments: Attachments,
     /// Attachments that containers use, but that the managers no longer know.
     pub forgotten: mpsc::UnboundedSender<Attachment>,
+    pub anywhere: Arc<Anywhere>,
     pub gossip: GossipSlot,
     /// Keys for packets of encrypted networks; empty until a manager has sent them.
     pub tunnel_keys: watch::Sender<Vec<SwarmKey>>,
@@ -37,9 +39,12 @@ impl NodeContext {
         engine: Engine,
         identity: Identity,
         networks: Controller,
+        anywhere: Arc<Anywhere>,
         exec_root: PathBuf,
         forgotten: mpsc::UnboundedSender<Attachment>,
     ) -> Self {
+        // Stored tasks resume before a manager has sent the port.
+        let vxlan_port = networks.vxlan_port().unwrap_or_default();
         Self {
             images: Arc::new(Fetcher::new(ImageStore::new(&engine), identity)),
             served_images: Arc::new(ServedImages::new(ImageStore::new(&engine))),
@@ -48,9 +53,10 @@ impl NodeContext {
             exec_root,
             attachments: Attachments::default(),
             forgotten,
-            gossip: GossipSlot::default(),
+            gossip: anywhere.gossip.clone(),
+            anywhere,
             tunnel_keys: watch::Sender::default(),
-            vxlan_port: AtomicU32::new(0),
+            vxlan_port: AtomicU32::new(vxlan_port.into()),
         }
     }
 

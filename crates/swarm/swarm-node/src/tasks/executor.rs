@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use cnm::SharedNetwork;
 use engine_types::{Error, Result};
 use ipnet::IpNet;
-use peer_gossip::PeerGossip;
 use swarm::agent::{Dependencies, Executor, TaskController};
+use swarm::anywhere::{Directory, Report};
 use swarm_wire::pb;
 use tokio::sync::mpsc;
 use tracing::{error, warn};
@@ -16,17 +16,15 @@ use super::attachment::AttachmentTask;
 use super::container::ContainerTask;
 use super::context::{NodeContext, platform};
 use super::{logs, questions};
-use crate::addresses::Addresses;
 use crate::config::Config;
 use crate::convert;
 use crate::encryption::tunnel_keys;
 use crate::peer_exchange::key_ring;
 
 pub struct NodeExecutor {
-    pub node_id: String,
     pub context: Arc<NodeContext>,
     pub config: Config,
-    pub addresses: Addresses,
+    pub report: Report,
 }
 
 #[async_trait]
@@ -62,6 +60,7 @@ impl Executor for NodeExecutor {
                     .map(|(k, v)| (k.to_owned(), v.to_owned()))
                     .chain([swarm::host_networks_label(&host_networks)])
                     .chain([(swarm::engine_stream::LABEL.into(), is_open.to_string())])
+                    .chain([self.report.label()])
                     .collect(),
                 plugins,
             }),
@@ -71,8 +70,20 @@ impl Executor for NodeExecutor {
         }
     }
 
+    async fn set_directory(&self, directory: Arc<Directory>) {
+        self.context.anywhere.clone().set_directory(directory).await;
+    }
+
+    fn tunnel_socket(&self) -> Option<tokio::net::TcpSocket> {
+        self.context.anywhere.tcp_socket()
+    }
+
     async fn configure(&self, node: &pb::Node) -> bool {
         self.context.set_vxlan_port(node.vxlanudp_port);
+        self.context
+            .anywhere
+            .set_vxlan_port(node.vxlanudp_port)
+            .await;
         let joined = match ingress_attachment(node) {
             Ok(ingress) => self.context.networks.set_ingress(ingress).await,
             Err(e) => Err(e),
@@ -89,26 +100,11 @@ impl Executor for NodeExecutor {
         if ring.is_empty() {
             return true;
         }
-        let mut slot = self.context.gossip.lock().await;
-        if let Some(gossip) = &*slot {
-            gossip.set_keys(ring);
-            return true;
+        let started = self.context.anywhere.set_gossip_keys(ring).await;
+        if let Err(e) = &started {
+            warn!(error = %e, "cannot start gossip, so overlay networks do not reach other nodes: trying again");
         }
-        let settings = peer_gossip::Settings {
-            node: self.node_id.clone(),
-            bind: self.addresses.listen.ip(),
-            advertise: self.addresses.advertise.ip(),
-            vtep: self.addresses.data_path,
-            keys: ring,
-        };
-        let networks = self.context.networks.clone();
-        match PeerGossip::start(settings, networks, self.config.stand_in.clone()).await {
-            Ok(gossip) => *slot = Some(gossip),
-            Err(e) => {
-                warn!(error = %e, "cannot start gossip, so overlay networks do not reach other nodes: trying again")
-            }
-        }
-        slot.is_some()
+        started.is_ok()
     }
 
     async fn assigned(&self, task: &pb::Task) {
@@ -136,10 +132,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn answer(&self, question: &str) -> Vec<u8> {
-        if !self.config.manager_access {
-            return Vec::new();
-        }
-        questions::answer(&self.context, question).await
+        questions::answer(&self.context, question, self.config.manager_access).await
     }
 
     fn controller(

@@ -11,6 +11,9 @@ pub enum Question {
         seconds: Option<u64>,
     },
     Policies,
+    Paths,
+    /// Like `Paths`, without the peers.
+    Readiness,
     Explain {
         from: String,
         to: String,
@@ -19,11 +22,19 @@ pub enum Question {
 }
 
 /// Returns a `Result` in JSON, whose error is a text. Returns nothing for a question of a later release.
-pub async fn answer(context: &NodeContext, question: &str) -> Vec<u8> {
+pub async fn answer(context: &NodeContext, question: &str, manager_access: bool) -> Vec<u8> {
     fn json(result: Result<impl Serialize>) -> Vec<u8> {
         serde_json::to_vec(&result.map_err(|error| error.message)).unwrap_or_default()
     }
     match serde_json::from_str(question) {
+        // These two tell nothing about containers, and the switch needs an answer of every node.
+        Ok(Question::Readiness) => {
+            let mut paths = context.anywhere.paths().await;
+            paths.peers.clear();
+            json(Ok(paths))
+        }
+        Ok(Question::Paths) => json(Ok(context.anywhere.paths().await)),
+        _ if !manager_access => Vec::new(),
         Ok(Question::Traffic { seconds }) => json(context.networks.traffic(seconds).await),
         Ok(Question::Explain { from, to, port }) => {
             json(context.engine.explain(&from, &to, port.as_deref()).await)
