@@ -77,6 +77,7 @@ pub fn note(request: &mut Request) {
             | "/networks"
             | "/volumes"
             | "/pontoon/inventory"
+            | "/pontoon/paths"
             | "/pontoon/question"
     );
     if is_listing {

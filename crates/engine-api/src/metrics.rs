@@ -14,6 +14,7 @@ use engine::{Action, BUCKETS};
 use engine_types::traffic::{Side, Totals};
 use http_endpoint::Limit;
 use metrics_page::{Kind, Page};
+use swarm_node::{ListedPath, Phase};
 use tokio::net::TcpListener;
 
 use crate::backend::Backend;
@@ -43,7 +44,15 @@ async fn page(backend: &Backend) -> String {
     let mut page = Page::default();
     engine(&mut page, backend);
     swarm(&mut page, backend.cluster.metrics().await);
-    let metrics = backend.networks.metrics().await;
+    let mut metrics = backend.networks.metrics().await;
+    let mut own = backend.cluster.list_paths(false).await.unwrap_or_default();
+    // Otherwise the series of a swarm would grow with the square of its nodes.
+    own.paths.retain(|path| !path.is_idle());
+    paths(&mut page, &own.paths);
+    if own.switch.phase == Phase::On {
+        let mtu = |path: &ListedPath| Some((path.address.parse().ok()?, u32::from(path.mtu?)));
+        metrics.path_mtus = own.paths.iter().filter_map(mtu).collect();
+    }
     flows(&mut page, &metrics);
     networks(&mut page, metrics);
     page.text
@@ -229,6 +238,34 @@ fn swarm(page: &mut Page, metrics: Option<swarm_node::Metrics>) {
             "Messages that were malformed or had a wrong key",
             rejected,
         );
+    }
+}
+
+fn paths(page: &mut Page, paths: &[ListedPath]) {
+    page.family(
+        "pontoon_path_info",
+        Kind::Gauge,
+        "The tunnel's path to a node",
+    );
+    for path in paths {
+        let labels = [
+            ("kind", &*path.kind),
+            ("name", &path.name),
+            ("node", &path.address),
+            ("reason", &path.reason),
+            ("relay", &path.relay),
+        ];
+        page.sample(&labels, 1);
+    }
+    page.family(
+        "pontoon_path_round_trip_seconds",
+        Kind::Gauge,
+        "Round trip of the tunnel's path to a node",
+    );
+    for path in paths {
+        if let Some(microseconds) = path.round_trip_microseconds {
+            page.sample(&[("node", &path.address)], microseconds as f64 / 1e6);
+        }
     }
 }
 

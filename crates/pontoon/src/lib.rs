@@ -3,7 +3,7 @@
 //! ```text
 //!   pontoon daemon            the engine: serves Docker's API, runs containers and their networks     daemon
 //!   pontoon install           put this program, its units and its manual on the host                  commands::install
-//!   pontoon node              add and upgrade a swarm's nodes over ssh                                commands::node
+//!   pontoon node              add and upgrade a swarm's nodes over ssh, list their paths              commands::node
 //!   pontoon ps                list the containers of all nodes                                        commands::ps
 //!   pontoon forward           lead a port on loopback to a task                                       commands::forward
 //!   pontoon doctor            check the host, and the paths to the other nodes                        commands::doctor
@@ -18,6 +18,7 @@
 //!   pontoon mesh              list the hosts of a mesh, and remove one                                commands::mesh
 //!   pontoon migrate           move the host from Docker to Pontoon, or back                           commands::migrate
 //!   pontoon swarm             expiring join tokens, key rotation, approval of expired nodes           commands::swarm
+//!   pontoon swarm anywhere    move all traffic between nodes into a tunnel that passes NAT            commands::anywhere
 //!   pontoon plugin            serve Pontoon's bridge driver to Docker's own daemon                    commands::plugin
 //!   pontoon subnet            lease a subnet for containers and route between hosts, like flanneld    commands::subnet
 //!   pontoon lab               run daemons on virtual hosts, to try things out                         commands::lab

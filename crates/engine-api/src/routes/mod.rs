@@ -1,5 +1,6 @@
 //! The routes: a module for each kind of object, and one for requests that are not supported.
 
+mod anywhere;
 mod build;
 mod buildkit;
 mod containers;
@@ -27,6 +28,7 @@ use crate::reply::page_not_found;
 /// Returns all routes. Their paths have no API version: the middleware takes it off first.
 pub fn router() -> Router<Api> {
     Router::new()
+        .merge(anywhere::routes())
         .merge(build::routes())
         .merge(buildkit::routes())
         .merge(containers::routes())

@@ -25,9 +25,13 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::header;
 use axum::response::IntoResponse as _;
 use axum::routing::{delete, get, post};
+use engine_types::traffic::Traffic;
 use engine_types::{Error, ErrorKind};
+use serde::Serialize;
 use serde_json::{Map, Value, json};
+use swarm_node::PathListing;
 
+use super::anywhere::{brief_paths, replace_paths};
 use crate::backend::Api;
 use crate::body::Json;
 use crate::client::FromManager;
@@ -97,12 +101,20 @@ async fn explain(State(api): State<Api>, params: Params) -> Reply {
     })
 }
 
-async fn traffic(State(api): State<Api>, params: Params) -> Reply {
-    let mut traffic = api
-        .backend
-        .cluster
-        .traffic(params.number("seconds")?)
-        .await?;
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct TrafficReport {
+    #[serde(flatten)]
+    traffic: Traffic,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    anywhere: Vec<PathListing>,
+}
+
+async fn traffic(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
+    let traffic = api.backend.cluster.traffic(params.number("seconds")?);
+    let (traffic, anywhere) = tokio::join!(traffic, brief_paths(&api, &nodes));
+    let mut traffic = traffic?;
+    replace_paths(&mut traffic, &anywhere);
     // A mesh encrypts below the networks.
     if let Some(mesh) = &api.backend.mesh {
         let hosts = mesh.hosts().await;
@@ -112,7 +124,7 @@ async fn traffic(State(api): State<Api>, params: Params) -> Reply {
                 .any(|host| host.address == path.address && !host.keys.is_empty());
         }
     }
-    ok(&traffic)
+    ok(&TrafficReport { traffic, anywhere })
 }
 
 async fn policies(State(api): State<Api>) -> Reply {

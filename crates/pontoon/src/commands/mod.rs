@@ -1,5 +1,6 @@
 //! The subcommands other than `pontoon daemon`.
 
+mod anywhere;
 pub mod attach;
 mod clear;
 mod client;
@@ -14,6 +15,7 @@ pub mod lab;
 pub mod mesh;
 pub mod migrate;
 pub mod node;
+mod node_ls;
 pub mod plugin;
 pub mod policy;
 mod policy_ls;

@@ -10,6 +10,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use install::nodes::{Access, Add, Release, Upgrade, interruptible};
 
 use super::client::{self, host_arg};
+use super::node_ls;
 use super::swarm::seconds;
 
 pub fn command() -> Command {
@@ -24,7 +25,8 @@ pub fn command() -> Command {
             "Install Pontoon on servers over ssh, and join them to the swarm.\n\n\
              Logs in with the system's ssh, and becomes root with sudo. Checks each host with pontoon doctor, installs this \
              program, joins with a token for one use, and waits until a packet has crossed an overlay. If a step fails, that \
-             host's changes are taken back. A host with Docker is left alone, and a node of the swarm is only checked.",
+             host's changes are taken back. A host with Docker is left alone, and a node of the swarm is only checked.\n\n\
+             For hosts behind NAT, run pontoon swarm anywhere on first.",
         )
         .arg(hosts.clone().required(true).help("Servers, as ssh names them; HOST:PORT for another port"))
         .arg(flag("manager").help("Make them managers"))
@@ -44,10 +46,11 @@ pub fn command() -> Command {
         )
         .arg(hosts.help("Nodes, as ssh names them [default: all, at their addresses in the swarm]"));
     Command::new("node")
-        .about("Add and upgrade the nodes of a swarm, over ssh")
+        .about("Add and upgrade the nodes of a swarm over ssh, and list their paths")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(add.args(shared_args()))
+        .subcommand(node_ls::command())
         .subcommand(upgrade.args(shared_args()))
         .subcommand(Command::new("agent").hide(true))
 }
@@ -84,6 +87,9 @@ fn destination(text: &str) -> Result<String, &'static str> {
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
+    if let Some(("ls", matches)) = matches.subcommand() {
+        return node_ls::run(matches).await;
+    }
     let Some((name @ ("add" | "upgrade"), m)) = matches.subcommand() else {
         return install::agent::serve(crate::manual::files(command_line)?).await;
     };

@@ -1,7 +1,6 @@
 //! `pontoon ps`: the containers of all nodes of a swarm.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -9,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
-use super::table::Table;
+use super::table::{Table, print_all, printable};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -62,10 +61,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     } else {
         table(&listing.containers)
     };
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(()),
-    }
+    Ok(print_all(&text)?)
 }
 
 fn table(containers: &[Value]) -> String {
@@ -96,9 +92,4 @@ fn table(containers: &[Value]) -> String {
     };
     table.fit(&rows);
     rows.into_iter().map(|row| table.line(row)).collect()
-}
-
-/// A node's text must not steer the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use engine_types::pontoon::JoinToken;
 
+use super::anywhere;
 use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
 use super::table::Table;
 
@@ -64,6 +65,7 @@ pub fn command() -> Command {
         .about("Swarm commands that docker swarm does not have")
         .subcommand_required(true)
         .arg_required_else_help(true)
+        .subcommand(anywhere::command())
         .subcommand(token)
         .subcommand(
             Command::new("rotate-keys")
@@ -85,6 +87,7 @@ pub fn command() -> Command {
 
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
+        Some(("anywhere", m)) => anywhere::run(m),
         Some(("token", m)) => run_token(m),
         Some(("approve", m)) => {
             let node = m.get_one::<String>("node").map_or("", String::as_str);

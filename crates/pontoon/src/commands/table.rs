@@ -1,6 +1,7 @@
 //! Formats the tables that commands print.
 
 use std::fmt::Display;
+use std::io::{self, Write as _};
 
 /// The columns of a table. A cell that is wider than its column shifts the rest of its line.
 pub struct Table<const N: usize> {
@@ -26,6 +27,19 @@ impl<const N: usize> Table<N> {
             line += &format!("{cell:<width$}{}", " ".repeat(self.gap));
         }
         format!("{}\n", line.trim_end())
+    }
+}
+
+/// Replaces control characters: a node's text must not steer the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// Prints a long text. A reader that leaves early, such as `head`, is no error.
+pub fn print_all(text: &str) -> io::Result<()> {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
     }
 }
 

@@ -57,7 +57,7 @@ fn page() -> String {
 
 /// Collects the commands that a user can run, with their full names.
 fn collect_commands(name: &str, command: &Command, all: &mut Vec<(String, Command)>) {
-    if !command.has_subcommands() {
+    if !command.is_subcommand_required_set() {
         all.push((name.to_owned(), command.clone()));
     }
     for child in command.get_subcommands().filter(|c| !c.is_hide_set()) {

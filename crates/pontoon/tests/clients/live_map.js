@@ -112,6 +112,18 @@ async function staysReadableAtAnySize(page) {
 }
 
 /** @param {Page} page */
+async function showsThePathsOfTheTunnel(page) {
+  const path = { RoundTripMicroseconds: 31_000, MTU: 1280, IsEncrypted: true };
+  const Nodes = [{ Name: "h2", Address: "240.67.0.2", Paths: [{ ...path, Address: "240.67.0.3" }] }];
+  const relayed = { Name: "h3", Address: "240.67.0.3", Kind: "tcp", Relay: "h1", Reason: MARKUP };
+  const Anywhere = [{ Address: "240.67.0.2", Paths: [relayed] }];
+  await open(page, Object.assign(report(3), { Nodes, Anywhere }));
+  for (const text of ["h2 ↔ h3", "TCP, relayed by h1 · 31 ms · MTU 1280 · encrypted", `h2: ${MARKUP}`]) {
+    await shows(page, "#panel", text);
+  }
+}
+
+/** @param {Page} page */
 async function worksOnAPhone(page) {
   await open(page, report(13));
   assert.deepEqual(await page.evaluate(collisions), []);
@@ -146,6 +158,7 @@ async function use(browser) {
   await keepsFiltersInTheAddress(desktop);
   await keepsAClickDuringARefresh(desktop);
   await staysReadableAtAnySize(desktop);
+  await showsThePathsOfTheTunnel(desktop);
   await worksOnAPhone(phone);
   assert.deepEqual(faults, []);
 }

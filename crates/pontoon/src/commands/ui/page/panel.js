@@ -5,6 +5,8 @@ import { portOf, portsOf, verdictOf } from "./graph.js";
 
 /** The most lines of a list. */
 const MOST = 100;
+/** The kinds of a tunnel's paths, with the most notable last. */
+const KINDS = ["idle", "lan", "direct", "relayed", "tcp", "unreachable"];
 
 /** @template T @param {T[]} items @param {(item: T) => HTMLElement} line */
 function list(items, line) {
@@ -50,20 +52,40 @@ function section(title, items, line) {
 
 /** @param {Path} path */
 function toneOf(path) {
+  if (path.Kind === "unreachable") return "dropped";
+  if (path.Kind) return path.Kind === "relayed" || path.Kind === "tcp" ? "audited" : "allowed";
   return path.RoundTripMicroseconds === null || path.IsNarrow ? "audited" : "allowed";
 }
 
 /** @param {Path} path */
-function roundTrip({ RoundTripMicroseconds: time }) {
-  return time === null ? "no ping reply yet" : `${(time / 1000).toFixed(time < 10_000 ? 2 : 0)} ms`;
+function roundTrip({ RoundTripMicroseconds: time, Kind }) {
+  if (time === null) return Kind ? "" : "no ping reply yet";
+  return `${(time / 1000).toFixed(time < 10_000 ? 2 : 0)} ms`;
+}
+
+/** Names a path of the swarm's tunnel as `pontoon node ls` does. @param {Path} path */
+function kindOf({ Kind = "", Relay }) {
+  if (Relay) return `${Kind === "tcp" ? "TCP, " : ""}relayed by ${Relay}`;
+  return Kind === "lan" || Kind === "tcp" ? Kind.toUpperCase() : Kind;
+}
+
+/** @param {{ path: Path, from: string, ends: string[] }} one */
+function pathLine({ path, from, ends }) {
+  const mtu = path.MTU && `MTU ${path.MTU}${path.IsNarrow ? " (reduced)" : ""}`;
+  const facts = [kindOf(path), roundTrip(path), mtu, path.IsEncrypted ? "encrypted" : "not encrypted"];
+  return line(toneOf(path), ends.join(" ↔ "), facts.filter(Boolean).join(" · "), path.Reason ? `${from}: ${path.Reason}` : "");
 }
 
 /** The nodes in a ring, and a list of the paths between them. @param {Traffic} traffic */
-function nodes({ Nodes, Silent }) {
+function nodes({ Nodes, Silent, Anywhere = [] }) {
   const names = new Map(Nodes.map((node) => [node.Address, node.Name]));
-  const all = Nodes.flatMap((node) => node.Paths.map((path) => ({ path, ends: [node.Name, names.get(path.Address) ?? path.Address].sort() })));
+  const tunnels = new Map(Anywhere.map((node) => [node.Address, node.Paths]));
+  const all = Nodes.flatMap((node) => node.Paths.map((measured) => {
+    const path = { ...tunnels.get(node.Address)?.find(({ Address }) => Address === measured.Address), ...measured };
+    return { path, from: node.Name, ends: [node.Name, names.get(path.Address) ?? path.Name ?? path.Address].sort() };
+  }));
   // Of a path's two directions, the worse one counts. The worst paths come first.
-  all.sort((a, b) => toneOf(a.path).localeCompare(toneOf(b.path)));
+  all.sort((a, b) => toneOf(a.path).localeCompare(toneOf(b.path)) || KINDS.indexOf(a.path.Kind ?? "") - KINDS.indexOf(b.path.Kind ?? ""));
   const paths = [...new Map(all.map((one) => [one.ends.join(), one])).values()];
   paths.sort((a, b) => toneOf(b.path).localeCompare(toneOf(a.path)) || a.ends.join().localeCompare(b.ends.join()));
   const ring = [...new Set([...Nodes.map((node) => node.Name), ...paths.flatMap(({ ends }) => ends), ...Silent])].sort();
@@ -75,7 +97,7 @@ function nodes({ Nodes, Silent }) {
   };
   const lines = paths.slice(0, 5 * MOST).map(({ path, ends }) => {
     const [a, b] = ends.map(place);
-    const label = paths.length <= 3 ? [svg("text", { x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 + 4 }, roundTrip(path))] : [];
+    const label = paths.length <= 3 ? [svg("text", { x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 + 4 }, kindOf(path) || roundTrip(path))] : [];
     return svg("g", { class: toneOf(path) }, svg("line", { x1: a.x, y1: a.y, x2: b.x, y2: b.y }), ...label);
   });
   const dots = ring.map((name) => {
@@ -88,8 +110,7 @@ function nodes({ Nodes, Silent }) {
     html("h2", {}, several(ring.length, "node")),
     svg("svg", { id: "nodes", viewBox: `0 0 360 ${height + 10}`, role: "img", "aria-label": "Paths between the nodes" }, ...lines, ...dots),
     ...(Silent.length ? [hint(`No report from ${Silent.join(", ")}: down, or running Docker or an older release.`)] : []),
-    list(paths, ({ path, ends }) =>
-      line(toneOf(path), ends.join(" ↔ "), `${roundTrip(path)} · MTU ${path.MTU}${path.IsNarrow ? " (reduced)" : ""} · ${path.IsEncrypted ? "encrypted" : "not encrypted"}`)),
+    list(paths, pathLine),
   ];
 }
 

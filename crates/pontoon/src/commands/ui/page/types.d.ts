@@ -9,9 +9,14 @@ interface Flow {
   Network: string; From: Party; To: Party; Protocol: string; Port: number; Verdict: string; Reason: string; IsProbe?: boolean;
   Connections: number; Answered?: number; Refused?: number; SentBytes: number; ReceivedBytes: number; FirstSeen: number; LastSeen: number;
 }
-interface Path { Address: string; RoundTripMicroseconds: number | null; MTU: number; IsNarrow: boolean; IsEncrypted: boolean }
+interface TunnelPath { Name: string; Address: string; Kind: string; Relay: string; Reason: string }
+interface Path extends Partial<TunnelPath> { Address: string; RoundTripMicroseconds: number | null; MTU: number; IsNarrow: boolean; IsEncrypted: boolean }
 interface Host { Name: string; Address: string; Paths: Path[] }
-interface Traffic { Nodes: Host[]; Endpoints: Endpoint[]; Flows: Flow[]; Silent: string[]; LostRecords: number; LostPackets: number }
+interface Traffic {
+  Nodes: Host[]; Endpoints: Endpoint[]; Flows: Flow[]; Silent: string[]; LostRecords: number; LostPackets: number;
+  /** Only while `pontoon swarm anywhere` is on. */
+  Anywhere?: { Address: string; Paths: TunnelPath[] }[];
+}
 interface Explanation { Reached: boolean; Wrong: string | null; Steps: { Name: string; State: string; Text: string; Advice: string }[] }
 interface Rule { Text: string; Origin: string; Unmatched: string[] }
 interface Policies { Policies: { Name: string; Network: string; Mode: string; From: Rule[] | null; To: Rule[] | null; Warnings: string[] }[] }
