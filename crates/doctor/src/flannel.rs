@@ -11,8 +11,9 @@ use netstate::iptables;
 use subprocess::firewall::Iptables;
 
 use crate::iptables::{filter_rules, report_unreadable};
-use crate::nodes::{get, path_mtus};
+use crate::nodes::path_mtus;
 use crate::report::Report;
+use crate::requests::get;
 
 /// So many other hosts are pinged, and so many findings of one kind are shown.
 const PINGED: usize = 100;

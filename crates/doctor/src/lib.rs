@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod anywhere;
 mod daemon;
 mod flannel;
 mod host;
@@ -16,6 +17,7 @@ mod kernel;
 mod nodes;
 mod programs;
 mod report;
+mod requests;
 mod routing;
 mod storage;
 

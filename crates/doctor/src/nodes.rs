@@ -2,37 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
-use anyhow::Result;
 use engine_types::pontoon::{MeshHost, MeshHostState, Tunnel};
 use futures_util::future::join_all;
 use path_probe::estimate_path_mtu;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::TcpStream;
+use swarm_node::{Phase, Switch};
 
+use crate::anywhere;
 use crate::daemon::{check_swarm, check_warnings};
 use crate::report::Report;
+use crate::requests::{PATIENCE, connect, get};
 
 const CHECK: &str = "nodes";
-const PATIENCE: Duration = Duration::from_millis(1200);
 const GOSSIP: u16 = 7946;
 /// The path MTU that overlay networks assume, unless they have an MTU of their own.
 const USUAL_MTU: u16 = 1500;
 
-pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
-    Ok(serde_json::from_slice(
-        &api_client::ask(host, "GET", path, Duration::from_secs(2)).await?,
-    )?)
-}
-
 pub async fn check(report: &mut Report, host: &str) {
-    let (info, nodes, tunnels, mesh) = tokio::join!(
+    let (info, nodes, tunnels, mesh, switch) = tokio::join!(
         get::<Value>(host, "/info"),
         get::<Vec<Value>>(host, "/nodes"),
         get::<Vec<Tunnel>>(host, "/pontoon/tunnels"),
         get::<Vec<MeshHost>>(host, "/pontoon/mesh"),
+        get::<Switch>(host, "/pontoon/anywhere"),
     );
     let swarm = match &info {
         Ok(info) => {
@@ -74,6 +67,15 @@ pub async fn check(report: &mut Report, host: &str) {
         if let Some(address) = address.filter(|address| !address.is_unspecified()) {
             ports.entry(address).or_insert(vec![GOSSIP]);
         }
+    }
+    match switch.unwrap_or_default().phase {
+        Phase::Off => {}
+        Phase::Standby => report.warning(
+            "swarm",
+            "pontoon swarm anywhere is in standby: traffic does not take the tunnel",
+            "unless a change is under way, run pontoon swarm anywhere on or off",
+        ),
+        Phase::On => return anywhere::check(report, host, swarm).await,
     }
     for tunnel in tunnels.iter().flatten() {
         // It may be the address of a separate data path, where nothing else listens.
@@ -118,12 +120,8 @@ pub async fn check(report: &mut Report, host: &str) {
     let targets = ports
         .iter()
         .flat_map(|(ip, ports)| ports.iter().map(|port| SocketAddr::new(*ip, *port)));
-    let connect =
-        async |to: SocketAddr| match tokio::time::timeout(PATIENCE, TcpStream::connect(to)).await {
-            Ok(connected) => Some((to, connected.err()?.to_string())),
-            Err(_) => Some((to, "no answer".into())),
-        };
-    let (failures, mtus) = tokio::join!(join_all(targets.map(connect)), path_mtus(addresses));
+    let attempt = async |to| Some((to, connect(to).await.err()?));
+    let (failures, mtus) = tokio::join!(join_all(targets.map(attempt)), path_mtus(addresses));
     for (to, why) in failures.into_iter().flatten() {
         let protocols = if to.port() == GOSSIP {
             "TCP and UDP"

@@ -23,10 +23,12 @@ pub struct Finding {
 pub struct Report(Vec<Finding>);
 
 impl Report {
-    /// A finding replaces the check's earlier ok.
+    /// A warning or problem replaces the check's earlier ok.
     fn add(&mut self, check: &'static str, state: State, text: impl ToString, advice: &str) {
-        self.0
-            .retain(|earlier| earlier.check != check || earlier.state != State::Ok);
+        if state != State::Ok {
+            self.0
+                .retain(|earlier| earlier.check != check || earlier.state != State::Ok);
+        }
         self.0.push(Finding {
             check,
             state,
@@ -35,10 +37,14 @@ impl Report {
         });
     }
 
+    pub fn ok(&mut self, check: &'static str, text: impl ToString) {
+        self.add(check, State::Ok, text, "");
+    }
+
     /// Has no effect if the check has found something.
     pub fn otherwise_ok(&mut self, check: &'static str, text: impl ToString) {
         if self.0.iter().all(|finding| finding.check != check) {
-            self.add(check, State::Ok, text, "");
+            self.ok(check, text);
         }
     }
 

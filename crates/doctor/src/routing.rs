@@ -9,8 +9,8 @@ use serde_json::Value;
 use subprocess::firewall::Iptables;
 
 use crate::iptables::{filter_rules, report_unreadable};
-use crate::nodes::get;
 use crate::report::Report;
+use crate::requests::get;
 
 const CHECK: &str = "routing";
 

@@ -1,0 +1,24 @@
+//! Asks the daemon and tries other hosts' ports, with short deadlines.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
+
+/// How long another host may take to answer.
+pub const PATIENCE: Duration = Duration::from_millis(1200);
+
+pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
+    Ok(serde_json::from_slice(
+        &api_client::ask(host, "GET", path, Duration::from_secs(2)).await?,
+    )?)
+}
+
+pub async fn connect(to: SocketAddr) -> Result<(), String> {
+    match tokio::time::timeout(PATIENCE, TcpStream::connect(to)).await {
+        Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err("no answer".into()),
+    }
+}
