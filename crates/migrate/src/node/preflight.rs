@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use engine_types::Result;
-use swarm::agent::known_managers;
+use swarm::agent::{known_managers, stored_directory};
+use swarm::anywhere::Phase;
 use swarm::ca::Identity;
 
 use super::files::{is_member, load_identity};
@@ -66,6 +67,15 @@ impl DataRoots {
                 "{}: dockerd has joined a swarm since the move; leave it first (docker swarm leave)",
                 docker.display()
             ));
+        }
+        match stored_directory(&pontoon) {
+            Ok(directory) if directory.switch.phase == Phase::Off => {}
+            Ok(_) => plan.refuse(
+                "Docker cannot use this swarm's tunnel: run pontoon swarm anywhere off on a \
+                 manager while Pontoon runs here"
+                    .into(),
+            ),
+            Err(error) => plan.refuse(error.to_string()),
         }
         match load_identity(&moved_away) {
             // Docker's copy of the certificate may have expired since. That does not matter if Pontoon has a newer one.
