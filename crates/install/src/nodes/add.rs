@@ -16,6 +16,7 @@ use crate::protocol::{ApiCall, Request, text};
 
 const AT_ONCE: usize = 32;
 const LISTEN: &str = "0.0.0.0:2377";
+const BEHIND_NAT: &str = "behind NAT, first run pontoon swarm anywhere on";
 
 pub struct Add {
     pub hosts: Vec<String>,
@@ -226,6 +227,11 @@ impl Add {
         let own = remote.membership().await?;
         let address = text(&own["NodeAddr"]);
         report(&remote.name, "send a packet across an overlay");
+        // Managers of earlier releases do not have the route.
+        let switch = swarm.manager.ask(ApiCall::new("GET", "/pontoon/anywhere"));
+        if switch.await.is_ok_and(|switch| switch["Phase"] == "on") {
+            return wait(self.timeout, async || check_tunnel(swarm, remote).await).await;
+        }
         wait(self.timeout, async || {
             let mut tunnels = remote.try_tunnels().await?;
             let mut new = swarm.manager.list("/nodes").await?;
@@ -238,7 +244,7 @@ impl Add {
             );
             Ok(())
         })
-        .await.with_context(|| format!("it advertises {address} (see --advertise-addr)"))
+        .await.with_context(|| format!("it advertises {address} (see --advertise-addr; {BEHIND_NAT})"))
     }
 
     async fn promote(&self, manager: &Manager, host: &str, id: &str) -> Result<()> {
@@ -261,6 +267,28 @@ impl Add {
         }
         promoted
     }
+}
+
+/// Fails unless an earlier node answers across an overlay, while `pontoon swarm anywhere` is on.
+async fn check_tunnel(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()> {
+    let tunnels = remote.try_tunnels().await?;
+    let call = ApiCall::new("GET", "/pontoon/paths");
+    let own = &remote.ask(Request::Api(call)).await?[0];
+    let error = text(&own["Error"]);
+    ensure!(error.is_empty(), "its tunnel does not work: {error}");
+    let answers = |to: &Value| {
+        tunnels
+            .iter()
+            .any(|tunnel| tunnel.answers && *to == *tunnel.address)
+    };
+    let mut paths = own["Paths"].as_array().into_iter().flatten();
+    ensure!(
+        paths.any(|path| swarm.had(text(&path["ID"])) && answers(&path["Address"])),
+        "no packet crosses an overlay: open {}/udp and {}/tcp on the managers",
+        own["Port"],
+        own["TcpPort"]
+    );
+    Ok(())
 }
 
 async fn undo(remote: &mut Remote) {

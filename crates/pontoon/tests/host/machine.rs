@@ -29,7 +29,8 @@ exec unshare --mount --pid --fork --uts --ipc --cgroup sh -ec '
   mount -t proc proc proc
   mount -t tmpfs tmpfs run
   mount -t tmpfs tmpfs dev
-  for device in null zero full random urandom tty; do touch dev/$device; mount --bind /dev/$device dev/$device; done
+  mkdir dev/net
+  for device in null zero full random urandom tty net/tun; do touch dev/$device; mount --bind /dev/$device dev/$device; done
   mkdir dev/pts dev/shm
   mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
   ln -s pts/ptmx dev/ptmx

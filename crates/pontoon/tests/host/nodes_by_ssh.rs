@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use lab::Host;
+use lab::{Host, Router};
 
+use crate::common::anywhere::switch_on;
 use crate::common::background::{Background, PingMonitor};
 use crate::common::swarm::{create_overlay, run_overlay_pair, swarm_init, swarm_join};
 use crate::common::{
@@ -216,6 +217,28 @@ fn a_failure_leaves_nothing_behind() {
         eventually_eq(120, before.0.clone(), || machine.footprint());
         assert_eq!(h1.ok(NODES).contains("h2"), signal == "KILL");
     }
+    lab.assert_clean();
+}
+
+#[test]
+fn a_server_behind_nat_is_added_once_the_swarm_is_anywhere() {
+    if skip_on_docker("node add is Pontoon's") {
+        return;
+    }
+    let mut lab = TestLab::without_daemons(&[1, 1]);
+    lab.network().put_behind(Router::OneToOne, &["h2"]).unwrap();
+    let public = lab.network().router_of("h2").unwrap().addr;
+    let [h1, h2] = lab.hosts();
+    start_daemon(&h1, &[]);
+    swarm_init(&h1);
+    let admin = Admin::new(h1.clone());
+    let _machine = admin.boot(&h2);
+    let add = format!("add --timeout 2m {public}");
+    let refusal = admin.node(&binary(), &add, 1);
+    assert!(refusal.contains("pontoon swarm anywhere on"));
+    switch_on(&h1, "");
+    assert!(admin.node(&binary(), &add, 0).contains("send a packet"));
+    assert_eq!(h1.ok(NODES), "h1 Ready Active Leader h2 Ready Active");
     lab.assert_clean();
 }
 
