@@ -16,7 +16,7 @@ use crate::common::background::Background;
 use crate::common::{
     Shell as _, TestLab, add_ipv6_addresses, is_docker, swarm_init, swarm_join_all, wait_until,
 };
-use lab::Host;
+use lab::{Host, Router};
 
 mod machine;
 mod markdown;
@@ -42,6 +42,7 @@ pages! {
     one_host: "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
     local_networks: "docs/local-networks.md" "docs/attach.md" "docs/firewall.md";
     readme: "README.md" "docs/troubleshooting.md";
+    anywhere: "docs/anywhere.md";
     daemon: "docs/daemon.md" "docs/build.md";
     external_store: "docs/external-store.md";
     flannel: "docs/flannel-etcd.md";
@@ -206,6 +207,7 @@ impl Reader {
     ///
     /// * `swarm`, as the last word: h1 is the manager of a swarm, the others are workers
     /// * `ipv6`: the hosts have the addresses `fd99::1`, `fd99::2` …
+    /// * `homes`: h2 is behind a NAT that keeps ports, and h3 behind a symmetric one
     /// * `compose`: they have `docker compose`
     /// * `consul`: they have `consul`
     /// * `servers`: they have the images `nginx:alpine` and `redis:alpine`
@@ -232,9 +234,14 @@ impl Reader {
         self.end_lab();
         let words: Vec<&str> = arguments.split_whitespace().collect();
         let segments = words[0].split(',').map(|hosts| hosts.parse().unwrap());
-        let lab = TestLab::without_daemons(&segments.collect::<Vec<_>>());
-        let hosts = lab.all_hosts();
+        let mut lab = TestLab::without_daemons(&segments.collect::<Vec<_>>());
         let is = |word: &str| words[1..].contains(&word);
+        if is("homes") {
+            for (router, host) in [(Router::PortKeeping, "h2"), (Router::Symmetric, "h3")] {
+                lab.network().put_behind(router, &[host]).unwrap();
+            }
+        }
+        let hosts = lab.all_hosts();
         if is("ipv6") {
             add_ipv6_addresses(&hosts.iter().collect::<Vec<_>>());
         }
