@@ -108,7 +108,7 @@ impl Member {
         let relay = chosen.unwrap_or(nat.is_none());
         let mut endpoints = vec![report.data_path, report.advertise];
         if relay {
-            // Its router forwards the ports. Other routers' addresses change too often to be listed.
+            // Its router forwards the ports. Other routers' addresses change too often to list.
             endpoints.extend(nat);
         }
         endpoints.dedup();

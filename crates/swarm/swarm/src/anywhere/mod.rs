@@ -1,4 +1,4 @@
-//! The control side of `pontoon swarm anywhere`, which puts all traffic between nodes into a tunnel.
+//! The control side of `pontoon swarm anywhere`, which puts traffic between nodes into a tunnel.
 //!
 //! | fact | stored in | written by |
 //! |---|---|---|

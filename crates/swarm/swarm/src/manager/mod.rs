@@ -20,6 +20,7 @@ mod gate;
 pub(crate) mod grpc_store;
 mod health;
 mod image_service;
+mod ipv6_port;
 mod joining;
 mod leadership;
 mod locking;

@@ -1,5 +1,7 @@
 //! The gRPC server on port 2377. Every manager answers `Health`, `Raft` and `Watch`; calls to all other services go to the leader.
 
+use std::net::Ipv4Addr;
+
 use axum::extract::Request;
 use swarm_wire::pb;
 use tokio::net::TcpListener;
@@ -15,6 +17,7 @@ use super::gate::Gate;
 use super::grpc_store::ClusterStore;
 use super::health::Health;
 use super::image_service::{self, SourceSlot};
+use super::ipv6_port;
 use super::leadership::Leadership;
 use super::raft_service::RaftService;
 use super::watch_service::WatchService;
@@ -27,7 +30,7 @@ const MAX_RAFT_MESSAGE: usize = 8 << 20;
 pub(super) struct Server {
     pub engines: Engines,
     stop: CancellationToken,
-    serving: JoinHandle<()>,
+    serving: Vec<JoinHandle<()>>,
 }
 
 impl Server {
@@ -61,7 +64,19 @@ impl Server {
         let store = Some(cluster.store.clone());
         let gate = Gate::new(services.into(), cluster.cluster_id.clone(), store);
         let following = gate.clone().follow_blacklist(cluster.clone());
-        let server = Self::serve(listener, identity, gate);
+        let local = listener.local_addr();
+        let mut server = Self::serve(listener, identity, gate.clone());
+        if let Ok(local) = local
+            && local.ip() == Ipv4Addr::UNSPECIFIED
+        {
+            let live = identity.live.clone();
+            let engines = server.engines.clone();
+            let serve = move |listener, stop| {
+                connections::serve(listener, live.clone(), gate.clone(), engines.clone(), stop)
+            };
+            let ipv6 = ipv6_port::run(cluster.clone(), local.port(), server.stop.clone(), serve);
+            server.serving.push(tokio::spawn(ipv6));
+        }
         tokio::spawn(server.stop.clone().run_until_cancelled_owned(following));
         server
     }
@@ -88,7 +103,7 @@ impl Server {
             engines.clone(),
             stop.clone(),
         );
-        let serving = tokio::spawn(serving);
+        let serving = vec![tokio::spawn(serving)];
         Self {
             engines,
             stop,
@@ -99,8 +114,10 @@ impl Server {
     /// Returns when the port is free. Open calls get a moment to end.
     pub async fn stop(self) {
         self.stop.cancel();
-        if let Err(error) = self.serving.await {
-            error!(%error, "the manager's gRPC server failed");
+        for serving in self.serving {
+            if let Err(error) = serving.await {
+                error!(%error, "the manager's gRPC server failed");
+            }
         }
     }
 }
