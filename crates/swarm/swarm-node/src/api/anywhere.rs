@@ -76,10 +76,17 @@ impl Cluster {
             // The leader checks too, unless it is one of these nodes.
             check_members(&state).map_err(Error::conflict)?;
         } else if start.is_off() {
-            return Ok(Switched { switch: start, warnings });
-        } else if start.phase == Phase::On && let Some(problem) = cut_off(&Directory::of(&state)) {
+            return Ok(Switched {
+                switch: start,
+                warnings,
+            });
+        } else if start.phase == Phase::On
+            && let Some(problem) = cut_off(&Directory::of(&state))
+        {
             if !request.force {
-                return Err(Error::conflict(format!("{problem}. Remove them, or use --force")));
+                return Err(Error::conflict(format!(
+                    "{problem}. Remove them, or use --force"
+                )));
             }
             warnings.push(problem);
         }
@@ -87,12 +94,14 @@ impl Cluster {
         let trial = trial(start, goal);
         self.replace_switch(start, trial, goal).await?;
         let mut problem = self.wait_for_nodes(trial, goal).await?;
-let has_moved = !start.is_off() && start != trial.in_phase(start.phase);
-if has_moved && problem.is_none() {
-sleep(PATH_TIMEOUT).await;
-problem = self.wait_for_nodes(trial, goal).await?;
-}
-        if let Some(problem) = &problem && !request.force {
+        let has_moved = !start.is_off() && start != trial.in_phase(start.phase);
+        if has_moved && problem.is_none() {
+            sleep(PATH_TIMEOUT).await;
+            problem = self.wait_for_nodes(trial, goal).await?;
+        }
+        if let Some(problem) = &problem
+            && !request.force
+        {
             self.replace_switch(trial, start, start).await?;
             return Err(Error::conflict(format!(
                 "{problem}. The switch stays as it was ({}): mend this, or use --force",
@@ -104,31 +113,45 @@ problem = self.wait_for_nodes(trial, goal).await?;
             self.replace_switch(trial, goal, goal).await?;
             problem = self.wait_for_nodes(goal, goal).await?;
         }
-        if let Some(problem) = &problem && !request.force {
-            return Err(Error::unavailable(format!("the switch is {}, but {problem}", goal.phase)));
+        if let Some(problem) = &problem
+            && !request.force
+        {
+            return Err(Error::unavailable(format!(
+                "the switch is {}, but {problem}",
+                goal.phase
+            )));
         }
         warnings.extend(problem);
         warnings.dedup();
         warnings.extend(down_warning(&self.manager()?.view()));
-        Ok(Switched { switch: goal, warnings })
+        Ok(Switched {
+            switch: goal,
+            warnings,
+        })
     }
 
     fn check_ports(&self, state: &State, goal: Switch) -> Result<()> {
         let group = self.manager()?.store().status().borrow().clone();
         let managers = group.members.values();
         let mut managers = managers.filter_map(|member| member.addr.parse::<SocketAddr>().ok());
-        let is_vxlan = state.clusters.values().any(|cluster| cluster.vxlanudp_port == u32::from(goal.port));
+        let is_vxlan = state
+            .clusters
+            .values()
+            .any(|cluster| cluster.vxlanudp_port == u32::from(goal.port));
         if goal.port == 0 || goal.tcp_port == 0 {
             return Err(Error::invalid("invalid port 0: want 1 to 65535"));
         }
         let taken = if is_vxlan || [GOSSIP_PORT, ESP_PORT].contains(&goal.port) {
             format!("{}/udp", goal.port)
-        } else if goal.tcp_port == GOSSIP_PORT || managers.any(|addr| addr.port() == goal.tcp_port) {
+        } else if goal.tcp_port == GOSSIP_PORT || managers.any(|addr| addr.port() == goal.tcp_port)
+        {
             format!("{}/tcp", goal.tcp_port)
         } else {
             return Ok(());
         };
-        Err(Error::invalid(format!("the swarm uses port {taken} already: choose another one")))
+        Err(Error::invalid(format!(
+            "the swarm uses port {taken} already: choose another one"
+        )))
     }
 
     /// Stores `to` in place of `from`, unless another command has got there, or to the `goal`.
@@ -213,7 +236,12 @@ fn overtaken(stored: Switch) -> Error {
 }
 
 /// Says why a node is not ready, in words that follow its name.
-fn problem(answer: Option<&Paths>, step: Switch, goal: Switch, up: &BTreeMap<String, String>) -> Option<String> {
+fn problem(
+    answer: Option<&Paths>,
+    step: Switch,
+    goal: Switch,
+    up: &BTreeMap<String, String>,
+) -> Option<String> {
     let Some(paths) = answer else {
         return Some("does not answer".into());
     };
@@ -224,13 +252,18 @@ fn problem(answer: Option<&Paths>, step: Switch, goal: Switch, up: &BTreeMap<Str
     let ports = format!("{}/udp or {}/tcp", step.port, step.tcp_port);
     if let Some(error) = &paths.error {
         let error = error.replace(char::is_control, " ");
-        return Some(format!("cannot run the tunnel on port {ports}: {error:.300}"));
+        return Some(format!(
+            "cannot run the tunnel on port {ports}: {error:.300}"
+        ));
     }
     if !has_applied {
         return Some("has not followed the switch".into());
     }
     let unreached = paths.unreached.iter().filter_map(|id| up.get(id).cloned());
-    Some(format!("does not reach {} on port {ports}", list(unreached, ", ")?))
+    Some(format!(
+        "does not reach {} on port {ports}",
+        list(unreached, ", ")?
+    ))
 }
 
 /// Names the nodes that only the tunnel connects with the others.
@@ -253,17 +286,24 @@ fn cut_off(directory: &Directory) -> Option<String> {
         Some(format!("{} ({reason})", member.name))
     });
     let named = list(named, ", ")?;
-    Some(format!("without the tunnel, the containers of these nodes are cut off: {named}"))
+    Some(format!(
+        "without the tunnel, the containers of these nodes are cut off: {named}"
+    ))
 }
 
 fn down_warning(state: &State) -> Option<String> {
     let down = node_names(state, |state| state == pb::node_status::State::Down);
     let down = list(down.into_values(), ", ")?;
-    Some(format!("these nodes are down, and follow when they return: {down}"))
+    Some(format!(
+        "these nodes are down, and follow when they return: {down}"
+    ))
 }
 
 /// Returns the names by id. Nodes that have never had a session are left out.
-fn node_names(state: &State, wanted: fn(pb::node_status::State) -> bool) -> BTreeMap<String, String> {
+fn node_names(
+    state: &State,
+    wanted: fn(pb::node_status::State) -> bool,
+) -> BTreeMap<String, String> {
     let named = state.nodes.values().filter_map(|node| {
         let name = node.description.as_ref()?.hostname.escape_debug();
         wanted(node.status.as_ref()?.state()).then(|| (node.id.clone(), name.take(64).collect()))
@@ -287,7 +327,11 @@ mod tests {
     use super::*;
 
     fn switch(phase: Phase, port: u16) -> Switch {
-        Switch { phase, port, tcp_port: 443 }
+        Switch {
+            phase,
+            port,
+            tcp_port: 443,
+        }
     }
 
     #[test]
@@ -307,7 +351,11 @@ mod tests {
     fn a_node_has_to_reach_only_those_that_are_up() {
         let step = switch(Phase::Standby, 1);
         let on = switch(Phase::On, 1);
-        let paths = Paths { switch: step, unreached: vec!["a".into(), "b".into()], ..Paths::default() };
+        let paths = Paths {
+            switch: step,
+            unreached: vec!["a".into(), "b".into()],
+            ..Paths::default()
+        };
         let up = BTreeMap::from([("a".to_owned(), "h1".to_owned())]);
         let found = problem(Some(&paths), step, on, &up).unwrap();
         assert_eq!(found, "does not reach h1 on port 1/udp or 443/tcp");
@@ -320,8 +368,23 @@ mod tests {
     #[test]
     fn nat_a_shared_address_and_another_ip_version_need_the_tunnel() {
         let mut directory = Directory::default();
-        for (name, address) in [("m", "192.0.2.1"), ("a", "10.0.0.2"), ("b", "192.0.2.2"), ("c", "192.0.2.2"), ("d", "2001:db8::1"), ("e", "10.0.0.2")] {
-            let member = Member { name: name.into(), number: 1, key: [0; 32], endpoints: vec![address.parse().unwrap()], manager: name == "m", relay: false, behind_nat: name == "a" };
+        for (name, address) in [
+            ("m", "192.0.2.1"),
+            ("a", "10.0.0.2"),
+            ("b", "192.0.2.2"),
+            ("c", "192.0.2.2"),
+            ("d", "2001:db8::1"),
+            ("e", "10.0.0.2"),
+        ] {
+            let member = Member {
+                name: name.into(),
+                number: 1,
+                key: [0; 32],
+                endpoints: vec![address.parse().unwrap()],
+                manager: name == "m",
+                relay: false,
+                behind_nat: name == "a",
+            };
             directory.members.insert(name.into(), member);
         }
         let named = ": a (behind NAT), b (behind NAT), c (behind NAT), d (another IP version)";

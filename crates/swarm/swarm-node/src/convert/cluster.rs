@@ -53,8 +53,10 @@ pub fn cluster_info(cluster: &pb::Cluster) -> swarm::ClusterInfo {
 }
 
 fn without_internal_labels(mut annotations: pb::Annotations) -> pb::Annotations {
-annotations.labels.retain(|name, _| !is_internal_label(name));
-annotations
+    annotations
+        .labels
+        .retain(|name, _| !is_internal_label(name));
+    annotations
 }
 
 fn spec_json(spec: pb::ClusterSpec) -> swarm::Spec {
@@ -137,7 +139,8 @@ pub fn cluster_spec_pb(spec: swarm::Spec) -> Result<pb::ClusterSpec> {
         annotations: annotations_pb(swarm::Annotations {
             name: or(spec.annotations.name, "default".into()),
             ..spec.annotations
-        }).map(without_internal_labels),
+        })
+        .map(without_internal_labels),
         acceptance_policy: None,
         orchestration: Some(pb::OrchestrationConfig {
             task_history_retention_limit: spec

@@ -195,7 +195,12 @@ impl Fetcher {
         Err(error)
     }
 
-    async fn ask(&self, addr: String, routes: Vec<agent::Route>, id: &str) -> Result<Sender, Status> {
+    async fn ask(
+        &self,
+        addr: String,
+        routes: Vec<agent::Route>,
+        id: &str,
+    ) -> Result<Sender, Status> {
         let client = Client::connect(&self.identity, &addr, routes).await?;
         let offer = serde_json::from_slice(&client.describe(id).await?);
         let offer = offer.map_err(|error| Status::internal(error.to_string()))?;
