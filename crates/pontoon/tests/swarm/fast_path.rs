@@ -21,7 +21,7 @@ fn through_devices(host: &Host) -> u64 {
 }
 
 /// Pings an address from a container. The kernel gets some packets in any case, and 40 without the fast path.
-fn is_fast(host: &Host, pid: &str, to: &str) -> bool {
+pub fn is_fast(host: &Host, pid: &str, to: &str) -> bool {
     let before = through_devices(host);
     host.ok(&format!(
         "nsenter -n -t {pid} ping -q -c20 -i0.002 -W1 {to}"
