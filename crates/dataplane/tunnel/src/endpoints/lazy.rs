@@ -10,7 +10,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::{ANSWER_WITHIN, MAX_LEARNED, Origin, PathState, Paths, Route};
+use super::{ANSWER_WITHIN, MAX_LEARNED, Origin, PathState, Paths, Rank, Route};
 use crate::local::Local;
 use crate::relays;
 use crate::wire::Endpoint;
@@ -34,16 +34,6 @@ const ANY_ADDRESS_AFTER: Duration = Duration::from_secs(4);
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 
 const PUNCHES: u8 = 4;
-
-/// Kinds of paths, the best first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
-    Lan,
-    Direct,
-    Relayed,
-    Tcp,
-    RelayedOverTcp,
-}
 
 /// What a node knows beyond one peer.
 pub struct Surroundings<'a> {

@@ -10,7 +10,7 @@
 //! That is the schedule of a mesh, whose hosts expect it. A swarm has the one in `lazy`.
 
 mod demand;
-mod lazy;
+pub mod lazy;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 use crate::relays;
 use crate::wire::Endpoint;
 use demand::Demand;
-pub use lazy::{Rank, Surroundings};
 
 const PING_EVERY: Duration = Duration::from_secs(3);
 /// An answer that takes longer is taken for lost.
@@ -44,6 +43,16 @@ pub struct Paths {
     /// See [`Self::link`].
     link: Option<Route>,
     link_search: Option<Instant>,
+}
+
+/// Kinds of paths, the best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rank {
+    Lan,
+    Direct,
+    Relayed,
+    Tcp,
+    RelayedOverTcp,
 }
 
 /// Identifies a path.

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::{Node, Swarm};
-use crate::endpoints::{Current, Origin, Rank, Route, Surroundings};
+use crate::endpoints::lazy::Surroundings;
+use crate::endpoints::{Current, Origin, Rank, Route};
 use crate::esp::Esp;
 use crate::host_key::HostKey;
 use crate::member::Contact;
