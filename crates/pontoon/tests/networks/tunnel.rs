@@ -1,92 +1,20 @@
 //! `pontoon tunnel`: packets between TUN devices on lab hosts.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::process::Child;
 use std::time::Duration;
 
-use lab::Host;
+use lab::{Host, Router};
 use tunnel::{
-    Config, DockerEsp, Framing, KeyKind, Mesh, Overlay, PairKey, Peer, PeerStatus, Plain, SpiHash,
-    Status, SwarmKey,
+    Config, DockerEsp, Framing, HostKey, KeyKind, Mesh, Overlay, PairKey, PathKind, Peer,
+    PeerStatus, Plain, SpiHash, Status, Swarm, SwarmKey, SwarmPeer,
 };
 
 use crate::common::background::Background;
 use crate::common::swarm::change_address;
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, wait_until};
-
-const DEVICE: &str = "tunnel0";
-
-/// The process on a host, with a connection like the daemon's.
-struct Process {
-    child: Child,
-    daemon: BufReader<UnixStream>,
-}
-
-impl Process {
-    fn start(host: &Host) -> Self {
-        Self::with_environment(host, None)
-    }
-
-    fn with_environment(host: &Host, variable: Option<(&str, &str)>) -> Self {
-        let path = host.dir().join("tunnel.sock");
-        let _ = std::fs::remove_file(&path);
-        let control = UnixListener::bind(&path).unwrap();
-        let log = std::fs::File::create(host.dir().join("background-tunnel")).unwrap();
-        let mut command = host.command(binary().to_str().unwrap());
-        command.args(["tunnel", "--log-level=debug"]).envs(variable);
-        command.stdin(OwnedFd::from(control)).stderr(log);
-        let child = command.spawn().unwrap();
-        let daemon = Self::connect(host);
-        Self { child, daemon }
-    }
-
-    fn connect(host: &Host) -> BufReader<UnixStream> {
-        let stream = UnixStream::connect(host.dir().join("tunnel.sock")).unwrap();
-        stream
-            .set_read_timeout(Some(Duration::from_secs(5)))
-            .unwrap();
-        let mut daemon = BufReader::new(stream);
-        daemon.read_line(&mut String::new()).unwrap();
-        daemon
-    }
-
-    fn configure(&mut self, config: Option<&Config>) -> Result<Status, String> {
-        let line = serde_json::to_string(&config).unwrap() + "\n";
-        self.daemon.get_mut().write_all(line.as_bytes()).unwrap();
-        let mut answer = String::new();
-        self.daemon.read_line(&mut answer).unwrap();
-        let status = serde_json::from_str(&answer);
-        status.map_err(|_| serde_json::from_str(&answer).unwrap())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn create_device(host: &Host, address: &str, mtu: u32, route: &str) {
-    host.ok(&format!(
-        "ip tuntap add {DEVICE} mode tun multi_queue vnet_hdr && ip address add {address} dev {DEVICE} &&
-         ip link set {DEVICE} mtu {mtu} up && ip route add {route} dev {DEVICE}"
-    ));
-}
-
-fn config(listen: u16, framing: Framing) -> Config {
-    Config {
-        device: DEVICE.into(),
-        netns: None,
-        listen: (Ipv4Addr::UNSPECIFIED, listen).into(),
-        vxlan_port: Some(4789),
-        framing,
-    }
-}
+use crate::common::tunnel_process::{DEVICE, Process, config, create_device};
+use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
 
 /// Sends a few megabytes over TCP and checks them.
 fn transfer(from: &Host, to: &Host, address: IpAddr) {
@@ -312,6 +240,95 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
     h1.ok(&format!("ping -c 1 -W 2 {}", virtual_address(3)));
     drop(processes);
     lab.network().heal().unwrap();
+    lab.assert_clean();
+}
+
+/// The configuration of a node of a swarm in which h1 relays.
+fn swarm(own: usize, hosts: &[Host]) -> Config {
+    let key = |number: usize| HostKey::from([number as u8; 32]);
+    let peers = hosts.iter().zip(1..).map(|(host, number)| SwarmPeer {
+        address: virtual_address(number),
+        public_key: key(number).public().unwrap(),
+        endpoints: [(host.addr, 4500).into()].into(),
+        accepts_tcp: number == 1,
+        relay_rank: (number == 1).then_some(0),
+    });
+    let swarm = Swarm {
+        address: virtual_address(own),
+        key: key(own),
+        counter: hosts[own - 1].dir().join("counter"),
+        tcp_port: 443,
+        accepts_tcp: own == 1,
+        relay_rank: (own == 1).then_some(0),
+        peers: peers.collect(),
+        probed: [virtual_address(3)].into(),
+    };
+    Config {
+        listen: "[::]:4500".parse().unwrap(),
+        ..config(0, Framing::Swarm(swarm))
+    }
+}
+
+#[test]
+fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade() {
+    let mut lab = TestLab::without_daemons(&[1, 1, 1]);
+    for host in ["h2", "h3"] {
+        lab.network()
+            .put_behind(Router::NoHairpin, &[host])
+            .unwrap();
+        lab.network()
+            .router_of(host)
+            .unwrap()
+            .ok("nft 'flush chain inet router input; \
+             add rule inet router forward meta length > 1280 udp length < 1500 drop'");
+    }
+    let hosts @ [h1, h2, h3] = &lab.hosts();
+    let configs = [1, 2, 3].map(|number| swarm(number, hosts));
+    let mut processes = Vec::new();
+    for (host, number) in hosts.iter().zip(1..) {
+        create_device(
+            host,
+            &format!("{}/32", virtual_address(number)),
+            1500,
+            "10.99.0.0/16",
+        );
+        let listen = || TcpListener::bind("0.0.0.0:443").unwrap();
+        let taken = netstate::run_in_netns(&host.netns(), listen).unwrap();
+        let mut process = Process::start(host);
+        if number == 1 {
+            let error = process.configure(Some(&configs[0])).unwrap_err();
+            assert!(
+                error.starts_with("cannot listen on TCP port 443: "),
+                "{error}"
+            );
+            drop(taken);
+        }
+        process.configure(Some(&configs[number - 1])).unwrap();
+        processes.push(process);
+    }
+    let path_to_h3 = |process: &mut Process, config| {
+        let mut status = process.configure(Some(config)).unwrap();
+        status.peers.remove(1).path.unwrap()
+    };
+    eventually_eq(60, (PathKind::Direct, Some(1280)), || {
+        let path = path_to_h3(&mut processes[1], &configs[1]);
+        (path.kind, path.mtu)
+    });
+    for (at, host) in [h1, h2].into_iter().enumerate() {
+        let config = &configs[at];
+        let ping = format!("ping -c 1 -w 20 -s 5000 {}", virtual_address(3));
+        host.ok(&ping);
+        let age = path_to_h3(&mut processes[at], config).key_age.unwrap();
+        let former = processes[at].child.id().to_string();
+        let mut next = Process::with_environment(host, Some(("PONTOON_PREDECESSOR", &former)));
+        next.configure(Some(config)).unwrap();
+        processes[at].configure(None).unwrap();
+        assert!(path_to_h3(&mut next, config).key_age >= Some(age));
+        processes[at] = next;
+        host.ok(&ping);
+    }
+    transfer(h2, h3, virtual_address(3).into());
+    drop(processes);
     lab.assert_clean();
 }
 
