@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{CWD, FileType, Mode, OFlags, Stat, StatVfsMountFlags};
 use rustix::mount::{
@@ -46,13 +47,17 @@ pub(crate) fn mount_read_only(lower: &[PathBuf], target: &Path) -> io::Result<()
 
 /// `writable`: the option and path of each folder that belongs to the writable layer.
 fn mount_layers(lower: &[PathBuf], writable: &[(&str, &Path)], target: &Path) -> io::Result<()> {
-    match mount_by_handle(lower, writable, target) {
-        // Kernels before 6.5 do not accept one layer at a time.
-        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
-            Ok(mount_by_options(lower, writable, target)?)
+    // Kernels before 6.5 do not accept one layer at a time, and log an error for each try.
+    static NEEDS_OPTIONS: AtomicBool = AtomicBool::new(false);
+    if !NEEDS_OPTIONS.load(Ordering::Relaxed) {
+        match mount_by_handle(lower, writable, target) {
+            Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {}
+            other => return Ok(other?),
         }
-        other => Ok(other?),
     }
+    mount_by_options(lower, writable, target)?;
+    NEEDS_OPTIONS.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
 /// Uses the new mount interface, which has no limit on the length of options.
