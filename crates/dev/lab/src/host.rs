@@ -124,7 +124,8 @@ impl Host {
     /// Creates the image `busybox:latest` from this machine's busybox.
     pub fn import_busybox(&self) -> Result<()> {
         let import = ["docker", "import", "-", "busybox:latest"];
-        self.exec_with(&import, &busybox_tar()?)?.ok()?;
+        let imported = self.exec_with(&import, &busybox_tar()?)?.ok();
+        imported.with_context(|| format!("{}: docker import failed or timed out", self.name))?;
         Ok(())
     }
 
