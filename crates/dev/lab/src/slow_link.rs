@@ -53,6 +53,8 @@ impl Lab {
     /// Gives a host a round trip of 150 ms, 1 % loss, and an MTU of 1,280 that no router reports.
     pub fn bad_link(&mut self, host: &str) -> Result<()> {
         self.slow_down(host, 75, 1.0)?;
+        // The switch must see single packets, not the bundles of GSO.
+        ip(&self.host(host)?.netns(), "link set eth0 gso_max_segs 1")?;
         self.swallow(host, 1280)
     }
 

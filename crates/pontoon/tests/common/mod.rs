@@ -10,6 +10,7 @@
     reason = "each test program uses its part; a panic is how a test fails"
 )]
 
+pub mod anywhere;
 pub mod background;
 pub mod container;
 pub mod dns_server;
@@ -29,6 +30,7 @@ pub mod registry;
 pub mod sshd;
 pub mod swarm;
 pub mod timers;
+pub mod tunnel_process;
 pub mod vpn;
 
 use std::fmt::Debug;

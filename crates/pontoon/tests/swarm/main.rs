@@ -4,6 +4,10 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod anywhere_home;
+mod anywhere_members;
+mod anywhere_pairs;
+mod anywhere_switch;
 mod autolock;
 mod docs;
 mod encrypted_networks;
@@ -29,6 +33,7 @@ mod overlay_ipv6;
 mod overlay_ipv6_only;
 mod overlay_networks;
 mod path_mtu;
+mod path_views;
 mod placement;
 mod remote_tasks;
 mod sctp;
