@@ -26,6 +26,9 @@ pub enum Kind {
     StoreRestored,
     StackDeployedOrRemoved,
     TasksReplaced,
+    MappingsForgotten,
+    PublicAddressChanged,
+    UdpBlocked,
 }
 
 pub struct Fault {
@@ -35,6 +38,8 @@ pub struct Fault {
     /// In milliseconds since 1970.
     pub start: u64,
     pub end: u64,
+    /// For so many milliseconds after the end, packets may be lost.
+    pub recovery: u64,
 }
 
 impl Fault {
@@ -46,7 +51,11 @@ impl Fault {
             | Kind::RulesFlushed
             | Kind::Cut
             | Kind::InterfaceGone
+            | Kind::MappingsForgotten
+            | Kind::PublicAddressChanged
             | Kind::AddressChanged => is_on_path,
+            // TCP must take over long before the block ends.
+            Kind::UdpBlocked => is_on_path && loss.number < self.start + 10_000,
             // The link drops packets, but no host may take the far one for dead and drop its names.
             Kind::SlowLink => is_on_path && loss.protocol != "name",
             Kind::TasksReplaced => loss.to.is_none(),
@@ -81,6 +90,13 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
     match site.mode {
         Mode::Swarm => kinds.extend([Kind::StackDeployedOrRemoved, Kind::TasksReplaced]),
         Mode::Store | Mode::Flannel => kinds.extend([Kind::StoreRestarted, Kind::StoreRestored]),
+        Mode::Anywhere => kinds.extend([
+            Kind::StackDeployedOrRemoved,
+            Kind::TasksReplaced,
+            Kind::MappingsForgotten,
+            Kind::PublicAddressChanged,
+            Kind::UdpBlocked,
+        ]),
         Mode::Mesh => {}
     }
     if let Ok(wanted) = std::env::var("FAULTS") {
@@ -93,7 +109,10 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
         .unwrap();
     let index = match kind {
         // The others join at the first host's address.
-        Kind::AddressChanged => 1 + random.below(2),
+        Kind::AddressChanged
+        | Kind::MappingsForgotten
+        | Kind::PublicAddressChanged
+        | Kind::UdpBlocked => 1 + random.below(2),
         Kind::DaemonKilled
         | Kind::RulesFlushed
         | Kind::DaemonAway
@@ -137,6 +156,21 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
             let new = change_address(&host, host.addr.octets()[3] ^ 0x80);
             site.hosts[index].addr = new.parse().unwrap();
         }
+        Kind::MappingsForgotten => {
+            let router = site.lab.network().router_of(&host.name).unwrap();
+            router.ok("conntrack -F");
+        }
+        Kind::PublicAddressChanged => {
+            let lab = site.lab.network();
+            lab.change_public_address(&host.name).unwrap();
+        }
+        Kind::UdpBlocked => {
+            let router = site.lab.network().router_of(&host.name).unwrap();
+            let chain = "chain c { type filter hook forward priority 0; ip protocol udp drop; }";
+            router.ok(&format!("nft 'table ip block {{ {chain}; }}'"));
+            sleep(Duration::from_secs(20));
+            router.ok("nft delete table ip block");
+        }
         Kind::ContainerAddedOrRemoved if site.guests.remove(&guest) => {
             drop(host.ok(&format!("docker rm -f {}", guest.1)))
         }
@@ -165,7 +199,10 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
             eventually_eq(60, "completed".to_owned(), || update_state(&host, SERVICE));
         }
     }
+    // A host is not told when its router changes.
+    let is_unseen = matches!(kind, Kind::MappingsForgotten | Kind::PublicAddressChanged);
     Fault {
+        recovery: if is_unseen { 5000 } else { 1000 },
         kind,
         host: index,
         start,

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::faults::{Fault, Kind};
 use super::site::Line;
 
-/// How long after a fault's end packets may be lost, and how long a probe waits for its answer.
+/// How long a probe waits for its answer.
 const SECOND: u64 = 1000;
 
 /// In milliseconds since 1970.
@@ -52,7 +52,7 @@ pub fn report(lines: &[Line], faults: &[Fault], began: u64) -> usize {
         );
         of_kind.lost += 1;
         of_kind.worst = of_kind.worst.max(after);
-        if event == "reset" || after > SECOND || !fault.explains(line) {
+        if event == "reset" || after > fault.recovery || !fault.explains(line) {
             of_kind.late += 1;
             let to = to.map_or("the service".into(), |to| format!("h{}", to + 1));
             let at = (fault.start - began) / 1000;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use crate::common::random::Random;
 use site::{Mode, Site};
 
-/// The time without faults after each one. It is longer than the time in which losses are put down to it.
-const CALM: Duration = Duration::from_secs(6);
+/// The time without faults after the time in which losses are put down to one.
+const CALM: Duration = Duration::from_secs(5);
 
 fn soak(mode: Mode) {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
@@ -27,15 +27,12 @@ fn soak(mode: Mode) {
     while Instant::now() < end {
         let fault = faults::cause(&mut site, &mut random);
         println!("{:5} s  {fault}", (fault.start - began) / 1000);
+        std::thread::sleep(Duration::from_millis(fault.recovery) + CALM);
         faults.push(fault);
-        std::thread::sleep(CALM);
     }
     let late = losses::report(&site.probes(), &faults, began);
     site.assert_whole();
-    assert_eq!(
-        late, 0,
-        "losses that lie within a second of no fault on their path"
-    );
+    assert_eq!(late, 0, "losses that no fault on their path explains");
     site.lab.assert_clean();
 }
 
@@ -43,6 +40,12 @@ fn soak(mode: Mode) {
 #[ignore = "make soak"]
 fn swarm() {
     soak(Mode::Swarm);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn anywhere() {
+    soak(Mode::Anywhere);
 }
 
 #[test]

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use lab::{Host, StoreServer};
+use lab::{Host, Router, StoreServer};
 
+use crate::common::anywhere::switch_on;
 use crate::common::background::Background;
 use crate::common::container::{address, resolve};
 use crate::common::mesh::start_mesh;
@@ -18,9 +19,17 @@ pub const SERVICE: &str = "echo";
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Mode {
     Swarm,
+    /// A swarm whose workers are behind NATs.
+    Anywhere,
     Mesh,
     Store,
     Flannel,
+}
+
+impl Mode {
+    fn is_swarm(self) -> bool {
+        matches!(self, Self::Swarm | Self::Anywhere)
+    }
 }
 
 pub struct Site {
@@ -49,7 +58,14 @@ pub struct Line {
 
 impl Site {
     pub fn start(mode: Mode) -> Self {
-        let lab = TestLab::without_daemons(&[2, 1]);
+        let mut lab = TestLab::without_daemons(&[2, 1]);
+        if mode == Mode::Anywhere {
+            for host in ["h2", "h3"] {
+                lab.network()
+                    .put_behind(Router::Forgetful, &[host])
+                    .unwrap();
+            }
+        }
         let wanted = std::env::var("STORE").ok().filter(|_| mode == Mode::Store);
         let store = StoreServer::ALL
             .into_iter()
@@ -94,11 +110,11 @@ impl Site {
         let store = format!("{}://{}:2379", self.store.scheme(), outside.addr);
         let flags = match self.mode {
             Mode::Mesh => return start_mesh(&self.hosts),
-            Mode::Swarm => String::new(),
+            Mode::Swarm | Mode::Anywhere => String::new(),
             Mode::Store => format!("--cluster-store={store}/lab --cluster-advertise=eth0:2376"),
             Mode::Flannel => format!("--subnet-lease={store}/coreos.com/network"),
         };
-        if self.mode != Mode::Swarm {
+        if !self.mode.is_swarm() {
             self.restart_store("true");
         }
         if self.mode == Mode::Flannel {
@@ -110,8 +126,11 @@ impl Site {
             host.import_busybox().unwrap();
         }
         match self.mode {
-            Mode::Swarm => {
+            Mode::Swarm | Mode::Anywhere => {
                 swarm_init(&self.hosts[0]);
+                if self.mode == Mode::Anywhere {
+                    switch_on(&self.hosts[0], "");
+                }
                 self.hosts[1..]
                     .iter()
                     .for_each(|host| swarm_join_by_route(host, &self.hosts[0]));
@@ -152,7 +171,7 @@ impl Site {
                 _ => format!("p{i}"),
             });
         }
-        if self.mode == Mode::Swarm {
+        if self.mode.is_swarm() {
             first.ok(&format!("{CREATE_SERVICE} --name {SERVICE} --network app --replicas 2 {mounts} busybox /probe"));
             wait_for_replicas(30, first, SERVICE, "2/2");
         }
@@ -166,13 +185,13 @@ impl Site {
             let mut asked = Vec::from_iter(
                 others.flat_map(|to| protocols.iter().map(move |p| format!("{p}:{to}"))),
             );
-            asked.extend((self.mode == Mode::Swarm).then(|| format!("udp:{SERVICE}")));
+            asked.extend(self.mode.is_swarm().then(|| format!("udp:{SERVICE}")));
             host.ok(&format!(
                 "docker exec -d p{i} sh -c '/probe {} >/lines'",
                 asked.join(" ")
             ));
         }
-        let flows = 3 * (2 * protocols.len() + usize::from(self.mode == Mode::Swarm));
+        let flows = 3 * (2 * protocols.len() + usize::from(self.mode.is_swarm()));
         eventually_eq(60, flows, || {
             self.probes()
                 .iter()
