@@ -36,7 +36,7 @@ help:
 	@echo "make vm        all tests of what this kernel may lack, in a virtual machine that has it"
 	@echo "make host-test a server with systemd, AppArmor and ufw moves from Docker and back, in a virtual machine; both ways to install"
 	@echo "make migrate-test  SEEDS=50 random hosts move from Docker and back, with kills and full disks; FIRST=1 is the first seed"
-	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm mesh external_store flannel\"); SEED repeats them"
+	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
 	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
@@ -132,7 +132,7 @@ migrate-test:
 	@scripts/setup test
 	cargo test --locked --workspace --test host -- --ignored --nocapture migrate_random::many_seeds
 
-ALL_MODES := swarm mesh external_store flannel
+ALL_MODES := swarm anywhere mesh external_store flannel
 MODES ?= $(ALL_MODES)
 soak:
 	$(if $(filter-out $(ALL_MODES),$(or $(MODES),none)),$(error set MODES to some of: $(ALL_MODES)))
@@ -155,6 +155,7 @@ bench: build
 	@scripts/setup bench
 	scripts/bench target/release/pontoon
 	target/release/bench one-engine target/release/pontoon
+	target/release/bench anywhere target/release/pontoon
 	cargo bench --quiet -p netstate --bench services
 	cargo bench --quiet -p drivers --bench ingress
 	cargo test --quiet --release -p swarm --lib -- --ignored --nocapture reconciler::speed::
@@ -170,6 +171,7 @@ scale:
 	target/release/bench scale dense target/release/pontoon
 	target/release/bench scale swarm target/release/pontoon
 	target/release/bench scale swarm target/release/pontoon --etcd
+	target/release/bench scale swarm target/release/pontoon --anywhere --services 100
 	target/release/bench scale simulate --nodes $(NODES)
 	NODES=$(NODES) cargo test --quiet --release -p swarm --lib -- --ignored --nocapture leader::scale::
 

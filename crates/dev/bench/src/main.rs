@@ -9,13 +9,16 @@
 //!
 //! `bench PONTOON [--format table|json] [--only WORD]…`; `bench dns-load SERVER NAME`, `tcp-serve HOW PORT`,
 //! `tcp-load ADDRESS CLIENTS` and `tcp-connects ADDRESS CLIENTS` are this program inside a container's network namespace.
-//! `bench scale --help` lists the measurements of large hosts and swarms, and
+//! `bench scale --help` lists the measurements of large hosts and swarms,
+//! `bench anywhere --help` those of a swarm behind NATs, and
 //! `bench one-engine --help` those of the whole swarm as one engine.
 
 #![forbid(unsafe_code)]
 
+mod anywhere;
 mod api;
 mod balance;
+mod bare_tunnel;
 mod bridge;
 mod commands;
 mod crowd;
@@ -149,6 +152,7 @@ fn main() -> Result<()> {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
         ["scale", ..] => return scale::run(&args),
+        ["anywhere", ..] => return anywhere::run(&args),
         ["one-engine", ..] => return one_engine::run(&args),
         ["dns-load", server, name] => return dns::load(server, name).map(|load| load.print()),
         ["tcp-serve", how, port] => return balance::serve(how, port),

@@ -20,6 +20,12 @@ pub struct Row {
 }
 
 impl Row {
+    /// Compares figures with a fixed limit.
+    pub fn limited(name: &str, unit: &'static str, ours: &[f64], limit: f64) -> Self {
+        let limits = vec![limit; ours.len()];
+        Self::new(name, unit, Aim::AtMost(1.0), "limit", ours, &limits)
+    }
+
     /// `ours` and `theirs` have the figures of the same rounds.
     pub fn new(
         name: &str,

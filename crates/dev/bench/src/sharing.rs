@@ -61,7 +61,7 @@ pub fn create_network(engine: Engine, hosts: &[Host]) -> Result<()> {
     }
 }
 
-pub fn wait(seconds: u64, what: &str, condition: impl Fn() -> Result<bool>) -> Result<()> {
+pub fn wait(seconds: u64, what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let began = Instant::now();
     while !condition()? {
         if began.elapsed() > Duration::from_secs(seconds) {

@@ -63,13 +63,5 @@ pub fn ps(binary: &Path, nodes: usize) -> Result<Vec<Row>> {
     }
     swarm.down()?;
     let name = format!("docker ps, {all} containers on {nodes} nodes");
-    let limit = [PS_LIMIT_MS; ROUNDS];
-    Ok(vec![Row::new(
-        &name,
-        "ms",
-        AtMost(1.0),
-        "limit",
-        &took,
-        &limit,
-    )])
+    Ok(vec![Row::limited(&name, "ms", &took, PS_LIMIT_MS)])
 }

@@ -1,18 +1,21 @@
 //! The played nodes' agents. They are the real ones, with certificates and sessions of their own; only their tasks run no
 //! container, and just announce an endpoint.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use swarm::agent::{self, Agent, Dependencies, Executor, TaskController, TaskError};
+use swarm::anywhere::Report;
 use swarm::ca::Identity;
 use swarm_wire::pb;
 use tokio::task::JoinSet;
 
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, host_address};
 use super::sockets::Running;
+use crate::bare_tunnel::key;
 
 /// Nodes that join at the same time. All come from one address, for which a manager has a limit.
 const AT_ONCE: usize = 16;
@@ -25,16 +28,16 @@ pub struct Stage {
     pub crowd: OnceLock<Running>,
 }
 
-/// Lets the nodes 1 to `nodes` join. They keep their files below `dir`.
+/// Lets the nodes join. They keep their files below `dir`.
 pub async fn join(
-    nodes: usize,
+    nodes: RangeInclusive<usize>,
     dir: &Path,
     manager: &str,
     token: &str,
     stage: &Arc<Stage>,
 ) -> Result<Vec<Agent>> {
     let (mut joining, mut agents) = (JoinSet::new(), Vec::new());
-    for node in 1..=nodes {
+    for node in nodes.clone() {
         let (dir, managers, token) = (
             dir.join(node.to_string()),
             vec![manager.to_owned()],
@@ -42,6 +45,11 @@ pub async fn join(
         );
         let executor = Arc::new(Node {
             node,
+            report: Report {
+                key: key(node).public()?,
+                advertise: host_address(node).into(),
+                data_path: host_address(node).into(),
+            },
             stage: stage.clone(),
         });
         joining.spawn(async move {
@@ -56,7 +64,7 @@ pub async fn join(
             agent.status().wait_for(|status| status.connected).await?;
             anyhow::Ok(agent)
         });
-        while joining.len() >= AT_ONCE || node == nodes {
+        while joining.len() >= AT_ONCE || node == *nodes.end() {
             let Some(agent) = joining.join_next().await else {
                 break;
             };
@@ -69,6 +77,7 @@ pub async fn join(
 #[derive(Clone)]
 struct Node {
     node: usize,
+    report: Report,
     stage: Arc<Stage>,
 }
 
@@ -77,6 +86,14 @@ impl Executor for Node {
     async fn describe(&self) -> pb::NodeDescription {
         pb::NodeDescription {
             hostname: format!("played{}", self.node),
+            engine: Some(pb::EngineDescription {
+                labels: [self.report.label()].into(),
+                plugins: vec![pb::PluginDescription {
+                    r#type: "Network".into(),
+                    name: "overlay".into(),
+                }],
+                ..Default::default()
+            }),
             ..Default::default()
         }
     }
@@ -97,7 +114,8 @@ impl Executor for Node {
 
     fn controller(&self, task: Arc<pb::Task>, _: Arc<dyn Dependencies>) -> Box<dyn TaskController> {
         Box::new(Task {
-            endpoint: endpoint(&task, self.node),
+            // Node 0 is the mirror, which has no entries.
+            endpoint: endpoint(&task, self.node.max(1)),
             crowd: self.stage.crowd.get().cloned(),
         })
     }

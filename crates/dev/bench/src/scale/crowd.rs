@@ -46,6 +46,7 @@ pub struct Crowd {
     relayed: BTreeSet<Vec<u8>>,
     next_tick: Instant,
     next_probe: Instant,
+    probe_interval: Duration,
     /// Senders and what they send.
     transmits: VecDeque<(usize, Transmit)>,
 }
@@ -112,6 +113,7 @@ impl Crowd {
             relayed: BTreeSet::new(),
             next_tick: now,
             next_probe: now,
+            probe_interval: PROBE_INTERVAL,
             transmits: VecDeque::new(),
         };
         crowd.mirror.join_network(now, network);
@@ -134,6 +136,12 @@ impl Crowd {
             );
         }
         Ok(crowd)
+    }
+
+    /// Probes less often, as [`Agent::set_slowdown`] does.
+    pub fn set_slowdown(&mut self, factor: u32) {
+        self.mirror.set_slowdown(factor);
+        self.probe_interval = PROBE_INTERVAL * factor;
     }
 
     pub fn random_node(&self) -> usize {
@@ -389,7 +397,7 @@ impl Crowd {
             self.find_real_nodes(now);
         }
         if self.next_probe <= now {
-            self.next_probe = now + PROBE_INTERVAL;
+            self.next_probe = now + self.probe_interval;
             self.probe(now);
         }
         while let Some((_, node)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {

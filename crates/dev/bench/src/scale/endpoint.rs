@@ -1,6 +1,7 @@
 //! An endpoint of a played node, and its entries in gossip.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::OnceLock;
 
 use gossip::records::{EndpointRecord, OVERLAY_PEER_TABLE, PeerRecord};
 use prost::Message as _;
@@ -12,12 +13,23 @@ pub const NODES: &str = "198.19.0.0/16";
 pub const SUBNET: &str = "10.96.0.0/11";
 const FIRST_SPARE: Ipv4Addr = Ipv4Addr::new(10, 112, 0, 1);
 
+/// The played nodes' addresses in the tunnel, in order, if the swarm has one.
+static IN_TUNNEL: OnceLock<Vec<Ipv4Addr>> = OnceLock::new();
+
+/// Makes the played nodes gossip at these addresses.
+pub fn move_into_tunnel(mut addresses: Vec<Ipv4Addr>) {
+    addresses.sort();
+    IN_TUNNEL.get_or_init(|| addresses);
+}
+
+pub fn host_address(node: usize) -> Ipv4Addr {
+    Ipv4Addr::from_bits(FIRST_NODE.to_bits() + node as u32)
+}
+
+/// Returns the address at which a played node gossips.
 pub fn node_address(node: usize) -> SocketAddr {
-    (
-        Ipv4Addr::from_bits(FIRST_NODE.to_bits() + node as u32),
-        7946,
-    )
-        .into()
+    let address = IN_TUNNEL.get().map_or(host_address(node), |all| all[node]);
+    (address, 7946).into()
 }
 
 /// The number of the played node that has this address.
@@ -25,6 +37,9 @@ pub fn node_at(address: SocketAddr) -> Option<usize> {
     let IpAddr::V4(ip) = address.ip() else {
         return None;
     };
+    if let Some(all) = IN_TUNNEL.get() {
+        return all.binary_search(&ip).ok();
+    }
     let node = ip.to_bits().checked_sub(FIRST_NODE.to_bits())?;
     (node <= u16::MAX.into()).then_some(node as usize)
 }

@@ -52,15 +52,17 @@ pub fn memory(host: &Host) -> Result<String> {
 pub struct Costs {
     /// Milliseconds.
     pub cpu: f64,
-    bytes: f64,
+    /// Bytes on the link, with all headers.
+    pub sent: f64,
+    pub received: f64,
 }
 
 impl std::fmt::Display for Costs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{:.1} ms of CPU time and {:.0} bytes sent each second",
-            self.cpu, self.bytes
+            "{:.1} ms of CPU time, {:.0} bytes sent and {:.0} received each second",
+            self.cpu, self.sent, self.received
         )
     }
 }
@@ -84,15 +86,17 @@ pub fn idle(hosts: &[&Host], time: Duration) -> Result<Vec<Costs>> {
         Ok((
             cpu_time(host)?,
             number(link.and_then(|link| link.split_whitespace().nth(8)))?,
+            number(link.and_then(|link| link.split_whitespace().next()))?,
         ))
     };
     let before: Vec<_> = hosts.iter().map(counters).collect::<Result<_>>()?;
     std::thread::sleep(time);
-    let describe = |(host, (cpu, bytes)): (&&Host, (f64, f64))| {
+    let describe = |(host, (cpu, sent, received)): (&&Host, (f64, f64, f64))| {
         let (now, seconds) = (counters(host)?, time.as_secs_f64());
         Ok(Costs {
             cpu: (now.0 - cpu) / seconds,
-            bytes: (now.1 - bytes) / seconds,
+            sent: (now.1 - sent) / seconds,
+            received: (now.2 - received) / seconds,
         })
     };
     hosts.iter().zip(before).map(describe).collect()

@@ -14,6 +14,7 @@ mod host;
 mod simulation;
 mod sockets;
 mod swarm;
+mod tunnels;
 
 use anyhow::Result;
 use clap::Parser;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use lab::{Host, Lab, StoreServer};
+use lab::{Host, Lab, Router, StoreServer};
 use rand::seq::IteratorRandom as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::json;
@@ -17,14 +17,18 @@ use super::crowd::Crowd;
 use super::endpoint::{self, Endpoint, spare_address};
 use super::host::{self, Observer};
 use super::sockets::Running;
+use super::tunnels::Tunnels;
 use crate::api;
 use crate::engine::Engine;
+use crate::report::{Report, Row};
 use crate::sharing::wait;
 use crate::statistics::percentile;
 
 const PARTITION: Duration = Duration::from_secs(30);
 /// The time in which a tenth of all endpoints is replaced.
 const CHURN: Duration = Duration::from_secs(20);
+/// In the tunnel, a daemon probes another one every three seconds.
+const SLOWDOWN_IN_TUNNEL: u32 = 3;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -51,6 +55,9 @@ pub struct Options {
     /// Only compare the costs before and after `pontoon flows`
     #[arg(long, conflicts_with = "docker")]
     only_flows: bool,
+    /// Only measure an idle worker behind a NAT, after `pontoon swarm anywhere on`
+    #[arg(long, conflicts_with_all = ["docker", "only_flows"])]
+    anywhere: bool,
     /// The lab in whose host h4 this program runs
     #[arg(long, hide = true)]
     lab: Option<String>,
@@ -89,25 +96,40 @@ fn play(options: &Options, mut lab: Lab) -> Result<()> {
 
         let (stage, began) = (Arc::new(Stage::default()), Instant::now());
         let dir = own.dir().join("nodes");
-        let _agents = runtime.block_on(agents::join(
-            nodes,
+        // Only members have a tunnel, and the mirror needs one.
+        let first_node = if options.anywhere { 0 } else { 1 };
+        let agents = runtime.block_on(agents::join(
+            first_node..=nodes,
             &dir,
             &swarm.address(),
             &swarm.token,
             &stage,
         ))?;
         println!("{nodes} nodes have joined after {:.1?}", began.elapsed());
+        let mut tunnels = None;
+        if options.anywhere {
+            lab.put_behind(Router::Forgetful, &[&first.name])?;
+            route_to_played(&lab.router_of(&first.name)?, &own)?;
+            let binary = options.pontoon.canonicalize()?;
+            tunnels = Some(Tunnels::start(&binary, &swarm.manager, &own, &agents)?);
+        }
+        let bootstrap = tunnels
+            .as_ref()
+            .map_or(swarm.manager.addr, |all| all.manager);
         let keys = stage.gossip_keys.get().context("no gossip keys")?.clone();
         let mut crowd = Crowd::new(Instant::now(), nodes, &swarm.network, keys, options.docker)?;
         crowd
             .mirror
-            .set_bootstrap(Instant::now(), vec![(swarm.manager.addr, 7946).into()]);
+            .set_bootstrap(Instant::now(), vec![(bootstrap, 7946).into()]);
+        if options.anywhere {
+            crowd.set_slowdown(SLOWDOWN_IN_TUNNEL);
+        }
         let crowd = runtime.block_on(Running::start(crowd, nodes))?;
         stage.crowd.get_or_init(|| crowd.clone());
 
         swarm.fill(options, &crowd)?;
         let began = Instant::now();
-        let worker = swarm.add_worker(&first)?;
+        let worker = swarm.add_worker(&first, tunnels.as_mut())?;
         println!(
             "a node that joins has everything after {:.1?}",
             worker.wait_for_all(&all(&crowd), began)?
@@ -116,6 +138,12 @@ fn play(options: &Options, mut lab: Lab) -> Result<()> {
         std::thread::sleep(time);
         let idle = host::idle(&[&worker.host, &swarm.manager], time)?;
         println!("idle worker: {}\nidle manager: {}", idle[0], idle[1]);
+        if options.anywhere {
+            // A worker that has lost the others would be quiet too.
+            worker.compare(&all(&crowd), true)?;
+            print_idle_traffic(nodes, &idle[0]);
+            return Ok(());
+        }
         let mut spare = (0..).map(spare_address);
         changes(&worker, &crowd, &mut spare)?;
         if options.only_flows {
@@ -125,7 +153,7 @@ fn play(options: &Options, mut lab: Lab) -> Result<()> {
         partition(&mut lab, &worker, &crowd)?;
         println!("worker's memory: {}", host::memory(&worker.host)?);
         let began = Instant::now();
-        let newcomer = swarm.add_worker(&second)?;
+        let newcomer = swarm.add_worker(&second, None)?;
         println!(
             "a second node that joins has everything after {:.1?}",
             newcomer.wait_for_all(&all(&crowd), began)?
@@ -140,6 +168,26 @@ fn play(options: &Options, mut lab: Lab) -> Result<()> {
     // The agents' threads end only with their files.
     runtime.shutdown_background();
     played
+}
+
+fn route_to_played(host: &Host, own: &Host) -> Result<()> {
+    let via = own.addr.to_string();
+    host.exec(&["ip", "route", "add", endpoint::NODES, "via", &via])?
+        .ok()?;
+    Ok(())
+}
+
+fn print_idle_traffic(nodes: usize, worker: &host::Costs) {
+    println!(
+        "The worker and the manager are daemons, and all bytes on the worker's link count.\n\
+         The other nodes have real agents and tunnel processes. Their gossip is played:\n\
+         they answer everything and probe the worker every {SLOWDOWN_IN_TUNNEL} s, but start no periodic sync."
+    );
+    let name = format!("idle worker among {nodes}, sent and received");
+    let both = (worker.sent + worker.received) / 1000.0;
+    let mut report = Report::default();
+    report.rows.push(Row::limited(&name, "kB/s", &[both], 3.0));
+    report.print_table();
 }
 
 struct Swarm {
@@ -174,15 +222,7 @@ impl Swarm {
             Engine::Pontoon
         };
         for host in workers.into_iter().chain([&manager]) {
-            host.exec(&[
-                "ip",
-                "route",
-                "add",
-                endpoint::NODES,
-                "via",
-                &own.addr.to_string(),
-            ])?
-            .ok()?;
+            route_to_played(host, own)?;
             engine.start(host, &options.pontoon.canonicalize()?, &flags)?;
             host.import_busybox()?;
         }
@@ -207,12 +247,15 @@ impl Swarm {
         format!("{}:2377", self.manager.addr)
     }
 
-    fn add_worker(&self, host: &Host) -> Result<Observer> {
+    fn add_worker(&self, host: &Host, tunnels: Option<&mut Tunnels>) -> Result<Observer> {
         host.docker_ok(&format!(
             "swarm join --token {} {}",
             self.token,
             self.address()
         ))?;
+        if let Some(tunnels) = tunnels {
+            tunnels.add_worker()?;
+        }
         // Docker attaches no container on a paused node, and may lose the request of one that is not quite there yet.
         wait(120, "the node has the ingress network", || {
             Ok(!self.is_docker || host.docker_ok("network inspect ingress").is_ok())
