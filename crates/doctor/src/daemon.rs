@@ -47,6 +47,11 @@ pub fn check_swarm(report: &mut Report, swarm: &Value, listing: Option<&anyhow::
     match swarm["LocalNodeState"].as_str().unwrap_or_default() {
         "" | "inactive" => {}
         "locked" => report.problem(CHECK, "this manager is locked", "docker swarm unlock"),
+        _ if error.contains("was removed from swarm") => report.problem(
+            CHECK,
+            "this node was removed from its swarm",
+            "run docker swarm leave, and join again",
+        ),
         "error" => report.problem(
             CHECK,
             format!("this node cannot take part in its swarm: {error}"),

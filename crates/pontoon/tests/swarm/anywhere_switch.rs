@@ -1,5 +1,7 @@
 //! `pontoon swarm anywhere on` and `off` while containers run, on a flat network.
 
+use std::net::TcpStream;
+
 use lab::Host;
 
 use super::encryption_failures::{capture, packets};
@@ -50,6 +52,19 @@ fn wait_for_large_ping(host: &Host, container: &str, target: &str) {
     });
 }
 
+fn assert_one_node_cannot_fill_the_managers_port(manager: &Host, worker: &Host) {
+    let listing = manager.json(&format!("{} node ls --format json", binary().display()));
+    let address = listing[0]["Address"].as_str().unwrap();
+    let netns = worker.dir().join("exec/netns/anywhere");
+    let mut open = Vec::new();
+    wait_until(60, "the manager refuses further connections", || {
+        let connect = || Vec::from_iter((0..100).map(|_| TcpStream::connect((address, 2377))));
+        open = netstate::run_in_netns(&netns, connect).unwrap();
+        let log = std::fs::read_to_string(manager.log()).unwrap();
+        log.contains("swarm port in the tunnel")
+    });
+}
+
 /// Runs `switch` while `c1` pings `c2` on both networks and the service's address, and looks up `c2`.
 fn under_traffic(h1: &Host, h2: &Host, switch: impl FnOnce()) {
     let service = h1.ok("docker exec c1 ping -4 -c1 -W1 web | sed -n '1s/.*(\\(.*\\)).*/\\1/p'");
@@ -59,7 +74,7 @@ fn under_traffic(h1: &Host, h2: &Host, switch: impl FnOnce()) {
         service,
     ];
     let pings = targets.map(|to| PingMonitor::start(h1, "c1", &to));
-    let lookups = "for i in $(seq 600); do [ -e /stop ] && break; nslookup -type=a c2. 2>&1 \
+    let lookups = "for i in $(seq 6000); do [ -e /stop ] && break; nslookup -type=a c2. 2>&1 \
                    | grep -c -E \"^Name|timed out\"; sleep 0.1; done; rm -f /stop";
     let mut lookups = Background::start(h1, &format!("docker exec c1 sh -c '{lookups}'"));
     wait_until(30, "pings and lookups run", || {
@@ -67,6 +82,8 @@ fn under_traffic(h1: &Host, h2: &Host, switch: impl FnOnce()) {
     });
     switch();
     for ping in pings {
+        let before = ping.answers();
+        wait_until(60, "pings are answered again", || ping.answers() > before);
         println!("pings lost, of ten a second: {}", ping.lost().len());
     }
     wait_until(30, "gossip has both nodes", || {
@@ -134,8 +151,14 @@ fn switching_keeps_tasks_and_names_and_leaves_nothing_in_the_clear() {
         h1.ok("docker exec c1 sh -c 'nc -w 10 c2.plain 9000 | wc -c'") == "3000000"
     });
 
+    assert_one_node_cannot_fill_the_managers_port(h1, h2);
+
     // A policy applies above the tunnel, and gossip announces a new container.
-    run(h2, "guarded", "--network plain --label 'pontoon.allow.from=container c1'");
+    run(
+        h2,
+        "guarded",
+        "--network plain --label 'pontoon.allow.from=container c1'",
+    );
     run(h1, "stranger", "--network plain");
     wait_for_large_ping(h1, "c1", "guarded");
     wait_for_large_ping(h1, "stranger", "c2");
@@ -232,8 +255,19 @@ fn nodes_on_ipv6_catch_up_with_the_switch_reboot_without_managers_and_leave() {
     wait_until(60, "c2 starts", || h2.sh("docker start c2").status == 0);
     wait_for_large_ping(h1, "c1", "c2");
 
+    let dir = h2.dir().display().to_string();
+    h2.ok(&format!(
+        "cd {dir} && mkdir left && cp data/swarm/directory.json data/swarm/tunnel.json left"
+    ));
     h2.ok("docker swarm leave");
     wait_until_tunnel_is_removed(h2);
     assert!(!h2.dir().join("data/swarm").exists());
+
+    // A daemon that is killed while it leaves may keep just these files.
+    h2.stop_daemon().unwrap();
+    h2.ok(&format!("mv {dir}/left {dir}/data/swarm"));
+    h2.start_daemon().unwrap();
+    wait_until_tunnel_is_removed(h2);
+    assert!(!h2.dir().join("data/swarm/directory.json").exists());
     lab.assert_clean();
 }

@@ -101,6 +101,8 @@ fn every_view_shows_the_path_and_why_it_is_not_direct() {
     );
     traffic_has_the_paths(&h1);
     doctor_names_the_ports(&h1, &h2);
+    h1.ok("docker node update --label-add pontoon.relay=false h1");
+    shows(&h2, &pontoon("node ls --probe"), &["no third node relays"]);
     migrate_refuses_the_way_back(&h2);
     lab.assert_clean();
 }

@@ -1,6 +1,5 @@
 //! This node's membership in a swarm, and the parts that run while it is a member.
 
-use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine_types::Result;
@@ -32,11 +31,6 @@ impl Cluster {
             return Err(errors::not_in_swarm());
         }
         Ok(self.node.anywhere.paths().await)
-    }
-
-    /// Looks for the best paths to these addresses in the tunnel for a while, even without traffic.
-    pub async fn probe_paths(&self, to: &[Ipv4Addr]) {
-        self.node.anywhere.probe(to).await;
     }
 
     pub(crate) fn manager(&self) -> Result<Manager> {

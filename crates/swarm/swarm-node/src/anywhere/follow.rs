@@ -187,6 +187,16 @@ impl Anywhere {
         self.apply(&mut state).await;
     }
 
+    /// Completes a leave that was killed between two files. Otherwise the tunnel would keep its
+    /// ports open, and this node would enter its next swarm with the former one's switch.
+    pub(crate) async fn remove_leftovers(&self) -> Result<()> {
+        if self.state.lock().await.directory.switch.is_off() {
+            return Ok(());
+        }
+        self.stop().await;
+        swarm::agent::remove_stored_directory(&self.dir).map_err(errors::from_ca)
+    }
+
     /// Leaves gossip until a manager sends its keys again.
     pub(crate) async fn leave_gossip(&self) {
         self.state.lock().await.gossip_keys.clear();

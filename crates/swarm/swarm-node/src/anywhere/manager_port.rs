@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::{Clients, Limit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -13,7 +14,13 @@ use super::follow::Anywhere;
 use crate::addresses::DEFAULT_PORT;
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-const MAX_CONNECTIONS: usize = 4096;
+/// The manager sees all of these and its own agent at one address. So one node gets less than the
+/// handshakes that it allows an address, and cannot displace the others.
+const NODES: Limit = Limit {
+    name: "swarm port in the tunnel",
+    per_source: 64,
+    total: 4096,
+};
 const BACKLOG: u32 = 256;
 
 /// Runs until it is dropped. `manager` is the address at which a manager of this node listens.
@@ -22,9 +29,13 @@ pub async fn forward_manager_port(
     manager: SocketAddr,
     is_manager: impl Fn() -> bool,
 ) {
+    let nodes = Clients::new(NODES);
     loop {
         sleep(CHECK_EVERY).await;
-        let Some(listener) = is_manager().then(|| listen(&anywhere)).flatten() else {
+        if !is_manager() {
+            continue;
+        }
+        let Some(listener) = listen(&anywhere) else {
             continue;
         };
         let mut connections = JoinSet::new();
@@ -32,11 +43,16 @@ pub async fn forward_manager_port(
             let accepted = timeout(CHECK_EVERY, listener.accept()).await;
             while connections.try_join_next().is_some() {}
             match accepted {
-                Ok(Ok((node, _))) if connections.len() < MAX_CONNECTIONS => {
-                    connections.spawn(forward(node, manager));
+                Ok(Ok((node, source))) => {
+                    if let Some(permit) = nodes.admit(source.into()) {
+                        connections.spawn(async move {
+                            let _permit = permit;
+                            forward(node, manager).await
+                        });
+                    }
                 }
                 Ok(Err(_)) => sleep(CHECK_EVERY).await,
-                _ => {}
+                Err(_) => {}
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
-use swarm::anywhere::{Directory, Switch};
+use swarm::anywhere::{Directory, Member, Switch};
 use tunnel::PeerStatus;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +27,8 @@ pub struct NodePath {
     pub name: String,
     /// The name of the node that relays.
     pub relay: Option<String>,
+    /// Whether any third node is allowed to relay.
+    pub can_be_relayed: bool,
     pub status: PeerStatus,
 }
 
@@ -59,6 +61,9 @@ impl Paths {
         let nodes: BTreeMap<_, _> = members
             .map(|(id, member)| (member.address(), (id, &member.name)))
             .collect();
+        let relays = directory.members.values().filter(|member| member.relay);
+        let mut relays = Vec::from_iter(relays.map(Member::address));
+        relays.retain(|relay| Some(*relay) != self.address);
         for status in peers {
             let Some(&(id, name)) = nodes.get(&status.address) else {
                 continue;
@@ -74,6 +79,7 @@ impl Paths {
                 id: id.clone(),
                 name: name.clone(),
                 relay: relay.map(|&(_, name)| name.clone()),
+                can_be_relayed: relays.iter().any(|relay| *relay != status.address),
                 status,
             });
         }

@@ -64,7 +64,10 @@ impl ListedPath {
             PathKind::Relayed => "relayed",
             PathKind::Tcp => "tcp",
         };
-        let reason = path.why_not_direct.map(|reason| reason.to_string());
+        let mut reason = path.why_not_direct.map(|reason| reason.to_string());
+        if path.kind == PathKind::Unreachable && !peer.can_be_relayed {
+            reason = Some("no third node relays (see the label pontoon.relay)".into());
+        }
         Self {
             id: peer.id,
             name: peer.name,
@@ -176,7 +179,7 @@ impl Cluster {
     /// Waits a while for the tunnel to find and measure the best paths to these nodes.
     async fn settled_paths(&self, to: &[Ipv4Addr]) -> Result<Paths> {
         if !to.is_empty() {
-            self.probe_paths(to).await;
+            self.node.anywhere.probe(to).await;
         }
         let deadline = Instant::now() + PROBE_TIME;
         loop {

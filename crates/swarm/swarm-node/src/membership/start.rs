@@ -106,7 +106,8 @@ impl LocalNode {
     ) -> Result<()> {
         let dir = &self.config.dir;
         let Some(state) = state_file::load(dir)? else {
-            return self.networks.set_ingress(None).await;
+            self.networks.set_ingress(None).await?;
+            return self.anywhere.remove_leftovers().await;
         };
         self.networks.check_swarm_allowed()?;
         let addresses = state.addresses().ok_or_else(|| {

@@ -11,8 +11,7 @@ pub enum Question {
         seconds: Option<u64>,
     },
     Policies,
-    Paths,
-    /// Like `Paths`, without the peers.
+    /// Whether the node has followed the switch of `pontoon swarm anywhere`.
     Readiness,
     Explain {
         from: String,
@@ -27,13 +26,12 @@ pub async fn answer(context: &NodeContext, question: &str, manager_access: bool)
         serde_json::to_vec(&result.map_err(|error| error.message)).unwrap_or_default()
     }
     match serde_json::from_str(question) {
-        // These two tell nothing about containers, and the switch needs an answer of every node.
+        // This tells nothing about containers, and the switch needs an answer of every node.
         Ok(Question::Readiness) => {
             let mut paths = context.anywhere.paths().await;
             paths.peers.clear();
             json(Ok(paths))
         }
-        Ok(Question::Paths) => json(Ok(context.anywhere.paths().await)),
         _ if !manager_access => Vec::new(),
         Ok(Question::Traffic { seconds }) => json(context.networks.traffic(seconds).await),
         Ok(Question::Explain { from, to, port }) => {

@@ -13,6 +13,7 @@ use tracing::warn;
 use crate::anywhere::{Difference, Directory};
 use crate::ca::Error;
 
+const NAME: &str = "directory.json";
 /// A manager answers on this port in the tunnel, whichever one it has on its host.
 const PORT_IN_TUNNEL: u16 = 2377;
 
@@ -46,9 +47,16 @@ pub fn stored_directory(dir: &Path) -> Result<Arc<Directory>, Error> {
     Ok(LocalDirectory::load(dir)?.current())
 }
 
+/// Removes the directory that is stored in `dir`.
+pub fn remove_stored_directory(dir: &Path) -> Result<(), Error> {
+    let path = dir.join(NAME);
+    disk::remove_file(&path, Survives::PowerCut)
+        .map_err(|error| Error::Other(format!("cannot remove {}: {error}", path.display())))
+}
+
 impl LocalDirectory {
     pub fn load(dir: &Path) -> Result<Self, Error> {
-        let path = dir.join("directory.json");
+        let path = dir.join(NAME);
         let stored = disk::json::load(&path).map_err(|error| {
             Error::Other(format!(
                 "{}: {error}: restore the file, or leave the swarm and join again",

@@ -62,7 +62,9 @@ async fn keep_offering(agent: &Shared, manager: pb::Peer, api: &Connections) {
     let mut backoff = RETRY;
     loop {
         let mut status = agent.status.subscribe();
-        let mut routes = status.borrow().routes_to(&manager);
+        // The executor takes locks to make a socket, so the watch must not stay borrowed.
+        let current = status.borrow().clone();
+        let mut routes = current.routes_to(&manager);
         for route in &mut routes {
             route.addr = agent.dial_address(&route.addr);
         }

@@ -46,7 +46,7 @@ use crate::anywhere::Directory;
 use crate::ca::{Error, Identity};
 use crate::rpc::with_deadline;
 
-pub use self::directory::stored_directory;
+pub use self::directory::{remove_stored_directory, stored_directory};
 pub use self::executor::{Dependencies, Executor, TaskController, TaskError};
 pub use self::shared::{OwnManager, Status};
 pub use crate::tls::dial::Route;
