@@ -77,6 +77,18 @@ impl Cipher {
     }
 }
 
+impl Drop for Cipher {
+    fn drop(&mut self) {
+        // Only aws-lc erases its keys itself.
+        if let Self::Ring(key) = self
+            && let Ok(blank) = ring::UnboundKey::new(&ring::AES_256_GCM, &[0; 32])
+        {
+            **key = ring::LessSafeKey::new(blank);
+            std::hint::black_box(key);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

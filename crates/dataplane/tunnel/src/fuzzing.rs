@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -34,6 +34,8 @@ impl Wire for Recorder {
     fn connect(&self, _: SocketAddr) {}
 
     fn keep(&self, _: SocketAddr) {}
+
+    fn set_source(&self, _: SocketAddr, _: IpAddr) {}
 }
 
 /// A tunnel without a device and without sockets.

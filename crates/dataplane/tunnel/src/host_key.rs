@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result, anyhow};
 use aws_lc_rs::agreement::{self, X25519};
 use serde::{Deserialize, Serialize};
 
+use crate::sys::erase;
+
 pub type PublicKey = [u8; 32];
 
 /// A host's private X25519 key.
@@ -40,6 +42,12 @@ impl HostKey {
 impl From<[u8; 32]> for HostKey {
     fn from(random: [u8; 32]) -> Self {
         Self(random)
+    }
+}
+
+impl Drop for HostKey {
+    fn drop(&mut self) {
+        erase(&mut self.0);
     }
 }
 

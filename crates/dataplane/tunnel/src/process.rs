@@ -18,7 +18,7 @@ use crate::esp_udp::{HANDOVER, TICK};
 use crate::framing::Framing;
 use crate::handover::inherit;
 use crate::pump::Pump;
-use crate::sockets::Sockets;
+use crate::sockets::{Sockets, Sources};
 use crate::swarm_host::{self, SwarmHost};
 use crate::sys;
 use crate::tun::Tun;
@@ -109,17 +109,20 @@ fn configure(
     if config.swarm().is_some() {
         config.listen = swarm_host::supported(config.listen);
     }
+    // A node that has been removed is shut out even if a new port is taken.
+    if let Some(running) = tunnel
+        && running.swarm_host.is_some()
+        && config.swarm().is_some()
+    {
+        running.set_framing(&config.framing)?;
+    }
     match tunnel {
         Some(running) if running.has_same_ends(&config) => {
-            if running.config != config {
-                if let (Some(host), Some(swarm)) = (&mut running.swarm_host, config.swarm()) {
-                    host.listen(config.listen, swarm, false)?;
-                }
-                let framing = Framing::new(&config, Some(&running.framing.load()))?;
-                running.framing.store(Arc::new(framing));
-                running.config = config;
-            }
+            running.set_framing(&config.framing)?;
             running.start_pumps(failed)?;
+            if let (Some(host), Some(swarm)) = (&mut running.swarm_host, config.swarm()) {
+                host.listen(config.listen, swarm, false)?;
+            }
         }
         _ => {
             let mut next = Tunnel::open(config, tunnel.as_ref(), predecessor)?;
@@ -178,6 +181,7 @@ impl Tunnel {
                 udp.with_context(|| format!("cannot receive packets at {}", config.listen))?;
             if config.swarm().is_some() {
                 udp.forbid_fragments()?;
+                udp.report_destinations()?;
             }
             Ok((tun, udp))
         });
@@ -216,6 +220,24 @@ impl Tunnel {
         Ok(Some(host))
     }
 
+    fn set_framing(&mut self, framing: &config::Framing) -> Result<()> {
+        if self.config.framing != *framing {
+            let mut config = self.config.clone();
+            config.framing = framing.clone();
+            let framing = Framing::new(&config, Some(&self.framing.load()))?;
+            self.framing.store(Arc::new(framing));
+            // Connections to a former port would hide that the new one cannot be reached.
+            let tcp_port = |config: &Config| config.swarm().map(|swarm| swarm.tcp_port);
+            if let Some(host) = &self.swarm_host
+                && tcp_port(&self.config) != tcp_port(&config)
+            {
+                host.tcp.close_all();
+            }
+            self.config = config;
+        }
+        Ok(())
+    }
+
     fn stop(mut self) {
         self.pumps.clear();
         if let (Some(host), Some(swarm)) = (&mut self.swarm_host, self.framing.load().swarm()) {
@@ -236,10 +258,15 @@ impl Tunnel {
             host.update_addresses(swarm);
             host.restore(swarm);
         }
+        let sources = Sources::default();
         for (tun, udp) in self.ends.drain(..) {
             let (port, framing) = (self.config.vxlan_port, self.framing.clone());
             let tcp = self.swarm_host.as_ref().map(|host| host.tcp.clone());
-            let sockets = Sockets { udp, tcp };
+            let sockets = Sockets {
+                udp,
+                tcp,
+                sources: sources.clone(),
+            };
             let reads_tcp = self.pumps.is_empty();
             let pump = Pump::start(tun, sockets, reads_tcp, port, framing, failed.clone())?;
             self.pumps.push(pump);
@@ -280,5 +307,66 @@ impl Tunnel {
             && *listen == config.listen
             && *vxlan_port == config.vxlan_port
             && self.swarm_host.is_some() == config.swarm().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+    use super::*;
+    use crate::device::address;
+
+    #[tokio::test]
+    async fn a_node_is_removed_although_a_new_port_is_taken() {
+        let dir = tempfile::tempdir().unwrap();
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        let tcp = TcpListener::bind(any_port).unwrap();
+        let udp = UdpSocket::bind(any_port).unwrap();
+        let config = |listen, accepts_tcp, peers| Config {
+            device: String::new(),
+            netns: None,
+            listen,
+            vxlan_port: None,
+            framing: config::Framing::Swarm(config::Swarm {
+                address: address(1),
+                key: [1; 32].into(),
+                counter: dir.path().join("counter"),
+                tcp_port: tcp.local_addr().unwrap().port(),
+                accepts_tcp,
+                relay_rank: None,
+                peers,
+                probed: [].into(),
+            }),
+        };
+        for listen in [any_port, udp.local_addr().unwrap()] {
+            let peer = config::SwarmPeer {
+                address: address(2),
+                public_key: [2; 32],
+                endpoints: [].into(),
+                accepts_tcp: false,
+                relay_rank: None,
+            };
+            let first = config(any_port, false, vec![peer]);
+            let framing = Arc::new(ArcSwap::from_pointee(Framing::new(&first, None).unwrap()));
+            let mut tunnel = Some(Tunnel {
+                config: first,
+                framing: framing.clone(),
+                pumps: Vec::new(),
+                ends: Vec::new(),
+                is_successor: false,
+                started: Instant::now(),
+                swarm_host: Some(SwarmHost::new(None).unwrap()),
+                out: Outgoing::new(),
+            });
+            let (failed, _) = mpsc::unbounded_channel();
+            // The error stays for as long as the port is taken.
+            for _ in 0..2 {
+                let next = config(listen, true, Vec::new());
+                let error = configure(&mut tunnel, Some(next), None, &failed).unwrap_err();
+                assert!(error.to_string().starts_with("cannot listen on"));
+                assert_eq!(framing.load().status().peers, []);
+            }
+        }
     }
 }

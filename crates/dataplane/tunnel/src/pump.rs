@@ -110,11 +110,17 @@ fn run(ends: &Ends, merger: Merger, reads_tcp: bool) -> io::Result<()> {
         }
         if received {
             to_device.take_turn(ends, |buffer| {
-                let Received { len, size, from } = ends.sockets.udp.receive(buffer)?;
+                let Received {
+                    len,
+                    size,
+                    from,
+                    to,
+                } = ends.sockets.udp.receive(buffer)?;
                 Ok(Received {
                     len,
                     size,
                     from: from.into(),
+                    to,
                 })
             })?;
         }
@@ -211,6 +217,7 @@ impl ToDevice {
                 received => received?,
             };
             let framing = ends.framing.load();
+            io.arrived_at = received.to;
             used = start + received.len;
             for start in (start..used).step_by(received.size.max(1)) {
                 let datagram = start..used.min(start + received.size);

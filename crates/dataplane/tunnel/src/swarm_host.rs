@@ -2,7 +2,7 @@
 //! a place to leave its state for a successor.
 
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::config;
 use crate::esp_udp::Swarm;
 use crate::handover;
 use crate::local::Local;
-use crate::sys::bind;
+use crate::sys::{bind, erase};
 use crate::tcp::{Listener, Tcp};
 
 /// A lost address is noticed after the first time, and an added one after the second. Listing the
@@ -100,12 +100,14 @@ impl SwarmHost {
 
     /// Must be called when the predecessor has stopped, before the pumps start.
     pub fn restore(&mut self, swarm: &Swarm) {
-        let Some(file) = self.former_state.take() else {
+        let Some(mut file) = self.former_state.take() else {
             return;
         };
-        let saved = std::io::read_to_string(file).map_err(anyhow::Error::from);
-        if let Err(error) = saved.and_then(|saved| swarm.restore(Instant::now(), saved.as_bytes()))
-        {
+        let mut saved = Vec::new();
+        let read = file.read_to_end(&mut saved).map_err(anyhow::Error::from);
+        let restored = read.and_then(|_| swarm.restore(Instant::now(), &saved));
+        erase(&mut saved);
+        if let Err(error) = restored {
             warn!(%error, "cannot continue the sessions of the former tunnel process: some packets may be lost");
         }
     }

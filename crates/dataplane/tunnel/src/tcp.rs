@@ -3,9 +3,10 @@
 //! The connections are tasks of the main thread, and know nothing of keys. The pumps handle their
 //! datagrams like any others, and say which connections lead to a peer. The rest is soon closed.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, Mutex};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use rustix::event::{EventfdFlags, eventfd};
 use socket2::{SockRef, Type};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -28,7 +29,7 @@ use crate::wire::{Endpoint, Received};
 /// From an empty ESP packet to a jumbo frame.
 const LENGTHS: RangeInclusive<usize> = 36..=9000;
 const MAX_CONNECTIONS: usize = 4096;
-/// Connections that are not known to lead to a peer. The oldest gives way to a new one.
+/// Connections that are not known to lead to a peer. One of them gives way to a new one.
 const MAX_STRANGERS: usize = 256;
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after each read from a stranger.
@@ -160,6 +161,7 @@ impl Tcp {
             len: data.len(),
             size,
             from: Endpoint::Tcp(from),
+            to: None,
         })
     }
 
@@ -168,13 +170,7 @@ impl Tcp {
         if connections.contains_key(&address) || connections.len() >= MAX_CONNECTIONS {
             return;
         }
-        let strangers = || {
-            connections
-                .iter()
-                .filter(|(_, connection)| connection.is_stranger())
-        };
-        if strangers().count() >= MAX_STRANGERS
-            && let Some((&oldest, _)) = strangers().min_by_key(|(_, connection)| connection.opened)
+        if let Some(oldest) = displaced(&connections)
             && let Some(oldest) = connections.remove(&oldest)
         {
             oldest.closed.notify_one();
@@ -241,7 +237,7 @@ impl Tcp {
             for datagram in frames.map_while(|frame| frame.strip_prefix(&prefix.to_be_bytes())) {
                 data.extend(datagram);
             }
-            tokio::io::AsyncBufReadExt::consume(&mut reader, (data.len() / size - 1) * (2 + size));
+            reader.consume((data.len() / size - 1) * (2 + size));
             self.to_inbox
                 .send((data, size, from))
                 .await
@@ -252,6 +248,29 @@ impl Tcp {
             }
         }
     }
+}
+
+/// The stranger that has to make room for a new connection: the oldest from the host with the most.
+fn displaced(connections: &HashMap<SocketAddr, Arc<Connection>>) -> Option<SocketAddr> {
+    let mut strangers = Vec::new();
+    for (address, connection) in connections {
+        if connection.is_stranger() {
+            // A host may have a whole /64.
+            let host = match address.ip() {
+                IpAddr::V4(ip) => u128::from(ip.to_bits()),
+                IpAddr::V6(ip) => ip.to_bits() >> 64,
+            };
+            strangers.push((host, connection.opened, *address));
+        }
+    }
+    if strangers.len() < MAX_STRANGERS {
+        return None;
+    }
+    strangers.sort_unstable();
+    let hosts = strangers.chunk_by(|(a, ..), (b, ..)| a == b);
+    let oldest = hosts.map(|of_host| (of_host.len(), of_host[0]));
+    let (_, (.., address)) = oldest.min_by_key(|(count, (_, at, _))| (Reverse(*count), *at))?;
+    Some(address)
 }
 
 impl AsFd for Tcp {
@@ -351,6 +370,21 @@ mod tests {
             .await
             .unwrap()
             .unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn many_connections_of_one_host_displace_none_of_another() {
+        let (tcp, listener) = server();
+        let stream = std::net::TcpStream::connect(listener.address).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        tcp.connect(listener.address);
+        for port in 0..MAX_STRANGERS as u16 {
+            let accepted = TcpStream::from_std(stream.try_clone().unwrap()).unwrap();
+            tcp.open(([192, 0, 2, 1], port).into(), Some(accepted));
+        }
+        let connections = lock(&tcp.connections);
+        assert_eq!(connections.len(), MAX_STRANGERS);
+        assert!(connections.contains_key(&listener.address));
     }
 
     #[tokio::test]

@@ -7,11 +7,9 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 
 use socket2::{Domain, MsgHdr, Protocol, SockAddr, Socket, Type};
 
+use crate::ancillary::Ancillary;
 use crate::sys::{bind, enlarge_buffers, set_option};
 use crate::wire::Received;
-
-/// A control message with a number of two or four bytes: length, level, type, value and padding.
-const CONTROL: usize = 24;
 
 /// Or a raw socket for ESP packets. Those that it receives begin with their IP header.
 pub struct Udp {
@@ -65,10 +63,23 @@ impl Udp {
 
     /// Sends `data` as datagrams of `size` bytes each; the last may be shorter. Waits while the network is busy.
     pub fn send(&self, to: SocketAddr, data: &[u8], size: usize) -> io::Result<()> {
+        self.send_from(None, to, data, size)
+    }
+
+    /// The same from one of this host's addresses. With `None`, the kernel chooses it.
+    pub fn send_from(
+        &self,
+        source: Option<IpAddr>,
+        to: SocketAddr,
+        data: &[u8],
+        size: usize,
+    ) -> io::Result<()> {
         let to = self.destination(to);
+        let control = source.map(Ancillary::with_source).unwrap_or_default();
         if self.batches && data.len() > size {
-            let option = [libc::SOL_UDP, libc::UDP_SEGMENT];
-            match self.send_with(&to, data, option, &(size as u16).to_ne_bytes()) {
+            let segment = (size as u16).to_ne_bytes();
+            let control = control.and(libc::SOL_UDP, libc::UDP_SEGMENT, &segment);
+            match self.send_with(&to, data, &control) {
                 // The path does not take them together: they are too long, or the device cannot compute checksums.
                 Err(error)
                     if matches!(
@@ -78,21 +89,30 @@ impl Udp {
                 sent => return sent,
             }
         }
+        // A relay may have a probe that is too long in one batch with data.
+        let mut result = Ok(());
         for datagram in data.chunks(size) {
-            self.socket.send_to(datagram, &to)?;
+            if let Err(error) = self.send_with(&to, datagram, &control) {
+                result = Err(error);
+            }
         }
-        Ok(())
+        result
     }
 
     /// Sends a datagram to an IPv4 address.
     pub fn send_with_ttl(&self, to: SocketAddr, datagram: &[u8], ttl: u8) -> io::Result<()> {
-        let option = [libc::SOL_IP, libc::IP_TTL];
-        self.send_with(
-            &self.destination(to),
-            datagram,
-            option,
-            &i32::from(ttl).to_ne_bytes(),
-        )
+        let ttl = i32::from(ttl).to_ne_bytes();
+        let control = Ancillary::default().and(libc::SOL_IP, libc::IP_TTL, &ttl);
+        self.send_with(&self.destination(to), datagram, &control)
+    }
+
+    /// Has [`Self::receive`] tell at which address of this host datagrams arrive.
+    pub fn report_destinations(&self) -> io::Result<()> {
+        if self.v6 {
+            set_option(&self.socket, libc::SOL_IPV6, libc::IPV6_RECVPKTINFO, 1)
+        } else {
+            set_option(&self.socket, libc::SOL_IP, libc::IP_PKTINFO, 1)
+        }
     }
 
     /// Has datagrams sent whole or not at all, whatever ICMP has said about their path.
@@ -121,25 +141,12 @@ impl Udp {
         })
     }
 
-    /// Sends with one control message.
-    fn send_with(
-        &self,
-        to: &SockAddr,
-        data: &[u8],
-        [level, kind]: [i32; 2],
-        value: &[u8],
-    ) -> io::Result<()> {
-        let mut control = [0; CONTROL];
-        let used = mem::size_of::<libc::cmsghdr>() + value.len();
-        control[..8].copy_from_slice(&(used as u64).to_ne_bytes());
-        control[8..12].copy_from_slice(&level.to_ne_bytes());
-        control[12..16].copy_from_slice(&kind.to_ne_bytes());
-        control[16..used].copy_from_slice(value);
+    fn send_with(&self, to: &SockAddr, data: &[u8], control: &Ancillary) -> io::Result<()> {
         let buffers = [IoSlice::new(data)];
         let message = MsgHdr::new()
             .with_addr(to)
             .with_buffers(&buffers)
-            .with_control(&control);
+            .with_control(&control.bytes[..control.len]);
         self.socket.sendmsg(&message, 0).map(drop)
     }
 
@@ -149,13 +156,13 @@ impl Udp {
             iov_base: buffer.as_mut_ptr().cast(),
             iov_len: buffer.len(),
         };
-        let mut control = [0u64; CONTROL / 8 + 1];
+        let mut control = Ancillary::default();
         // SAFETY: all fields are plain data, for which zero is valid.
         let mut message: libc::msghdr = unsafe { mem::zeroed() };
         message.msg_iov = &raw mut vector;
         message.msg_iovlen = 1;
-        message.msg_control = control.as_mut_ptr().cast();
-        message.msg_controllen = mem::size_of_val(&control);
+        message.msg_control = control.bytes.as_mut_ptr().cast();
+        message.msg_controllen = control.bytes.len();
         let receive = |address: *mut socket2::SockAddrStorage, len: *mut libc::socklen_t| {
             message.msg_name = address.cast();
             // SAFETY: `len` and all buffers in the message are valid and as long as stated.
@@ -179,15 +186,15 @@ impl Udp {
         let from = from
             .as_socket()
             .unwrap_or((Ipv6Addr::UNSPECIFIED, 0).into());
-        // The only control message there can be is the size of joined datagrams.
-        let size = match message.msg_controllen {
-            0 => len,
-            _ => (control[2] as u32 as usize).clamp(1, len.max(1)),
-        };
+        control.len = message.msg_controllen;
+        let size = control
+            .segment_size()
+            .map_or(len, |size| size.clamp(1, len.max(1)));
         Ok(Received {
             len,
             size,
             from: SocketAddr::new(from.ip().to_canonical(), from.port()),
+            to: control.destination(),
         })
     }
 }
@@ -195,5 +202,25 @@ impl Udp {
 impl AsFd for Udp {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_datagram_that_is_too_long_does_not_take_the_next_with_it() {
+        let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
+        receiver
+            .set_read_timeout(Some(Duration::from_secs(10)))
+            .unwrap();
+        let sender = Udp::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let to = receiver.local_addr().unwrap();
+        sender.send(to, &vec![0; 65_520], 65_510).unwrap_err();
+        assert_eq!(receiver.recv(&mut [0; 100]).unwrap(), 10);
     }
 }

@@ -1,7 +1,7 @@
 //! The network as the framings see it: real sockets, or a simulation.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,8 @@ pub struct Received<From = SocketAddr> {
     pub len: usize,
     pub size: usize,
     pub from: From,
+    /// The address of this host at which they arrived. It is known only for UDP in a swarm.
+    pub to: Option<IpAddr>,
 }
 
 pub trait Wire {
@@ -56,6 +58,8 @@ pub trait Wire {
     fn connect(&self, to: SocketAddr);
     /// Keeps a TCP connection open for a while, because a peer is known to be at its other end.
     fn keep(&self, connection: SocketAddr);
+    /// Sends the UDP datagrams for `to` from this address of the host for a while.
+    fn set_source(&self, to: SocketAddr, source: IpAddr);
 }
 
 /// The time of an event, and the way out for the datagrams that it causes.
@@ -63,11 +67,18 @@ pub struct Io<'a> {
     pub now: Instant,
     pub out: &'a mut Outgoing,
     pub wire: &'a dyn Wire,
+    /// See [`Received::to`].
+    pub arrived_at: Option<IpAddr>,
 }
 
 impl<'a> Io<'a> {
     pub fn new(now: Instant, out: &'a mut Outgoing, wire: &'a dyn Wire) -> Self {
-        Self { now, out, wire }
+        Self {
+            now,
+            out,
+            wire,
+            arrived_at: None,
+        }
     }
 
     /// See [`Outgoing::push`].

@@ -79,7 +79,8 @@ impl PathState {
     }
 
     pub(super) fn is_usable(&self, now: Instant) -> bool {
-        self.has_answered(now, UNUSED_FOR) && !self.has_waited(now, UNANSWERED_FOR)
+        let patience = UNANSWERED_FOR + self.round_trip.min(UNANSWERED_FOR);
+        self.has_answered(now, UNUSED_FOR) && !self.has_waited(now, patience)
     }
 
     /// It is usable, and has not missed several pings in a row.
@@ -92,11 +93,23 @@ impl PathState {
         self.tries > 0 || (self.waiting_since.is_some() && self.is_usable(now))
     }
 
+    /// The least pause between pings through a relay that is slow or silent. It gets those of all
+    /// its pairs, which would keep it overloaded.
+    fn backoff(&self) -> Duration {
+        let (Origin::Relay, Some(pinged)) = (self.origin, self.pinged) else {
+            return Duration::ZERO;
+        };
+        let waited = pinged - self.waiting_since.unwrap_or(pinged);
+        (waited / 3).max(self.round_trip).min(KEEPALIVE)
+    }
+
     fn retry_after(&self, around: &Surroundings) -> Duration {
-        if self.answered.is_none() {
-            return around.patience();
-        }
-        (self.round_trip * 5 / 4).clamp(RETRY_AFTER, ANSWER_WITHIN)
+        let usual = if self.answered.is_none() {
+            around.patience()
+        } else {
+            (self.round_trip * 5 / 4).clamp(RETRY_AFTER, ANSWER_WITHIN)
+        };
+        usual.max(self.backoff())
     }
 
     /// Whether the address can be pinged outside a round of hole punching.
@@ -190,6 +203,13 @@ impl Paths {
         self.choose(now);
     }
 
+    pub fn forget_tcp(&mut self) {
+        let is_tcp = |route: Route| route.endpoint().is_some_and(Endpoint::is_tcp);
+        self.paths.retain(|route, _| !is_tcp(*route));
+        self.current.take_if(|route| is_tcp(*route));
+        self.link.take_if(|route| is_tcp(*route));
+    }
+
     /// Replaces the addresses that the peer has named. With `ping`, all its addresses are tried.
     pub fn handle_offer(
         &mut self,
@@ -233,7 +253,8 @@ impl Paths {
         let path = self.entry(route);
         if !path.is_responsive(now) {
             path.tries = path.tries.max(2);
-            path.pinged.take_if(|at| now >= *at + RETRY_AFTER / 2);
+            let pause = path.backoff().max(RETRY_AFTER / 2);
+            path.pinged.take_if(|at| now >= *at + pause);
         } else if is_confirmed {
             path.answered = Some(now);
         }

@@ -30,6 +30,8 @@ pub const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Addresses that were learned from packets, and hosts that could pass packets on.
 const MAX_LEARNED: usize = 8;
 const MAX_UNANSWERED: usize = 8;
+/// A swarm repeats its pings four times as often.
+const MAX_UNANSWERED_LAZY: usize = 4 * MAX_UNANSWERED;
 
 #[derive(Debug, Default)]
 pub struct Paths {
@@ -273,7 +275,12 @@ impl Paths {
         if let Some(path) = self.paths.get_mut(&route.into()) {
             path.tries = path.tries.saturating_sub(1);
             path.pinged = Some(now);
-            if path.unanswered.len() == MAX_UNANSWERED {
+            let most = if self.is_lazy {
+                MAX_UNANSWERED_LAZY
+            } else {
+                MAX_UNANSWERED
+            };
+            if path.unanswered.len() == most {
                 path.unanswered.remove(0);
             }
             path.unanswered.push((number, now));
@@ -297,7 +304,12 @@ impl Paths {
             Some((*route, path, pinged))
         })?;
         path.tries = 0;
-        path.unanswered.clear();
+        if self.is_lazy {
+            // The answers to later pings show how a queue on the way shrinks.
+            path.unanswered.retain(|(ping, _)| *ping > number);
+        } else {
+            path.unanswered.clear();
+        }
         path.waiting_since = None;
         path.answered = Some(now);
         path.round_trip = now.saturating_duration_since(pinged);

@@ -203,9 +203,12 @@ impl EspUdp {
 
     pub fn send(&self, packet: &mut [u8], offload: &Offload, io: &mut Io) {
         let destination = packet.get(16..).and_then(|rest| rest.first_chunk::<4>());
-        let Some(destination) = destination.filter(|_| packet[0] >> 4 == 4) else {
+        let Some(destination) = destination else {
             return;
         };
+        if packet[0] >> 4 != 4 {
+            return;
+        }
         let to = Ipv4Addr::from(*destination);
         if let Some(swarm) = &self.swarm {
             let is_vxlan = packet[9] == UDP && number(packet, IP_HEADER + 2) == self.vxlan_port;
@@ -382,7 +385,9 @@ impl EspUdp {
         let data = datagram.start + opened.data.start..datagram.start + opened.data.end;
         if opened.next_header == IPV4 {
             let inner = &buffer[data.clone()];
-            return (inner.get(12..16)? == sender.octets() && inner[0] >> 4 == 4).then_some(data);
+            let ends = [sender.octets(), self.address.octets()];
+            let is_valid = inner.get(12..20)? == ends.as_flattened() && inner[0] >> 4 == 4;
+            return is_valid.then_some(data);
         }
         put_header_back(buffer, data, opened.next_header, sender, self.address)
     }

@@ -4,6 +4,7 @@ pub mod message;
 pub mod mtu;
 pub mod noise;
 pub mod punch;
+mod replays;
 pub mod sessions;
 
 use std::net::Ipv4Addr;
@@ -17,6 +18,7 @@ use crate::sys::lock;
 use mtu::Mtu;
 use noise::Pair;
 use punch::{Distance, Punch};
+use replays::Replays;
 use sessions::{Ciphers, Sessions};
 
 pub struct Member {
@@ -40,6 +42,7 @@ pub struct Contact {
     pub sessions: Sessions,
     pub punch: Punch,
     pub distance: Distance,
+    pub replays: Replays,
     mtu: Mtu,
     measured_route: Option<Route>,
 }
@@ -54,6 +57,7 @@ impl Member {
                 sessions: Sessions::new(addresses),
                 punch: Punch::default(),
                 distance: Distance::default(),
+                replays: Replays::default(),
                 mtu: Mtu::default(),
                 measured_route: None,
             }),

@@ -25,6 +25,8 @@ pub struct Mtu {
     arrived: u16,
     /// When the search ended.
     settled: Option<Instant>,
+    /// A search has ended before the present one, so the path may be narrower than [`BASE`].
+    is_repeated: bool,
     probed: Option<Instant>,
     unanswered: u8,
 }
@@ -38,7 +40,7 @@ impl Mtu {
     }
 
     pub fn measured(&self) -> Option<u16> {
-        self.settled.and(Some(self.arrived))
+        (self.settled.is_some() || self.is_repeated).then_some(self.arrived)
     }
 
     /// The longest datagram to send.
@@ -85,7 +87,10 @@ impl Mtu {
                 self.reset();
             }
         }
-        self.settled.take_if(|at| now >= *at + SEARCH_EVERY);
+        if self.settled.is_some_and(|at| now >= at + SEARCH_EVERY) {
+            self.settled = None;
+            self.is_repeated = true;
+        }
         self.probed = Some(now);
         self.unanswered += 1;
         if self.settled.is_some() {

@@ -11,6 +11,7 @@ use aws_lc_rs::{digest, hmac};
 
 use crate::cipher::{Cipher, TAG};
 use crate::host_key::{HostKey, PublicKey};
+use crate::sys::erase;
 
 const NAME: &[u8; 32] = b"Noise_KK_25519_AESGCM_SHA256\0\0\0\0";
 const PROLOGUE: &[u8] = b"pontoon swarm 1";
@@ -34,6 +35,13 @@ pub struct Agreed {
     pub hash: [u8; 32],
     /// The other side's payload.
     pub payload: u8,
+}
+
+impl Drop for Agreed {
+    fn drop(&mut self) {
+        erase(&mut self.send);
+        erase(&mut self.receive);
+    }
 }
 
 /// A handshake that waits for its response.
@@ -169,6 +177,12 @@ impl Symmetric {
             .first()?;
         self.mix_hash(text);
         Some(payload)
+    }
+}
+
+impl Drop for Symmetric {
+    fn drop(&mut self) {
+        erase(&mut self.chain);
     }
 }
 

@@ -15,6 +15,7 @@ use super::noise::{Agreed, Handshake, Initiator, Pair};
 use crate::config::{Association, KeyKind};
 use crate::esp::{Esp, SLOTS};
 use crate::host_key::HostKey;
+use crate::sys::erase;
 
 const ROTATE_AFTER: Duration = Duration::from_secs(120);
 /// The node with the higher address waits so much longer, so that usually only one initiates.
@@ -40,9 +41,15 @@ impl Ciphers {
         [own, peer]: [Ipv4Addr; 2],
         [send, receive]: [[u8; 32]; 2],
     ) -> Option<Self> {
+        let key = |from, to, secret| {
+            let mut association = Association::in_swarm(from, to, secret);
+            let key = Esp::of_kind(&association, kind);
+            erase(&mut association.key);
+            key.ok()
+        };
         Some(Self {
-            sealer: Esp::of_kind(&Association::in_swarm(own, peer, send), kind).ok()?,
-            opener: Esp::of_kind(&Association::in_swarm(peer, own, receive), kind).ok()?,
+            sealer: key(own, peer, send)?,
+            opener: key(peer, own, receive)?,
         })
     }
 }
@@ -60,6 +67,12 @@ pub struct Terms {
     pub peer_slot: u8,
     slot: u8,
     secrets: [[u8; 32]; 2],
+}
+
+impl Drop for Terms {
+    fn drop(&mut self) {
+        erase(self.secrets.as_flattened_mut());
+    }
 }
 
 /// The sessions with their ages, for the process that replaces this one.
@@ -88,6 +101,8 @@ pub struct Sessions {
     unconfirmed: Option<u32>,
     initiated: Option<(Box<Initiator>, u8, Instant)>,
     responded: Option<Box<Responded>>,
+    /// When the last initiation was examined, whether it was valid or not.
+    examined: Option<Instant>,
 }
 
 impl Sessions {
@@ -100,6 +115,7 @@ impl Sessions {
             unconfirmed: None,
             initiated: None,
             responded: None,
+            examined: None,
         }
     }
 
@@ -189,10 +205,14 @@ impl Sessions {
             if last.initiation == initiation {
                 return Some(last.response);
             }
-            if number <= last.number || now < last.at + RESPOND_EVERY {
+            if number <= last.number {
                 return None;
             }
         }
+        if self.examined.is_some_and(|at| now < at + RESPOND_EVERY) {
+            return None;
+        }
+        self.examined = Some(now);
         let slot = self.next_slot();
         let (response, agreed) = pair.respond(&initiation, ephemeral, slot)?;
         self.unconfirmed = Some(self.insert(terms(&agreed, slot)?, now)?.terms.id);
@@ -244,9 +264,10 @@ impl Sessions {
         }
     }
 
-    pub fn restore(&mut self, now: Instant, saved: Saved) {
-        for (terms, age) in saved.sessions {
-            self.insert(terms, now.checked_sub(age).unwrap_or(now));
+    pub fn restore(&mut self, now: Instant, saved: &Saved) {
+        for (terms, age) in &saved.sessions {
+            // A move would leave the secrets behind in the list's memory.
+            self.insert(terms.clone(), now.checked_sub(*age).unwrap_or(now));
         }
         self.current = self.find(saved.current).cloned();
         self.last_slot = saved.last_slot % SLOTS;
@@ -260,4 +281,23 @@ fn terms(agreed: &Agreed, slot: u8) -> Option<Terms> {
         slot,
         secrets: [agreed.send, agreed.receive],
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_handshake_counts_against_the_limit() {
+        let [own, other, ephemeral] = [1, 2, 3].map(|byte| HostKey::from([byte; 32]));
+        let ours = Pair::new(&own, other.public().unwrap()).unwrap();
+        let theirs = Pair::new(&other, own.public().unwrap()).unwrap();
+        let valid = theirs.initiate(ephemeral.clone(), 0).unwrap().message;
+        let mut sessions = Sessions::new([Ipv4Addr::LOCALHOST; 2]);
+        let mut respond = |now, packet| sessions.handle_initiation(now, &ours, packet, &ephemeral);
+        let now = Instant::now();
+        assert!(respond(now, (1, [9; 49])).is_none());
+        assert!(respond(now, (2, valid)).is_none());
+        assert!(respond(now + RESPOND_EVERY, (3, valid)).is_some());
+    }
 }

@@ -1,9 +1,10 @@
 //! Decrypts the packets of other nodes, and handles the messages among them.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use super::{Hop, Node, Swarm};
 use crate::config::KeyKind;
+use crate::device;
 use crate::endpoints::Route;
 use crate::esp::{self, Marks, Opened};
 use crate::host_key::HostKey;
@@ -12,6 +13,7 @@ use crate::member::message::{Answer, Message, Ping, Probe};
 use crate::member::noise::Handshake;
 use crate::member::punch::{Addresses, SHORTEST_TTL, STEPS, Step};
 use crate::peer::{REORDERED, Reason};
+use crate::replay::FAR_AHEAD;
 use crate::wire::{Endpoint, Io};
 
 /// The outcome of a packet.
@@ -87,7 +89,7 @@ impl Swarm {
         let keys = node.member.lasting(&self.key).ok_or(Reason::UnknownKey)?;
         let opened = keys.ciphers.opener.open(packet).ok_or(Reason::Forged)?;
         // A path that leads through the tunnel itself would be a loop.
-        let is_inside = matches!(endpoint.address().ip(), IpAddr::V4(ip) if ip == self.address || self.nodes.contains_key(&ip));
+        let is_inside = device::is_inside(endpoint.address().ip());
         if opened.next_header != esp::NONE || is_inside {
             return Err(Reason::Forged);
         }
@@ -95,8 +97,9 @@ impl Swarm {
             endpoint,
             is_relay: Marks::of(packet).is_relayed,
         };
-        let is_new =
-            node.peer.accept(number, &opened, io.now, false) || node.peer.highest().is_none();
+        let is_accepted = node.peer.accept(number, &opened, io.now, false);
+        let is_admitted = is_accepted || node.member.contact().replays.admit(io.now, number);
+        let is_new = is_accepted || node.peer.highest().is_none();
         let arrival = Arrival {
             from,
             number,
@@ -104,8 +107,9 @@ impl Swarm {
         };
         let had_way = self.way(node.peer.address).is_some();
         match Message::parse(&packet[opened.data]) {
-            Some(Message::Ping(ping)) => self.handle_ping(node, &ping, arrival, io),
             Some(Message::Answer(answer)) => self.handle_answer(node, &answer, arrival, io),
+            _ if !is_admitted => return Err(Reason::Repeated),
+            Some(Message::Ping(ping)) => self.handle_ping(node, &ping, arrival, io),
             _ if !is_new => return Err(Reason::Repeated),
             Some(Message::Offer(step, addresses)) => {
                 self.handle_offer(node, step, addresses, from, io)
@@ -142,16 +146,29 @@ impl Swarm {
             Some(relay) => Route::Via(relay),
             None => Route::At(from.endpoint),
         };
+        // A NAT lets in only what comes from the address that its host has sent to. Nodes that are
+        // not open may roam, and leave the choice to their routes.
+        if self.is_open
+            && is_new
+            && let Some(own) = io.arrived_at
+        {
+            io.wire.set_source(from.endpoint.address(), own);
+        }
         let has_session = node.member.contact().sessions.find(ping.session).is_some();
+        let highest = node.peer.highest().unwrap_or(0);
         let answer = Message::Answer(Answer {
             ping: arrival.number,
             seen_at: from.endpoint.address(),
             is_over_tcp: from.endpoint.is_tcp(),
-            highest: node.peer.highest().unwrap_or(0),
+            highest,
             unknown_session: if has_session { 0 } else { ping.session },
             response: self.respond(node, ping, arrival, io),
         });
         self.send(node, &answer.encode(), from, io);
+        // Only a sender that is too far behind to skip those numbers needs a ping from this side.
+        if !is_new && highest <= arrival.number + FAR_AHEAD {
+            return;
+        }
         let mut paths = node.peer.paths();
         paths.handle_lazy_ping(
             io.now,

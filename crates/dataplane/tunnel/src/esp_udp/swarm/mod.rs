@@ -45,6 +45,7 @@ pub struct Swarm {
     address: Ipv4Addr,
     key: HostKey,
     port: u16,
+    tcp_port: u16,
     /// This node takes packets from anywhere.
     is_open: bool,
     nodes: BTreeMap<Ipv4Addr, Node>,
@@ -140,6 +141,9 @@ impl Swarm {
                     routes.push(Route::At(Endpoint::Tcp((ip, config.tcp_port).into())));
                 }
             }
+            if former.is_some_and(|former| former.tcp_port != config.tcp_port) {
+                peer.paths().forget_tcp();
+            }
             peer.paths().configure(routes);
             relays.extend(other.relay_rank.map(|rank| (rank, other.address)));
             let is_relay = other.relay_rank.is_some();
@@ -158,6 +162,7 @@ impl Swarm {
             address: config.address,
             key: config.key.clone(),
             port,
+            tcp_port: config.tcp_port,
             is_open: config.relay_rank.is_some() || config.accepts_tcp,
             nodes,
             relays: relays.into_iter().map(|(_, address)| address).collect(),

@@ -2,7 +2,7 @@
 //! filter. The seed decides on delays and losses.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub enum Site {
 
 #[derive(Clone)]
 pub struct Datagram {
-    from: SocketAddr,
+    pub from: SocketAddr,
     to: SocketAddr,
     is_tcp: bool,
     ttl: u8,
@@ -63,6 +63,7 @@ struct Nat {
 struct Outbox {
     datagrams: RefCell<Vec<(Endpoint, u8, Vec<u8>)>>,
     connections: RefCell<BTreeSet<SocketAddr>>,
+    sources: RefCell<BTreeMap<SocketAddr, IpAddr>>,
 }
 
 impl Wire for Outbox {
@@ -87,15 +88,22 @@ impl Wire for Outbox {
     }
 
     fn keep(&self, _: SocketAddr) {}
+
+    fn set_source(&self, to: SocketAddr, source: IpAddr) {
+        self.sources.borrow_mut().insert(to, source);
+    }
 }
 
 pub struct Host {
     pub config: config::Swarm,
     pub esp: Option<EspUdp>,
-    addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
     nat: Option<usize>,
     outbox: Outbox,
     pub blocks_udp: bool,
+    /// It is short of CPU, and handles one datagram of its backlog in so many milliseconds.
+    pub pace_ms: Option<u64>,
+    pub backlog: VecDeque<Datagram>,
     /// The packets that its device has got.
     pub delivered: Vec<Vec<u8>>,
     pub received: Vec<Datagram>,
@@ -176,6 +184,8 @@ impl World {
                 nat,
                 outbox: Outbox::default(),
                 blocks_udp: site == Site::UdpBlocked,
+                pace_ms: None,
+                backlog: VecDeque::new(),
                 delivered: Vec::new(),
                 received: Vec::new(),
                 bytes: 0,
@@ -269,6 +279,16 @@ impl World {
             for (datagram, lan) in self.flying.remove(&self.ms).unwrap_or_default() {
                 self.arrive(datagram, lan);
             }
+            for at in 0..self.hosts.len() {
+                let host = &mut self.hosts[at];
+                if host
+                    .pace_ms
+                    .is_some_and(|pace| self.ms.is_multiple_of(pace))
+                    && let Some(datagram) = host.backlog.pop_front()
+                {
+                    self.deliver(at, datagram);
+                }
+            }
             for at in (self.ms as usize * 37 % tick..self.hosts.len()).step_by(tick) {
                 self.act(at, EspUdp::poll);
             }
@@ -300,6 +320,7 @@ impl World {
             .addresses
             .iter()
             .find(|own| own.is_ipv4() == to.is_ipv4())?;
+        let source = *host.outbox.sources.borrow().get(&to).unwrap_or(&source);
         if is_cut || source == to.ip() {
             return None;
         }
@@ -349,7 +370,10 @@ impl World {
             .hosts
             .iter()
             .position(|host| host.nat == lan && host.addresses.contains(&datagram.to.ip()))?;
-        if datagram.is_tcp || !self.hosts[at].blocks_udp {
+        let host = &mut self.hosts[at];
+        if host.pace_ms.is_some() {
+            host.backlog.push_back(datagram);
+        } else if datagram.is_tcp || !host.blocks_udp {
             self.deliver(at, datagram);
         }
         None
@@ -363,7 +387,10 @@ impl World {
         }
         let mut buffer = [&[0; HEADROOM], &datagram.data[..]].concat();
         let range = HEADROOM..buffer.len();
-        let packet = self.act(at, |esp, io| esp.receive(&mut buffer, range, from, io));
+        let packet = self.act(at, |esp, io| {
+            io.arrived_at = Some(datagram.to.ip());
+            esp.receive(&mut buffer, range, from, io)
+        });
         let host = &mut self.hosts[at];
         host.delivered
             .extend(packet.flatten().map(|packet| buffer[packet].to_vec()));

@@ -72,7 +72,7 @@ impl Swarm {
                 && node.member.public_key == saved.public_key
             {
                 node.peer.begin_window(saved.highest);
-                node.member.contact().sessions.restore(now, saved.sessions);
+                node.member.contact().sessions.restore(now, &saved.sessions);
                 node.peer.paths().restore(now, &saved.routes);
             }
         }

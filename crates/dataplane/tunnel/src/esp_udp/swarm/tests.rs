@@ -1,12 +1,17 @@
 //! The promises of a swarm's tunnel, in simulated time.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::simulation::Site::{self, *};
 use super::simulation::{GOSSIP, VXLAN, World, address};
 use crate::config::{NotDirect, PathKind, SwarmPeer};
+use crate::esp::{Esp, IPV4, Marks};
+use crate::esp_udp::put_header_back;
 use crate::host_key::HostKey;
+use crate::layout::UDP;
+use crate::replay::FAR_AHEAD;
 
 /// They include one for each delay of the links: 150, 1 and 30 ms.
 const SEEDS: Range<u64> = 0..3;
@@ -359,4 +364,118 @@ fn a_dead_node_holds_up_no_other_and_the_search_for_it_ends() {
     world.hosts[4].bytes = 0;
     world.run(30_000);
     assert_eq!(world.hosts[4].bytes, 0);
+}
+
+#[test]
+fn retries_do_not_keep_a_slow_relay_overloaded() {
+    for stall_ms in [3000, 6000, 15_000] {
+        let world = &mut World::new(2, &[&[Relay][..], &[Symmetric; 12]].concat());
+        for at in 1..=12 {
+            world.hosts[at].config.probed = (1..=12).map(address).collect();
+            world.configure(at);
+        }
+        world.run(20_000);
+        world.hosts[0].pace_ms = Some(u64::MAX);
+        world.run(stall_ms);
+        world.hosts[0].pace_ms = Some(3);
+        world.run(60_000);
+        assert!(world.hosts[0].backlog.len() < 300);
+        assert_reaches(world, [1, 2], 2000);
+    }
+}
+
+#[test]
+fn recorded_messages_from_forged_addresses_are_hardly_answered() {
+    for restarts in [false, true] {
+        let world = &mut World::new(1, &[Relay, Public]);
+        let recorded = world.hosts[0].received.clone();
+        world.hosts[1].esp = None;
+        if restarts {
+            world.hosts[0].esp = None;
+            world.configure(0);
+        }
+        world.hosts[1].received.clear();
+        for (port, mut datagram) in (1..2000).zip(recorded.into_iter().cycle()) {
+            datagram.from.set_port(port);
+            world.deliver(0, datagram);
+        }
+        world.run(1000);
+        let reflected = world.hosts[1].received.len();
+        assert!(reflected < 100, "{reflected}");
+    }
+}
+
+#[test]
+fn a_node_whose_numbers_go_back_is_heard_again() {
+    for gap in [FAR_AHEAD / 2, FAR_AHEAD * 2] {
+        let world = &mut World::new(2, &[Relay, Symmetric, Symmetric]);
+        let peers = world.swarm(1).peers();
+        for peer in peers.values() {
+            peer.state.next.fetch_add(gap, Ordering::Relaxed);
+        }
+        assert_recovers(world, [1, 2]);
+        for peer in peers.values() {
+            peer.state.next.fetch_sub(gap, Ordering::Relaxed);
+        }
+        world.change_public_address(1);
+        talk(world, [1, 2], 5);
+        assert_recovers(world, [1, 2]);
+    }
+}
+
+#[test]
+fn a_member_sends_only_from_its_own_address_to_that_of_its_peer() {
+    let world = &mut World::new(1, &[Relay, Public, Public]);
+    assert_recovers(world, [1, 0]);
+    for (from, to, count) in [(1, 0, 1), (2, 0, 0), (1, 2, 0)] {
+        let mut packet = [0; 40];
+        put_header_back(&mut packet, 20..40, UDP, address(from), address(to));
+        let swarm = world.swarm(1);
+        let session = swarm.way(address(0)).unwrap().session;
+        let peer = &swarm.nodes[&address(0)].peer;
+        let marks = Marks {
+            is_relayed: false,
+            slot: session.terms.peer_slot,
+        };
+        let nonce = (peer.next_number(&swarm.counters).unwrap(), marks.over(0));
+        let mut datagram = world.hosts[0].received[0].clone();
+        datagram.data.resize(Esp::sealed_len(packet.len()), 0);
+        let key = &session.ciphers.sealer;
+        key.seal_salted(nonce, &packet, IPV4, &mut datagram.data);
+        world.deliver(0, datagram);
+        assert_eq!(arrived(world, [0, 1]), [count, 0]);
+    }
+}
+
+#[test]
+fn a_narrow_path_loses_nothing_while_it_is_measured_again() {
+    let world = &mut World::new(1, &[Relay, Public]);
+    world.mtu = 1000;
+    talk(world, [0, 1], 290);
+    arrived(world, [0, 1]);
+    for _ in 0..200 {
+        world.send(0, 1, VXLAN, 1100);
+        world.run(100);
+    }
+    assert_eq!(arrived(world, [0, 1]), [0, 2 * 200]);
+}
+
+#[test]
+fn a_relay_answers_from_the_address_at_which_it_is_reached() {
+    let world = &mut World::new(1, &[Relay, Symmetric, Symmetric]);
+    world.hosts[0].addresses.insert(0, [198, 18, 0, 2].into());
+    world.change_public_address(1);
+    assert_recovers(world, [1, 2]);
+    assert_eq!(world.path(1, 2).kind, PathKind::Relayed);
+}
+
+#[test]
+fn a_path_to_a_former_tcp_port_is_given_up_at_once() {
+    let world = &mut World::new(1, &[Relay, UdpBlocked]);
+    assert_recovers(world, [0, 1]);
+    for at in [0, 1] {
+        world.hosts[at].config.tcp_port = 443;
+        world.configure(at);
+        assert_eq!(world.path(at, 1 - at).kind, PathKind::Unreachable);
+    }
 }
