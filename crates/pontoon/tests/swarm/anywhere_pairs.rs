@@ -96,7 +96,7 @@ impl Node {
         let process = Process::start(&host);
         if router.is_none() {
             // The relay works as much as all others together, with which it shares the CPUs.
-            host.ok(&format!("renice -n -10 -p {}", process.child.id()));
+            host.sh(&format!("renice -n -10 -p {}", process.child.id()));
         }
         let tunnel = Mutex::new(process);
         let node = Self {
