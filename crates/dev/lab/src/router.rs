@@ -3,22 +3,14 @@
 /// A kind of router. All but [`Self::OneToOne`] let only answers in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Router {
-    /// Forwards all ports to its first host, as a cloud does.
     OneToOne,
-    /// Keeps a source port if it is free. Its hosts reach each other's public UDP ports (hairpin).
     PortKeeping,
-    /// Changes a source port, to the same one for all receivers.
     PortChanging,
-    /// Shows each receiver another port.
     Symmetric,
-    /// A port-keeping router behind a carrier's port-changing one.
     Double,
-    /// Keeps ports, but its hosts do not reach each other at the public address.
     NoHairpin,
-    /// Changes ports, and forgets a mapping after 30 s of silence.
     Forgetful,
     UdpBlocked,
-    /// Routes IPv6 without translation. Its hosts have no IPv4 address.
     Ipv6Only,
 }
 
@@ -46,6 +38,20 @@ impl Router {
             Self::Forgetful => "forgetful",
             Self::UdpBlocked => "udp-blocked",
             Self::Ipv6Only => "ipv6-only",
+        }
+    }
+
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::OneToOne => "Forwards all ports to its first host, as a cloud does",
+            Self::PortKeeping => "Keeps a source port if it is free, and has hairpin for UDP",
+            Self::PortChanging => "Changes a source port, to the same one for all receivers",
+            Self::Symmetric => "Shows each receiver another port",
+            Self::Double => "A port-keeping router behind a carrier's port-changing one",
+            Self::NoHairpin => "Keeps ports, but its hosts do not reach its public address",
+            Self::Forgetful => "Changes ports, and forgets a mapping after 30 s of silence",
+            Self::UdpBlocked => "Drops UDP",
+            Self::Ipv6Only => "Routes IPv6 without translation, for hosts without IPv4",
         }
     }
 

@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
+use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use lab::{Lab, Router};
 
@@ -85,7 +86,7 @@ pub fn command() -> Command {
                 Arg::new("kind")
                     .long("kind")
                     .default_value(Router::PortKeeping.name())
-                    .value_parser(Router::ALL.map(Router::name))
+                    .value_parser(Router::ALL.map(|kind| PossibleValue::new(kind.name()).help(kind.description())))
                     .help("Kind of NAT or firewall"),
             ),
         )
