@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need root (network namespaces) and Debian 12.
 
-.PHONY: help demo check test test-area test-all long-test dockerd-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-area test-all long-test dockerd-test mixed-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -24,6 +24,7 @@ help:
 	@echo "make test-all  the long tests that make test leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
 	@echo "make long-test the longest end-to-end tests: large swarms with Docker, and failures of pontoon node add"
 	@echo "make dockerd-test  the end-to-end tests against Docker's own daemon"
+	@echo "make mixed-test    the tests of swarms with Docker's nodes, against Debian unstable's dockerd"
 	@echo "make slow-links-test  the tests of managers, gossip and updates over links with delay, loss and reordering"
 	@echo "make fix       formats and applies what clippy can mend"
 	@echo "make dist      a release in target/dist: archives, packages and the image for amd64 and arm64, with checksums"
@@ -41,7 +42,7 @@ help:
 	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
 	@echo "make bench     Pontoon, Docker and podman side by side in one lab, as ratios; services by the thousand (three quarters of an hour)"
-	@echo "make vm-bench  services and encrypted networks against Docker's IPVS and ESP, as ratios (25 minutes)"
+	@echo "make vm-bench  services and encrypted networks against the kernel's IPVS, ESP and WireGuard, as ratios (25 minutes)"
 	@echo "make scale     a host with 1,000 containers, a swarm with 100,000 endpoints, simulations of 10,000 nodes (three quarters of an hour)"
 
 build:
@@ -80,6 +81,11 @@ dockerd-test:
 	@scripts/setup test
 	PONTOON_E2E_ENGINE=docker cargo nextest run --locked --workspace --no-fail-fast --profile dockerd
 	@scripts/test-report target/nextest/dockerd/junit.xml
+
+mixed-test:
+	@scripts/setup test
+	target/clients/dockerd/bin/dockerd --version
+	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo nextest run --locked --workspace --no-fail-fast --test mixed_swarm
 
 slow-links-test:
 	@scripts/setup test
@@ -145,17 +151,19 @@ vm: build
 	@scripts/setup vm
 	scripts/test-vm all
 
-vm-bench: build
+vm-bench:
 	@scripts/setup vm
-	cargo build --quiet --release -p bench
+	@scripts/setup bench
+	cargo build --locked --release -p pontoon -p bench
 	# Those among a hundred services are left out: a task of Docker's takes many seconds to start there.
-	CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon --only 'address, against IPVS' --only 'mesh, against IPVS' --only "the kernel's ESP"
+	PATH="$(CURDIR)/target/clients/peers:$$PATH" CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon \
+		--kernel-peers --only 'address, against IPVS' --only 'mesh, against IPVS' --only "the kernel's"
 
-bench: build
+bench:
 	@scripts/setup bench
 	scripts/bench target/release/pontoon
-	target/release/bench one-engine target/release/pontoon
-	target/release/bench anywhere target/release/pontoon
+	scripts/bench one-engine target/release/pontoon
+	scripts/bench anywhere target/release/pontoon
 	cargo bench --quiet -p netstate --bench services
 	cargo bench --quiet -p drivers --bench ingress
 	cargo test --quiet --release -p swarm --lib -- --ignored --nocapture reconciler::speed::
@@ -167,12 +175,11 @@ bench: build
 NODES ?= 10000
 scale:
 	@scripts/setup bench
-	cargo build --quiet --release -p pontoon -p bench
-	target/release/bench scale dense target/release/pontoon
-	target/release/bench scale swarm target/release/pontoon
-	target/release/bench scale swarm target/release/pontoon --etcd
-	target/release/bench scale swarm target/release/pontoon --anywhere --services 100
-	target/release/bench scale simulate --nodes $(NODES)
+	scripts/bench scale dense target/release/pontoon
+	scripts/bench scale swarm target/release/pontoon
+	scripts/bench scale swarm target/release/pontoon --etcd
+	scripts/bench scale swarm target/release/pontoon --anywhere --services 100
+	scripts/bench scale simulate --nodes $(NODES)
 	NODES=$(NODES) cargo test --quiet --release -p swarm --lib -- --ignored --nocapture leader::scale::
 
 SECONDS ?= 20

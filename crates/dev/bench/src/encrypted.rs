@@ -5,13 +5,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use crate::traffic::{round_trip_to, to_c2};
+use crate::traffic::{LONG_DATAGRAMS, round_trip_to, to_c2};
 use crate::world::World;
 
 const NETWORK: &str = "secret";
 
 pub fn throughput(world: &World) -> Result<f64> {
     to_c2(world, &address(world)?, &[])
+}
+
+pub fn datagrams(world: &World) -> Result<f64> {
+    to_c2(world, &address(world)?, LONG_DATAGRAMS)
 }
 
 pub fn round_trip(world: &World) -> Result<f64> {

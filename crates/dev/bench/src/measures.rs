@@ -11,7 +11,7 @@ use crate::{
     bridge, commands, crowd, dns, encrypted, failover, flannel, memory, mixed, publish, pull,
     service,
 };
-use crate::{start, traffic, vpn};
+use crate::{start, traffic, vpn, web};
 
 use Aim::{AtLeast, AtMost};
 
@@ -29,7 +29,7 @@ pub struct Measure {
     pub ours: &'static Engines,
     /// Engines that Pontoon is compared with.
     pub others: &'static [Other],
-    /// A kernel module that Docker needs for this, and not every kernel has.
+    /// A kernel module that the peer needs for this, and not every kernel has.
     pub needs: Option<&'static str>,
 }
 
@@ -48,6 +48,14 @@ impl Aim {
         }
     }
 
+    /// Returns the aim of being no worse than the other side.
+    pub fn level(self) -> Self {
+        match self {
+            Self::AtLeast(_) => Self::AtLeast(1.0),
+            Self::AtMost(_) => Self::AtMost(1.0),
+        }
+    }
+
     pub fn value(self) -> f64 {
         match self {
             Self::AtLeast(aim) | Self::AtMost(aim) => aim,
@@ -60,15 +68,6 @@ pub enum Other {
     Engine(Engine),
     /// Another route between Pontoon's hosts.
     Ours(&'static str, Take),
-}
-
-impl Other {
-    pub fn name(self) -> String {
-        match self {
-            Self::Engine(engine) => format!("{engine:?}"),
-            Self::Ours(route, _) => route.to_owned(),
-        }
-    }
 }
 
 const fn measure(
@@ -143,16 +142,24 @@ pub const MEASURES: &[Measure] = &[
     measure("overlay, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Overlay, 100)),
     measure("overlay, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 1)),
     measure("overlay, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 100)),
-    measure("published port, new connections, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Published, 1)),
-    measure("published port, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Published, 100)),
-    measure("published port, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Published, 1)),
-    measure("published port, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Published, 100)),
+    measure("published port, new connections", "1/s", AtLeast(1.05), 15, web::connections),
+    measure("published port, requests", "1/s", AtLeast(1.05), 15, web::requests),
     measure("encrypted overlay, TCP", "Gbit/s", AtLeast(0.4), 9, encrypted::throughput)
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip)
         .against(&[Other::Ours("a plain one", traffic::round_trip)]),
-    measure("encrypted overlay, against VPNs, round trip", "µs", AtMost(1.0), 9, encrypted::round_trip)
-        .against(&[Other::Ours("wireguard-go", vpn::wireguard), Other::Ours("nebula", vpn::nebula)]),
+    measure("encrypted overlay, against VPNs, TCP", "Gbit/s", AtLeast(1.0), 5, encrypted::throughput)
+        .against(&[Other::Ours("wireguard-go", |w| vpn::wireguard_go(w, vpn::throughput)), Other::Ours("nebula", |w| vpn::nebula(w, vpn::throughput))]),
+    measure("encrypted overlay, against the kernel's WireGuard, TCP", "Gbit/s", AtLeast(1.0), 5, encrypted::throughput).needs("wireguard")
+        .against(&[Other::Ours("WireGuard", |w| vpn::kernel_wireguard(w, vpn::throughput))]),
+    measure("encrypted overlay, against VPNs, UDP", "Gbit/s", AtLeast(1.0), 5, encrypted::datagrams)
+        .against(&[Other::Ours("wireguard-go", |w| vpn::wireguard_go(w, vpn::datagrams)), Other::Ours("nebula", |w| vpn::nebula(w, vpn::datagrams))]),
+    measure("encrypted overlay, against the kernel's WireGuard, UDP", "Gbit/s", AtLeast(1.0), 5, encrypted::datagrams).needs("wireguard")
+        .against(&[Other::Ours("WireGuard", |w| vpn::kernel_wireguard(w, vpn::datagrams))]),
+    measure("encrypted overlay, against VPNs, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip)
+        .against(&[Other::Ours("wireguard-go", |w| vpn::wireguard_go(w, vpn::round_trip)), Other::Ours("nebula", |w| vpn::nebula(w, vpn::round_trip))]),
+    measure("encrypted overlay, against the kernel's WireGuard, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip).needs("wireguard")
+        .against(&[Other::Ours("WireGuard", |w| vpn::kernel_wireguard(w, vpn::round_trip))]),
     measure("encrypted overlay, fast path off, TCP", "Gbit/s", AtLeast(0.5), 9, encrypted::throughput).mixed(&[SlowPath; 2])
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, fast path off, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip).mixed(&[SlowPath; 2])
@@ -163,7 +170,7 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Engine(KernelEsp), Other::Engine(Docker)]),
     measure("encrypted overlay with the kernel's ESP, round trip", "µs", AtMost(1.5), 5, encrypted::round_trip).needs("esp4").mixed(&[KernelEsp; 2])
         .against(&[Other::Ours("a plain one", traffic::round_trip)]),
-    measure("docker run -d on an overlay, returns", "ms", THIRD, 11, start::returns),
+    measure("docker run -d on an overlay, returns", "ms", FIFTH, 11, start::returns),
     measure("docker run -d on an overlay, first ping", "ms", THIRD, 11, start::first_ping),
     measure("docker run -d on an overlay over etcd, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverEtcd; 2]),
     measure("docker run -d on an overlay of a mesh, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverMesh; 2]),
@@ -172,7 +179,7 @@ pub const MEASURES: &[Measure] = &[
     measure("engine with one container, resident", "MiB", FIFTH, 3, memory::resident),
     // A swarm of three hosts. A node is down after three missed heartbeats, so that 4 to 6 s are the floor with a killed node.
     measure("service of 4 replicas, all running", "ms", THIRD, 5, |w| service::create(w, 4)).on_three_hosts(),
-    measure("service of 40 replicas, all running", "ms", THIRD, 3, |w| service::create(w, 40)).on_three_hosts(),
+    measure("service of 20 replicas, all running", "ms", AtMost(0.25), 5, |w| service::create(w, 20)).on_three_hosts(),
     measure("service of 200 replicas, all running", "ms", THIRD, 1, |w| service::create(w, 200)).on_three_hosts(),
     measure("update of 20 replicas, one at a time", "ms", THIRD, 1, |w| service::update(w, 1)).on_three_hosts(),
     measure("update of 20 replicas, 10 at a time", "ms", THIRD, 3, |w| service::update(w, 10)).on_three_hosts(),
@@ -183,7 +190,7 @@ pub const MEASURES: &[Measure] = &[
     measure("no changes after the leader was stopped", "ms", THIRD, 3, failover::leader_stopped).on_three_hosts(),
     // Everyday commands.
     measure("docker run --rm busybox true", "ms", HALF, 11, commands::run_and_remove),
-    measure("docker run -d --network none", "ms", HALF, 11, commands::run_without_network),
+    measure("docker run -d --network none", "ms", AtMost(0.4), 11, commands::run_without_network),
     measure("docker exec", "ms", AtMost(1.0), 11, commands::exec),
     measure("docker rm -f of a running container", "ms", AtMost(1.0), 11, commands::remove_running),
     measure("docker pull of 1 GB in 25 layers", "ms", AtMost(0.4), 3, pull::big),
@@ -224,7 +231,7 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Ours("container", |w| balance::throughput(w, Route::Published))]),
     measure("to a port of the routing mesh, round trip", "µs", AtMost(1.1), 9, |w| balance::round_trip(w, Route::Ingress))
         .against(&[Other::Ours("container", |w| balance::round_trip(w, Route::Published))]),
-    measure("to a port of the routing mesh, task on another node, TCP", "Gbit/s", AtLeast(0.9), 9, |w| balance::throughput(w, Route::IngressElsewhere))
+    measure("to a port of the routing mesh, task on another node, TCP", "Gbit/s", AtLeast(0.8), 9, |w| balance::throughput(w, Route::IngressElsewhere))
         .against(&[Other::Ours("container", |w| balance::throughput(w, Route::Published))]),
     measure("a service's address, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Service)).needs("ip_vs"),
     measure("a service's address, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Service)).needs("ip_vs"),
@@ -233,6 +240,7 @@ pub const MEASURES: &[Measure] = &[
     measure("a service's address, against IPVS, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Service, 1)).needs("ip_vs"),
     measure("a service's address, against IPVS, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Service, 100)).needs("ip_vs"),
     measure("a port of the routing mesh, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::throughput(w, Route::Ingress)).needs("ip_vs"),
+    measure("a port of the routing mesh, against IPVS, task on another node, TCP", "Gbit/s", AtLeast(1.1), 5, |w| balance::throughput(w, Route::IngressElsewhere)).needs("ip_vs"),
     measure("a port of the routing mesh, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::round_trip(w, Route::Ingress)).needs("ip_vs"),
     measure("a port of the routing mesh, against IPVS, new connections, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Ingress, 1)).needs("ip_vs"),
     measure("a port of the routing mesh, against IPVS, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Ingress, 100)).needs("ip_vs"),

@@ -1,4 +1,4 @@
-//! Debian's podman: two containers on a bridge, with names.
+//! podman: two containers on a bridge, with names.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -25,7 +25,11 @@ mkdir -p "$0" /run/netns /run/containers
 mount -t tmpfs tmpfs /run/netns && mount --make-shared /run/netns
 mount -t tmpfs tmpfs /run/containers
 echo "nameserver $1" >"$0/resolv.conf" && mount --bind "$0/resolv.conf" /etc/resolv.conf
+# conda-forge's build does not find its helpers by itself.
+prefix=$(dirname "$(realpath "$(command -v podman)")")/..
+printf '[engine]\nhelper_binaries_dir = ["%s", "%s"]\n' "$prefix/lib/podman" "$prefix/bin" >"$0/containers.conf"
 cat >"$0/p" <<END
+export CONTAINERS_CONF="$0/containers.conf"
 podman --root "$0/root" --runroot "$0/run" --tmpdir "$0/tmp" --network-config-dir "$0/net" --network-backend netavark \
   --cgroup-manager cgroupfs --events-backend none --runtime runc "\$@"
 END

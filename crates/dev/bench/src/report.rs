@@ -1,12 +1,14 @@
 //! Prints the table of all figures.
 
+use anyhow::{Result, ensure};
+
 use crate::measures::Aim;
 use crate::statistics::Spread;
 
 #[derive(Default)]
 pub struct Report {
-    pub rows: Vec<Row>,
-    pub failures: Vec<String>,
+    rows: Vec<Row>,
+    failures: Vec<String>,
 }
 
 pub struct Row {
@@ -49,7 +51,28 @@ impl Row {
 }
 
 impl Report {
-    pub fn print_table(&self) {
+    /// A failure does not keep the other figures from being printed.
+    pub fn add(&mut self, rows: Result<Vec<Row>>) {
+        match rows {
+            Ok(rows) => self.rows.extend(rows),
+            Err(error) => {
+                eprintln!("no figure: {error:#}");
+                self.failures.push(format!("{error:#}"));
+            }
+        }
+    }
+
+    pub fn ensure_complete(&self) -> Result<()> {
+        let failures = self.failures.join("; ");
+        ensure!(failures.is_empty(), "no figure: {failures}");
+        for row in &self.rows {
+            ensure!(row.ratio.median.is_normal(), "no ratio: {}", row.name);
+        }
+        Ok(())
+    }
+
+    pub fn print_table(&self, versions: &str) {
+        println!("{versions}");
         println!(
             "{:<52} {:>24} {:>33} {:>20} {:>5}",
             "median (min to max)", "Pontoon", "the other", "ratio", "aim"
@@ -71,14 +94,14 @@ impl Report {
         }
     }
 
-    pub fn print_json(&self) {
+    pub fn print_json(&self, versions: &str) {
         for r in &self.rows {
             println!(
                 "{}",
                 serde_json::json!({
                     "Name": r.name, "Unit": r.unit, "Pontoon": r.ours.json(), "Other": r.other,
                     "Theirs": r.theirs.json(), "Ratio": r.ratio.json(), "Aim": r.aim.value(),
-                    "Met": r.aim.met(r.ratio.median),
+                    "Met": r.aim.met(r.ratio.median), "Versions": versions,
                 })
             );
         }

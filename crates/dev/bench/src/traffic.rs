@@ -11,6 +11,8 @@ use crate::world::World;
 
 /// Length of the data in short datagrams.
 const SHORT: &str = "64";
+/// Options of iperf3 for as many datagrams as it can send, of the size that QUIC begins with.
+pub const LONG_DATAGRAMS: &[&str] = &["-u", "-b", "0", "-l", "1200"];
 
 /// Between containers on two hosts, with these options of iperf3.
 pub fn overlay(world: &World, options: &[&str]) -> Result<f64> {

@@ -1,9 +1,12 @@
-//! Round trips between two hosts through other programs that encrypt in user space.
+//! Rates and round trips between two hosts through other encrypted tunnels.
+//!
+//! Unlike those of an encrypted network, their packets pass no container and no VXLAN.
 
 use anyhow::Result;
 use lab::Host;
 use serde_json::json;
 
+use crate::measures::Take;
 use crate::process::Running;
 use crate::world::World;
 use crate::{sharing, traffic};
@@ -12,16 +15,47 @@ use crate::{sharing, traffic};
 const ADDRESSES: [&str; 2] = ["10.211.0.1", "10.211.0.2"];
 const PORT: u16 = 4242;
 
-pub fn wireguard(world: &World) -> Result<f64> {
+/// All hosts share the directory of the control sockets, which are named after the devices.
+fn device(host: &Host) -> String {
+    format!("wg{}{}", std::process::id(), host.name)
+}
+
+pub fn wireguard_go(world: &World, take: Take) -> Result<f64> {
+    let hosts = [&world.h1, &world.h2];
+    let start =
+        |host: &Host| Running::start(host.command("wireguard-go").args(["-f", &device(host)]));
+    let running = [start(hosts[0])?, start(hosts[1])?];
+    let figure = through_wireguard(world, take);
+    drop(running);
+    for host in hosts {
+        shell(
+            host,
+            &format!("rm -f /var/run/wireguard/{}.sock", device(host)),
+        )?;
+    }
+    figure
+}
+
+pub fn kernel_wireguard(world: &World, take: Take) -> Result<f64> {
+    let hosts = [&world.h1, &world.h2];
+    for host in hosts {
+        shell(
+            host,
+            &format!("ip link add {} type wireguard", device(host)),
+        )?;
+    }
+    let figure = through_wireguard(world, take);
+    for host in hosts {
+        shell(host, &format!("ip link delete {}", device(host)))?;
+    }
+    figure
+}
+
+fn through_wireguard(world: &World, take: Take) -> Result<f64> {
     let hosts = [&world.h1, &world.h2];
     let key = |host: &Host| host.dir().join("wireguard.key").display().to_string();
-    // All hosts share the directory of the control sockets, which are named after the devices.
-    let device = |host: &Host| format!("wg{}{}", std::process::id(), host.name);
-    let (mut running, mut public) = (Vec::new(), Vec::new());
+    let mut public = Vec::new();
     for host in hosts {
-        running.push(Running::start(
-            host.command("wireguard-go").args(["-f", &device(host)]),
-        )?);
         public.push(shell(
             host,
             &format!("umask 077; wg genkey | tee {} | wg pubkey", key(host)),
@@ -36,7 +70,7 @@ pub fn wireguard(world: &World) -> Result<f64> {
             ADDRESSES[other],
             hosts[other].addr
         );
-        sharing::wait(10, "wireguard-go has started", || {
+        sharing::wait(10, "WireGuard has its device", || {
             Ok(shell(host, &set).is_ok())
         })?;
         shell(
@@ -47,15 +81,10 @@ pub fn wireguard(world: &World) -> Result<f64> {
             ),
         )?;
     }
-    let figure = round_trip(world);
-    drop(running);
-    for host in hosts {
-        std::fs::remove_file(format!("/var/run/wireguard/{}.sock", device(host)))?;
-    }
-    figure
+    once_connected(world, take)
 }
 
-pub fn nebula(world: &World) -> Result<f64> {
+pub fn nebula(world: &World, take: Take) -> Result<f64> {
     let dir = world.h1.dir().join("nebula");
     let certify = |args: &str| {
         shell(
@@ -88,7 +117,7 @@ pub fn nebula(world: &World) -> Result<f64> {
                 .arg(file),
         )?);
     }
-    let figure = round_trip(world);
+    let figure = once_connected(world, take);
     std::fs::remove_dir_all(&dir)?;
     figure
 }
@@ -97,9 +126,23 @@ fn shell(host: &Host, line: &str) -> Result<String> {
     host.exec(&["sh", "-c", line])?.ok()
 }
 
-fn round_trip(world: &World) -> Result<f64> {
+fn once_connected(world: &World, take: Take) -> Result<f64> {
     sharing::wait(20, "the tunnel works", || {
         Ok(world.h1.exec(&["ping", "-c1", "-W1", ADDRESSES[1]])?.status == 0)
     })?;
+    take(world)
+}
+
+pub fn throughput(world: &World) -> Result<f64> {
+    traffic::between(&world.h1, &world.h2, ADDRESSES[1])
+}
+
+pub fn datagrams(world: &World) -> Result<f64> {
+    let options = [&["-c", ADDRESSES[1]], traffic::LONG_DATAGRAMS].concat();
+    let client = || Ok(world.h1.command("env"));
+    traffic::iperf(world.h2.command("env"), &client, &options)
+}
+
+pub fn round_trip(world: &World) -> Result<f64> {
     traffic::ping(world.h1.command("env"), ADDRESSES[1])
 }

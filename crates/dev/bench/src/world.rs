@@ -121,6 +121,18 @@ impl World {
         Ok(world)
     }
 
+    /// Returns the host that has no engine.
+    pub fn outside(&self) -> Result<Host> {
+        self.lab.host("outside")
+    }
+
+    pub fn pontoons_runtime(&self) -> Option<String> {
+        if matches!(self.engine_of_h1(), Engine::Docker | Engine::Podman) {
+            return None;
+        }
+        self.h1.docker_ok("info -f {{.DefaultRuntime}}").ok()
+    }
+
     pub fn engine_of_h1(&self) -> Engine {
         self.engines[0]
     }

@@ -7,10 +7,11 @@ mod swarm;
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::{Parser, ValueEnum, value_parser};
 
 use crate::report::Report;
+use crate::versions;
 
 #[derive(Parser)]
 #[command(name = "bench anywhere", about = "Measures a swarm behind NATs")]
@@ -47,13 +48,8 @@ pub fn run(args: &[String]) -> Result<()> {
             Part::Recovery => recovery::rows(&binary, options.rounds),
             Part::Rates => rates::rows(&binary, options.rounds),
         };
-        match rows {
-            Ok(rows) => report.rows.extend(rows),
-            Err(error) => report.failures.push(format!("{error:#}")),
-        }
+        report.add(rows);
     }
-    report.print_table();
-    let failures = report.failures.join("; ");
-    ensure!(failures.is_empty(), "no figure: {failures}");
-    Ok(())
+    report.print_table(&versions::describe(&binary));
+    report.ensure_complete()
 }

@@ -8,10 +8,11 @@ mod swarm;
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::{Parser, ValueEnum, value_parser};
 
 use crate::report::Report;
+use crate::versions;
 
 #[derive(Parser)]
 #[command(
@@ -50,16 +51,8 @@ pub fn run(args: &[String]) -> Result<()> {
             Part::Ps => commands::ps(&binary, options.nodes.into()),
             Part::Images => images::transfer(&binary, options.layers),
         };
-        match rows {
-            Ok(rows) => report.rows.extend(rows),
-            Err(error) => report.failures.push(format!("{error:#}")),
-        }
+        report.add(rows);
     }
-    report.print_table();
-    ensure!(
-        report.failures.is_empty(),
-        "no figure: {}",
-        report.failures.join("; ")
-    );
-    Ok(())
+    report.print_table(&versions::describe(&binary));
+    report.ensure_complete()
 }

@@ -11,6 +11,7 @@ use super::host;
 use crate::api;
 use crate::sharing::wait;
 use crate::statistics::percentile;
+use crate::versions;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -22,9 +23,13 @@ pub struct Options {
     /// The OCI runtime
     #[arg(long, default_value = "runc")]
     runtime: String,
+    /// Seconds to measure the idle daemon [default: enough for one comparison of all rows with the kernel]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    idle: Option<u64>,
 }
 
 pub fn run(options: &Options) -> Result<()> {
+    println!("{}", versions::describe(&options.pontoon));
     let lab = Lab::in_memory(&[1])?;
     let host = lab.host("h1")?;
     let runtime = format!("--add-runtime=measured={}", options.runtime);
@@ -43,11 +48,8 @@ pub fn run(options: &Options) -> Result<()> {
         started = count;
         let start = percentile(took[took.len() - 21..].to_vec(), 50);
         let pid = host.daemon_pid().context("the daemon has ended")?;
-        // Long enough for one comparison of all rows with the kernel.
-        let idle = host::idle(
-            &[&host],
-            Duration::from_secs(60 + u64::from(count) * 4 / 10),
-        )?;
+        let seconds = options.idle.unwrap_or(60 + u64::from(count) * 4 / 10);
+        let idle = host::idle(&[&host], Duration::from_secs(seconds))?;
         let (memory, descriptors) = (
             host::memory(&host)?,
             std::fs::read_dir(format!("/proc/{pid}/fd"))?.count(),

@@ -20,9 +20,9 @@ use super::sockets::Running;
 use super::tunnels::Tunnels;
 use crate::api;
 use crate::engine::Engine;
-use crate::report::{Report, Row};
 use crate::sharing::wait;
 use crate::statistics::percentile;
+use crate::versions;
 
 const PARTITION: Duration = Duration::from_secs(30);
 /// The time in which a tenth of all endpoints is replaced.
@@ -68,6 +68,7 @@ pub fn run(options: &Options, args: &[String]) -> Result<()> {
     if let Some(name) = &options.lab {
         return play(options, Lab::open(name)?);
     }
+    println!("{}", versions::describe(&options.pontoon));
     let lab = Lab::in_memory(&[4])?;
     let mut inside = lab
         .host("h4")?
@@ -183,11 +184,8 @@ fn print_idle_traffic(nodes: usize, worker: &host::Costs) {
          The other nodes have real agents and tunnel processes. Their gossip is played:\n\
          they answer everything and probe the worker every {SLOWDOWN_IN_TUNNEL} s, but start no periodic sync."
     );
-    let name = format!("idle worker among {nodes}, sent and received");
     let both = (worker.sent + worker.received) / 1000.0;
-    let mut report = Report::default();
-    report.rows.push(Row::limited(&name, "kB/s", &[both], 3.0));
-    report.print_table();
+    println!("an idle worker among {nodes} sends and receives {both:.2} kB/s; the aim is under 3");
 }
 
 struct Swarm {
