@@ -53,11 +53,12 @@ static __always_inline int take(struct __sk_buff *skb, __u32 link_len)
 	__u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO;
 	if (frame.type == bpf_htons(ETH_P_IPV6))
 		flags |= ADJ_ROOM_DECAP_L3_IPV6;
-	__u32 port = to->port | (to->flags & FILTERED), is_router = to->flags & ROUTER, crossing = network->crossing;
-	// Kernels that do not know the second flag leave long packets marked as tunnelled. That only matters to who sends them on:
-	// a network card might cut them wrongly.
+	__u32 port = to->port | (to->flags & FILTERED), crossing = network->crossing;
+	// Kernels that do not know the second flag leave long packets marked as tunnelled. That matters to who has to cut them:
+	// a network card behind a router might do it wrongly, and a UDP socket drops them.
+	bool will_be_cut = to->flags & ROUTER || (skb->gso_size && flow.protocol != IPPROTO_TCP);
 	if (bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags | ADJ_ROOM_DECAP_L4_UDP) &&
-	    (is_router || bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags)))
+	    (will_be_cut || bpf_skb_adjust_room(skb, -(int)OVERHEAD, BPF_ADJ_ROOM_MAC, flags)))
 		return NEXT;
 	if ((!link_len && bpf_skb_change_head(skb, ETH_HLEN, 0)) || bpf_skb_store_bytes(skb, 0, &frame, sizeof(frame), 0))
 		return DROP;

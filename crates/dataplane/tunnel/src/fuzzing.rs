@@ -58,7 +58,7 @@ impl Tunnel {
         };
         Ok(Self {
             framing: Framing::new(&config, None)?,
-            merger: Merger::new(config.vxlan_port, true),
+            merger: Merger::new(config.vxlan_port, true, true),
             wire: Recorder::default(),
             now: Instant::now(),
             out: Outgoing::new(),

@@ -1,10 +1,10 @@
-//! GRO: merges consecutive TCP packets of a stream into one before they are written to a TUN device, which saves most of the
+//! GRO: merges consecutive TCP or UDP packets of a flow into one before they are written to a TUN device, which saves most of the
 //! kernel's work for them. Their data stays where it was received; the kernel gathers it.
 
 use std::ops::Range;
 
 use crate::checksum::Sum;
-use crate::layout::{Layout, MAX_HEADERS};
+use crate::layout::{Layout, MAX_HEADERS, TCP};
 use crate::offload::{Offload, Segments, Tunnel};
 
 const ACK: u8 = 0x10;
@@ -19,16 +19,22 @@ pub struct Merger {
     vxlan_port: Option<u16>,
     /// Whether packets inside VXLAN packets are joined, too.
     joins_vxlan: bool,
+    joins_udp: bool,
     stream: Option<Stream>,
     /// The first packet, and the data of the others.
     parts: Vec<Range<usize>>,
 }
 
-/// A TCP packet.
+/// A TCP or UDP packet.
 struct Segment {
     layout: Layout,
     headers: usize,
     data: usize,
+    tcp: Option<Tcp>,
+}
+
+#[derive(Clone, Copy)]
+struct Tcp {
     sequence: u32,
     flags: u8,
 }
@@ -45,10 +51,11 @@ struct Stream {
 }
 
 impl Merger {
-    pub fn new(vxlan_port: Option<u16>, joins_vxlan: bool) -> Self {
+    pub fn new(vxlan_port: Option<u16>, joins_vxlan: bool, joins_udp: bool) -> Self {
         Self {
             vxlan_port,
             joins_vxlan,
+            joins_udp,
             stream: None,
             parts: Vec::with_capacity(MAX_PARTS),
         }
@@ -67,7 +74,10 @@ impl Merger {
         packet: Range<usize>,
         write: &mut impl FnMut(&Offload, &[u8], &[Range<usize>]),
     ) {
-        let Some(next) = Segment::parse(&buffer[packet.clone()], self.vxlan_port) else {
+        let next = Layout::of(&buffer[packet.clone()], self.vxlan_port)
+            .filter(|layout| layout.protocol == TCP || self.joins_udp)
+            .and_then(|layout| Segment::parse(&buffer[packet.clone()], layout));
+        let Some(next) = next else {
             self.flush(buffer, write);
             return write(&Offload::default(), buffer, std::slice::from_ref(&packet));
         };
@@ -78,7 +88,9 @@ impl Merger {
         {
             stream.len += next.data;
             stream.complete = next.data < stream.first.data;
-            buffer[first.start + next.layout.l4 + 13] |= next.flags;
+            if let Some(tcp) = next.tcp {
+                buffer[first.start + next.layout.l4 + 13] |= tcp.flags;
+            }
             return self.parts.push(data);
         }
         self.flush(buffer, write);
@@ -108,14 +120,17 @@ impl Merger {
 
 impl Segment {
     /// Returns `None` if the packet must be delivered as it is.
-    fn parse(packet: &[u8], vxlan_port: Option<u16>) -> Option<Self> {
-        let layout = Layout::of_tcp(packet, vxlan_port)?;
+    fn parse(packet: &[u8], layout: Layout) -> Option<Self> {
         let headers = layout.headers(packet)?;
-        let tcp = packet.get(layout.l4..headers)?;
+        let l4 = packet.get(layout.l4..headers)?;
+        let tcp = (layout.protocol == TCP).then(|| Tcp {
+            sequence: u32::from_be_bytes([l4[4], l4[5], l4[6], l4[7]]),
+            flags: l4[13],
+        });
         // A checksum that another tunnel has left to us is the sum over the pseudo header. A complete one has this value only by
         // chance, and then it does no harm to compute it again.
         let sum = layout.pseudo_header(packet, packet.len());
-        let unfinished = packet[layout.checksum_field()] == sum.folded();
+        let unfinished = tcp.is_some() && packet[layout.checksum_field()] == sum.folded();
         if !unfinished && !sum.bytes(&packet[layout.l4..]).is_correct() {
             return None;
         }
@@ -123,13 +138,12 @@ impl Segment {
             layout,
             headers,
             data: packet.len() - headers,
-            sequence: u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]),
-            flags: tcp[13],
+            tcp,
         })
     }
 
     fn may_be_joined(&self) -> bool {
-        self.data > 0 && self.flags & !PSH == ACK
+        self.data > 0 && self.tcp.is_none_or(|tcp| tcp.flags & !PSH == ACK)
     }
 
     /// Zero where packets of one stream differ.
@@ -150,9 +164,12 @@ impl Segment {
                 _ => common[ip + 4..ip + 6].fill(0),
             }
         }
+        // The sequence number of TCP; length and checksum of UDP.
         common[l4 + 4..l4 + 8].fill(0);
-        common[l4 + 13] = 0;
-        common[l4 + 16..l4 + 18].fill(0);
+        if self.tcp.is_some() {
+            common[l4 + 13] = 0;
+            common[l4 + 16..l4 + 18].fill(0);
+        }
         common
     }
 }
@@ -161,12 +178,14 @@ impl Stream {
     /// Both slices begin with a packet's headers.
     fn continues_with(&self, next: &Segment, first: &[u8], packet: &[u8]) -> bool {
         let data = self.len - self.first.headers;
+        let leaves_gap =
+            |(first, next): (Tcp, Tcp)| next.sequence != first.sequence.wrapping_add(data as u32);
         if self.complete
             || !next.may_be_joined()
             || next.layout != self.first.layout
             || next.headers != self.first.headers
             || next.data > self.first.data
-            || next.sequence != self.first.sequence.wrapping_add(data as u32)
+            || self.first.tcp.zip(next.tcp).is_some_and(leaves_gap)
             || self.len + next.data > MAX_PACKET
         {
             return false;
@@ -202,8 +221,12 @@ impl Stream {
         }
         Offload {
             checksum,
-            segments: Segments::Tcp {
-                v6: packet[layout.ip] >> 4 == 6,
+            segments: if layout.protocol == TCP {
+                Segments::Tcp {
+                    v6: packet[layout.ip] >> 4 == 6,
+                }
+            } else {
+                Segments::Udp
             },
             size: data as u16,
             headers: headers as u16,

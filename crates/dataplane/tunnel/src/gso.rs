@@ -62,7 +62,9 @@ pub fn segments(
     let flags = headers.get(layout.l4 + 13).copied().unwrap_or_default();
     let unfinished = match checksums {
         Checksums::Complete => false,
-        Checksums::Unfinished { vxlan_port } => Layout::of_tcp(packet, vxlan_port) == Some(layout),
+        Checksums::Unfinished { vxlan_port } => {
+            protocol == TCP && Layout::of(packet, vxlan_port) == Some(layout)
+        }
     };
     let total = packet.len();
     for start in (data..total).step_by(size) {

@@ -31,9 +31,9 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Finds the headers of a TCP packet, which may be inside a VXLAN packet to this port. Returns `None` for any other
+    /// Finds the headers of a TCP or UDP packet, which may be inside a VXLAN packet to this port. Returns `None` for any other
     /// packet, for fragments, and if lengths are wrong.
-    pub fn of_tcp(packet: &[u8], vxlan_port: Option<u16>) -> Option<Self> {
+    pub fn of(packet: &[u8], vxlan_port: Option<u16>) -> Option<Self> {
         let (l4, protocol) = ip_header(packet)?;
         let direct = Self {
             outer_l4: None,
@@ -42,7 +42,6 @@ impl Layout {
             protocol,
         };
         let found = match protocol {
-            TCP => direct,
             UDP if vxlan_port.is_some_and(|port| number(packet, l4 + 2) == Some(port)) => {
                 // A zero checksum, so that the segments' outer headers differ in their lengths only.
                 if number(packet, l4 + 6)? != 0 {
@@ -57,9 +56,14 @@ impl Layout {
                     protocol,
                 }
             }
-            _ => return None,
+            _ => direct,
         };
-        (found.protocol == TCP && found.headers(packet)? <= packet.len()).then_some(found)
+        let is_known = match found.protocol {
+            TCP => true,
+            UDP => found.l4 + usize::from(number(packet, found.l4 + 4)?) == packet.len(),
+            _ => false,
+        };
+        (is_known && found.headers(packet)? <= packet.len()).then_some(found)
     }
 
     /// The length of all headers.

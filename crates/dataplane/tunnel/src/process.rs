@@ -277,7 +277,10 @@ impl Tunnel {
     /// Returns how soon to call it again.
     fn poll(&mut self) -> Duration {
         let framing = self.framing.load();
-        if let (Some(host), Some(swarm)) = (&mut self.swarm_host, framing.swarm()) {
+        // A socket on one address has no use for the host's new ones.
+        if self.config.listen.ip().is_unspecified()
+            && let (Some(host), Some(swarm)) = (&mut self.swarm_host, framing.swarm())
+        {
             host.update_addresses(swarm);
         }
         if let Some(pump) = self.pumps.first() {

@@ -47,7 +47,7 @@ impl Pump {
         framing: Arc<ArcSwap<Framing>>,
         failed: UnboundedSender<io::Error>,
     ) -> io::Result<Self> {
-        let merger = Merger::new(vxlan_port, tun.joins_vxlan);
+        let merger = Merger::new(vxlan_port, tun.joins_vxlan, tun.joins_udp);
         let stop = eventfd(0, EventfdFlags::CLOEXEC)?;
         let ends = Arc::new(Ends {
             tun,

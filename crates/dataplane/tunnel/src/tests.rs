@@ -7,13 +7,13 @@ use proptest::prelude::*;
 use crate::checksum::Sum;
 use crate::gro::{MAX_PARTS, Merger};
 use crate::gso::{Checksums, segments};
-use crate::layout::{Layout, TCP};
+use crate::layout::{Layout, TCP, UDP};
 use crate::offload::{HEADER, Offload, Segments, Tunnel};
 
 const VXLAN_PORT: u16 = 4789;
 
-/// A long TCP packet as the kernel gives it to us, with the sum over the pseudo header as its checksum.
-fn long_packet(v6: bool, vxlan: bool, data: &[u8], size: u16) -> (Vec<u8>, Offload) {
+/// A long packet as the kernel gives it to us, with the sum over the pseudo header as its checksum.
+fn long_packet(protocol: u8, v6: bool, vxlan: bool, data: &[u8], size: u16) -> (Vec<u8>, Offload) {
     let ip = |inner: &[u8], protocol: u8| {
         let mut packet = match v6 {
             true => vec![0u8; 40],
@@ -34,8 +34,9 @@ fn long_packet(v6: bool, vxlan: bool, data: &[u8], size: u16) -> (Vec<u8>, Offlo
     // Close to the end of the sequence numbers, 32 bytes of header, ACK and PSH.
     tcp[4..8].copy_from_slice(&[0xff, 0xff, 0xff, 0]);
     (tcp[12], tcp[13]) = (0x80, 0x18);
-    tcp.extend(data);
-    let mut packet = ip(&tcp, TCP);
+    // UDP has its ports in the same place.
+    let header = if protocol == TCP { &tcp } else { &tcp[..8] };
+    let mut packet = ip(&[header, data].concat(), protocol);
     let (mut outer_l4, mut start) = (None, 0);
     if vxlan {
         let mut udp = vec![
@@ -53,7 +54,7 @@ fn long_packet(v6: bool, vxlan: bool, data: &[u8], size: u16) -> (Vec<u8>, Offlo
         udp.extend(if v6 { [0x86, 0xdd] } else { [8, 0] });
         udp.extend(&packet);
         let inner_len = packet.len();
-        packet = ip(&udp, crate::layout::UDP);
+        packet = ip(&udp, UDP);
         start = packet.len() - inner_len;
         outer_l4 = Some(start - 30);
     }
@@ -62,17 +63,21 @@ fn long_packet(v6: bool, vxlan: bool, data: &[u8], size: u16) -> (Vec<u8>, Offlo
         outer_l4,
         ip: start,
         l4,
-        protocol: TCP,
+        protocol,
     };
     let len = packet.len();
     layout.set_lengths(&mut packet, len, 0);
     let pseudo_header = layout.pseudo_header(&packet, len).folded();
     packet[layout.checksum_field()].copy_from_slice(&pseudo_header);
     let offload = Offload {
-        checksum: Some((l4 as u16, 16)),
-        segments: Segments::Tcp { v6 },
+        checksum: Some((l4 as u16, layout.checksum_offset() as u16)),
+        segments: if protocol == TCP {
+            Segments::Tcp { v6 }
+        } else {
+            Segments::Udp
+        },
         size,
-        headers: l4 as u16 + 32,
+        headers: (l4 + header.len()) as u16,
         tunnel: outer_l4.map(|outer_l4| Tunnel {
             v6,
             outer_l4: outer_l4 as u16,
@@ -85,13 +90,14 @@ fn long_packet(v6: bool, vxlan: bool, data: &[u8], size: u16) -> (Vec<u8>, Offlo
 proptest! {
     #[test]
     fn a_long_packet_arrives_as_it_was_sent(
+        protocol in prop::sample::select(vec![TCP, UDP]),
         v6: bool,
         vxlan: bool,
         complete: bool,
         data in prop::collection::vec(any::<u8>(), 1..60_000),
         size in 500u16..1400,
     ) {
-        let (mut packet, offload) = long_packet(v6, vxlan, &data, size);
+        let (mut packet, offload) = long_packet(protocol, v6, vxlan, &data, size);
         let original = packet.clone();
         if vxlan {
             // The kernel's VXLAN device leaves another checksum to us, which we replace by none.
@@ -104,9 +110,9 @@ proptest! {
         };
         let (mut buffer, mut ranges) = (Vec::new(), Vec::new());
         let cut = segments(&mut packet, &offload, checksums, |segment| {
-            let layout = Layout::of_tcp(segment, Some(VXLAN_PORT)).unwrap();
+            let layout = Layout::of(segment, Some(VXLAN_PORT)).unwrap();
             let sum = layout.pseudo_header(segment, segment.len());
-            match complete {
+            match complete || protocol == UDP {
                 true => assert!(sum.bytes(&segment[layout.l4..]).is_correct()),
                 false => assert_eq!(segment[layout.checksum_field()], sum.folded()),
             }
@@ -126,7 +132,7 @@ proptest! {
             let parts: Vec<_> = parts.iter().map(|part| &buffer[part.clone()]).collect();
             written.push((*offload, parts.concat()));
         };
-        let mut merger = Merger::new(Some(VXLAN_PORT), true);
+        let mut merger = Merger::new(Some(VXLAN_PORT), true, true);
         for range in ranges {
             merger.push(&mut buffer, range, &mut write);
         }
@@ -139,21 +145,51 @@ proptest! {
         }
     }
 
+    #[test]
+    fn datagrams_keep_their_bounds_and_their_order(
+        v6: bool,
+        vxlan: bool,
+        sizes in prop::collection::vec(prop::sample::select(vec![0, 1, 700, 1200]), 1..100),
+    ) {
+        let sent: Vec<Vec<u8>> = (0..).zip(sizes).map(|(number, size)| vec![number; size]).collect();
+        let mut received = Vec::new();
+        let mut write = |offload: &Offload, buffer: &[u8], parts: &[Range<usize>]| {
+            let parts: Vec<_> = parts.iter().map(|part| &buffer[part.clone()]).collect();
+            segments(&mut parts.concat(), offload, Checksums::Complete, |packet| {
+                let layout = Layout::of(packet, Some(VXLAN_PORT)).unwrap();
+                received.push(packet[layout.l4 + 8..].to_vec());
+            });
+        };
+        let mut merger = Merger::new(Some(VXLAN_PORT), true, true);
+        let mut buffer = Vec::new();
+        for data in &sent {
+            let (mut packet, mut offload) = long_packet(UDP, v6, vxlan, data, 0);
+            offload.segments = Segments::None;
+            let start = buffer.len();
+            segments(&mut packet, &offload, Checksums::Complete, |packet| buffer.extend(packet));
+            let range = start..buffer.len();
+            merger.push(&mut buffer, range, &mut write);
+        }
+        merger.flush(&mut buffer, &mut write);
+        prop_assert!(received == sent);
+    }
+
     /// Whatever comes from the network or the kernel.
     #[test]
     fn damaged_packets_do_no_harm(
+        protocol in prop::sample::select(vec![TCP, UDP]),
         v6: bool,
         vxlan: bool,
         changes in prop::collection::vec((0usize..200, any::<u8>()), 1..6),
         header: [u8; HEADER],
         len in 0usize..3000,
     ) {
-        let (mut packet, offload) = long_packet(v6, vxlan, &[7; 2500], 1000);
+        let (mut packet, offload) = long_packet(protocol, v6, vxlan, &[7; 2500], 1000);
         for (at, value) in changes {
             packet[at] = value;
         }
         packet.truncate(len);
-        let mut merger = Merger::new(Some(VXLAN_PORT), true);
+        let mut merger = Merger::new(Some(VXLAN_PORT), true, true);
         let mut write = |_: &Offload, _: &[u8], _: &[Range<usize>]| {};
         let mut buffer = packet.repeat(2);
         for range in [0..packet.len(), packet.len()..buffer.len()] {

@@ -16,11 +16,14 @@ use crate::vxlan_queue::VxlanQueue;
 const ETHERNET_HEADER: u16 = 14;
 const TUN_F_UDP_TUNNEL_GSO: c_uint = 0x80;
 const TUN_F_UDP_TUNNEL_GSO_CSUM: c_uint = 0x100;
-/// Long TCP packets, and long TCP packets inside VXLAN packets (since Linux 6.17). The first that the kernel knows is used.
+/// Long TCP and UDP packets, also inside VXLAN packets (since Linux 6.17); or only long TCP packets. The first that the kernel
+/// knows is used.
 const OFFLOADS: [c_uint; 2] = [
     libc::TUN_F_CSUM
         | libc::TUN_F_TSO4
         | libc::TUN_F_TSO6
+        | libc::TUN_F_USO4
+        | libc::TUN_F_USO6
         | TUN_F_UDP_TUNNEL_GSO
         | TUN_F_UDP_TUNNEL_GSO_CSUM,
     libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6,
@@ -33,6 +36,8 @@ pub struct Tun {
     file: File,
     /// Whether the kernel takes long packets inside VXLAN packets.
     pub joins_vxlan: bool,
+    /// Whether it takes long UDP packets. Some kernels before 6.17 would too, but lose those that are for a tunnel's socket.
+    pub joins_udp: bool,
     /// Gets such packets if the device itself would cut them.
     pub vxlan_queue: Option<VxlanQueue>,
     /// Added to the position of the outer UDP header in such packets.
@@ -66,7 +71,8 @@ impl Tun {
             // SAFETY: the argument is a number.
             unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETOFFLOAD, offloads) == 0 }
         });
-        let mut joins_vxlan = accepted.is_some_and(|offloads| offloads & TUN_F_UDP_TUNNEL_GSO != 0);
+        let has_all_offloads = accepted == Some(OFFLOADS[0]);
+        let mut joins_vxlan = has_all_offloads;
         let mut vxlan_queue = None;
         if carries_vxlan && !joins_vxlan {
             // It stays open if the next step fails: the programs of a former process may be attached.
@@ -81,6 +87,7 @@ impl Tun {
         Ok(Self {
             file,
             joins_vxlan,
+            joins_udp: has_all_offloads,
             vxlan_queue,
             outer_l4_bias: AtomicU16::new(0),
         })

@@ -1,12 +1,16 @@
 //! Packets of overlay networks pass by bridge and VXLAN device.
 
-use std::time::Instant;
+use std::collections::BTreeSet;
+use std::io::IoSlice;
+use std::net::UdpSocket;
+use std::time::{Duration, Instant};
 
 use super::encryption_failures::{capture, packets};
 use crate::common::background::Background;
-use crate::common::container::{address, can_ping, pid, run};
+use crate::common::container::{address, address_v6, can_ping, pid, run};
 use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, wait_until};
 use lab::Host;
+use socket2::{MsgHdr, SockRef};
 
 const PONTOON: &str = env!("CARGO_BIN_EXE_pontoon");
 
@@ -94,6 +98,73 @@ fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
     wait_until(10, "the fast path ends", || !is_fast());
     let text = why(&there);
     assert!(text.contains("--fast-path=off"), "{text}");
+    lab.assert_clean();
+}
+
+/// Sends batches of datagrams with `UDP_SEGMENT`, as QUIC does, and waits for each batch.
+fn exchange_batches(from: &Host, to: &Host, address: &str) {
+    let bind = |host: &Host, address: &str| {
+        let netns = format!("/proc/{}/ns/net", pid(host, "c1"));
+        let socket = netstate::run_in_netns(netns.as_ref(), || UdpSocket::bind((address, 0)));
+        socket.unwrap().unwrap()
+    };
+    let receiver = bind(to, address);
+    receiver
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .unwrap();
+    let sender = bind(
+        from,
+        if address.contains(':') {
+            "::"
+        } else {
+            "0.0.0.0"
+        },
+    );
+    sender.connect(receiver.local_addr().unwrap()).unwrap();
+    // A `cmsghdr`: its length, `SOL_UDP`, `UDP_SEGMENT`, and the size of each datagram.
+    let control = [
+        &18usize.to_ne_bytes()[..],
+        &17i32.to_ne_bytes(),
+        &103i32.to_ne_bytes(),
+        &1000u16.to_ne_bytes(),
+    ]
+    .concat();
+    for round in 0..100 {
+        let batch: Vec<u8> = (0..20_500u32).map(|at| (round + at / 100) as u8).collect();
+        let parts = [IoSlice::new(&batch)];
+        let message = MsgHdr::new().with_buffers(&parts).with_control(&control);
+        SockRef::from(&sender).sendmsg(&message, 0).unwrap();
+        let mut missing: BTreeSet<&[u8]> = batch.chunks(1000).collect();
+        while !missing.is_empty() {
+            let mut datagram = [0; 2000];
+            let len = receiver.recv(&mut datagram).unwrap();
+            assert!(missing.remove(&datagram[..len]), "{address}, round {round}");
+        }
+    }
+}
+
+#[test]
+fn batches_of_datagrams_arrive_whole() {
+    if skip_on_docker("Docker has no fast path") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = &lab.hosts();
+    for (network, options) in [("plain", ""), ("secret", "--opt encrypted")] {
+        h1.ok(&format!(
+            "docker network create -d overlay --attachable --ipv6 {options} {network}"
+        ));
+        for host in [h1, h2] {
+            run(host, "c1", &format!("--network {network}"));
+        }
+        for to in [address(h2, "c1", network), address_v6(h2, "c1", network)] {
+            wait_until(20, "they reach each other", || can_ping(h1, "c1", &to));
+            exchange_batches(h1, h2, &to);
+        }
+        for host in [h1, h2] {
+            host.ok("docker rm -f c1");
+        }
+    }
     lab.assert_clean();
 }
 
