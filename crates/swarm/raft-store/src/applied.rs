@@ -86,11 +86,17 @@ impl Shared {
     fn apply_transaction(&self, last: Position, request: &[u8]) -> Result<u64, Error> {
         let decoded = pb::InternalRaftRequest::decode(request)
             .map_err(|error| Error::Storage(format!("log entry {}: {error}", last.index)))?;
+        self.lock().lossy |= decoded.encoded_len() != request.len();
+        // A decoded object has lists with room for four elements, which takes twice the memory of a copy.
+        self.apply_actions(last, decoded.action.clone());
+        Ok(decoded.id)
+    }
+
+    /// Applies the committed entry that has these actions.
+    pub fn apply_actions(&self, last: Position, actions: Vec<pb::StoreAction>) {
         let mut applied = self.lock();
         applied.last = last;
-        applied.lossy |= decoded.encoded_len() != request.len();
-        let id = decoded.id;
-        match applied.state.apply(last.index, decoded.action) {
+        match applied.state.apply(last.index, actions) {
             Ok(commit) => {
                 self.publish(&mut applied, commit);
             }
@@ -98,7 +104,6 @@ impl Shared {
                 tracing::error!(entry = last.index, %error, "a log entry breaks the store's rules: it has no effect");
             }
         }
-        Ok(id)
     }
 
     /// Replaces everything by what a snapshot contains.

@@ -81,9 +81,8 @@ macro_rules! define_objects {
             pub(crate) fn into_target(self) -> Target {
                 match self { $(Self::$kind(object) => Target::$kind(Arc::unwrap_or_clone(object))),* }
             }
-            /// Copies the object: a decoded one has lists with room for four elements, which takes twice the memory.
-            pub(crate) fn from_target(target: &Target) -> Self {
-                match target { $(Target::$kind(object) => object.clone().into()),* }
+            pub(crate) fn from_target(target: Target) -> Self {
+                match target { $(Target::$kind(object) => object.into()),* }
             }
         }
     };

@@ -10,13 +10,14 @@ use imbl::ordmap::DiffItem;
 /// of many tasks copies and compares lots of them for each change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Id {
-    Short([u8; 30], u8),
+    /// The first eight bytes, which decide nearly all comparisons; the others; and the length.
+    Short(u64, [u8; 22], u8),
     Long(Arc<str>),
 }
 
 impl Id {
     /// The first one in the order.
-    pub const MIN: Self = Self::Short([0; 30], 0);
+    pub const MIN: Self = Self::Short(0, [0; 22], 0);
 }
 
 impl From<&str> for Id {
@@ -25,7 +26,8 @@ impl From<&str> for Id {
         match (bytes.get_mut(..id.len()), u8::try_from(id.len())) {
             (Some(start), Ok(length)) => {
                 start.copy_from_slice(id.as_bytes());
-                Self::Short(bytes, length)
+                let [a, b, c, d, e, f, g, h, rest @ ..] = bytes;
+                Self::Short(u64::from_be_bytes([a, b, c, d, e, f, g, h]), rest, length)
             }
             _ => Self::Long(id.into()),
         }

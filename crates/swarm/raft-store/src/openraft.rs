@@ -137,7 +137,7 @@ fn apply(applied: &mut Applied, index: u64, entry: &[u8]) -> Option<()> {
     }
     state.version = index;
     for action in request.action {
-        let mut object = Object::from_target(action.target.as_ref()?);
+        let mut object = Object::from_target(action.target.clone()?);
         if action.action() == pb::StoreActionKind::StoreActionRemove {
             state.delete(object.kind(), object.id());
         } else {

@@ -158,7 +158,7 @@ impl State {
         for action in actions {
             let kind = action.action();
             let target = action.target.ok_or(Error::NotFound)?;
-            let object = Object::from_target(&target);
+            let object = Object::from_target(target);
             let known = state.get(object.kind(), object.id()).is_some();
             changes.push(match kind {
                 pb::StoreActionKind::StoreActionCreate if known => return Err(Error::Exists),

@@ -71,6 +71,8 @@ pub struct Replica {
     contacts: BTreeMap<u64, pb::RaftMember>,
     /// Ids of proposals that are not applied yet.
     proposed: BTreeSet<u64>,
+    /// This leader's requests by the index and term of their entries, which it need not decode then.
+    own_entries: BTreeMap<(u64, u64), pb::InternalRaftRequest>,
     /// Reads that wait until an entry is applied: its index and the read's id.
     reads: Vec<(u64, u64)>,
     /// The log's last index when this manager was elected.
@@ -137,6 +139,8 @@ impl Replica {
         self.node
             .propose(Vec::new(), request.encode_to_vec())
             .map_err(|_| Error::NotLeader)?;
+        let index = self.node.raft.raft_log.last_index();
+        self.own_entries.insert((index, term), request);
         self.proposed.insert(id);
         Ok(())
     }
@@ -223,7 +227,15 @@ impl Replica {
 
     fn apply(&mut self, entries: Vec<Entry>, emit: &mut dyn FnMut(Event)) -> Result<(), Error> {
         for entry in entries {
-            let (id, change) = self.shared.apply(&entry)?;
+            let Entry { index, term, .. } = entry;
+            let (id, change) = match self.own_entries.remove(&(index, term)) {
+                Some(request) => {
+                    self.shared
+                        .apply_actions(Position { index, term }, request.action);
+                    (request.id, None)
+                }
+                None => self.shared.apply(&entry)?,
+            };
             if let Some(MemberChange::Remove(raft_id)) = &change {
                 self.contacts.remove(raft_id);
             }
@@ -248,6 +260,7 @@ impl Replica {
             self.elected_at.get_or_insert(last);
         } else {
             self.elected_at = None;
+            self.own_entries.clear();
             for id in std::mem::take(&mut self.proposed) {
                 emit(Event::Done(id, Err(Error::NotLeader)));
             }

@@ -110,6 +110,7 @@ impl Replica {
             shared,
             contacts,
             proposed: BTreeSet::new(),
+            own_entries: Default::default(),
             reads: Vec::new(),
             elected_at: None,
             last_snapshot: applied,

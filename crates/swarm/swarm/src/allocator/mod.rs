@@ -23,6 +23,7 @@ mod subnets;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use ipnet::IpNet;
@@ -48,6 +49,10 @@ pub struct Allocator {
     networks: Networks,
     ports: Ports,
     pending: Work,
+    /// Tasks whose nodes may lack an address in one of their networks.
+    placed: Vec<Arc<pb::Task>>,
+    /// Nodes whose lack of an address is in the log.
+    reported_nodes: BTreeSet<String>,
     /// Objects whose allocation has failed. They are tried again when something was released.
     failed: Work,
     /// Slots in which a task has stopped since the last run.
@@ -162,7 +167,7 @@ impl Allocator {
         }
     }
 
-    fn task_changed(&mut self, task: &pb::Task, removed: bool) {
+    fn task_changed(&mut self, task: &Arc<pb::Task>, removed: bool) {
         let holder: Holder = (Kind::Task, task.id.clone());
         let released = removed || task.ended();
         self.networks.set_used(
@@ -172,7 +177,11 @@ impl Allocator {
                 false => addresses::attachment_addresses(&task.networks),
             },
         );
-        self.pending.nodes.insert(task.node_id.clone());
+        if released {
+            self.pending.nodes.insert(task.node_id.clone());
+        } else if !task.node_id.is_empty() {
+            self.placed.push(task.clone());
+        }
         if removed || task.has_stopped() {
             self.vacated.insert(task.slot_id());
         }
@@ -192,6 +201,7 @@ impl Allocator {
         let vacated = std::mem::take(&mut self.vacated);
         let successors = pass.take_tasks_in(&vacated, &mut self.failed.tasks);
         self.pending.tasks.extend(successors);
+        self.check_placed_tasks(pass.state());
         // A node that lacks an address must not take a successor's either: it waits for the retry.
         for node in &self.failed.nodes {
             self.networks.released |= self.pending.nodes.remove(node);

@@ -14,8 +14,21 @@ use crate::ext::{NetworkExt, NodeExt, TaskExt};
 use crate::pass::Pass;
 
 impl Allocator {
+    /// Most tasks come to a node that has their networks already. Its other tasks need no look then.
+    pub(super) fn check_placed_tasks(&mut self, state: &State) {
+        for task in std::mem::take(&mut self.placed) {
+            if let Some(node) = state.nodes.get(&task.node_id)
+                && !network_ids(&task.networks)
+                    .all(|id| network_ids(&node.attachments).any(|own| own == id))
+            {
+                self.pending.nodes.insert(node.id.clone());
+            }
+        }
+    }
+
     pub(super) fn allocate_nodes(&mut self, pass: &mut Pass) -> Result<(), Error> {
         for id in std::mem::take(&mut self.pending.nodes) {
+            let was_reported = self.reported_nodes.remove(&id);
             let state = pass.state();
             let Some(node) = state.nodes.get(&id) else {
                 continue;
@@ -42,12 +55,15 @@ impl Allocator {
                         ..Default::default()
                     }),
                     Err(reason) => {
-                        tracing::warn!(
-                            node = id,
-                            network = network.id,
-                            reason,
-                            "failed to allocate an address for a node"
-                        );
+                        if !was_reported {
+                            tracing::warn!(
+                                node = id,
+                                network = network.id,
+                                reason,
+                                "failed to allocate an address for a node"
+                            );
+                        }
+                        self.reported_nodes.insert(id.clone());
                         self.failed.nodes.insert(id.clone());
                     }
                 }
@@ -62,12 +78,18 @@ impl Allocator {
     }
 }
 
+fn network_ids(attachments: &[pb::NetworkAttachment]) -> impl Iterator<Item = &str> {
+    attachments
+        .iter()
+        .filter_map(|attachment| Some(attachment.network.as_ref()?.id.as_str()))
+}
+
 fn needed_networks<'a>(state: &'a State, node: &pb::Node) -> BTreeMap<&'a str, &'a pb::Network> {
     let attached = state
         .node_tasks(&node.id)
         .filter(|task| !task.ended())
-        .flat_map(|task| &task.networks)
-        .filter_map(|attachment| state.networks.get(&attachment.network.as_ref()?.id));
+        .flat_map(|task| network_ids(&task.networks))
+        .filter_map(|id| state.networks.get(id));
     let ingress = state
         .networks
         .values()

@@ -7,7 +7,7 @@ use swarm_wire::pb;
 use super::generic;
 use super::load::{self, Load};
 use crate::constraint::{self, Constraint};
-use crate::ext::{NodeExt, TaskExt};
+use crate::ext::{NetworkExt, NodeExt, TaskExt};
 use crate::images::{Pin, runs_architecture};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +29,8 @@ pub struct Filters<'a> {
     host_ports: BTreeSet<(i32, u32)>,
     generic: Vec<pb::GenericResource>,
     pin: Option<Pin>,
+    /// Docker cannot create one of its networks.
+    needs_pontoon: bool,
 }
 
 impl<'a> Filters<'a> {
@@ -42,6 +44,11 @@ impl<'a> Filters<'a> {
             host_ports: load::host_ports(task),
             generic: generic::reserved(task),
             pin: Pin::of(task.spec.as_ref()),
+            needs_pontoon: task
+                .networks
+                .iter()
+                .flat_map(|attachment| &attachment.network)
+                .any(NetworkExt::needs_pontoon),
         }
     }
 
@@ -53,7 +60,7 @@ impl<'a> Filters<'a> {
             Some(Refusal::Resources)
         } else if !self.plugins(node) {
             Some(Refusal::Plugin)
-        } else if !self.networks(node) {
+        } else if self.needs_pontoon && !node.runs_pontoon() {
             Some(Refusal::Network)
         } else if !self.constraints.iter().all(|c| c.matches(node)) {
             Some(Refusal::Constraint)
@@ -92,9 +99,8 @@ impl<'a> Filters<'a> {
             return true;
         };
         let has = |kind: &str, name: &str| {
-            let latest = format!("{name}:latest");
             let mut of_kind = engine.plugins.iter().filter(|plugin| plugin.r#type == kind);
-            of_kind.any(|plugin| plugin.name == name || plugin.name == latest)
+            of_kind.any(|plugin| matches!(plugin.name.strip_prefix(name), Some("" | ":latest")))
         };
         let networks = self.task.networks.iter();
         let drivers =
@@ -121,11 +127,6 @@ impl<'a> Filters<'a> {
             .map_or("", |driver| &driver.name);
         let reports_log_drivers = engine.plugins.iter().any(|plugin| plugin.r#type == "Log");
         matches!(log, "" | "none") || !reports_log_drivers || has("Log", log)
-    }
-
-    fn networks(&self, node: &pb::Node) -> bool {
-        let mut networks = self.task.networks.iter();
-        networks.all(|a| a.network.as_ref().is_none_or(|n| node.supports(n)))
     }
 
     fn platform(&self, node: &pb::Node) -> bool {

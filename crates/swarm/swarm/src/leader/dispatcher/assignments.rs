@@ -75,34 +75,32 @@ impl Assignments {
 
     fn changes(&mut self, state: &State) -> Vec<pb::AssignmentChange> {
         let mut changes = Vec::new();
-        let (mut current, mut tasks) = (BTreeMap::new(), Vec::new());
+        let mut tasks = Vec::new();
         for task in state.node_tasks(&self.node_id) {
             if state_of(task) < TaskState::Assigned as i32 {
                 continue;
             }
-            let known = self.tasks.get(&task.id).copied();
-            let sent = match known {
-                Some(known) if known.version == version_of(task) => known,
-                _ => {
-                    let next = Sent::new(task);
-                    let has_started = state_of(task) > TaskState::Assigned as i32;
-                    if !(has_started && known.is_some_and(|known| known.content == next.content)) {
-                        changes.push(update(Item::Task(pb::Task::clone(task))));
-                    }
-                    next
-                }
-            };
-            current.insert(task.id.clone(), sent);
             tasks.push(task);
+            let known = self.tasks.get(&task.id).copied();
+            if known.is_some_and(|known| known.version == version_of(task)) {
+                continue;
+            }
+            let next = Sent::new(task);
+            let has_started = state_of(task) > TaskState::Assigned as i32;
+            if !(has_started && known.is_some_and(|known| known.content == next.content)) {
+                changes.push(update(Item::Task(pb::Task::clone(task))));
+            }
+            self.tasks.insert(task.id.clone(), next);
         }
-        let gone = self.tasks.keys().filter(|id| !current.contains_key(*id));
-        changes.extend(gone.map(|id| {
-            remove(Item::Task(pb::Task {
-                id: id.clone(),
-                ..Default::default()
-            }))
-        }));
-        self.tasks = current;
+        if self.tasks.len() > tasks.len() {
+            let current: BTreeSet<&String> = tasks.iter().map(|task| &task.id).collect();
+            for (id, _) in self.tasks.extract_if(.., |id, _| !current.contains(id)) {
+                changes.push(remove(Item::Task(pb::Task {
+                    id,
+                    ..Default::default()
+                })));
+            }
+        }
         self.dependency_changes(state, &tasks, &mut changes);
         changes
     }
