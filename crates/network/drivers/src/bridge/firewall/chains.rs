@@ -22,6 +22,9 @@ const LOOPBACK_INTERFACES: [&str; 2] = ["lo", "loopback0"];
 /// A chain of the IPv6 table, with a rule for each network.
 const TO_GATEWAY: &str = "to_gateway";
 
+/// The chain for new connections to an address of the host.
+const TO_HOST: &str = "to_host";
+
 /// The table with all sets and chains. Every bridge network has these rows, so they stay until the last one is removed.
 pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
     let firewall = &host.firewall;
@@ -52,6 +55,7 @@ pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
     }
     let from_host = nat(Hook::Output, priority::DSTNAT);
     rows.extend(table.base_chain("output", from_host, translate_published(table, host)));
+    rows.extend(table.chain(TO_HOST, find_port(table)));
     rows.extend(table.chain(PUBLISHED, accept_published(table)));
     let forward = filter(Hook::Forward, priority::FILTER);
     rows.extend(table.base_chain("forward", forward, filter_forwarded(table, firewall)));
@@ -117,12 +121,22 @@ fn translate_published(table: &IpTable, host: &Host) -> Vec<Vec<Statement>> {
             not: false,
         }
     };
+    // One route lookup serves all maps.
+    rules.push(vec![
+        to_host,
+        Statement::Verdict(Verdict::Jump(TO_HOST.into())),
+    ]);
+    rules
+}
+
+fn find_port(table: &IpTable) -> Vec<Vec<Statement>> {
+    let mut rules = Vec::new();
     for map in PortMap::ALL {
         // This map leads the ports of services to the ingress sandbox.
         if matches!(map, PortMap::AtAnyAddress) {
-            rules.push([vec![to_host.clone()], local_tasks::translate(table)].concat());
+            rules.push(local_tasks::translate(table));
         }
-        rules.push(vec![to_host.clone(), map.translate(table)]);
+        rules.push(vec![map.translate(table)]);
     }
     rules
 }
@@ -141,11 +155,12 @@ fn accept_published(table: &IpTable) -> Vec<Vec<Statement>> {
 fn filter_forwarded(table: &IpTable, firewall: &Firewall) -> Vec<Vec<Statement>> {
     let if_published = || Statement::Verdict(Verdict::Jump(PUBLISHED.into()));
     let (from, to) = (Field::IifName, Field::OifName);
+    let elsewhere = || not_in_set(&[from, to], SAME_BRIDGE);
     let mut rules = vec![
-        vec![in_set(&[from, to], SAME_BRIDGE), ACCEPT],
-        vec![in_set(&[from], INTERNAL), DROP],
-        vec![in_set(&[to], INTERNAL), DROP],
+        vec![in_set(&[from], INTERNAL), elsewhere(), DROP],
+        vec![in_set(&[to], INTERNAL), elsewhere(), DROP],
         vec![Statement::CtEstablishedRelated, ACCEPT],
+        vec![in_set(&[from, to], SAME_BRIDGE), ACCEPT],
     ];
     if let Some((value, mask)) = firewall.accept_mark {
         let marked = Statement::MatchMark { value, mask };
@@ -154,8 +169,8 @@ fn filter_forwarded(table: &IpTable, firewall: &Firewall) -> Vec<Vec<Statement>>
     let link = [vec![table.saddr], table.destination()].concat();
     let icmp = equals(Field::L4Proto, Value::Protocol(table.icmp));
     rules.extend([
-        vec![in_set(&link, LINKS), ACCEPT],
         vec![Statement::CtStatusDnat, if_published()],
+        vec![in_set(&link, LINKS), ACCEPT],
         vec![in_set(&[to], ROUTED), if_published()],
         vec![in_set(&[to], ROUTED), icmp, ACCEPT],
         vec![in_set(&[from], BRIDGES), in_set(&[to], BRIDGES), DROP],
@@ -177,8 +192,8 @@ fn replace_source(table: &IpTable) -> Vec<Vec<Statement>> {
     vec![
         // The host's own connections to 127.0.0.1 and ::1.
         vec![
-            to_bridge(),
             in_subnet(table.saddr, table.loopback),
+            to_bridge(),
             Statement::Masquerade,
         ],
         // A container that calls a published port of its own network: the answer has to come back through the host, which

@@ -8,12 +8,12 @@
 //!   prerouting, output   translate packets to published ports (DNAT)
 //!   loopback             mark replies to the host's connections to 127.0.0.1 and ::1
 //!   forward              the first match decides:
-//!                          within a bridge                  accept
-//!                          from or to an internal network   drop
+//!                          across an internal network's edge drop
 //!                          established connection           accept
+//!                          within a bridge                  accept
 //!                          marked                           accept (--bridge-accept-fwmark)
-//!                          between linked containers        accept
 //!                          translated                       accept published ports
+//!                          between linked containers        accept
 //!                          to a routed network              accept published ports and ICMP
 //!                          between bridges                  drop
 //!                          from a trusted interface         accept published ports
