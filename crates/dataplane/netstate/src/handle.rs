@@ -258,7 +258,7 @@ impl NetState {
         let (done, result) = oneshot::channel();
         std::thread::Builder::new()
             .name("netns".into())
-            .spawn(move || done.send(netns::within(fd.as_fd(), f)))
+            .spawn(move || done.send(netns::join(fd.as_fd()).map(|()| f())))
             .map_err(failed)?;
         let panicked = |_| Error::new(format!("a task in netns {ns}"), "panicked");
         result.await.map_err(panicked)?.map_err(failed)

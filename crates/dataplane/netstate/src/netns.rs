@@ -17,12 +17,25 @@ use crate::error::Error;
 /// The file system type of namespace files, as `statfs` returns it.
 const NSFS_MAGIC: i64 = 0x6e73_6673;
 
-/// Runs `f` inside a namespace, on a short-lived thread. The calling thread stays where it is.
-pub fn within<T: Send>(ns: BorrowedFd<'_>, f: impl FnOnce() -> T + Send) -> io::Result<T> {
-    on_thread(|| {
-        join(ns)?;
-        Ok(f())
-    })
+/// Runs `f` inside a namespace, on the calling thread. A new thread for each call would take
+/// a quarter of a dense host's restart.
+pub fn within<T>(ns: BorrowedFd<'_>, f: impl FnOnce() -> T) -> io::Result<T> {
+    let home = current()?;
+    join(ns)?;
+    let _way_back = WayBack(home);
+    Ok(f())
+}
+
+struct WayBack(OwnedFd);
+
+impl Drop for WayBack {
+    fn drop(&mut self) {
+        if let Err(error) = join(self.0.as_fd()) {
+            // Whatever this thread does next would happen in a container's namespace.
+            tracing::error!(%error, "cannot return from a network namespace");
+            std::process::abort();
+        }
+    }
 }
 
 /// Moves the calling thread into a namespace.
@@ -30,7 +43,7 @@ pub fn within<T: Send>(ns: BorrowedFd<'_>, f: impl FnOnce() -> T + Send) -> io::
     clippy::disallowed_methods,
     reason = "only this crate enters namespaces"
 )]
-fn join(ns: BorrowedFd<'_>) -> io::Result<()> {
+pub fn join(ns: BorrowedFd<'_>) -> io::Result<()> {
     let kind = Some(LinkNameSpaceType::Network);
     let inode = |fd: BorrowedFd<'_>| rustix::fs::fstat(fd).map(|stat| stat.st_ino);
     match rustix::thread::move_into_link_name_space(ns, kind) {
@@ -61,7 +74,7 @@ pub fn move_into(netns: &Path) -> Result<(), Error> {
 
 /// Runs `f` inside a namespace, given by its file. Without a [`NetState`](crate::NetState), for processes of our own.
 pub fn run_in_netns<T: Send>(netns: &Path, f: impl FnOnce() -> T + Send) -> Result<T, Error> {
-    let entered = open(netns).and_then(|ns| within(ns.as_fd(), f));
+    let entered = open(netns).and_then(|ns| on_thread(|| join(ns.as_fd()).map(|()| f())));
     entered.map_err(|e| Error::new(format!("cannot enter {}", netns.display()), e))
 }
 

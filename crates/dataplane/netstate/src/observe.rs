@@ -52,8 +52,9 @@ impl Kernel {
         all_kinds: bool,
     ) -> Result<Observed, Error> {
         let failed = |nack: Nack| Error::new(format!("cannot read netns {ns}"), nack.errno);
-        let (mut addresses, mut routes, mut neighbours, mut nexthops, mut rules) =
-            (all_kinds, all_kinds, all_kinds, all_kinds, all_kinds);
+        let (mut addresses, mut routes, mut nexthops, mut rules) =
+            (all_kinds, all_kinds, all_kinds, all_kinds);
+        let mut neighbours = false;
         let mut has_esp = all_kinds && *ns == Ns::Host;
         let (mut sysctls, mut localnets) = (Vec::new(), Vec::new());
         for (key, row) in desired.in_ns(ns) {
@@ -90,6 +91,8 @@ impl Kernel {
             }
             observed.links.insert(link.name.clone(), link);
         }
+        // The kernel walks the neighbours of all namespaces for this dump. Those of a container go with its links.
+        neighbours |= all_kinds && (*ns == Ns::Host || !vxlans.is_empty());
         let mut dumps = Vec::new();
         dumps.extend(addresses.then(address::dump));
         dumps.extend(routes.then(route::dump));
