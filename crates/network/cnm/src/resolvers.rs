@@ -25,7 +25,7 @@ pub struct Names {
     /// By network id.
     pub zones: BTreeMap<String, Zone>,
     /// By container.
-    pub resolvers: BTreeMap<String, Arc<Resolver>>,
+    pub resolvers: imbl::OrdMap<String, Arc<Resolver>>,
     /// The id of the [map](netstate::ResolvedAddresses) that resolvers with a policy fill.
     pub resolved_map: Option<u32>,
     /// Containers and addresses that [`Served::resolved`] is to describe.

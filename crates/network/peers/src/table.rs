@@ -21,9 +21,14 @@ pub struct PeerTable {
 
 impl PeerTable {
     /// Sets or (`None`) removes the peer of an endpoint. Returns the destinations that may lead elsewhere now.
-    pub fn set(&mut self, endpoint: &str, peer: Option<RemoteEndpoint>) -> BTreeSet<IpNet> {
+    pub fn set(
+        &mut self,
+        endpoint: impl Into<Arc<str>>,
+        peer: Option<RemoteEndpoint>,
+    ) -> BTreeSet<IpNet> {
+        let endpoint = endpoint.into();
         let mut changed = BTreeSet::new();
-        let former = self.by_endpoint.remove(endpoint);
+        let former = self.by_endpoint.remove(&endpoint);
         if let Some(host) = former.as_ref().map(RemoteEndpoint::host)
             && let Some(count) = self.hosts.remove(&host).filter(|count| *count > 1)
         {
@@ -31,7 +36,7 @@ impl PeerTable {
         }
         for destination in former.into_iter().flat_map(|p| p.destinations) {
             if let Some(claims) = self.claims.get_mut(&destination) {
-                claims.retain(|claim| **claim != *endpoint);
+                claims.retain(|claim| *claim != endpoint);
                 if claims.is_empty() {
                     self.claims.remove(&destination);
                 }
@@ -39,7 +44,6 @@ impl PeerTable {
             changed.insert(destination);
         }
         if let Some(peer) = peer {
-            let endpoint: Arc<str> = endpoint.into();
             *self.hosts.entry(peer.host()).or_default() += 1;
             for destination in &peer.destinations {
                 let claims = self
@@ -64,6 +68,11 @@ impl PeerTable {
 
     pub fn get(&self, endpoint: &str) -> Option<&RemoteEndpoint> {
         self.by_endpoint.get(endpoint)
+    }
+
+    /// Returns this table's copy of an endpoint's id.
+    pub fn id(&self, endpoint: &str) -> Option<&Arc<str>> {
+        self.by_endpoint.get_key_value(endpoint).map(|(id, _)| id)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &RemoteEndpoint)> {

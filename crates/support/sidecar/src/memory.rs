@@ -5,15 +5,22 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Growth that is not worth it, in pages.
 const SLACK: u64 = 1024;
+/// How many intervals after growth the pages are returned. At the first one, they may still be in use.
+const REPEATS: u32 = 6;
 
 /// Starts a task that returns the allocator's free pages whenever this process has grown. Otherwise glibc keeps for good what a
 /// restart or the join of a large network needed for a moment.
 pub fn return_free_memory() {
     tokio::spawn(async {
         let mut trimmed = 0;
+        let mut repeats = 0;
         loop {
             tokio::time::sleep(INTERVAL).await;
             if resident().is_some_and(|now| now > trimmed + SLACK) {
+                repeats = REPEATS;
+            }
+            if repeats > 0 {
+                repeats -= 1;
                 trim();
                 trimmed = resident().unwrap_or_default();
             }

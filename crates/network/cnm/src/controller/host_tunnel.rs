@@ -65,7 +65,7 @@ impl Controller {
             store(&self.0, PEERS, &network, &moved);
             if let Some(remote) = self.0.state().remote.get_mut(&network) {
                 for (id, peer) in moved {
-                    remote.peers.set(&id, peer);
+                    remote.peers.set(id, peer);
                 }
             }
         }

@@ -60,7 +60,7 @@ pub(super) fn load_state(
         pools: default_pools(config, store)?,
         ports,
         ingress_ports: IngressPorts::default(),
-        resolvers: BTreeMap::new(),
+        resolvers: imbl::OrdMap::new(),
         host_gateway: config.host_gateway.clone(),
     };
     for stored in store.networks()? {
@@ -112,7 +112,7 @@ fn load_remote(state: &mut State, store: &Records) -> Result<()> {
                     .entry(network.clone())
                     .or_default()
                     .peers
-                    .set(&endpoint, Some(peer));
+                    .set(endpoint, Some(peer));
             }
             None => drop(unused.insert(key)),
         }

@@ -36,20 +36,25 @@ impl Controller {
         let _locks = context.lock_network_rows(&[network.to_owned()]).await;
         let (changed, gone) = {
             let mut state = context.state();
-            let table = &mut state.remote.entry(network.to_owned()).or_default().peers;
+            let remote = state.remote.entry(network.to_owned()).or_default();
             let (mut changed, mut gone) = (BTreeSet::new(), Vec::new());
             peers.retain(|(endpoint, peer)| {
-                let is_new = table.get(endpoint) != peer.as_ref();
-                for to in if is_new {
-                    table.set(endpoint, peer.clone())
-                } else {
-                    BTreeSet::new()
-                } {
+                if remote.peers.get(endpoint) == peer.as_ref() {
+                    return false;
+                }
+                for to in remote.peers.set(remote.id(endpoint), peer.clone()) {
                     // Also if a later change gives the address to another endpoint.
-                    gone.extend(table.claims(to).next().is_none().then_some(to.addr()));
+                    gone.extend(
+                        remote
+                            .peers
+                            .claims(to)
+                            .next()
+                            .is_none()
+                            .then_some(to.addr()),
+                    );
                     changed.insert(to);
                 }
-                is_new
+                true
             });
             for (endpoint, _) in &peers {
                 state.mark_remote_member(network, endpoint);

@@ -22,6 +22,18 @@ impl ChangedServices {
         Self(changes.collect())
     }
 
+    /// The same for exactly `count` services, if that many are out of date. Those of the ingress network change together.
+    pub fn find_batch(state: &mut State, id: &str, count: usize) -> Option<Self> {
+        if state.network(id).ok()?.ingress {
+            return None;
+        }
+        let out_of_date = state.networks.services_mut(id)?.take_batch(count)?;
+        let entry = state.networks.get(id)?;
+        let desired = service_rows(state, &entry.network, &out_of_date);
+        let changes = entry.services.changes(out_of_date, desired);
+        Some(Self([(id.to_owned(), changes)].into()))
+    }
+
     /// The rows for the kernel; they are returned only once.
     pub fn take_rows(&mut self) -> Vec<OwnerRows> {
         self.0.values_mut().flat_map(|c| c.take_rows()).collect()

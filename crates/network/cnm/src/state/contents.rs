@@ -37,7 +37,7 @@ pub(crate) struct State {
     pub ports: Arc<Ports>,
     pub ingress_ports: IngressPorts,
     /// By container.
-    pub resolvers: BTreeMap<String, Arc<Resolver>>,
+    pub resolvers: imbl::OrdMap<String, Arc<Resolver>>,
     /// See [`crate::Config::host_gateway`].
     pub host_gateway: Vec<IpAddr>,
 }

@@ -18,6 +18,13 @@ pub(crate) struct RemoteEndpoints {
 }
 
 impl RemoteEndpoints {
+    /// Returns an endpoint's id, of which its peer and its names share one copy.
+    pub fn id(&self, endpoint: &str) -> Arc<str> {
+        let named = || self.names.get_key_value(endpoint).map(|(id, _)| id);
+        let known = self.peers.id(endpoint).or_else(named);
+        known.map_or_else(|| endpoint.into(), Arc::clone)
+    }
+
     /// Names by endpoint.
     pub fn names(&self) -> &BTreeMap<Arc<str>, Arc<NameRecord>> {
         &self.names

@@ -1,7 +1,5 @@
 //! Replaces sandboxes and names, and marks the services and filters whose rows follow from them.
 
-use std::sync::Arc;
-
 use peers::NameRecord;
 
 use super::State;
@@ -46,7 +44,7 @@ impl State {
         // The endpoint may leave one service and join another.
         self.mark_remote_member(network, endpoint);
         let remote = self.remote.entry(network.to_owned()).or_default();
-        let endpoint = Arc::from(endpoint);
+        let endpoint = remote.id(endpoint);
         let Some(changed) = remote.set_names(&endpoint, record) else {
             return false;
         };

@@ -139,6 +139,18 @@ impl ServiceTracker {
         std::mem::take(&mut self.out_of_date)
     }
 
+    /// The same for exactly `count` keys.
+    pub fn take_batch(&mut self, count: usize) -> Option<OutOfDate> {
+        let OutOfDate { all, keys } = &mut self.out_of_date;
+        if *all || keys.len() < count {
+            return None;
+        }
+        let keys = std::iter::from_fn(|| keys.pop_first())
+            .take(count)
+            .collect();
+        Some(OutOfDate { all: false, keys })
+    }
+
     /// Compares desired rows by owner with those that the kernel has.
     pub fn changes(
         &self,
@@ -244,6 +256,18 @@ mod tests {
         );
         tracker.mark([address(1)]);
         assert_eq!(update(&mut tracker, "c").0, [address(1).owner("o")]);
+    }
+
+    #[test]
+    fn batches_take_each_key_once() {
+        let mut tracker = tracker(&mut IngressPorts::default());
+        tracker.mark([1, 2, 3].map(address));
+        assert_eq!(
+            tracker.take_batch(2).unwrap().keys,
+            [1, 2].map(address).into()
+        );
+        assert_eq!(tracker.take_batch(2), None);
+        assert_eq!(tracker.take_out_of_date().keys, [address(3)].into());
     }
 
     #[test]

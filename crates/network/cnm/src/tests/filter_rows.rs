@@ -258,7 +258,7 @@ async fn flows_on_a_large_network_cost_what_changes() {
         let endpoint = format!("e{n}");
         state.set_names("o", &endpoint, Some(names(n, service(n, 2000 + n))));
         let remote = state.remote.get_mut("o").unwrap();
-        remote.peers.set(&endpoint, Some(peer(n, 2)));
+        remote.peers.set(endpoint.as_str(), Some(peer(n, 2)));
     }
     let is_announced = || {
         let all = c.local_endpoints().borrow().clone();
