@@ -66,6 +66,7 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     info.containers_paused = paused;
     info.containers_stopped = stopped;
     info.images = images;
+    info.default_runtime = backend.engine.runtime_for_new_containers().await;
     info.plugins.network = backend.networks.driver_names();
     info.plugins.volume = vec!["local".to_owned()];
     let devices = backend.engine.cdi_devices().await?.into_iter();

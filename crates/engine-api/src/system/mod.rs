@@ -33,7 +33,6 @@ pub struct Settings {
     pub live_restore: bool,
     /// OCI runtimes, name to path.
     pub runtimes: BTreeMap<String, String>,
-    pub default_runtime: String,
     pub storage_driver: String,
     pub log_drivers: Vec<String>,
     pub default_log_driver: String,
@@ -153,7 +152,6 @@ impl SystemInfo {
             generic_resources: Some(settings.generic_resources.clone()).filter(|r| !r.is_empty()),
             server_version: settings.version.clone(),
             runtimes: runtimes.collect(),
-            default_runtime: settings.default_runtime.clone(),
             live_restore_enabled: settings.live_restore,
             security_options: settings.security_options.clone(),
             http_proxy: settings.http_proxy.clone(),

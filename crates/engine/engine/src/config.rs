@@ -20,6 +20,8 @@ pub struct Config {
     /// OCI runtimes: name to program.
     pub runtimes: BTreeMap<String, String>,
     pub default_runtime: String,
+    /// New containers get crun instead, if it works on this host.
+    pub prefers_crun: bool,
     pub conmon: PathBuf,
     pub labels: Vec<String>,
     /// Folders with specifications of devices (CDI). The later ones take precedence.

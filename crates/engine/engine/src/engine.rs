@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use engine_types::Result;
+use engine_types::container::HostConfig;
 use registry::Registries;
 use tokio::sync::watch;
 
@@ -21,6 +22,7 @@ use crate::metrics::Metrics;
 use crate::model::record::Record;
 use crate::runtime::oci::Runtimes;
 use crate::spec::cdi;
+use crate::spec::seccomp;
 use crate::state::container::Container;
 use crate::state::containers::Containers;
 use crate::state::exec::Exec;
@@ -119,6 +121,12 @@ impl Inner {
             .publish("container", action, &container.id, attributes, "local");
     }
 
+    /// Chooses the runtime of a new container that names none.
+    pub async fn runtime_for(&self, host: &HostConfig) -> String {
+        let allows_crun = !seccomp::is_custom(host, &self.config.defaults.seccomp);
+        self.runtimes.for_new_container(allows_crun).await
+    }
+
     pub fn is_host_stopping(&self) -> bool {
         self.host_stopping.load(Ordering::SeqCst)
     }
@@ -151,6 +159,11 @@ impl Engine {
     /// The program of the default OCI runtime.
     pub fn default_runtime(&self) -> Result<PathBuf> {
         self.inner.runtimes.binary("")
+    }
+
+    /// The name of the OCI runtime that a new container gets.
+    pub async fn runtime_for_new_containers(&self) -> String {
+        self.inner.runtime_for(&Default::default()).await
     }
 
     /// The addresses that `host-gateway` stands for.

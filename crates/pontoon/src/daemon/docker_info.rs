@@ -23,7 +23,6 @@ pub fn shown_settings(settings: &Settings) -> system::Settings {
         debug: settings.debug,
         live_restore: true,
         runtimes: settings.runtimes.clone(),
-        default_runtime: settings.default_runtime.clone(),
         storage_driver: "overlay2".into(),
         log_drivers: engine::LOG_DRIVERS.iter().map(|d| (*d).into()).collect(),
         default_log_driver: settings.container_defaults.log.r#type.clone(),

@@ -9,6 +9,7 @@ pub fn engine_config(settings: &Settings) -> engine::Config {
         cgroup_parent: settings.cgroup_parent.clone(),
         runtimes: settings.runtimes.clone(),
         default_runtime: settings.default_runtime.clone(),
+        prefers_crun: settings.prefers_crun,
         conmon: engine::find_program("conmon").unwrap_or_else(|| "conmon".into()),
         api_sockets: Vec::new(),
         labels: settings.labels.clone(),

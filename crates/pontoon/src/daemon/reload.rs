@@ -54,6 +54,7 @@ impl Reload<'_> {
             labels: new.labels,
             runtimes: new.runtimes,
             default_runtime: new.default_runtime,
+            prefers_crun: new.prefers_crun,
             registries: new.registries,
             authorization_plugins: new.authorization_plugins,
             cluster_store: new.cluster_store,

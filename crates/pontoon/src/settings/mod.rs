@@ -95,6 +95,8 @@ pub struct Settings {
     /// OCI runtimes, name to path.
     pub runtimes: BTreeMap<String, String>,
     pub default_runtime: String,
+    /// The user has chosen no default runtime.
+    pub prefers_crun: bool,
     pub container_defaults: engine::Defaults,
     pub seccomp_profile: String,
     pub registries: registry::Settings,
@@ -226,6 +228,7 @@ impl Settings {
             cgroup_parent: containers::cgroup_parent(options, &mut problems),
             runtimes,
             default_runtime,
+            prefers_crun: options.non_empty("default-runtime").is_none(),
             container_defaults: containers::defaults(options, &mut problems)?,
             seccomp_profile: options
                 .non_empty("seccomp-profile")

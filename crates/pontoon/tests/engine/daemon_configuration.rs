@@ -250,6 +250,8 @@ fn sighup_reloads_daemon_json() {
     let shown =
         "docker info -f '{{.Labels}} {{.Debug}} {{.DefaultRuntime}} {{.RegistryConfig.Mirrors}}'";
     assert_eq!(h1.ok(shown), "[a=b] false runc []");
+    h1.import_busybox().unwrap();
+    run(&h1, "earlier", "");
     // A runtime whose containers end just before they are paused.
     let runtime = h1.dir().join("runtime");
     let script = "#!/bin/sh\n\
@@ -264,7 +266,7 @@ fn sighup_reloads_daemon_json() {
     ));
     let reloaded = "[c=d] true mine [https://mirror.example/]";
     eventually_eq(10, reloaded.to_owned(), || h1.ok(shown));
-    h1.import_busybox().unwrap();
+    assert_eq!(inspect(&h1, "earlier", "{{.HostConfig.Runtime}}"), "runc");
     run(&h1, "c1", "");
     assert_eq!(
         inspect(&h1, "c1", "{{.HostConfig.Runtime}} {{.HostConfig.ShmSize}}"),

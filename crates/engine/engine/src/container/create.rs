@@ -97,6 +97,10 @@ impl Engine {
             .filter(|key| !own_labels.contains_key(*key))
             .cloned()
             .collect();
+        // Only the runtime that has started a container can stop it, whatever the default is by then.
+        if record.host_config.runtime.is_empty() {
+            record.host_config.runtime = inner.runtime_for(&record.host_config).await;
+        }
         let mut warnings = self.check(&mut record)?;
         self.check_endpoints(&endpoints)?;
         self.resolve_joined(&mut record.host_config)?;

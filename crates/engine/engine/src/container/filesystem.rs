@@ -9,7 +9,7 @@ use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
 use crate::container::user::resolve_user;
 use crate::engine::Inner;
 use crate::error::{Doing, blocking};
-use crate::files::directory::{remove_dir, set_mode};
+use crate::files::directory::{TempFolder, remove_dir, set_mode};
 use crate::files::overlay;
 use crate::files::root::Root;
 use crate::model::mount::ContainerMount;
@@ -123,12 +123,14 @@ impl Inner {
         if image.is_empty() {
             mount_points(&new).doing(what)?;
         } else {
-            overlay::mount(image, &new, &data.join("work"), &target).doing(what)?;
+            let work = TempFolder::new(&data, "init-work").doing(what)?;
+            overlay::mount_volatile(image, &new, work.path(), &target).doing(what)?;
             let created = mount_points(&target);
             overlay::unmount(&target).doing(what)?;
             created.doing(what)?;
         }
-        disk::rename(&new, &done, disk::Survives::PowerCut).doing(what)
+        // The files are empty, so the journal has them before the new name. A lost folder is made again.
+        disk::rename(&new, &done, disk::Survives::Crash).doing(what)
     }
 
     fn mount_shm(&self, data: &Path, size: i64) -> Result<()> {

@@ -48,10 +48,6 @@ impl Engine {
         let layers = inner.lower_layers(&container.id, &record);
         let layers: Vec<_> = layers.iter().map(|dir| dir.to_string_lossy()).collect();
         let mut host = record.host_config.clone();
-        if host.runtime.is_empty() {
-            let config = inner.runtimes.config.load();
-            host.runtime.clone_from(&config.default_runtime);
-        }
         host.links = inner.shown_links(&record);
         (host.masked_paths, host.readonly_paths) = hidden_paths(&record.host_config);
         let text = |path: &str| dir.join(path).to_string_lossy().into_owned();

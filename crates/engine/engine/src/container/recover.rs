@@ -37,10 +37,17 @@ impl Engine {
         records: Vec<(String, Record)>,
     ) -> Result<Vec<Arc<Container>>> {
         let inner = &self.inner;
-        for (id, record) in records {
-            inner
-                .containers
-                .insert(Arc::new(Container::new(id, record)));
+        for (id, mut record) in records {
+            // Releases before 0.4.0 did not record a default runtime.
+            let lacks_runtime = record.host_config.runtime.is_empty();
+            if lacks_runtime {
+                record.host_config.runtime = inner.config.default_runtime.clone();
+            }
+            let container = Arc::new(Container::new(id, record));
+            inner.containers.insert(container.clone());
+            if lacks_runtime {
+                inner.save_soon(&container);
+            }
         }
         self.remove_unknown().await;
         let containers = inner.containers.all();
@@ -136,11 +143,12 @@ impl Engine {
     async fn take_over(&self, container: &Arc<Container>) {
         let inner = &self.inner;
         let bundle = inner.bundle(&container.id);
+        let stored = container.with(|record| record.state.clone());
         container.change(|record| {
             record.state.restarting = false;
             record.state.removing = false;
         });
-        let was_running = container.with(|record| record.state.running);
+        let was_running = stored.running;
         if let Some(process) = self.running_process(container, &bundle, was_running).await {
             tracing::info!(
                 id = container.id,
@@ -157,7 +165,9 @@ impl Engine {
             });
             *lock(&container.process) = Some(Arc::new(process));
             container.phase.send_modify(|phase| phase.running = true);
-            inner.save_soon(container);
+            if container.with(|record| record.state != stored) {
+                inner.save_soon(container);
+            }
             self.thaw(container).await;
             return;
         }
@@ -253,7 +263,14 @@ impl Engine {
             if let Some(conmon) = conmon_of(&bundle) {
                 let _ = signal::send(&conmon, signal::KILL);
             }
-            for runtime in inner.config.runtimes.keys() {
+            // crun reports success for another runtime's container too, and leaves its processes.
+            let is_of_crun = inner.runtimes.state_dir(&id).join("status").exists();
+            for runtime in inner
+                .config
+                .runtimes
+                .keys()
+                .filter(|name| is_of_crun || *name != "crun")
+            {
                 if inner.runtimes.delete(runtime, &id, true).await.is_ok() {
                     break;
                 }

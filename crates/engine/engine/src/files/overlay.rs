@@ -22,7 +22,27 @@ const OPTIONS: [(&str, &str); 2] = [("redirect_dir", "off"), ("metacopy", "off")
 
 /// Mounts the layers `lower` (topmost first, at least one) below the writable `upper` at `target`.
 pub(crate) fn mount(lower: &[PathBuf], upper: &Path, work: &Path, target: &Path) -> io::Result<()> {
-    mount_layers(lower, &[("upperdir", upper), ("workdir", work)], target)
+    mount_layers(
+        lower,
+        &[("upperdir", upper), ("workdir", work)],
+        false,
+        target,
+    )
+}
+
+/// Like [`mount`], but the unmount does not sync the whole disk of `upper`. `work` can be used only once.
+pub(crate) fn mount_volatile(
+    lower: &[PathBuf],
+    upper: &Path,
+    work: &Path,
+    target: &Path,
+) -> io::Result<()> {
+    mount_layers(
+        lower,
+        &[("upperdir", upper), ("workdir", work)],
+        true,
+        target,
+    )
 }
 
 /// Fails if overlayfs has fallen back to a read-only mount, as it does when it cannot create its
@@ -40,22 +60,27 @@ pub(crate) fn check_writable(target: &Path) -> io::Result<()> {
 pub(crate) fn mount_read_only(lower: &[PathBuf], target: &Path) -> io::Result<()> {
     match lower {
         // overlayfs wants two, and a bind mount would show whiteouts. The mount point is empty.
-        [layer] => mount_layers(&[layer.clone(), target.to_owned()], &[], target),
-        layers => mount_layers(layers, &[], target),
+        [layer] => mount_layers(&[layer.clone(), target.to_owned()], &[], false, target),
+        layers => mount_layers(layers, &[], false, target),
     }
 }
 
 /// `writable`: the option and path of each folder that belongs to the writable layer.
-fn mount_layers(lower: &[PathBuf], writable: &[(&str, &Path)], target: &Path) -> io::Result<()> {
+fn mount_layers(
+    lower: &[PathBuf],
+    writable: &[(&str, &Path)],
+    volatile: bool,
+    target: &Path,
+) -> io::Result<()> {
     // Kernels before 6.5 do not accept one layer at a time, and log an error for each try.
     static NEEDS_OPTIONS: AtomicBool = AtomicBool::new(false);
     if !NEEDS_OPTIONS.load(Ordering::Relaxed) {
-        match mount_by_handle(lower, writable, target) {
+        match mount_by_handle(lower, writable, volatile, target) {
             Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {}
             other => return Ok(other?),
         }
     }
-    mount_by_options(lower, writable, target)?;
+    mount_by_options(lower, writable, volatile, target)?;
     NEEDS_OPTIONS.store(true, Ordering::Relaxed);
     Ok(())
 }
@@ -64,6 +89,7 @@ fn mount_layers(lower: &[PathBuf], writable: &[(&str, &Path)], target: &Path) ->
 fn mount_by_handle(
     lower: &[PathBuf],
     writable: &[(&str, &Path)],
+    volatile: bool,
     target: &Path,
 ) -> rustix::io::Result<()> {
     let context = rustix::mount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
@@ -79,6 +105,9 @@ fn mount_by_handle(
         for (option, value) in OPTIONS {
             rustix::mount::fsconfig_set_string(&context, option, value)?;
         }
+    }
+    if volatile {
+        rustix::mount::fsconfig_set_flag(&context, "volatile")?;
     }
     rustix::mount::fsconfig_create(&context)?;
     let mount = rustix::mount::fsmount(
@@ -99,6 +128,7 @@ fn mount_by_handle(
 fn mount_by_options(
     lower: &[PathBuf],
     writable: &[(&str, &Path)],
+    volatile: bool,
     target: &Path,
 ) -> rustix::io::Result<()> {
     let open = |path: &Path| {
@@ -127,6 +157,9 @@ fn mount_by_options(
         for (option, value) in OPTIONS {
             options += &format!(",{option}={value}");
         }
+    }
+    if volatile {
+        options += ",volatile";
     }
     let options = std::ffi::CString::new(options).map_err(|_| rustix::io::Errno::INVAL)?;
     rustix::mount::mount(

@@ -5,6 +5,20 @@ use engine_types::Error;
 /// Exit code of a process that never ran, unless the runtime's error says more.
 const NOT_STARTED: i64 = 128;
 
+/// Words of crun, and those of runc for the same reason. The `docker` command takes its exit code from runc's.
+const SAME_REASONS: [(&str, &str); 7] = [
+    ("executable file `", "executable file not found"),
+    ("cannot find `` in $PATH", "executable file not found"),
+    ("exists but it is not executable", "permission denied"),
+    ("is not a regular file", "permission denied"),
+    (
+        "open executable: Operation not permitted",
+        "permission denied",
+    ),
+    ("Permission denied", "permission denied"),
+    ("No such file or directory", "no such file or directory"),
+];
+
 pub(crate) struct Failure {
     pub exit_code: i64,
     pub error: Error,
@@ -36,7 +50,12 @@ impl Failure {
 
     /// OCI runtimes report the reason as text only. These are the texts that Docker looks for, too.
     fn from_runtime(doing: &str, error: &Error) -> Self {
-        let text = format!("{doing}: {}: unknown", error.message);
+        let message = &error.message;
+        let known = SAME_REASONS
+            .iter()
+            .find(|(words, _)| message.contains(words));
+        let reason = known.map_or("unknown", |(_, reason)| reason);
+        let text = format!("{doing}: {message}: {reason}");
         let lower = text.to_ascii_lowercase();
         let has = |texts: &[&str]| texts.iter().any(|text| lower.contains(text));
         let (exit_code, error) = if has(&["executable file not found", "no such file or directory"])
@@ -52,5 +71,30 @@ impl Failure {
             (NOT_STARTED, Error::system(text))
         };
         Self { exit_code, error }
+    }
+}
+
+#[test]
+fn the_errors_of_crun_give_dockers_exit_codes() {
+    for (message, exit_code, words) in [
+        (
+            "executable file `x` not found in $PATH",
+            127,
+            "executable file not found",
+        ),
+        (
+            "the path `/etc` is not a regular file",
+            126,
+            "permission denied",
+        ),
+        (
+            "open executable: Permission denied",
+            126,
+            "permission denied",
+        ),
+    ] {
+        let failure = Failure::create(Error::system(message));
+        assert_eq!(failure.exit_code, exit_code, "{message}");
+        assert!(failure.error.message.contains(words), "{message}");
     }
 }

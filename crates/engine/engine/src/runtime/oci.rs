@@ -7,23 +7,28 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use engine_types::{Error, Result};
+use serde_json::Value;
 use subprocess::Call;
 use tokio::process::Command;
 
+use super::cgroup;
 use super::programs::find_program;
 use crate::config::Config;
 use crate::error::{Doing, lock};
 use crate::files::directory::remove_dir;
+use crate::user_namespace::in_user_namespace;
 
 /// How long a runtime may take for one command.
 const LIMIT: Duration = Duration::from_secs(60);
+
+const CRUN: &str = "crun";
 
 pub(crate) struct Runtimes {
     pub(crate) config: ArcSwap<Config>,
     /// Folder where the runtimes keep their state.
     pub(crate) root: PathBuf,
-    /// Mount options that each runtime supports, asked for once.
-    mount_options: Mutex<BTreeMap<String, Vec<String>>>,
+    /// What a runtime has answered to an argument.
+    answers: Mutex<BTreeMap<(String, &'static str), String>>,
 }
 
 impl Runtimes {
@@ -31,30 +36,48 @@ impl Runtimes {
         Self {
             root: config.exec_root.join("runtime"),
             config: ArcSwap::from_pointee(config.clone()),
-            mount_options: Mutex::default(),
+            answers: Mutex::default(),
         }
     }
 
     pub fn reload(&self, config: Config) {
         self.config.store(config.into());
-        lock(&self.mount_options).clear();
+        lock(&self.answers).clear();
     }
 
-    /// Whether a runtime supports a mount option. One without a `features` command is taken to support none.
-    pub async fn has_mount_option(&self, runtime: &str, option: &str) -> bool {
-        let known = lock(&self.mount_options).get(runtime).cloned();
-        let options = match known {
-            Some(options) => options,
-            None => {
-                let output = self.run(runtime, &["features"]).await.unwrap_or_default();
-                let features: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
-                let options = serde_json::from_value(features["mountOptions"].clone());
-                let options: Vec<String> = options.unwrap_or_default();
-                lock(&self.mount_options).insert(runtime.to_owned(), options.clone());
-                options
-            }
+    /// Asks a runtime about itself, until it has answered. The answer is empty if it does not know the argument.
+    async fn ask(&self, runtime: &str, argument: &'static str) -> String {
+        let question = (runtime.to_owned(), argument);
+        if let Some(known) = lock(&self.answers).get(&question) {
+            return known.clone();
+        }
+        let Ok(answer) = self.run(runtime, &[argument]).await else {
+            return String::new();
         };
-        options.iter().any(|known| known == option)
+        lock(&self.answers).insert(question, answer.clone());
+        answer
+    }
+
+    pub async fn has_mount_option(&self, runtime: &str, option: &str) -> bool {
+        let answer = self.ask(runtime, "features").await;
+        let features: Value = serde_json::from_str(&answer).unwrap_or_default();
+        let options = features["mountOptions"].as_array();
+        options.is_some_and(|options| options.iter().any(|known| known == option))
+    }
+
+    /// Chooses the runtime of a new container that names none. crun is the faster one.
+    pub async fn for_new_container(&self, allows_crun: bool) -> String {
+        let config = self.config.load_full();
+        if config.prefers_crun
+            && allows_crun
+            && cgroup::is_v2()
+            && !in_user_namespace()
+            && self.binary(CRUN).is_ok()
+            && can_replace_runc(&self.ask(CRUN, "--version").await)
+        {
+            return CRUN.to_owned();
+        }
+        config.default_runtime.clone()
     }
 
     /// The program of a runtime. An empty name means the default runtime.
@@ -128,4 +151,37 @@ impl Runtimes {
     pub fn forget(&self, id: &str) {
         remove_dir(&self.state_dir(id));
     }
+}
+
+/// Judges the output of `crun --version`. Before 1.28, an image could lead crun to the host's files (CVE-2026-47766).
+fn can_replace_runc(output: &str) -> bool {
+    let words: Vec<&str> = output.split_whitespace().collect();
+    let ["crun", "version", version, ..] = words[..] else {
+        return false;
+    };
+    let numbers = version
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok());
+    let parts = ["+SYSTEMD", "+CAP", "+SECCOMP", "+EBPF"];
+    numbers.ge([1, 28]) && parts.iter().all(|part| words.contains(part))
+}
+
+#[test]
+fn only_a_current_and_complete_crun_replaces_runc() {
+    let output = "crun version 1.28\n+SYSTEMD +SELINUX +APPARMOR +CAP +SECCOMP +EBPF\n";
+    for (version, expected) in [
+        ("1.28", true),
+        ("1.28.1", true),
+        ("2.0", true),
+        ("1.8.1", false),
+        ("UNKNOWN", false),
+    ] {
+        assert_eq!(
+            can_replace_runc(&output.replace("1.28", version)),
+            expected,
+            "{version}"
+        );
+    }
+    assert!(!can_replace_runc(&output.replace("+EBPF", "")));
+    assert!(!can_replace_runc(""));
 }

@@ -4,6 +4,8 @@
 //! with `ENOSYS`, so that C libraries fall back to older calls. Runtimes skip the names that an
 //! architecture or their libseccomp does not have.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::profile::Machine;
@@ -100,6 +102,10 @@ const BY_CAPABILITY: &[(&str, &str)] = &[
     ("CAP_SYS_TTY_CONFIG", "vhangup"),
 ];
 
+/// Calls that no container may make.
+const NEVER: &str = "add_key keyctl request_key io_uring_setup io_uring_enter io_uring_register kexec_load
+    kexec_file_load migrate_pages move_pages pivot_root swapon swapoff sysfs userfaultfd uselib ustat";
+
 const AF_ALG: u64 = 38;
 const AF_VSOCK: u64 = 40;
 /// Linux, its 32-bit form, both with `UNAME26`, and the query. None switches off address space
@@ -119,7 +125,7 @@ pub(super) fn filter(machine: &Machine<'_>) -> Value {
     let names = groups
         .chain([&own_calls])
         .flat_map(|calls| calls.split_whitespace());
-    let names = std::collections::BTreeSet::from_iter(names);
+    let names = BTreeSet::from_iter(names);
     let mut rules = vec![
         json!({"names": names, "action": "SCMP_ACT_ALLOW"}),
         // Two families are left out: the kernel's ciphers, and the way to the hypervisor.
@@ -147,6 +153,47 @@ pub(super) fn filter(machine: &Machine<'_>) -> Value {
         "architectures": architectures,
         "syscalls": rules,
     })
+}
+
+/// The same filter for crun, which gives new calls the default answer. So that is `ENOSYS`, and the known calls get a rule.
+pub(super) fn filter_for_crun(machine: &Machine<'_>) -> Value {
+    let mut filter = filter(machine);
+    let mut rules = filter["syscalls"].as_array().cloned().unwrap_or_default();
+    let has_rule = |name: &str| {
+        let mut names = rules
+            .iter()
+            .filter_map(|rule| rule["names"].as_array())
+            .flatten();
+        names.any(|other| other == name)
+    };
+    let known = BY_CAPABILITY.iter().map(|(_, calls)| *calls).chain([NEVER]);
+    let names: BTreeSet<_> = known
+        .flat_map(str::split_whitespace)
+        .filter(|name| !has_rule(name))
+        .collect();
+    let refuse = |names: Value, args: Value| json!({"names": names, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM, "args": args});
+    rules.push(refuse(json!(names), json!([])));
+    for family in [AF_ALG, AF_VSOCK] {
+        let is_family = json!([{"index": 0, "op": "SCMP_CMP_EQ", "value": family}]);
+        rules.push(refuse(json!(["socket"]), is_family));
+    }
+    if !machine
+        .capabilities
+        .iter()
+        .any(|name| name == "CAP_SYS_ADMIN")
+    {
+        let index = u8::from(machine.architecture == "s390x");
+        for flag in (0..32)
+            .map(|bit| 1u64 << bit)
+            .filter(|flag| NAMESPACE_FLAGS & flag != 0)
+        {
+            let has_flag = json!([{"index": index, "op": "SCMP_CMP_MASKED_EQ", "value": flag, "valueTwo": flag}]);
+            rules.push(refuse(json!(["clone"]), has_flag));
+        }
+    }
+    filter["syscalls"] = rules.into();
+    filter["defaultErrnoRet"] = ENOSYS.into();
+    filter
 }
 
 fn allow_if(call: &str, argument: u8, op: &str, value: u64) -> Value {

@@ -273,15 +273,18 @@ pub(crate) fn validate(resources: &Resources) -> Result<()> {
     if r.nano_cpus > 0 && (r.cpu_period > 0 || r.cpu_quota > 0) {
         return fail("Conflicting options: Nano CPUs and CPU Period or Quota cannot both be set");
     }
-    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    if r.nano_cpus
-        > i64::try_from(cpus)
-            .unwrap_or(i64::MAX)
-            .saturating_mul(1_000_000_000)
-    {
-        return fail(&format!(
-            "range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available"
-        ));
+    // With cgroup v1, counting the CPUs reads the whole mount table.
+    if r.nano_cpus > 0 {
+        let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        if r.nano_cpus
+            > i64::try_from(cpus)
+                .unwrap_or(i64::MAX)
+                .saturating_mul(1_000_000_000)
+        {
+            return fail(&format!(
+                "range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available"
+            ));
+        }
     }
     if r.cpu_period != 0 && !(1_000..=1_000_000).contains(&r.cpu_period) {
         return fail(

@@ -14,6 +14,26 @@ pub(crate) fn filter(
     capabilities: &[String],
     default: &str,
 ) -> Result<Option<Value>> {
+    let kernel = rustix::system::uname();
+    let machine = Machine {
+        architecture: std::env::consts::ARCH,
+        kernel: &kernel.release().to_string_lossy(),
+        capabilities,
+    };
+    match profile_of(host, default) {
+        "unconfined" => Ok(None),
+        "builtin" if host.runtime == "crun" => Ok(Some(allowed_calls::filter_for_crun(&machine))),
+        "builtin" => Ok(Some(allowed_calls::filter(&machine))),
+        json => profile::translate(json, &machine),
+    }
+}
+
+/// Whether the container has a user's profile. These are written for runc, which answers new calls with `ENOSYS` by itself.
+pub(crate) fn is_custom(host: &HostConfig, default: &str) -> bool {
+    !matches!(profile_of(host, default), "builtin" | "unconfined")
+}
+
+fn profile_of<'a>(host: &'a HostConfig, default: &'a str) -> &'a str {
     let mut own = host.security_opt.iter().flatten().filter_map(|option| {
         let (name, value) = option.split_once(['=', ':'])?;
         (name == "seccomp").then_some(value)
@@ -24,15 +44,5 @@ pub(crate) fn filter(
     } else {
         default
     };
-    let kernel = rustix::system::uname();
-    let machine = Machine {
-        architecture: std::env::consts::ARCH,
-        kernel: &kernel.release().to_string_lossy(),
-        capabilities,
-    };
-    match own.next_back().unwrap_or(default) {
-        "unconfined" => Ok(None),
-        "builtin" => Ok(Some(allowed_calls::filter(&machine))),
-        json => profile::translate(json, &machine),
-    }
+    own.next_back().unwrap_or(default)
 }

@@ -73,6 +73,7 @@ impl World {
             api_sockets: Vec::new(),
             runtimes: BTreeMap::from([("runc".to_owned(), "runc".to_owned())]),
             default_runtime: "runc".to_owned(),
+            prefers_crun: false,
             conmon: "/usr/bin/conmon".into(),
             labels: Vec::new(),
             device_specs: Vec::new(),
