@@ -1,4 +1,4 @@
-//! conmon and buildah in the versions of other distributions, and the programs that BuildKit needs.
+//! conmon, crun and buildah in the versions of other distributions, and the programs that BuildKit needs.
 
 use std::path::{Path, PathBuf};
 
@@ -146,5 +146,71 @@ fn doctor_names_git_and_xz() {
     for text in ["git is missing", "xz is missing"] {
         assert!(found.stdout.contains(text), "{found:?}");
     }
+    lab.assert_clean();
+}
+
+#[test]
+fn a_current_crun_is_chosen_and_confines_as_runc_does() {
+    let Some(crun) = unpacked("crun") else { return };
+    // Debian 12's conmon gives each exec an OOM score of 0.
+    let Some(conmon) = unpacked("conmon-2.2") else {
+        return;
+    };
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let dir = h1.dir().display().to_string();
+    // The daemon sees only cgroup v2, and a disk with restrictions.
+    let script = format!(
+        "PATH={}/usr/bin:{}/bin:$PATH exec unshare -m sh -ec '
+           umount -Rl /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
+           mkdir {dir}/share; mount -t tmpfs none {dir}/share
+           mount -o remount,bind,ro,nosuid,nodev,noexec {dir}/share
+           exec \"$0\" \"$@\"' {} \"$@\"",
+        crun.display(),
+        conmon.display(),
+        binary().display()
+    );
+    h1.spawn_pontoon(&write_script(&h1, "daemon", &script), &[])
+        .unwrap();
+    h1.import_busybox().unwrap();
+    assert_eq!(h1.ok("docker info -f '{{.DefaultRuntime}}'"), "crun");
+    let profile = r#"{"defaultAction": "SCMP_ACT_ALLOW"}"#;
+    std::fs::write(h1.dir().join("profile"), profile).unwrap();
+    let own_profile = format!("--security-opt seccomp={dir}/profile");
+    for (runtime, options) in [("crun", ""), ("runc", &own_profile)] {
+        run(
+            &h1,
+            runtime,
+            &format!("-v {dir}/share:/share --oom-score-adj 500 {options}"),
+        );
+        assert_eq!(inspect(&h1, runtime, "{{.HostConfig.Runtime}}"), runtime);
+        assert_eq!(
+            h1.ok(&format!(
+                "docker exec {runtime} cat /proc/self/oom_score_adj"
+            )),
+            "500"
+        );
+        let mount = h1.ok(&format!("docker exec {runtime} grep /share /proc/mounts"));
+        assert!(
+            mount.contains(" ro,nosuid,nodev,noexec"),
+            "{runtime}: {mount}"
+        );
+    }
+    let refusal = h1.sh("docker exec crun unshare -U true").stderr;
+    assert!(refusal.contains("Operation not permitted"), "{refusal}");
+    // No kernel has a call with this number.
+    let perl = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro busybox perl";
+    let unknown = h1.ok(&format!(
+        "docker run --rm {perl} -e 'syscall 999; print $!'"
+    ));
+    assert_eq!(unknown, "Function not implemented");
+    for (command, status) in [("bash", 127), ("/etc", 126), ("/etc/hosts", 126)] {
+        assert_eq!(h1.sh(&format!("docker exec crun {command}")).status, status);
+        assert_eq!(
+            h1.sh(&format!("docker run --rm busybox {command}")).status,
+            status
+        );
+    }
+    h1.ok("docker pause crun runc && docker rm -f crun runc");
     lab.assert_clean();
 }

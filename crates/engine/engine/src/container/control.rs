@@ -111,9 +111,14 @@ impl Engine {
         signal::send(&process.handle, number)?;
         self.inner
             .event(container, "kill", &[("signal", number.to_string())]);
-        // A paused container receives the signal when it is resumed.
-        if container.with(|record| record.state.paused) {
-            self.pause(&container.id, false).await?;
+        // A paused container receives the signal when it is resumed. With cgroup v2, a fatal one does not wait for that.
+        if container.with(|record| record.state.paused)
+            && let Err(error) = self.pause(&container.id, false).await
+            && tokio::time::timeout(Duration::from_secs(2), process::ended(&process.handle))
+                .await
+                .is_err()
+        {
+            return Err(error);
         }
         Ok(())
     }

@@ -95,6 +95,8 @@ impl Engine {
                 log: None,
                 in_scope: false,
                 held: &[],
+                oom_score_adj: (runtime != "runc")
+                    .then(|| container.with(|record| record.host_config.oom_score_adj)),
                 kind: Kind::Exec { attached },
             },
         )?;

@@ -25,6 +25,7 @@ use crate::runtime::programs::init_program;
 use crate::runtime::{api_socket, apparmor, cgroup, systemd};
 use crate::spec::facts::{Facts, Joined};
 use crate::spec::generate::generate;
+use crate::spec::mounts::keep_source_flags;
 use crate::spec::{cdi, devices};
 use crate::state::container::{Container, Process};
 
@@ -154,6 +155,13 @@ impl Engine {
             },
         )?;
         vendor.apply(&mut config);
+        if host.runtime != "runc" {
+            config = blocking(move || {
+                keep_source_flags(&mut config).doing("read the flags of the mounts' sources")?;
+                Ok(config)
+            })
+            .await?;
+        }
         let parent = cgroup::parent(host, &inner.config.cgroup_parent);
         let in_scope = cgroup::is_managed(parent);
         if in_scope {
@@ -180,6 +188,7 @@ impl Engine {
                 keep_stdin: record.config.open_stdin && !stdin_once,
                 log,
                 kind: Kind::Container,
+                oom_score_adj: None,
                 in_scope,
                 held: &api_socket::hand_over(&inner.config.api_sockets, &record.mounts, &bundle)?,
             },

@@ -15,6 +15,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
+use rustix::fs::{Mode, OFlags};
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
@@ -32,7 +33,7 @@ const MESSAGE_LIMIT: u64 = 64 << 10;
 /// How long conmon and the runtime may take to start a process.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The file in an exec's bundle to which the runtime logs, in JSON lines.
+/// The file in an exec's bundle to which the runtime logs, in JSON objects.
 const RUNTIME_LOG: &str = "runtime.log";
 
 /// One line from conmon's sync pipe.
@@ -63,6 +64,8 @@ pub(crate) struct Conmon<'a> {
     pub in_scope: bool,
     /// conmon keeps these open until the process ends.
     pub held: &'a [OwnedFd],
+    /// For the process to inherit: crun does not set that of an exec.
+    pub oom_score_adj: Option<i64>,
 }
 
 /// Where conmon writes the output to.
@@ -117,6 +120,9 @@ impl Runtimes {
             Kind::Exec { .. } => Command::new(&program),
         };
         sidecar::block_hangup(&mut command);
+        if let Some(score) = conmon.oom_score_adj {
+            adjust_oom_score(&mut command, score);
+        }
         command
             .args(self.arguments(&self.binary(runtime)?, conmon))
             .current_dir(conmon.bundle)
@@ -287,10 +293,11 @@ impl Started {
 /// Returns the last error in the runtime's log.
 fn logged_error(bundle: &Path) -> Option<String> {
     let log = std::fs::read_to_string(bundle.join(RUNTIME_LOG)).ok()?;
-    let mut entries = log
-        .lines()
-        .flat_map(serde_json::from_str::<serde_json::Value>);
-    let entry = entries.rfind(|entry| entry["level"] == "error")?;
+    let entries = serde_json::Deserializer::from_str(&log).into_iter::<serde_json::Value>();
+    let entry = entries
+        .map_while(|entry| entry.ok())
+        .filter(|entry| entry["level"] == "error")
+        .last()?;
     entry["msg"].as_str().map(str::to_owned)
 }
 
@@ -304,6 +311,20 @@ async fn read_report(from: &mut BufReader<pipe::Receiver>) -> Result<Option<Repo
         return Ok(None);
     }
     serde_json::from_str(&line).map(Some).doing(what)
+}
+
+fn adjust_oom_score(command: &mut Command, score: i64) {
+    let text = score.to_string();
+    let adjust = move || {
+        let file = rustix::fs::open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty())?;
+        // Without the right to lower it, the daemon's own stays.
+        let _ = rustix::io::write(file, text.as_bytes());
+        Ok(())
+    };
+    // SAFETY: the closure runs between fork and exec; it allocates nothing and takes no lock.
+    unsafe {
+        command.pre_exec(adjust);
+    }
 }
 
 /// Keeps the descriptors open in the child. They keep their numbers, so they cannot collide with descriptors of the child.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use rustix::fs::StatVfsMountFlags;
 use serde_json::{Value, json};
 
 use super::facts::Facts;
@@ -106,9 +107,11 @@ pub(crate) fn shm_size(bytes: i64) -> String {
 }
 
 fn bind(source: &Path, target: &str, readonly: bool) -> Value {
-    let access = if readonly { "ro" } else { "rw" };
-    json!({"destination": target, "type": "bind", "source": source,
-           "options": ["rbind", "rprivate", access]})
+    let mut options = vec!["rbind", "rprivate"];
+    if readonly {
+        options.push("ro");
+    }
+    json!({"destination": target, "type": "bind", "source": source, "options": options})
 }
 
 fn user_mount(mounted: &ContainerMount, recursive_read_only: bool) -> Value {
@@ -135,14 +138,47 @@ fn user_mount(mounted: &ContainerMount, recursive_read_only: bool) -> Value {
     } else {
         "rbind"
     };
-    let access = match mounted.submounts {
-        _ if point.rw => access,
-        Submounts::Writable => access,
-        Submounts::Inherit | Submounts::ReadOnly if recursive_read_only => "rro",
-        Submounts::Inherit | Submounts::ReadOnly => access,
-    };
-    json!({"destination": point.destination, "type": "bind", "source": point.source,
-           "options": [kind, propagation, access]})
+    let mut options = vec![kind, propagation];
+    // With "rw", runc 1.2 would make a read-only mount of the host writable.
+    if !point.rw {
+        let is_recursive = recursive_read_only && mounted.submounts != Submounts::Writable;
+        options.push(if is_recursive { "rro" } else { "ro" });
+    }
+    json!({"destination": point.destination, "type": "bind", "source": point.source, "options": options})
+}
+
+/// Names the restrictions of each bind mount's source in its options. crun clears those that are not named.
+pub(crate) fn keep_source_flags(spec: &mut Value) -> std::io::Result<()> {
+    const FLAGS: [(StatVfsMountFlags, &str); 5] = [
+        (StatVfsMountFlags::RDONLY, "ro"),
+        (StatVfsMountFlags::NOSUID, "nosuid"),
+        (StatVfsMountFlags::NODEV, "nodev"),
+        (StatVfsMountFlags::NOEXEC, "noexec"),
+        (StatVfsMountFlags::from_bits_retain(0x2000), "nosymfollow"),
+    ];
+    for mount in spec["mounts"].as_array_mut().into_iter().flatten() {
+        let source = mount["source"].as_str().unwrap_or_default().to_owned();
+        let Some(Value::Array(options)) = mount.get_mut("options") else {
+            continue;
+        };
+        if !options
+            .iter()
+            .any(|option| option == "bind" || option == "rbind")
+        {
+            continue;
+        }
+        let flags = match rustix::fs::statvfs(source) {
+            // The runtime will name it.
+            Err(rustix::io::Errno::NOENT) => continue,
+            found => found?.f_flag,
+        };
+        for (flag, name) in FLAGS {
+            if flags.contains(flag) {
+                options.push(name.into());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The propagation of the root file system, which must allow that of all mounts.
