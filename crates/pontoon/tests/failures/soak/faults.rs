@@ -201,8 +201,11 @@ pub fn cause(site: &mut Site, random: &mut Random) -> Fault {
     }
     // A host is not told when its router changes.
     let is_unseen = matches!(kind, Kind::MappingsForgotten | Kind::PublicAddressChanged);
+    // The tunnel has to find its paths again.
+    let loses_paths =
+        site.mode == Mode::Anywhere && matches!(kind, Kind::AddressChanged | Kind::InterfaceGone);
     Fault {
-        recovery: if is_unseen { 5000 } else { 1000 },
+        recovery: if is_unseen || loses_paths { 5000 } else { 1000 },
         kind,
         host: index,
         start,
