@@ -55,6 +55,10 @@ pub struct Allocator {
     reported_nodes: BTreeSet<String>,
     /// Objects whose allocation has failed. They are tried again when something was released.
     failed: Work,
+    /// Those of its nodes that have changed since.
+    changed_nodes: BTreeSet<String>,
+    /// A node has gone silent, so the fixed addresses of its tasks are free.
+    has_freed_fixed: bool,
     /// Slots in which a task has stopped since the last run.
     vacated: BTreeSet<SlotId>,
     /// Why the allocation of a service has failed.
@@ -141,8 +145,7 @@ impl Allocator {
                     },
                 );
                 self.pending.nodes.insert(node.id.clone());
-                // The fixed addresses of its tasks are free now.
-                self.networks.released |= node.is_silent();
+                self.has_freed_fixed |= node.is_silent();
             }
             Object::Secret(_)
             | Object::Config(_)
@@ -203,9 +206,11 @@ impl Allocator {
         self.pending.tasks.extend(successors);
         self.check_placed_tasks(pass.state());
         // A node that lacks an address must not take a successor's either: it waits for the retry.
-        for node in &self.failed.nodes {
-            self.networks.released |= self.pending.nodes.remove(node);
-        }
+        let changed = self
+            .pending
+            .nodes
+            .extract_if(.., |node| self.failed.nodes.contains(node));
+        self.changed_nodes.extend(changed);
         self.allocate_networks(pass, avoid)?;
         self.absent_workers.update(pass.state(), pass.now);
         if self.next_run().is_some() {
@@ -222,6 +227,16 @@ impl Allocator {
 
     /// Makes the next run try all failed allocations again, if something was released.
     pub fn retry_waiting(&mut self) {
+        // In a large swarm, hundreds of nodes may wait for the ingress network. No change of a node helps the others.
+        for node in std::mem::take(&mut self.changed_nodes) {
+            self.failed.nodes.remove(&node);
+            self.pending.nodes.insert(node);
+        }
+        if std::mem::take(&mut self.has_freed_fixed) {
+            self.pending.services.append(&mut self.failed.services);
+            self.pending.tasks.append(&mut self.failed.tasks);
+        }
+
         if self.networks.take_released() | self.ports.take_released() {
             self.pending.append(&mut self.failed);
         }

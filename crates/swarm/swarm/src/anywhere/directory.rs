@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
-use raft_store::State;
+use raft_store::{Objects, State};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use swarm_wire::pb;
@@ -58,6 +59,14 @@ impl Directory {
             members.extend(nodes.filter_map(|node| Some((node.id.clone(), Member::of(node)?))));
         }
         Self { switch, members }
+    }
+
+    /// Reads only the nodes that have changed. Most changes are of a node's state or networks.
+    pub(crate) fn has_same_members(old: &Objects<pb::Node>, new: &Objects<pb::Node>) -> bool {
+        let is_same = |(old, new): (&Arc<pb::Node>, &Arc<pb::Node>)| {
+            Arc::ptr_eq(old, new) || (old.id == new.id && Member::of(old) == Member::of(new))
+        };
+        old.len() == new.len() && old.values().zip(new.values()).all(is_same)
     }
 
     pub(crate) fn digest(&self) -> Vec<u8> {

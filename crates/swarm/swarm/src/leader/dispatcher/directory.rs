@@ -64,9 +64,9 @@ impl Publisher {
             let state = self.cluster.view();
             let switch = Switch::of(&state);
             let former = std::mem::replace(&mut latest.nodes, state.nodes.clone());
-            let former = former.values().map(Arc::as_ptr);
+
             if switch == latest.edition.directory.switch
-                && (switch.is_off() || former.eq(state.nodes.values().map(Arc::as_ptr)))
+                && (switch.is_off() || Directory::has_same_members(&former, &state.nodes))
             {
                 return false;
             }
