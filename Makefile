@@ -178,7 +178,7 @@ scale:
 	scripts/bench scale dense target/release/pontoon
 	scripts/bench scale swarm target/release/pontoon
 	scripts/bench scale swarm target/release/pontoon --etcd
-	scripts/bench scale swarm target/release/pontoon --anywhere --services 100
+	scripts/bench scale swarm target/release/pontoon --anywhere --services 100 --nodes 400
 	scripts/bench scale simulate --nodes $(NODES)
 	NODES=$(NODES) cargo test --quiet --release -p swarm --lib -- --ignored --nocapture leader::scale::
 
