@@ -128,6 +128,11 @@ fn doctor_names_the_ports(manager: &Host, worker: &Host) {
     for host in [manager, worker] {
         shows(host, &doctor, &["nodes ok", "paths ok path to h3", "MTU"]);
     }
+    // `node add` and `node upgrade` depend on this check too.
+    let socket = worker.socket().display().to_string();
+    let answers =
+        format!("curl -s --unix-socket {socket} http://d/pontoon/tunnels | jq -c 'map(.Answers)'");
+    shows(worker, &answers, &["[true,true]"]);
     for (rule, closed) in [
         ("tcp --syn --dport 443", "443/tcp"),
         ("udp --dport 6783", "6783/udp"),

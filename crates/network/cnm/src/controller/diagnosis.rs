@@ -30,7 +30,7 @@ impl Controller {
     /// Connects to a closed port of each other node's ingress sandbox (`pontoon doctor`).
     pub async fn try_tunnels(&self) -> Result<Vec<Tunnel>> {
         const DISCARD: u16 = 9;
-        let Some(ingress) = path_probe::Tunnels::ingress(self) else {
+        let Some(ingress) = super::paths::ingress(&self.0.state()) else {
             return Ok(Vec::new());
         };
         let hosts: BTreeMap<_, _> = {

@@ -143,27 +143,7 @@ impl Tunnels for Controller {
         if state.host.vtep_ns.is_some() {
             return None;
         }
-        let sandbox = state.ingress_sandbox()?;
-        let inside = sandbox.endpoints.iter().find(|e| !e.is_gateway)?;
-        let network = state.network(&inside.network).ok()?;
-        let remote = state.remote.get(&network.id).into_iter();
-        let endpoints = remote.flat_map(|remote| {
-            let is_task = |id: &str| {
-                let record = remote.names().get(id);
-                record.is_some_and(|record| !record.service.ingress_ports.is_empty())
-            };
-            remote.peers.iter().filter(move |(id, _)| !is_task(id))
-        });
-        let others = endpoints.filter(|(_, peer)| Some(peer.vtep) != state.host.vtep);
-        let others =
-            others.filter_map(|(_, peer)| Some((peer.destinations.first()?.addr(), peer.mac)));
-        Some(Ingress {
-            ns: sandbox.ns()?,
-            link: inside.ifname.clone(),
-            own: (inside.ips().next()?, inside.mac),
-            others: others.collect(),
-            tunnel: tunnel_devices(&state, network).into_iter().next(),
-        })
+        ingress(&state)
     }
 
     fn devices(&self) -> Vec<(Ns, String)> {
@@ -192,6 +172,30 @@ impl Tunnels for Controller {
             events.emit_with(action, network, attributes.into());
         }
     }
+}
+
+/// This node's and the other nodes' endpoints on the ingress network.
+pub(super) fn ingress(state: &State) -> Option<Ingress> {
+    let sandbox = state.ingress_sandbox()?;
+    let inside = sandbox.endpoints.iter().find(|e| !e.is_gateway)?;
+    let network = state.network(&inside.network).ok()?;
+    let remote = state.remote.get(&network.id).into_iter();
+    let endpoints = remote.flat_map(|remote| {
+        let is_task = |id: &str| {
+            let record = remote.names().get(id);
+            record.is_some_and(|record| !record.service.ingress_ports.is_empty())
+        };
+        remote.peers.iter().filter(move |(id, _)| !is_task(id))
+    });
+    let others = endpoints.filter(|(_, peer)| Some(peer.vtep) != state.host.vtep);
+    let others = others.filter_map(|(_, peer)| Some((peer.destinations.first()?.addr(), peer.mac)));
+    Some(Ingress {
+        ns: sandbox.ns()?,
+        link: inside.ifname.clone(),
+        own: (inside.ips().next()?, inside.mac),
+        others: others.collect(),
+        tunnel: tunnel_devices(state, network).into_iter().next(),
+    })
 }
 
 fn underlay_mtu(state: &State, network: &Network) -> Option<u32> {
