@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, ValueEnum, value_parser};
 
 use crate::engine::{self, Engine};
-use crate::measures::{MEASURES, Measure, Other, Take};
+use crate::measures::{MEASURES, Measure, Other};
 use crate::report::{Report, Row};
 use crate::versions;
-use crate::world::World;
+use crate::world::{Take, World};
 
 #[derive(Parser)]
 #[command(

@@ -1,12 +1,10 @@
 //! The list of figures, what each is compared with, and the target for its ratio.
 
-use anyhow::Result;
-
 use crate::balance::{self, Route};
 use crate::engine::Engine::{Docker, KernelEsp, OverEtcd, OverMesh, Podman, Pontoon, SlowPath};
 use crate::engine::{Engine, Engines};
 use crate::two_hundred::figures;
-use crate::world::World;
+use crate::world::Take;
 use crate::{
     bridge, commands, crowd, dns, encrypted, failover, flannel, memory, mixed, publish, pull,
     service,
@@ -14,8 +12,6 @@ use crate::{
 use crate::{start, traffic, vpn, web};
 
 use Aim::{AtLeast, AtMost};
-
-pub type Take = fn(&World) -> Result<f64>;
 
 /// A figure: its name, number of rounds, and how it is measured.
 #[derive(Clone, Copy)]

@@ -6,9 +6,8 @@ use anyhow::Result;
 use lab::Host;
 use serde_json::json;
 
-use crate::measures::Take;
 use crate::process::Running;
-use crate::world::World;
+use crate::world::{Take, World};
 use crate::{sharing, traffic};
 
 /// Of h1 and h2, inside the tunnel.

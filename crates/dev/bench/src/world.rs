@@ -35,6 +35,9 @@ pub struct TwoHundred {
     pub start: f64,
 }
 
+/// Takes one figure.
+pub type Take = fn(&World) -> Result<f64>;
+
 pub struct World {
     engines: Vec<Engine>,
     lab: Lab,
