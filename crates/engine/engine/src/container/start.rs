@@ -164,6 +164,12 @@ impl Engine {
         }
         let parent = cgroup::parent(host, &inner.config.cgroup_parent);
         let in_scope = cgroup::is_managed(parent);
+        if in_scope && host.runtime != "runc" {
+            inner
+                .runtimes
+                .keep_device_filter_from_systemd()
+                .doing("prepare the device filter")?;
+        }
         if in_scope {
             let (signal, seconds) = self.stop_settings(container)?;
             systemd::put_in_scope(&mut config, parent, &container.id, signal, seconds);

@@ -1,6 +1,7 @@
 //! Calls OCI runtimes (`runc` and the like) through their command line.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -78,6 +79,17 @@ impl Runtimes {
             return CRUN.to_owned();
         }
         config.default_runtime.clone()
+    }
+
+    /// Makes crun attach its device filter itself, by an entry in its cache of what systemd lacks. systemd 257 loses such a
+    /// filter at a reload, and the container can then open the host's disks.
+    pub fn keep_device_filter_from_systemd(&self) -> std::io::Result<()> {
+        let dir = self.root.join(".cache/systemd-missing-properties");
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)?;
+        std::fs::write(dir.join("BPFProgram"), "")
     }
 
     /// The program of a runtime. An empty name means the default runtime.
