@@ -57,7 +57,7 @@ pub use external::{External, Member};
 pub use key::Key;
 pub use message::{MemberChange, Message};
 pub use object::{Change, Kind, Object};
-pub use objects::Objects;
+pub use objects::{Id, Objects};
 pub use state::{Commit, State};
 pub use status::Status;
 pub use store::{Start, Store};

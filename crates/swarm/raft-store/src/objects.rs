@@ -67,6 +67,11 @@ impl<T> Objects<T> {
         self.get(id).is_some()
     }
 
+    /// Whether one is an unchanged copy of the other.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+
     pub fn len(&self) -> usize {
         self.0.len()
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use prost::Message as _;
-use swarm_wire::pb;
+use swarm_wire::{Shared, pb};
 
 use crate::error::Error;
 use crate::object::{Change, Kind, Object, for_all_kinds};
@@ -117,6 +117,21 @@ impl State {
         old
     }
 
+    /// Replaces the networks in a decoded task or node by the stored ones, where they are equal.
+    fn share_networks(&self, object: &mut Object) {
+        let attachments = match object {
+            Object::Task(task) => &mut Arc::make_mut(task).networks,
+            Object::Node(node) => &mut Arc::make_mut(node).attachments,
+            _ => return,
+        };
+        for network in attachments.iter_mut().flat_map(|a| &mut a.network) {
+            let stored = self.networks.get(&network.id).cloned().map(Shared);
+            if let Some(stored) = stored.filter(|stored| stored == network) {
+                *network = stored;
+            }
+        }
+    }
+
     pub(crate) fn delete(&mut self, kind: Kind, id: &str) -> Option<Object> {
         let old = self.take(kind, id)?;
         self.unindex(id, IndexKeys::of(&old));
@@ -158,7 +173,8 @@ impl State {
         for action in actions {
             let kind = action.action();
             let target = action.target.ok_or(Error::NotFound)?;
-            let object = Object::from_target(target);
+            let mut object = Object::from_target(target);
+            state.share_networks(&mut object);
             let known = state.get(object.kind(), object.id()).is_some();
             changes.push(match kind {
                 pb::StoreActionKind::StoreActionCreate if known => return Err(Error::Exists),
@@ -246,9 +262,16 @@ macro_rules! impl_state {
                 )*
                 emit(&part)
             }
-            pub(crate) fn from_snapshot(version: u64, snapshot: pb::StoreSnapshot) -> Self {
+            pub(crate) fn from_snapshot(version: u64, mut snapshot: pb::StoreSnapshot) -> Self {
                 let mut state = Self { version, ..Self::default() };
-                $(for object in snapshot.$map { state.restore(&object.clone().into()); })*
+                for network in std::mem::take(&mut snapshot.networks) {
+                    state.restore(&network.into());
+                }
+                $(for object in snapshot.$map {
+                    let mut object = object.clone().into();
+                    state.share_networks(&mut object);
+                    state.restore(&object);
+                })*
                 state
             }
         }
@@ -256,3 +279,29 @@ macro_rules! impl_state {
 }
 
 for_all_kinds!(impl_state);
+
+#[test]
+fn decoded_tasks_share_their_network_unless_it_has_changed() {
+    let network = |pending_delete| pb::Network {
+        id: "n".into(),
+        pending_delete,
+        ..Default::default()
+    };
+    let task = |id: &str, network| pb::Task {
+        id: id.into(),
+        networks: vec![pb::NetworkAttachment {
+            network: Some(Shared(Arc::new(network))),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let snapshot = pb::StoreSnapshot {
+        networks: vec![network(true)],
+        tasks: vec![task("same", network(true)), task("older", network(false))],
+        ..Default::default()
+    };
+    let state = State::from_snapshot(1, snapshot);
+    let of = |task: &str| state.tasks[task].networks[0].network.clone().unwrap();
+    assert!(Arc::ptr_eq(&of("same").0, &state.networks["n"]));
+    assert_eq!(*of("older"), network(false));
+}

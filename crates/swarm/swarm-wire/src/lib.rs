@@ -8,12 +8,15 @@
 //!
 //! This crate contains no logic: see `swarm` for nodes and managers, and `raft-store` for the store.
 
+mod shared;
+
 /// The messages, clients (`pb::*_client`) and servers (`pb::*_server`).
 #[allow(clippy::all, missing_docs)]
 pub mod pb {
     tonic::include_proto!("docker.swarmkit.v1");
 }
 pub use prost_types;
+pub use shared::Shared;
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_store::Objects;
 use retry::Backoff;
 use swarm::images::pins_of_services;
 use swarm::manager::Manager;
@@ -20,11 +21,16 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(
 /// `manager` returns this node's manager while it has one.
 pub async fn replicate(fetcher: Arc<Fetcher>, manager: impl Fn() -> Option<Manager>) {
     let mut copies = BTreeMap::<String, AbortOnDropHandle<()>>::new();
+    let mut services = Objects::default();
+    let mut ids = BTreeSet::new();
     loop {
         sleep(INTERVAL).await;
         let view = manager().map(|manager| manager.view()).unwrap_or_default();
-        let ids = pins_of_services(&view).map(|(_, pin)| pin.id);
-        let missing: BTreeSet<_> = ids.filter(|id| !fetcher.has(id)).collect();
+        if !view.services.is_same(&services) {
+            ids = pins_of_services(&view).map(|(_, pin)| pin.id).collect();
+            services = view.services;
+        }
+        let missing: BTreeSet<_> = ids.iter().filter(|id| !fetcher.has(id)).cloned().collect();
         copies.retain(|id, copy| missing.contains(id) && !copy.is_finished());
         for id in missing {
             let start = || AbortOnDropHandle::new(tokio::spawn(copy(fetcher.clone(), id.clone())));

@@ -29,7 +29,7 @@ impl AttachmentTask {
         };
         let incomplete = || Error::system(format!("attachment {} has no network", self.task.id));
         let granted = self.task.networks.first().ok_or_else(incomplete)?;
-        let network = granted.network.as_ref().ok_or_else(incomplete)?;
+        let network = granted.network.as_deref().ok_or_else(incomplete)?;
         let addresses = granted.addresses.iter().map(|text| {
             text.parse().map_err(|_| {
                 Error::system(format!(

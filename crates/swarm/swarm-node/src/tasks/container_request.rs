@@ -179,7 +179,7 @@ fn network_name(network: &pb::Network) -> &str {
 /// The network of this node that the task uses: the one that the service names, or `bridge` if it names no network at all.
 /// Empty if the task is on swarm networks only.
 fn node_network(task: &pb::Task) -> String {
-    let mut networks = task.networks.iter().filter_map(|n| n.network.as_ref());
+    let mut networks = task.networks.iter().filter_map(|n| n.network.as_deref());
     match networks.find(|n| convert::is_placeholder(n)) {
         Some(network) => network_name(network).to_owned(),
         None if swarm_networks(task).next().is_none() => "bridge".to_owned(),
@@ -192,7 +192,7 @@ pub fn swarm_networks(
 ) -> impl Iterator<Item = (&pb::NetworkAttachment, &pb::Network)> {
     task.networks
         .iter()
-        .filter_map(|a| a.network.as_ref().map(|n| (a, n)))
+        .filter_map(|a| a.network.as_deref().map(|n| (a, n)))
         .filter(|(_, n)| !convert::is_placeholder(n))
 }
 
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn task_without_a_network_is_on_the_nodes_bridge() {
         let named = |name: &str, labels: &[&str]| pb::NetworkAttachment {
-            network: Some(pb::Network {
+            network: Some(swarm_wire::Shared(std::sync::Arc::new(pb::Network {
                 id: "n1".into(),
                 spec: Some(pb::NetworkSpec {
                     annotations: Some(pb::Annotations {
@@ -384,7 +384,7 @@ mod tests {
                     ..Default::default()
                 }),
                 ..Default::default()
-            }),
+            }))),
             addresses: vec!["10.0.1.3/24".into()],
             ..Default::default()
         };

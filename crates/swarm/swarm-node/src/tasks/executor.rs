@@ -163,7 +163,7 @@ impl Executor for NodeExecutor {
 /// The ingress network and this node's addresses on it; `None` while the managers have not attached the node.
 fn ingress_attachment(node: &pb::Node) -> Result<Option<(SharedNetwork, Vec<IpNet>)>> {
     let ingress = node.attachments.iter().find_map(|a| {
-        let network = a.network.as_ref()?;
+        let network = a.network.as_deref()?;
         let is_ingress = network.spec.as_ref().is_some_and(|s| s.ingress);
         Some((network, &a.addresses)).filter(|_| is_ingress && !a.addresses.is_empty())
     });

@@ -22,17 +22,15 @@ pub(super) struct Worker {
     database: Database,
     assigned: Assigned,
     pub reporter: Reporter,
-    tasks: Mutex<BTreeMap<String, Entry>>,
-    /// A copy of `tasks` for log subscriptions, which have to notice new tasks.
+    tasks: Mutex<Orders>,
+    /// For log subscriptions, which have to notice new tasks.
     listing: watch::Sender<BTreeMap<String, Arc<pb::Task>>>,
     runners: TaskTracker,
     stop: CancellationToken,
 }
 
-struct Entry {
-    task: Arc<pb::Task>,
-    desired: watch::Sender<Desired>,
-}
+/// Tells the runners what their tasks should do, by the id of the task.
+type Orders = BTreeMap<String, watch::Sender<Desired>>;
 
 impl Worker {
     /// Continues the tasks that were stored before a restart.
@@ -57,7 +55,6 @@ impl Worker {
                 worker.executor.assigned(&task).await;
                 worker.run(&mut tasks, task);
             }
-            worker.publish(&tasks);
         }
         worker
     }
@@ -105,19 +102,18 @@ impl Worker {
         for id in removals {
             self.remove(&mut tasks, &id).await;
         }
-        self.publish(&tasks);
     }
 
-    async fn update(&self, tasks: &mut BTreeMap<String, Entry>, task: pb::Task) {
+    async fn update(&self, tasks: &mut Orders, task: pb::Task) {
         self.database
             .write(Write::Task(Box::new(task.clone())))
             .await;
         self.executor.assigned(&task).await;
         let state = task.desired_state();
-        let Some(entry) = tasks.get(&task.id) else {
+        let Some(order) = tasks.get(&task.id) else {
             return self.run(tasks, task);
         };
-        entry.desired.send_if_modified(|current| {
+        order.send_if_modified(|current| {
             let later = state > current.state;
             if later {
                 current.state = state;
@@ -126,15 +122,18 @@ impl Worker {
         });
     }
 
-    async fn remove(&self, tasks: &mut BTreeMap<String, Entry>, id: &str) {
+    async fn remove(&self, tasks: &mut Orders, id: &str) {
         self.database.write(Write::Remove(id.to_owned())).await;
         self.reporter.remove(id);
-        if let Some(entry) = tasks.remove(id) {
-            entry.desired.send_modify(|desired| desired.remove = true);
+        if let Some(order) = tasks.remove(id) {
+            order.send_modify(|desired| desired.remove = true);
+            self.listing.send_modify(|all| {
+                all.remove(id);
+            });
         }
     }
 
-    fn run(&self, tasks: &mut BTreeMap<String, Entry>, task: pb::Task) {
+    fn run(&self, tasks: &mut Orders, task: pb::Task) {
         let (desired, receiver) = watch::channel(Desired {
             state: task.desired_state(),
             remove: false,
@@ -151,14 +150,10 @@ impl Worker {
         );
         let running = self.stop.clone().run_until_cancelled_owned(runner.run());
         self.runners.spawn(running);
-        tasks.insert(task.id.clone(), Entry { task, desired });
-    }
-
-    fn publish(&self, tasks: &BTreeMap<String, Entry>) {
-        let listing = tasks
-            .iter()
-            .map(|(id, entry)| (id.clone(), entry.task.clone()));
-        self.listing.send_replace(listing.collect());
+        tasks.insert(task.id.clone(), desired);
+        self.listing.send_modify(|all| {
+            all.insert(task.id.clone(), task);
+        });
     }
 
     pub fn listing(&self) -> watch::Receiver<BTreeMap<String, Arc<pb::Task>>> {

@@ -3,9 +3,10 @@
 //! Docker's nodes use it as the source address of load-balanced connections, and start no task without it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use raft_store::{Error, Kind, State};
-use swarm_wire::pb;
+use swarm_wire::{Shared, pb};
 
 use super::Allocator;
 use super::addresses::attachment_addresses;
@@ -50,7 +51,7 @@ impl Allocator {
             for network in needed.into_values() {
                 match self.networks.allocate_addresses(&holder, &network.id, &[]) {
                     Ok(addresses) => new.attachments.push(pb::NetworkAttachment {
-                        network: Some(network.clone()),
+                        network: Some(Shared(network.clone())),
                         addresses,
                         ..Default::default()
                     }),
@@ -84,7 +85,10 @@ fn network_ids(attachments: &[pb::NetworkAttachment]) -> impl Iterator<Item = &s
         .filter_map(|attachment| Some(attachment.network.as_ref()?.id.as_str()))
 }
 
-fn needed_networks<'a>(state: &'a State, node: &pb::Node) -> BTreeMap<&'a str, &'a pb::Network> {
+fn needed_networks<'a>(
+    state: &'a State,
+    node: &pb::Node,
+) -> BTreeMap<&'a str, &'a Arc<pb::Network>> {
     let attached = state
         .node_tasks(&node.id)
         .filter(|task| !task.ended())
@@ -99,6 +103,6 @@ fn needed_networks<'a>(state: &'a State, node: &pb::Node) -> BTreeMap<&'a str, &
         .filter(|network| {
             network.is_allocated() && !network.is_node_local() && node.supports(network)
         })
-        .map(|network| (network.id.as_str(), network.as_ref()))
+        .map(|network| (network.id.as_str(), network))
         .collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft_store::{Error, Kind, State};
-use swarm_wire::pb;
+use swarm_wire::{Shared, pb};
 
 use super::subnets::{Holder, Networks};
 use super::{Allocator, addresses, fixed};
@@ -169,7 +169,7 @@ fn attach_one(
         addresses = networks.allocate_addresses(holder, id, &requested)?;
     }
     Ok(pb::NetworkAttachment {
-        network: Some(network.as_ref().clone()),
+        network: Some(Shared(network.clone())),
         addresses,
         aliases: config.aliases,
         driver_attachment_opts: config.driver_attachment_opts,

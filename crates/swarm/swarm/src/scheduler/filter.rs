@@ -47,7 +47,7 @@ impl<'a> Filters<'a> {
             needs_pontoon: task
                 .networks
                 .iter()
-                .flat_map(|attachment| &attachment.network)
+                .filter_map(|attachment| attachment.network.as_deref())
                 .any(NetworkExt::needs_pontoon),
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
+use raft_store::Id;
 use swarm_wire::pb;
 use swarm_wire::pb::port_config::PublishMode;
 
@@ -13,7 +14,7 @@ use crate::ext::TaskExt;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Load {
     /// Number of tasks by service.
-    tasks: BTreeMap<String, u64>,
+    tasks: BTreeMap<Id, u64>,
     pub all_tasks: u64,
     pub nano_cpus: i64,
     pub memory: i64,
@@ -26,7 +27,7 @@ static IDLE: LazyLock<Load> = LazyLock::new(Load::default);
 
 impl Load {
     pub fn service_tasks(&self, service: &str) -> u64 {
-        self.tasks.get(service).copied().unwrap_or_default()
+        self.tasks.get(&service.into()).copied().unwrap_or_default()
     }
 
     pub fn has_port(&self, port: &(i32, u32)) -> bool {
@@ -58,7 +59,10 @@ impl Loads {
             *load.ports.entry(port).or_default() += 1;
         }
         if task.should_run() {
-            *load.tasks.entry(task.service_id.clone()).or_default() += 1;
+            *load
+                .tasks
+                .entry(task.service_id.as_str().into())
+                .or_default() += 1;
             load.all_tasks += 1;
         }
         load.generic
@@ -81,8 +85,9 @@ impl Loads {
             decrease(&mut load.ports, &port);
         }
         if task.should_run() {
-            load.all_tasks -= u64::from(load.tasks.contains_key(&task.service_id));
-            decrease(&mut load.tasks, &task.service_id);
+            let service = Id::from(task.service_id.as_str());
+            load.all_tasks -= u64::from(load.tasks.contains_key(&service));
+            decrease(&mut load.tasks, &service);
         }
         for resource in &task.assigned_generic_resources {
             if let Some(at) = load.generic.iter().position(|held| held == resource) {
