@@ -61,12 +61,13 @@ pub fn read(key: &str) -> io::Result<String> {
 /// A procfs caches each name below `sys/net` once for every network namespace, all in one hash chain. With a thousand namespaces, a
 /// lookup takes 0.3 ms. So reads go to a procfs of our own that is replaced now and then, if the kernel gives us one.
 fn read_file(path: &Path) -> io::Result<String> {
-    const READS_OF_ONE_PROCFS: usize = 512;
-    static OWN: Mutex<(usize, Option<OwnedFd>)> = Mutex::new((0, None));
+    const READS_OF_SHARED_PROCFS: u64 = 64;
+    const READS_OF_ONE_PROCFS: u64 = 512;
+    static OWN: Mutex<(u64, Option<OwnedFd>)> = Mutex::new((0, None));
     let (reads, own) = &mut *OWN.lock().unwrap_or_else(PoisonError::into_inner);
     *reads += 1;
-    if *reads == READS_OF_ONE_PROCFS {
-        (*reads, *own) = (0, new_procfs().ok());
+    if *reads % READS_OF_ONE_PROCFS == READS_OF_SHARED_PROCFS {
+        *own = new_procfs().ok();
     }
     let (Some(own), Ok(inside)) = (own, path.strip_prefix("/proc")) else {
         return fs::read_to_string(path);

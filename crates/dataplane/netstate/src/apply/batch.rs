@@ -1,6 +1,6 @@
 //! The state of one batch of changes while it is applied.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::desired::{Change, Desired};
 use crate::error::Error;
@@ -28,6 +28,8 @@ pub struct Batch<'a> {
     pub desired: &'a Desired,
     pub mode: Mode,
     pub outcome: Outcome,
+    /// The indices of the bridges that this batch has looked up, by namespace and name.
+    pub bridges: BTreeMap<(Ns, String), u32>,
 }
 
 impl Batch<'_> {

@@ -170,6 +170,8 @@ impl Batch<'_> {
             .iter()
             .map(|(name, index)| (*index, (*name).to_owned()))
             .collect();
+        let mut dumped_families = BTreeSet::new();
+        let mut routes = BTreeMap::new();
         let mut replace = Vec::new();
         let mut messages = Vec::new();
         for (row, link) in existing {
@@ -180,16 +182,19 @@ impl Batch<'_> {
                 // They have no contents beside their key, so the existing one is equal.
                 Row::Address { .. } | Row::FwmarkRule { .. } | Row::Unreachable { .. } => continue,
                 Row::Route(Route { dst, .. }) | Row::MultipathRoute { dst, .. } => {
-                    let namespace = self.kernel.namespaces.get(ns)?;
-                    let replies = namespace
-                        .rtnetlink
-                        .dump(route::dump_family(dst))
-                        .map_err(|nack| Error::refused("look up", row, &nack))?;
-                    let found = replies
-                        .iter()
-                        .filter_map(|(kind, body)| entry::parse(*kind, body, ns, &names))
-                        .find(|seen| seen.row.key() == row.key());
-                    match found {
+                    if dumped_families.insert(dst.addr().is_ipv6()) {
+                        let namespace = self.kernel.namespaces.get(ns)?;
+                        let replies = namespace
+                            .rtnetlink
+                            .dump(route::dump_family(dst))
+                            .map_err(|nack| Error::refused("look up", row, &nack))?;
+                        for (kind, body) in replies {
+                            if let Some(seen) = entry::parse(kind, &body, ns, &names) {
+                                routes.entry(seen.row.key()).or_insert(seen);
+                            }
+                        }
+                    }
+                    match routes.get(&row.key()) {
                         Some(seen) if entry::matches(row, &seen.row) => continue,
                         Some(seen) if seen.ours => {}
                         _ => {

@@ -79,6 +79,7 @@ impl Batch<'_> {
     /// Each deletion takes about 20 ms, in which the kernel waits for its other CPUs. So several links are put into a group
     /// and deleted in one request.
     pub(super) fn delete_links(&mut self, ns: &Ns, links: &[&Link]) -> Result<(), Error> {
+        self.bridges.clear();
         if let Ns::Named(name) = ns
             && !self.kernel.namespaces.exists(name)
         {
@@ -300,8 +301,15 @@ impl Batch<'_> {
         let Some(master) = &link.master else {
             return Ok(0);
         };
+        let name = (link.ns.clone(), master.clone());
+        if let Some(index) = self.bridges.get(&name) {
+            return Ok(*index);
+        }
         match self.kernel.link(&link.ns, master)? {
-            Some(bridge) => Ok(bridge.index),
+            Some(bridge) => {
+                self.bridges.insert(name, bridge.index);
+                Ok(bridge.index)
+            }
             None => Err(Error::new(
                 format!("cannot use {}", Row::Link(link.clone())),
                 format!("there is no bridge {master}"),

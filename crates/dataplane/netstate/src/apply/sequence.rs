@@ -48,6 +48,7 @@ impl Kernel {
             desired,
             mode,
             outcome: Outcome::default(),
+            bridges: BTreeMap::new(),
         };
         if let Err(error) = batch.run(changes, nftables) {
             batch.outcome.errors.push(error);

@@ -17,6 +17,9 @@ use crate::report::{Comparison, Difference};
 use crate::row::nft::Table;
 use crate::row::{Ns, Row};
 
+/// The number of containers' namespaces whose leftovers a starting daemon waits for.
+const SWEPT_AT_ONCE: usize = 32;
+
 const PROGRAMS_MISSING: &str = "eBPF programs of the containers' cgroup were missing";
 
 /// The differences in a namespace, and errors while reading it.
@@ -164,7 +167,8 @@ impl Reconciler {
     }
 
     /// Removes objects that are ours but that nobody has declared, now and from now on. Returns how many there were, plus the
-    /// number of other differences that were repaired on the way.
+    /// number of other differences that were repaired on the way. On a dense host, most containers' namespaces follow
+    /// between the next jobs, and do not count.
     pub fn remove_leftovers(&mut self) -> usize {
         self.remove_undeclared = true;
         self.host_firewall
@@ -194,7 +198,9 @@ impl Reconciler {
             |error| tracing::warn!(%error, "cannot remove policy filters of a previous run"),
         );
         let mut removed = fast_paths + filters.unwrap_or_default();
-        for ns in namespaces {
+        let of_containers = namespaces.iter().filter(|ns| self.is_of_container(ns));
+        self.unswept = of_containers.skip(SWEPT_AT_ONCE).cloned().collect();
+        for ns in &namespaces - &self.unswept {
             removed += self.heal(&ns, Dirty::everything()).len();
         }
         removed += self.repair(leftovers, BTreeMap::new(), Vec::new()).len();
@@ -204,6 +210,25 @@ impl Reconciler {
                 tracing::warn!(%error, "cannot remove services of a previous run from the eBPF maps");
                 removed
             }
+        }
+    }
+
+    /// Whether all declared links in a namespace are the peers of veth links.
+    fn is_of_container(&self, ns: &Ns) -> bool {
+        *ns != Ns::Host
+            && self.desired.has_netns(ns)
+            && !self
+                .desired
+                .in_ns(ns)
+                .any(|(_, row)| matches!(row, Row::Link(_)))
+    }
+
+    /// Removes the leftovers in one of the namespaces that [`Self::remove_leftovers`] has left for later.
+    pub(super) fn sweep_next(&mut self) {
+        if let Some(ns) = self.unswept.pop_first()
+            && self.desired.has_rows_in(&ns)
+        {
+            self.heal(&ns, Dirty::everything());
         }
     }
 

@@ -136,6 +136,8 @@ pub struct Reconciler {
     healed_at: BTreeMap<Ns, Instant>,
     /// Namespaces that have yet to be compared in this round, one between two batches of jobs.
     unaudited: BTreeSet<Ns>,
+    /// Namespaces that may still have leftovers of a previous run.
+    unswept: BTreeSet<Ns>,
     last_audit: Instant,
     /// Differences are not repaired before this time.
     paused_until: Instant,
@@ -193,6 +195,7 @@ impl Reconciler {
             dirty_since: None,
             healed_at: BTreeMap::new(),
             unaudited: BTreeSet::new(),
+            unswept: BTreeSet::new(),
             last_audit: Instant::now(),
             paused_until: Instant::now(),
         })
@@ -223,7 +226,7 @@ impl Reconciler {
             let is_auditing = !self.unaudited.is_empty() && now >= self.paused_until;
             self.wait(
                 wake,
-                if more || is_auditing {
+                if more || is_auditing || !self.unswept.is_empty() {
                     Duration::ZERO
                 } else {
                     idle
@@ -267,6 +270,7 @@ impl Reconciler {
             {
                 self.audit_namespace(&ns);
             }
+            self.sweep_next();
         }
     }
 

@@ -339,3 +339,27 @@ fn a_link_that_was_not_marked_in_time_is_known_again() {
         assert!(!run("ip -br link").contains("br0"), "it is ours to remove");
     });
 }
+
+#[test]
+fn leftovers_go_from_every_container_of_a_dense_host() {
+    isolated(|| async {
+        let state = start().await;
+        for n in 10..60 {
+            let name = format!("c{n}");
+            state
+                .set(&name, vec![Row::Netns(named(&name))])
+                .await
+                .unwrap();
+        }
+        for name in ["c10", "c59"] {
+            run_in(name, "nft add table ip pontoon-left");
+        }
+        state.remove_leftovers().await.unwrap();
+        assert_eq!(run_in("c10", "nft list tables"), "");
+        // Each job lets one more namespace have its turn.
+        for _ in 0..50 {
+            state.remove("nobody").await.unwrap();
+        }
+        assert_eq!(run_in("c59", "nft list tables"), "");
+    });
+}
