@@ -19,7 +19,7 @@ pub trait Resolvers: std::fmt::Debug + Send + Sync + 'static {
     async fn serve(&self, names: Names) -> engine_types::Result<Served>;
 }
 
-/// The zones and settings of all resolvers on this host. Unchanged resolvers keep their `Arc`.
+/// The zones and settings of all resolvers on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Names {
     /// By network id.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cnm::resolvers::{Names, Resolver, Zone};
 use dns::Listing;
+use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// What the process has to serve. The default, `null`, stops the processes of all releases.
@@ -70,20 +71,29 @@ impl Parts {
                 .then(|| (id.clone(), change))
         });
         // One without ports waits for them.
-        let resolvers = new.resolvers.iter().filter(|(id, resolver)| {
-            let old = old.resolvers.get(*id);
-            resolver.ports.is_none() || old.is_none_or(|old| !Arc::ptr_eq(old, resolver))
-        });
-        let networks = old.zones.keys().filter(|id| !new.zones.contains_key(*id));
-        let containers = old
+        let waiting = new
             .resolvers
-            .keys()
-            .filter(|id| !new.resolvers.contains_key(*id));
+            .iter()
+            .filter(|(_, resolver)| resolver.ports.is_none());
+        let mut resolvers: Vec<_> = waiting.collect();
+        let mut containers = Vec::new();
+        for change in old.resolvers.diff(&new.resolvers) {
+            match change {
+                DiffItem::Add(id, resolver)
+                | DiffItem::Update {
+                    new: (id, resolver),
+                    ..
+                } => resolvers.push((id, resolver)),
+                DiffItem::Remove(id, _) => containers.push(id),
+            }
+        }
+        let networks = old.zones.keys().filter(|id| !new.zones.contains_key(*id));
         Self {
             resolved_map: new.resolved_map,
             asked: new.asked.clone(),
             zones: zones.collect(),
             resolvers: resolvers
+                .into_iter()
                 .map(|(id, resolver)| (id.clone(), resolver.clone()))
                 .collect(),
             removed: former.map(|_| networks.chain(containers).cloned().collect()),

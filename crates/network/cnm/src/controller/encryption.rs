@@ -43,10 +43,10 @@ fn encrypted_tunnel(context: &Context) -> Option<EncryptedTunnel> {
         return None;
     };
     let mut tunnel: Option<EncryptedTunnel> = None;
-    for network in state.all_networks().filter(|n| state.is_in_use(&n.id)) {
+    for network in state.all_networks() {
         let driver = state.tunnel_driver(network);
         let devices = driver.and_then(|driver| driver.encrypting_devices(network));
-        let Some(devices) = devices else {
+        let Some(devices) = devices.filter(|_| state.is_in_use(&network.id)) else {
             continue;
         };
         let device = |name: &str| TunnelDevice {

@@ -206,7 +206,8 @@ impl Controller {
                 // It can only fail when the exchange ends.
                 let _ = withdrawn.send(endpoint);
             }
-            if count >= NEWS_AT_ONCE / 2 {
+            // A small batch may have waited for the services, while the flood went on behind it.
+            if count + news.len() >= NEWS_AT_ONCE / 2 {
                 flood_ends = Instant::now() + LULL;
             }
         }

@@ -55,12 +55,12 @@ pub(crate) async fn update_port_relay(context: &Context, container: &str) -> Res
                 .filter(|(_, ports)| !ports.is_empty())
         };
         let own = state.sandboxes.get_key_value(container).and_then(of);
-        match &*served {
+        match &mut *served {
             Some(served) if served.get(container) == own.as_ref().map(|(_, ports)| ports) => {
                 return Ok(());
             }
             Some(served) => {
-                let mut next = served.clone();
+                let mut next = std::mem::take(served);
                 next.remove(container);
                 next.extend(own);
                 next

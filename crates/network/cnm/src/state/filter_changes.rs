@@ -12,9 +12,13 @@ use crate::model::{Filtering, Network};
 impl State {
     /// Notes that the filters of a container's endpoints may have changed.
     pub fn mark_filters(&mut self, container: &str) {
-        let sandbox = self.sandboxes.get(container).into_iter();
-        for endpoint in sandbox.flat_map(|sandbox| &sandbox.endpoints) {
-            self.networks.forget_filtering(&endpoint.network);
+        let Some(sandbox) = self.sandboxes.get(container) else {
+            return;
+        };
+        for endpoint in &sandbox.endpoints {
+            if sandbox.spec.has_policy() {
+                self.networks.forget_filtering(&endpoint.network);
+            }
             if let Some(changes) = self.networks.filter_changes_mut(&endpoint.network) {
                 changes.containers.insert(container.to_owned());
             }

@@ -1,6 +1,6 @@
 //! Services on this host's networks: the tasks behind their addresses and published ports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use netstate::BalancePolicy;
@@ -12,7 +12,7 @@ use crate::model::{Endpoint, IngressPort, Sandbox, Service};
 
 /// This host's endpoints on a network, and those of services by key.
 pub(crate) struct LocalTasks<'a> {
-    pub endpoints: BTreeMap<&'a str, (&'a Sandbox, &'a Endpoint)>,
+    pub endpoints: HashMap<&'a str, (&'a Sandbox, &'a Endpoint)>,
     tasks: BTreeMap<ServiceKey, Vec<(&'a Sandbox, &'a Endpoint)>>,
 }
 
@@ -29,12 +29,12 @@ impl LocalTasks<'_> {
 
 impl State {
     pub fn local_tasks(&self, network: &str) -> LocalTasks<'_> {
-        let local = self.endpoints_on(network);
-        let endpoints: BTreeMap<_, _> = local.map(|(s, e)| (e.id.as_str(), (s, e))).collect();
+        let mut endpoints = HashMap::with_capacity(self.sandboxes.len());
         let mut tasks = BTreeMap::<ServiceKey, Vec<_>>::new();
-        for (sandbox, endpoint) in endpoints.values() {
+        for (sandbox, endpoint) in self.endpoints_on(network) {
+            endpoints.insert(endpoint.id.as_str(), (sandbox, endpoint));
             for key in endpoint.service.iter().flat_map(ServiceKey::all) {
-                tasks.entry(key).or_default().push((*sandbox, *endpoint));
+                tasks.entry(key).or_default().push((sandbox, endpoint));
             }
         }
         LocalTasks { endpoints, tasks }

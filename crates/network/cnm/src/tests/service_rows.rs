@@ -1,6 +1,8 @@
 //! A change of one service only updates that service's rows.
 
-use peers::{NameRecord, ServiceBinding, ServicePort};
+use std::time::Duration;
+
+use peers::{LocalEndpoints, NameRecord, News, PeerExchange, ServiceBinding, ServicePort};
 
 use super::*;
 use crate::desired::ChangedServices;
@@ -129,4 +131,75 @@ async fn a_change_only_updates_the_rows_of_its_service() {
             assert_eq!(after.get(owner), Some(rows), "{owner}");
         }
     }
+}
+
+struct FakeExchange(tokio::sync::Mutex<mpsc::UnboundedReceiver<News>>);
+
+#[async_trait]
+impl PeerExchange for FakeExchange {
+    async fn announce(&self, _: &LocalEndpoints) {}
+
+    async fn next(&self) -> Option<News> {
+        self.0.lock().await.recv().await
+    }
+
+    fn confirm(&self, _: &[(String, String)]) {}
+}
+
+#[tokio::test]
+async fn a_flood_behind_a_small_batch_changes_a_service_once() {
+    let world = World::new().await;
+    let c = &world.controller;
+    c.add_shared_network(network(false)).await.unwrap();
+    let a = world.run("a", &[]).await.unwrap();
+    let request = ConnectRequest {
+        preallocated: true,
+        ..to_at("o", "10.0.100.9")
+    };
+    c.connect(&a, request).await.unwrap();
+    tokio::time::pause();
+    *world.kernel.latencies.lock().unwrap() = [500].into();
+    let (sender, news) = mpsc::unbounded_channel();
+    let announce = |n: u16| {
+        let address = IpAddr::from([10, 0, 128 + (n >> 8) as u8, n as u8]);
+        let record = NameRecord {
+            address: Some(address),
+            direct: true,
+            service: service(1).into(),
+            ..NameRecord::default()
+        };
+        let peer = RemoteEndpoint::container(
+            [address.into()],
+            netstate::Mac([2; 6]),
+            [192, 0, 2, 7].into(),
+        );
+        sender
+            .send(News::RemoteEndpoint {
+                network: "o".into(),
+                endpoint: n.to_string(),
+                peer: Some(peer),
+            })
+            .unwrap();
+        sender
+            .send(News::Names {
+                network: "o".into(),
+                endpoint: n.to_string(),
+                record: Some(record.into()),
+            })
+            .unwrap();
+    };
+    let flood = async {
+        announce(0);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        (1..=1024).for_each(announce);
+        tokio::time::sleep(Duration::from_secs(8)).await;
+    };
+    let exchange = FakeExchange(news.into());
+    tokio::select! {
+        () = c.exchange_peers(&exchange) => {}
+        () = flood => {}
+    }
+    let (sent, _) = cost(&world);
+    let changes = sent.iter().filter(|owner| *owner == "service/o/10.0.1.1");
+    assert_eq!(changes.count(), 1);
 }
