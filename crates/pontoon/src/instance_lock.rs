@@ -153,15 +153,15 @@ pub fn check_dockerd() -> Result<()> {
 /// Finds another program than this one in this network namespace, by the name of its file. Returns its process id.
 pub fn find_program(name: &str) -> Result<Option<String>> {
     let file = |process: &Path, name| std::fs::read_link(process.join(name)).unwrap_or_default();
-    let of = |process: &Path| (file(process, "exe"), file(process, "ns/net"));
-    let (own, here) = of(Path::new("/proc/self"));
+    let own = file(Path::new("/proc/self"), "exe");
+    let here = file(Path::new("/proc/self"), "ns/net");
     for process in std::fs::read_dir("/proc")?.flatten() {
-        let (program, namespace) = of(&process.path());
+        let program = file(&process.path(), "exe");
         let program = program.to_string_lossy();
         // This program may have the same name. The kernel marks that of one which was upgraded since.
         let path = Path::new(program.trim_end_matches(" (deleted)"));
         let found = path.file_name().is_some_and(|file| file == name);
-        if found && *program != own.to_string_lossy() && namespace == here {
+        if found && *program != own.to_string_lossy() && file(&process.path(), "ns/net") == here {
             return Ok(Some(process.file_name().display().to_string()));
         }
     }

@@ -1,5 +1,6 @@
 //! Finds running containers in this network namespace that belong to a daemon with another data root or exec root.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
@@ -21,6 +22,7 @@ impl OtherDaemon {
     pub fn find(data_root: &Path, exec_root: &Path) -> Option<Self> {
         let here = fs::read_link("/proc/self/ns/net").ok()?;
         let processes = fs::read_dir("/proc").ok()?.flatten();
+        let mut known = BTreeSet::new();
         let mut found = processes.filter_map(|process| {
             let pid = process.file_name().to_str()?.parse().ok()?;
             let file = |name| process.path().join(name);
@@ -32,8 +34,16 @@ impl OtherDaemon {
             let mut arguments = arguments.split(|&byte| byte == 0);
             arguments.find(|&argument| argument == b"-b")?;
             let bundle = Path::new(OsStr::from_bytes(arguments.next()?));
+            // The bundles in one folder are of one daemon.
+            let folder = bundle.parent()?;
+            if known.contains(folder) {
+                return None;
+            }
             let spec = fs::read(bundle.join("config.json")).ok()?;
             let (data_root, exec_root) = roots(&serde_json::from_slice(&spec).ok()?)?;
+            if data_root.exists() {
+                known.insert(folder.to_owned());
+            }
             Some(Self {
                 pid,
                 data_root,

@@ -86,6 +86,8 @@ impl Reload<'_> {
         self.backend.system.store(system.into());
         let mut attributes = attributes(&settings);
         attributes.insert("name".into(), cnm::host_name());
+        let runtime = self.backend.engine.runtime_for_new_containers().await;
+        attributes.insert("default-runtime".into(), runtime);
         let events = self.backend.engine.events();
         events.publish("daemon", "reload", &id, attributes, "local");
         self.settings = settings;
@@ -104,7 +106,6 @@ fn attributes(settings: &Settings) -> BTreeMap<String, String> {
         ("debug", settings.debug.to_string()),
         ("default-cgroupns-mode", defaults.cgroupns_mode.clone()),
         ("default-ipc-mode", defaults.ipc_mode.clone()),
-        ("default-runtime", settings.default_runtime.clone()),
         ("default-shm-size", defaults.shm_size.to_string()),
         ("default-stop-timeout", defaults.stop_timeout.to_string()),
         (
