@@ -22,15 +22,15 @@ pub(super) struct Worker {
     database: Database,
     assigned: Assigned,
     pub reporter: Reporter,
-    tasks: Mutex<Orders>,
-    /// For log subscriptions, which have to notice new tasks.
+    tasks: Mutex<Tasks>,
+    /// For log subscriptions, which have to notice new tasks. They wake once for each message of assignments.
     listing: watch::Sender<BTreeMap<String, Arc<pb::Task>>>,
     runners: TaskTracker,
     stop: CancellationToken,
 }
 
 /// Tells the runners what their tasks should do, by the id of the task.
-type Orders = BTreeMap<String, watch::Sender<Desired>>;
+type Tasks = BTreeMap<String, watch::Sender<Desired>>;
 
 impl Worker {
     /// Continues the tasks that were stored before a restart.
@@ -102,18 +102,19 @@ impl Worker {
         for id in removals {
             self.remove(&mut tasks, &id).await;
         }
+        self.listing.send_modify(|_| {});
     }
 
-    async fn update(&self, tasks: &mut Orders, task: pb::Task) {
+    async fn update(&self, tasks: &mut Tasks, task: pb::Task) {
         self.database
             .write(Write::Task(Box::new(task.clone())))
             .await;
         self.executor.assigned(&task).await;
         let state = task.desired_state();
-        let Some(order) = tasks.get(&task.id) else {
+        let Some(runner) = tasks.get(&task.id) else {
             return self.run(tasks, task);
         };
-        order.send_if_modified(|current| {
+        runner.send_if_modified(|current| {
             let later = state > current.state;
             if later {
                 current.state = state;
@@ -122,18 +123,19 @@ impl Worker {
         });
     }
 
-    async fn remove(&self, tasks: &mut Orders, id: &str) {
+    async fn remove(&self, tasks: &mut Tasks, id: &str) {
         self.database.write(Write::Remove(id.to_owned())).await;
         self.reporter.remove(id);
-        if let Some(order) = tasks.remove(id) {
-            order.send_modify(|desired| desired.remove = true);
-            self.listing.send_modify(|all| {
+        if let Some(runner) = tasks.remove(id) {
+            runner.send_modify(|desired| desired.remove = true);
+            self.listing.send_if_modified(|all| {
                 all.remove(id);
+                false
             });
         }
     }
 
-    fn run(&self, tasks: &mut Orders, task: pb::Task) {
+    fn run(&self, tasks: &mut Tasks, task: pb::Task) {
         let (desired, receiver) = watch::channel(Desired {
             state: task.desired_state(),
             remove: false,
@@ -151,8 +153,9 @@ impl Worker {
         let running = self.stop.clone().run_until_cancelled_owned(runner.run());
         self.runners.spawn(running);
         tasks.insert(task.id.clone(), desired);
-        self.listing.send_modify(|all| {
+        self.listing.send_if_modified(|all| {
             all.insert(task.id.clone(), task);
+            false
         });
     }
 

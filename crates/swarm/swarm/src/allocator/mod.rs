@@ -30,7 +30,7 @@ use ipnet::IpNet;
 use raft_store::{Change, Error, Kind, Object, State};
 use swarm_wire::pb;
 
-use crate::ext::{NetworkExt, NodeExt, SlotId, TaskExt};
+use crate::ext::{NetworkExt, NodeExt, SlotId, TaskExt, takes_same_tasks};
 use crate::pass::Pass;
 use absent_workers::{AbsentWorkers, names_its_addresses};
 use ports::Ports;
@@ -55,10 +55,10 @@ pub struct Allocator {
     reported_nodes: BTreeSet<String>,
     /// Objects whose allocation has failed. They are tried again when something was released.
     failed: Work,
-    /// Those of its nodes that have changed since.
+    /// Nodes in `failed` that have changed since they failed.
     changed_nodes: BTreeSet<String>,
     /// A node has gone silent, so the fixed addresses of its tasks are free.
-    has_freed_fixed: bool,
+    has_freed_fixed_addresses: bool,
     /// Slots in which a task has stopped since the last run.
     vacated: BTreeSet<SlotId>,
     /// Why the allocation of a service has failed.
@@ -98,6 +98,18 @@ fn uses_the_same(change: &Change) -> bool {
         && old.ended() == new.ended()
         && old.has_stopped() == new.has_stopped()
         && old.networks == new.networks
+}
+
+/// Whether the change is the allocator's own work on a node, which needs no second look.
+fn has_only_gained_addresses(change: &Change) -> bool {
+    let Change::Updated {
+        old: Object::Node(old),
+        new: Object::Node(new),
+    } = change
+    else {
+        return false;
+    };
+    new.attachments.len() > old.attachments.len() && takes_same_tasks(old, new)
 }
 
 impl Allocator {
@@ -144,8 +156,10 @@ impl Allocator {
                         false => addresses::attachment_addresses(&node.attachments),
                     },
                 );
-                self.pending.nodes.insert(node.id.clone());
-                self.has_freed_fixed |= node.is_silent();
+                if !has_only_gained_addresses(change) {
+                    self.pending.nodes.insert(node.id.clone());
+                }
+                self.has_freed_fixed_addresses |= node.is_silent();
             }
             Object::Secret(_)
             | Object::Config(_)
@@ -232,7 +246,7 @@ impl Allocator {
             self.failed.nodes.remove(&node);
             self.pending.nodes.insert(node);
         }
-        if std::mem::take(&mut self.has_freed_fixed) {
+        if std::mem::take(&mut self.has_freed_fixed_addresses) {
             self.pending.services.append(&mut self.failed.services);
             self.pending.tasks.append(&mut self.failed.tasks);
         }

@@ -1,6 +1,6 @@
 //! The load of each node, and the recent failures of services on it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
@@ -40,18 +40,18 @@ impl Load {
 }
 
 #[derive(Clone, Default)]
-pub struct Loads(HashMap<String, Load>);
+pub struct Loads(BTreeMap<Id, Load>);
 
 impl Loads {
     pub fn on(&self, node: &str) -> &Load {
-        self.0.get(node).unwrap_or(&IDLE)
+        self.0.get(&node.into()).unwrap_or(&IDLE)
     }
 
     pub fn add(&mut self, task: &pb::Task) {
         if !uses_resources(task) {
             return;
         }
-        let load = self.0.entry(task.node_id.clone()).or_default();
+        let load = self.0.entry(task.node_id.as_str().into()).or_default();
         let (nano_cpus, memory) = reservation(task);
         load.nano_cpus = load.nano_cpus.saturating_add(nano_cpus);
         load.memory = load.memory.saturating_add(memory);
@@ -73,7 +73,7 @@ impl Loads {
     pub fn remove(&mut self, task: &pb::Task) -> bool {
         let Some(load) = self
             .0
-            .get_mut(&task.node_id)
+            .get_mut(&task.node_id.as_str().into())
             .filter(|_| uses_resources(task))
         else {
             return false;
@@ -95,7 +95,7 @@ impl Loads {
             }
         }
         if *load == *IDLE {
-            self.0.remove(&task.node_id);
+            self.0.remove(&task.node_id.as_str().into());
         }
         true
     }

@@ -192,18 +192,26 @@ impl Scheduler {
         let filters = filter::Filters::for_task(first);
         let (failures, now) = (&self.failures, pass.now);
         // `None` if the node gets no more tasks.
-        let rank = |node: &pb::Node, load: &Load| {
+        let rank = |node: &pb::Node, load: &Load, service_tasks| {
             filters.refusal(node, load).is_none().then(|| Rank {
                 failures: failures.weight(first, &node.id, now),
-                service_tasks: load.service_tasks(&first.service_id),
+                service_tasks,
                 all_tasks: load.all_tasks,
             })
         };
         let mut spread = Spread::new(first);
+        let is_new = pass
+            .state()
+            .service_tasks(&first.service_id)
+            .all(|task| task.node_id.is_empty());
         for node in state.nodes.values() {
             let load = loads.on(&node.id);
-            let present = load.service_tasks(&first.service_id);
-            spread.add(node, rank(node, load), present);
+            let present = if is_new {
+                0
+            } else {
+                load.service_tasks(&first.service_id)
+            };
+            spread.add(node, rank(node, load, present), present);
         }
         for (n, task) in tasks.iter().enumerate() {
             let Some(id) = spread.take() else {
@@ -223,8 +231,10 @@ impl Scheduler {
                 continue;
             };
             assign(pass, loads, task, node, "scheduler assigned task to node")?;
+            let load = loads.on(id);
+            let present = load.service_tasks(&first.service_id);
             // It has counted the new task already.
-            spread.add(node, rank(node, loads.on(id)), 0);
+            spread.add(node, rank(node, load, present), 0);
         }
         Ok(())
     }
