@@ -75,7 +75,7 @@ impl Parts {
             .resolvers
             .iter()
             .filter(|(_, resolver)| resolver.ports.is_none());
-        let mut resolvers: Vec<_> = waiting.collect();
+        let mut resolvers: BTreeMap<_, _> = waiting.collect();
         let mut containers = Vec::new();
         for change in old.resolvers.diff(&new.resolvers) {
             match change {
@@ -83,7 +83,9 @@ impl Parts {
                 | DiffItem::Update {
                     new: (id, resolver),
                     ..
-                } => resolvers.push((id, resolver)),
+                } => {
+                    resolvers.insert(id, resolver);
+                }
                 DiffItem::Remove(id, _) => containers.push(id),
             }
         }

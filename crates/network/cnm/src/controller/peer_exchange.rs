@@ -25,8 +25,11 @@ const NEWS_AT_ONCE: usize = 1024;
 /// In a flood of news, services and names follow only this often. Otherwise, in a node that joins, each service would change once
 /// for each of its tasks.
 const NAMES_IN_A_FLOOD: Duration = Duration::from_secs(10);
-/// A flood has ended when no large batch has come for this long.
-const LULL: Duration = Duration::from_millis(250);
+/// A leaky bucket tells floods from steady changes. Each piece of news fills it for this long.
+const PER_NEWS: Duration = Duration::from_micros(250);
+/// There is a flood while the bucket is fuller than this.
+const FLOOD_LEVEL: Duration = Duration::from_millis(125);
+const BUCKET: Duration = Duration::from_secs(1);
 
 /// Announces the endpoints of a container to other hosts, after its sandbox has changed from `before`.
 pub(super) fn announce_endpoints(context: &Context, container: &str, before: Option<&Sandbox>) {
@@ -138,11 +141,14 @@ impl Controller {
         withdrawn: mpsc::UnboundedSender<EndpointId>,
     ) {
         let (mut batch, mut some) = (Batch::default(), Vec::new());
-        let (mut followed, mut flood_ends) = (Instant::now(), Instant::now());
+        let mut waiting_since = Instant::now();
+        let mut bucket_empty = Instant::now();
         loop {
-            let due = flood_ends.min(followed + NAMES_IN_A_FLOOD);
+            let mut due = waiting_since + NAMES_IN_A_FLOOD;
+            if news.len() < NEWS_AT_ONCE / 2 {
+                due = due.min(bucket_empty - FLOOD_LEVEL);
+            }
             if due <= Instant::now() {
-                followed = Instant::now();
                 for network in std::mem::take(&mut batch.renamed) {
                     update_names_soon(&self.0, &network);
                 }
@@ -151,6 +157,9 @@ impl Controller {
                 count = news.recv_many(&mut some, NEWS_AT_ONCE) => count,
                 () = tokio::time::sleep_until(due), if !batch.renamed.is_empty() => continue,
             };
+            if batch.renamed.is_empty() {
+                waiting_since = Instant::now();
+            }
             if count == 0 {
                 return batch
                     .renamed
@@ -206,10 +215,8 @@ impl Controller {
                 // It can only fail when the exchange ends.
                 let _ = withdrawn.send(endpoint);
             }
-            // A small batch may have waited for the services, while the flood went on behind it.
-            if count + news.len() >= NEWS_AT_ONCE / 2 {
-                flood_ends = Instant::now() + LULL;
-            }
+            let now = Instant::now();
+            bucket_empty = (bucket_empty.max(now) + PER_NEWS * count as u32).min(now + BUCKET);
         }
     }
 

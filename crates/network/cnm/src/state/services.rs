@@ -29,9 +29,10 @@ impl LocalTasks<'_> {
 
 impl State {
     pub fn local_tasks(&self, network: &str) -> LocalTasks<'_> {
-        let mut endpoints = HashMap::with_capacity(self.sandboxes.len());
+        let local = Vec::from_iter(self.endpoints_on(network));
+        let mut endpoints = HashMap::with_capacity(local.len());
         let mut tasks = BTreeMap::<ServiceKey, Vec<_>>::new();
-        for (sandbox, endpoint) in self.endpoints_on(network) {
+        for (sandbox, endpoint) in local {
             endpoints.insert(endpoint.id.as_str(), (sandbox, endpoint));
             for key in endpoint.service.iter().flat_map(ServiceKey::all) {
                 tasks.entry(key).or_default().push((sandbox, endpoint));

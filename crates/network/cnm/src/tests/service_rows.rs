@@ -146,8 +146,8 @@ impl PeerExchange for FakeExchange {
     fn confirm(&self, _: &[(String, String)]) {}
 }
 
-#[tokio::test]
-async fn a_flood_behind_a_small_batch_changes_a_service_once() {
+/// Announces a service's tasks, with a pause after each piece. Returns how often its rows have changed.
+async fn changes_for(pieces: &[u16], pause_ms: u64, kernel_ms: u64) -> usize {
     let world = World::new().await;
     let c = &world.controller;
     c.add_shared_network(network(false)).await.unwrap();
@@ -158,7 +158,7 @@ async fn a_flood_behind_a_small_batch_changes_a_service_once() {
     };
     c.connect(&a, request).await.unwrap();
     tokio::time::pause();
-    *world.kernel.latencies.lock().unwrap() = [500].into();
+    *world.kernel.latencies.lock().unwrap() = [kernel_ms].into();
     let (sender, news) = mpsc::unbounded_channel();
     let announce = |n: u16| {
         let address = IpAddr::from([10, 0, 128 + (n >> 8) as u8, n as u8]);
@@ -189,9 +189,12 @@ async fn a_flood_behind_a_small_batch_changes_a_service_once() {
             .unwrap();
     };
     let flood = async {
-        announce(0);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        (1..=1024).for_each(announce);
+        let mut first = 0;
+        for piece in pieces {
+            (first..first + piece).for_each(announce);
+            first += piece;
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        }
         tokio::time::sleep(Duration::from_secs(8)).await;
     };
     let exchange = FakeExchange(news.into());
@@ -201,5 +204,14 @@ async fn a_flood_behind_a_small_batch_changes_a_service_once() {
     }
     let (sent, _) = cost(&world);
     let changes = sent.iter().filter(|owner| *owner == "service/o/10.0.1.1");
-    assert_eq!(changes.count(), 1);
+    tokio::time::resume();
+    changes.count()
+}
+
+#[tokio::test]
+async fn services_wait_for_the_end_of_a_flood_but_not_of_steady_changes() {
+    assert_eq!(changes_for(&[1, 1024], 100, 500).await, 1, "a slow kernel");
+    let in_pieces = changes_for(&[100; 20], 20, 0).await;
+    assert!((1..10).contains(&in_pieces), "{in_pieces}");
+    assert_eq!(changes_for(&[10; 20], 20, 0).await, 20, "steady changes");
 }
