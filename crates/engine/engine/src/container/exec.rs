@@ -95,7 +95,7 @@ impl Engine {
                 log: None,
                 in_scope: false,
                 held: &[],
-                oom_score_adj: (runtime != "runc")
+                oom_score_adj: (!self.inner.runtimes.is_runc(&runtime))
                     .then(|| container.with(|record| record.host_config.oom_score_adj)),
                 kind: Kind::Exec { attached },
             },

@@ -155,7 +155,8 @@ impl Engine {
             },
         )?;
         vendor.apply(&mut config);
-        if host.runtime != "runc" {
+        let is_runc = inner.runtimes.is_runc(&host.runtime);
+        if !is_runc {
             config = blocking(move || {
                 keep_source_flags(&mut config).doing("read the flags of the mounts' sources")?;
                 Ok(config)
@@ -164,7 +165,7 @@ impl Engine {
         }
         let parent = cgroup::parent(host, &inner.config.cgroup_parent);
         let in_scope = cgroup::is_managed(parent);
-        if in_scope && host.runtime != "runc" {
+        if in_scope && !is_runc {
             inner
                 .runtimes
                 .keep_device_filter_from_systemd()

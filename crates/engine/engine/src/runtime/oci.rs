@@ -108,6 +108,15 @@ impl Runtimes {
         })
     }
 
+    /// Whether a runtime needs none of the precautions for crun. Some hosts make `runc` a link to that.
+    pub fn is_runc(&self, name: &str) -> bool {
+        let program = self
+            .binary(name)
+            .ok()
+            .and_then(|path| path.canonicalize().ok());
+        program.is_some_and(|path| path.ends_with("runc"))
+    }
+
     /// The runtime's folder for a container, which exists from `create` to `delete`.
     pub fn state_dir(&self, id: &str) -> PathBuf {
         self.root.join(id)

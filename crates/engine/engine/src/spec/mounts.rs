@@ -149,12 +149,13 @@ fn user_mount(mounted: &ContainerMount, recursive_read_only: bool) -> Value {
 
 /// Names the restrictions of each bind mount's source in its options. crun clears those that are not named.
 pub(crate) fn keep_source_flags(spec: &mut Value) -> std::io::Result<()> {
+    const NOSYMFOLLOW: StatVfsMountFlags = StatVfsMountFlags::from_bits_retain(0x2000);
     const FLAGS: [(StatVfsMountFlags, &str); 5] = [
         (StatVfsMountFlags::RDONLY, "ro"),
         (StatVfsMountFlags::NOSUID, "nosuid"),
         (StatVfsMountFlags::NODEV, "nodev"),
         (StatVfsMountFlags::NOEXEC, "noexec"),
-        (StatVfsMountFlags::from_bits_retain(0x2000), "nosymfollow"),
+        (NOSYMFOLLOW, "nosymfollow"),
     ];
     for mount in spec["mounts"].as_array_mut().into_iter().flatten() {
         let source = mount["source"].as_str().unwrap_or_default().to_owned();
