@@ -43,6 +43,8 @@ pub(crate) fn build(state: &State) -> Result<()> {
         plug(&mut switch, name, &state.bridge(name)?, "eth0", &path(name))?;
     }
     ip(&path(SWITCH), &switch)?;
+    // A real switch takes none of the hosts' CPU time for netfilter. The setting may be missing.
+    let _ = set_sysctl(&path(SWITCH), "net/bridge/bridge-nf-call-iptables", "0");
     ip(&path(ROUTER), &router)?;
     set_sysctl(&path(ROUTER), "net/ipv4/ip_forward", "1")?;
     // Who asks the machine's DNS server hears at once, each time, that it cannot be reached from here.
