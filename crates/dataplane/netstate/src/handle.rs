@@ -147,7 +147,7 @@ impl NetState {
     }
 
     /// Removes objects of a previous run that nobody has declared, now and from now on. Returns how many differences were
-    /// repaired in total.
+    /// repaired so far: on a dense host, the work inside containers goes on afterwards.
     ///
     /// Call this after a restart, once every owner has declared its rows again.
     pub async fn remove_leftovers(&self) -> Result<usize, Error> {

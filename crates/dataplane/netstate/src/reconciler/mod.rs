@@ -223,10 +223,11 @@ impl Reconciler {
             let audit = next_audit.max(self.paused_until);
             let due = self.heal_due().unwrap_or(audit).min(audit);
             let idle = due.saturating_duration_since(now);
-            let is_auditing = !self.unaudited.is_empty() && now >= self.paused_until;
+            let is_auditing =
+                !(self.unaudited.is_empty() && self.unswept.is_empty()) && now >= self.paused_until;
             self.wait(
                 wake,
-                if more || is_auditing || !self.unswept.is_empty() {
+                if more || is_auditing {
                     Duration::ZERO
                 } else {
                     idle
@@ -265,12 +266,12 @@ impl Reconciler {
                 self.start_audit_if_due(now);
                 next_audit = Instant::now() + AUDIT_INTERVAL;
             }
-            if now >= self.paused_until
-                && let Some(ns) = self.unaudited.pop_first()
-            {
-                self.audit_namespace(&ns);
+            if now >= self.paused_until {
+                if let Some(ns) = self.unaudited.pop_first() {
+                    self.audit_namespace(&ns);
+                }
+                self.sweep_next();
             }
-            self.sweep_next();
         }
     }
 

@@ -356,10 +356,10 @@ fn leftovers_go_from_every_container_of_a_dense_host() {
         }
         state.remove_leftovers().await.unwrap();
         assert_eq!(run_in("c10", "nft list tables"), "");
-        // Each job lets one more namespace have its turn.
-        for _ in 0..50 {
-            state.remove("nobody").await.unwrap();
+        let began = Instant::now();
+        while !run_in("c59", "nft list tables").is_empty() {
+            assert!(began.elapsed() < Duration::from_secs(20), "a table is left");
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        assert_eq!(run_in("c59", "nft list tables"), "");
     });
 }
