@@ -159,9 +159,13 @@ impl Inner {
     pub async fn tear_down(&self, container: &Container) {
         let id = &container.id;
         let runtime = container.with(|record| record.host_config.runtime.clone());
+        // A PID namespace ends with its first process. With force, runc 1.4 would wait 100 ms all the same.
+        let is_empty = self.bundle(id).join("exit").exists()
+            && container.with(|record| record.host_config.pid_mode.is_empty());
         let files = async {
             // First the runtime, which kills the processes that use the mounts.
-            if let Err(error) = self.runtimes.delete(&runtime, id, true).await {
+            let is_deleted = is_empty && self.runtimes.delete(&runtime, id, false).await.is_ok();
+            if !is_deleted && let Err(error) = self.runtimes.delete(&runtime, id, true).await {
                 tracing::warn!(id, %error, "OCI runtime failed to delete container");
             }
             let (rootfs, shm, bundle) = (
