@@ -82,6 +82,7 @@ impl Engine {
         std::fs::write(bundle.join("process.json"), process).doing("write the process")?;
         let runtime = container.with(|record| record.host_config.runtime.clone());
         let attached = client.is_some();
+        let is_runc = self.inner.runtimes.is_runc(&runtime).await;
         let mut started = self.inner.runtimes.conmon(
             &runtime,
             &Conmon {
@@ -95,7 +96,7 @@ impl Engine {
                 log: None,
                 in_scope: false,
                 held: &[],
-                oom_score_adj: (!self.inner.runtimes.is_runc(&runtime))
+                oom_score_adj: (!is_runc)
                     .then(|| container.with(|record| record.host_config.oom_score_adj)),
                 kind: Kind::Exec { attached },
             },

@@ -155,7 +155,7 @@ impl Engine {
             },
         )?;
         vendor.apply(&mut config);
-        let is_runc = inner.runtimes.is_runc(&host.runtime);
+        let is_runc = inner.runtimes.is_runc(&host.runtime).await;
         if !is_runc {
             config = blocking(move || {
                 keep_source_flags(&mut config).doing("read the flags of the mounts' sources")?;

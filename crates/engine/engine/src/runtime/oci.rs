@@ -109,12 +109,12 @@ impl Runtimes {
     }
 
     /// Whether a runtime needs none of the precautions for crun. Some hosts make `runc` a link to that.
-    pub fn is_runc(&self, name: &str) -> bool {
-        let program = self
-            .binary(name)
-            .ok()
-            .and_then(|path| path.canonicalize().ok());
-        program.is_some_and(|path| path.ends_with("runc"))
+    pub async fn is_runc(&self, name: &str) -> bool {
+        name == "runc"
+            && self
+                .ask(name, "--version")
+                .await
+                .starts_with("runc version")
     }
 
     /// The runtime's folder for a container, which exists from `create` to `delete`.
