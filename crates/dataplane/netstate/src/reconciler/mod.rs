@@ -220,19 +220,13 @@ impl Reconciler {
         let mut more = false;
         loop {
             let now = Instant::now();
-            let audit = next_audit.max(self.paused_until);
+            let is_auditing = !(self.unaudited.is_empty() && self.unswept.is_empty());
+            let audit = self
+                .paused_until
+                .max(if is_auditing { now } else { next_audit });
             let due = self.heal_due().unwrap_or(audit).min(audit);
             let idle = due.saturating_duration_since(now);
-            let is_auditing =
-                !(self.unaudited.is_empty() && self.unswept.is_empty()) && now >= self.paused_until;
-            self.wait(
-                wake,
-                if more || is_auditing {
-                    Duration::ZERO
-                } else {
-                    idle
-                },
-            );
+            self.wait(wake, if more { Duration::ZERO } else { idle });
             more = true;
             let mut sets = Vec::new();
             for _ in 0..JOBS_AT_ONCE {
