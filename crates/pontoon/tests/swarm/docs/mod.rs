@@ -216,6 +216,8 @@ impl Reader {
     ///
     /// A page begins in the lab of the page before it, if that has the same hosts.
     fn prepare_lab(&mut self, arguments: &str, begins_page: bool) {
+        // The socket of the last lab's plugin would pass for a sign that the next plugin is ready.
+        let _ = std::fs::remove_dir_all("/run/docker/plugins");
         let hosts = arguments.trim_end_matches(" swarm");
         if begins_page && self.hosts == hosts {
             self.empty_lab();
