@@ -46,7 +46,7 @@ impl Change {
 
 macro_rules! define_objects {
     ($($kind:ident $map:ident),* $(,)?) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Kind { $($kind),* }
 
         /// One object of any kind.

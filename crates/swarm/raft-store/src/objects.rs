@@ -84,6 +84,10 @@ impl<T> Objects<T> {
         self.0.values().map(|stored| &stored.0)
     }
 
+    pub fn ids(&self) -> impl Iterator<Item = &Id> {
+        self.0.keys()
+    }
+
     pub(crate) fn insert(&mut self, id: &str, object: Arc<T>) -> Option<Arc<T>> {
         let old = self.0.insert(id.into(), Stored(object));
         old.map(|stored| stored.0)

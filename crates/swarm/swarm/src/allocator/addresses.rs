@@ -12,12 +12,15 @@ use super::subnets::{Holder, Networks, UsedAddress};
 
 impl Networks {
     pub fn used_by(&self, holder: &Holder) -> BTreeSet<UsedAddress> {
-        self.used.get(holder).cloned().unwrap_or_default()
+        self.held(holder).iter().cloned().collect()
+    }
+
+    fn held(&self, holder: &Holder) -> &[UsedAddress] {
+        self.used.get(holder).map_or(&[], Vec::as_slice)
     }
 
     pub fn holds(&self, holder: &Holder, address: &UsedAddress) -> bool {
-        let used = self.used.get(holder);
-        used.is_some_and(|used| used.contains(address))
+        self.held(holder).contains(address)
     }
 
     /// Returns how many objects use an address that is in use.
@@ -28,6 +31,9 @@ impl Networks {
     /// Sets the addresses that an object uses: reserves the new ones and releases those that it no longer uses. Others may use them,
     /// too: an address is free when the last one has released it.
     pub fn set_used(&mut self, holder: Holder, wanted: BTreeSet<UsedAddress>) {
+        if self.held(&holder).iter().eq(&wanted) {
+            return;
+        }
         let mut used = self.used_by(&holder);
         for (network, address) in used.difference(&wanted) {
             let shared = self.shared.remove(&(network.clone(), *address));
@@ -54,10 +60,13 @@ impl Networks {
                 used.insert((network, address));
             }
         }
-        match used.is_empty() {
-            true => self.used.remove(&holder),
-            false => self.used.insert(holder, used),
-        };
+        if used.is_empty() {
+            self.used.remove(&holder);
+        } else {
+            let mut sorted = Vec::with_capacity(used.len());
+            sorted.extend(used);
+            self.used.insert(holder, sorted);
+        }
     }
 
     fn addresses(&mut self, network: &str, address: IpAddr) -> Option<&mut Addresses> {
@@ -104,8 +113,8 @@ impl Networks {
         v6: bool,
         requested: Option<IpAddr>,
     ) -> Result<String, String> {
-        let held = self.used_by(holder);
-        let is_held = |address: IpAddr| held.contains(&(network.to_owned(), address));
+        let is_held =
+            requested.is_some_and(|address| self.holds(holder, &(network.to_owned(), address)));
         let allocated = self.allocated.get_mut(network);
         let allocated = allocated.ok_or_else(|| not_allocated(network))?;
         let mut full = Vec::new();
@@ -113,16 +122,18 @@ impl Networks {
         for addresses in subnets.filter(|a| a.subnet().addr().is_ipv6() == v6) {
             let subnet = addresses.subnet();
             let result = match requested {
-                Some(requested) if is_held(requested) && subnet.contains(&requested) => {
-                    Ok(requested)
-                }
+                Some(requested) if is_held && subnet.contains(&requested) => Ok(requested),
                 Some(requested) => addresses.claim(requested).map(|()| requested),
                 None => addresses.take_serial(),
             };
             match result {
                 Ok(address) => {
                     let used = self.used.entry(holder.clone()).or_default();
-                    used.insert((network.to_owned(), address));
+                    let new = (network.to_owned(), address);
+                    if let Err(at) = used.binary_search(&new) {
+                        used.reserve_exact(1);
+                        used.insert(at, new);
+                    }
                     return Ok(format!("{address}/{}", subnet.prefix_len()));
                 }
                 Err(ipam::Error::OutOfRange) => {}

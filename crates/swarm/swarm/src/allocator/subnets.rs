@@ -1,6 +1,6 @@
 //! Allocates subnets and VNIs for networks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use ipam::{Addresses, DefaultPool, Policy, Request, SubnetRequest, Taken, plan_network, vxlan};
@@ -23,7 +23,9 @@ pub struct Networks {
     /// Where the search for a free VNI goes on. Nodes may still be removing the network that had a
     /// lower one.
     next_vni: u32,
-    pub(super) used: BTreeMap<Holder, BTreeSet<UsedAddress>>,
+    /// The addresses are sorted. Most holders have one, for which a set would take 500 bytes.
+    /// A tree of all tasks is slow to search; no result may depend on the order of the holders.
+    pub(super) used: HashMap<Holder, Vec<UsedAddress>>,
     /// Addresses with several holders, and how many there are beside the first.
     pub(super) shared: BTreeMap<UsedAddress, usize>,
     /// Whether objects that are waiting may get what they need now.
@@ -44,7 +46,7 @@ impl Default for Networks {
             pools: vec![DefaultPool::swarm()],
             allocated: BTreeMap::new(),
             next_vni: *vxlan::VNIS.start(),
-            used: BTreeMap::new(),
+            used: HashMap::new(),
             shared: BTreeMap::new(),
             released: false,
         }
@@ -65,7 +67,7 @@ impl Networks {
 
     /// Returns the nodes that have an address in the network.
     pub fn nodes_on(&self, id: &str) -> BTreeSet<String> {
-        let on_it = |used: &BTreeSet<UsedAddress>| used.iter().any(|(network, _)| network == id);
+        let on_it = |used: &[UsedAddress]| used.iter().any(|(network, _)| network == id);
         self.used
             .iter()
             .filter(|((kind, _), used)| *kind == Kind::Node && on_it(used))
@@ -184,7 +186,7 @@ impl Networks {
         (
             used,
             self.taken().vnis,
-            self.used.clone(),
+            BTreeMap::from_iter(self.used.clone()),
             self.shared.clone(),
         )
     }

@@ -47,6 +47,17 @@ impl Loads {
         self.0.get(&node.into()).unwrap_or(&IDLE)
     }
 
+    /// Returns the loads of nodes whose ids are in ascending order, without a search for each.
+    pub fn on_each<'a>(&self, nodes: impl Iterator<Item = &'a Id>) -> impl Iterator<Item = &Load> {
+        let mut loads = self.0.iter().peekable();
+        nodes.map(move |node| {
+            while loads.next_if(|(id, _)| *id < node).is_some() {}
+            loads
+                .next_if(|(id, _)| *id == node)
+                .map_or(&*IDLE, |(_, load)| load)
+        })
+    }
+
     pub fn add(&mut self, task: &pb::Task) {
         if !uses_resources(task) {
             return;

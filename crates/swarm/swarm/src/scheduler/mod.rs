@@ -191,35 +191,31 @@ impl Scheduler {
         };
         let filters = filter::Filters::for_task(first);
         let (failures, now) = (&self.failures, pass.now);
-        // `None` if the node gets no more tasks.
-        let rank = |node: &pb::Node, load: &Load, service_tasks| {
-            filters.refusal(node, load).is_none().then(|| Rank {
-                failures: failures.weight(first, &node.id, now),
-                service_tasks,
-                all_tasks: load.all_tasks,
-            })
+        let rank = |node: &pb::Node, load: &Load, service_tasks| Rank {
+            failures: failures.weight(first, &node.id, now),
+            service_tasks,
+            all_tasks: load.all_tasks,
         };
+        let nodes = Vec::from_iter(state.nodes.values());
         let mut spread = Spread::new(first);
         let is_new = pass
             .state()
             .service_tasks(&first.service_id)
             .all(|task| task.node_id.is_empty());
-        for node in state.nodes.values() {
-            let load = loads.on(&node.id);
+        for (index, load) in loads.on_each(state.nodes.ids()).enumerate() {
+            let node = nodes[index];
             let present = if is_new {
                 0
             } else {
                 load.service_tasks(&first.service_id)
             };
-            spread.add(node, rank(node, load, present), present);
+            spread.add(index, node, rank(node, load, present), present);
         }
         for (n, task) in tasks.iter().enumerate() {
-            let Some(id) = spread.take() else {
-                let refusals: Vec<_> = state
-                    .nodes
-                    .values()
-                    .filter_map(|node| filters.refusal(node, loads.on(&node.id)))
-                    .collect();
+            // The filters cost far more than the ranks, so they see only the nodes whose turn it is.
+            let refusal = |node: &pb::Node| filters.refusal(node, loads.on(&node.id));
+            let Some(index) = spread.take(|index| refusal(nodes[index]).is_none()) else {
+                let refusals: Vec<_> = nodes.iter().filter_map(|node| refusal(node)).collect();
                 let reason = filter::no_suitable_node(&refusals);
                 for task in &tasks[n..] {
                     pass.set_error(&task.id, &reason)?;
@@ -227,14 +223,12 @@ impl Scheduler {
                 }
                 return Ok(());
             };
-            let Some(node) = state.nodes.get(id) else {
-                continue;
-            };
+            let node = nodes[index];
             assign(pass, loads, task, node, "scheduler assigned task to node")?;
-            let load = loads.on(id);
+            let load = loads.on(&node.id);
             let present = load.service_tasks(&first.service_id);
-            // It has counted the new task already.
-            spread.add(node, rank(node, load, present), 0);
+            // `take` has counted the new task already.
+            spread.add(index, node, rank(node, load, present), 0);
         }
         Ok(())
     }

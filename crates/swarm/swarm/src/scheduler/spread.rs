@@ -17,16 +17,16 @@ pub struct Rank {
 pub struct Spread<'a> {
     /// Labels to spread over, by decreasing priority.
     labels: Vec<&'a str>,
-    root: Branch<'a>,
+    root: Branch,
 }
 
 #[derive(Default)]
-struct Branch<'a> {
+struct Branch {
     /// Number of the service's tasks on all nodes of the branch.
     tasks: u64,
-    branches: BTreeMap<String, Branch<'a>>,
-    /// Ids of the nodes that may get a task.
-    nodes: BinaryHeap<Reverse<(Rank, &'a str)>>,
+    branches: BTreeMap<String, Branch>,
+    /// The nodes that may get a task, by the caller's indices.
+    nodes: BinaryHeap<Reverse<(Rank, usize)>>,
 }
 
 impl<'a> Spread<'a> {
@@ -45,39 +45,43 @@ impl<'a> Spread<'a> {
         }
     }
 
-    /// Adds a node, and the number of the service's tasks that it has beside those from [`Self::take`]. One without a rank gets no new
-    /// task, but its present ones count.
-    pub fn add(&mut self, node: &'a pb::Node, rank: Option<Rank>, tasks: u64) {
+    /// Adds a node under an index, which decides between equal ranks. `tasks` counts the service's
+    /// tasks on it, beside those from [`Self::take`].
+    pub fn add(&mut self, index: usize, node: &pb::Node, rank: Rank, tasks: u64) {
         let mut branch = &mut self.root;
         branch.tasks += tasks;
         for label in &self.labels {
             branch = branch.branches.entry(value(node, label)).or_default();
             branch.tasks += tasks;
         }
-        let node = rank.map(|rank| Reverse((rank, node.id.as_str())));
-        branch.nodes.extend(node);
+        branch.nodes.push(Reverse((rank, index)));
     }
 
-    /// Removes the best node and counts a new task on it.
-    pub fn take(&mut self) -> Option<&'a str> {
-        self.root.take()
+    /// Removes the best suitable node and counts a new task on it. Unsuitable nodes on the way are
+    /// removed too, but their tasks still count.
+    pub fn take(&mut self, is_suitable: impl Fn(usize) -> bool) -> Option<usize> {
+        self.root.take(&is_suitable)
     }
 }
 
-impl<'a> Branch<'a> {
-    fn take(&mut self) -> Option<&'a str> {
-        let taken = match self.nodes.pop() {
-            Some(Reverse((_, node))) => Some(node),
-            None => {
-                let usable = self
-                    .branches
-                    .values_mut()
-                    .filter(|branch| branch.has_nodes());
-                usable.min_by_key(|branch| branch.tasks)?.take()
+impl Branch {
+    fn take(&mut self, is_suitable: &impl Fn(usize) -> bool) -> Option<usize> {
+        loop {
+            let taken = match self.nodes.pop() {
+                Some(Reverse((_, node))) => is_suitable(node).then_some(node),
+                None => {
+                    let usable = self
+                        .branches
+                        .values_mut()
+                        .filter(|branch| branch.has_nodes());
+                    usable.min_by_key(|branch| branch.tasks)?.take(is_suitable)
+                }
+            };
+            if taken.is_some() {
+                self.tasks += 1;
+                return taken;
             }
-        };
-        self.tasks += u64::from(taken.is_some());
-        taken
+        }
     }
 
     fn has_nodes(&self) -> bool {

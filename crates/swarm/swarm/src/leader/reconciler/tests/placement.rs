@@ -190,6 +190,15 @@ fn placement_preference_spreads_tasks_over_a_label() {
         sim.per_node("web").into_values().collect::<Vec<_>>(),
         [1, 1, 1, 3]
     );
+
+    // The zone with fewer tasks has no suitable node left, and the other zone has two.
+    sim.set_availability("n1", Availability::Drain);
+    sim.set_availability("n4", Availability::Drain);
+    sim.run();
+    assert_eq!(
+        sim.per_node("web"),
+        [("n2".to_owned(), 3), ("n3".to_owned(), 3)].into()
+    );
 }
 
 #[test]
