@@ -108,7 +108,7 @@ impl Runtimes {
         })
     }
 
-    /// Whether a runtime needs none of the precautions for crun. Some hosts make `runc` a link to that.
+    /// Whether a runtime needs none of the precautions for crun. Some hosts install crun as `runc`.
     pub async fn is_runc(&self, name: &str) -> bool {
         name == "runc"
             && self

@@ -85,8 +85,6 @@ pub fn systemctl(host: &Host, arguments: &str) {
         ("restart", true) => host.restart_daemon().unwrap(),
         ("start", true) => start_unit(host),
         ("start", false) => {
-            // An earlier page has written it for Pontoon.
-            let _ = std::fs::remove_file("/etc/docker/daemon.json");
             host.spawn_dockerd(&[]).unwrap();
             host.import_busybox().unwrap();
         }

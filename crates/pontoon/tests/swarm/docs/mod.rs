@@ -216,12 +216,14 @@ impl Reader {
     ///
     /// A page begins in the lab of the page before it, if that has the same hosts.
     fn prepare_lab(&mut self, arguments: &str, begins_page: bool) {
-        // The socket of the last lab's plugin would pass for a sign that the next plugin is ready.
-        let _ = std::fs::remove_dir_all("/run/docker/plugins");
         let hosts = arguments.trim_end_matches(" swarm");
         if begins_page && self.hosts == hosts {
             self.empty_lab();
         } else {
+            self.end_lab();
+            // The last plugin's socket would pass for a sign that the next plugin is ready.
+            let _ = std::fs::remove_dir_all("/run/docker/plugins");
+            let _ = std::fs::remove_file("/etc/docker/daemon.json");
             self.start_lab(hosts);
         }
         let is_manager = || self.host("h1").sh("docker node ls").status == 0;
@@ -233,7 +235,6 @@ impl Reader {
     }
 
     fn start_lab(&mut self, arguments: &str) {
-        self.end_lab();
         let words: Vec<&str> = arguments.split_whitespace().collect();
         let segments = words[0].split(',').map(|hosts| hosts.parse().unwrap());
         let mut lab = TestLab::without_daemons(&segments.collect::<Vec<_>>());
