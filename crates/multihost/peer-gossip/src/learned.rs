@@ -4,12 +4,13 @@
 //! the same ones for the new name, although the containers never stopped. So entries of a node that has left are kept for a moment
 //! ([`GRACE`]), and stay if somebody sets them again.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use gossip::Event;
+use smallvec::SmallVec;
 use tracing::debug;
 
 use crate::records::NAMES;
@@ -21,6 +22,16 @@ const MOVE: Duration = Duration::from_secs(15);
 
 /// An entry's network, endpoint and table.
 pub type EntryId = (String, String, String);
+
+/// Endpoints' ids in one block of memory. A string for each id would lie between the records that
+/// stay after a join, and leave holes that the allocator cannot return to the kernel.
+type PackedIds = HashSet<SmallVec<[u8; 64]>>;
+
+fn unpack(ids: PackedIds) -> BTreeSet<String> {
+    ids.iter()
+        .map(|id| String::from_utf8_lossy(id).into_owned())
+        .collect()
+}
 
 /// Something that changes for this node's networks.
 #[derive(Debug, PartialEq)]
@@ -37,7 +48,7 @@ pub enum Change {
 #[derive(Default)]
 pub struct Learned {
     /// The endpoints, by network and table, that this node's networks have been told of, until their network is `synced`.
-    entries: BTreeMap<(String, String), BTreeSet<String>>,
+    entries: BTreeMap<(String, String), PackedIds>,
     synced: BTreeSet<String>,
     /// Addresses of nodes by name.
     nodes: BTreeMap<String, IpAddr>,
@@ -87,7 +98,7 @@ impl Learned {
                 self.kept.remove(&id);
                 if !self.synced.contains(&id.0) {
                     let endpoints = self.entries.entry((id.0.clone(), id.2.clone()));
-                    endpoints.or_default().insert(id.1.clone());
+                    endpoints.or_default().insert(id.1.as_bytes().into());
                 }
                 self.changes.push_back(Change::Set(id, value, time));
             }
@@ -117,9 +128,9 @@ impl Learned {
                     return;
                 }
                 let named = self.entries.remove(&(network.clone(), NAMES.to_owned()));
-                let mut endpoints = named.unwrap_or_default();
+                let mut endpoints = unpack(named.unwrap_or_default());
                 let others = self.entries.extract_if(.., |(n, _), _| *n == network);
-                for endpoint in others.flat_map(|(_, endpoints)| endpoints) {
+                for endpoint in others.flat_map(|(_, ids)| unpack(ids)) {
                     // It has no names any more, and `Retain` would keep the stored ones.
                     if endpoints.insert(endpoint.clone()) {
                         let id = (network.clone(), endpoint, NAMES.to_owned());
@@ -133,7 +144,7 @@ impl Learned {
 
     fn delete(&mut self, id: EntryId) {
         if let Some(endpoints) = self.entries.get_mut(&(id.0.clone(), id.2.clone())) {
-            endpoints.remove(&id.1);
+            endpoints.remove(id.1.as_bytes());
         }
         self.changes.push_back(Change::Delete(id));
     }
