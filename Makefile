@@ -42,7 +42,7 @@ help:
 	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
 	@echo "make bench     Pontoon, Docker and podman side by side in one lab, as ratios; services by the thousand; make scale (over two hours)"
-	@echo "make vm-bench  services and encrypted networks against the kernel's IPVS, ESP and WireGuard, as ratios (25 minutes)"
+	@echo "make vm-bench  services and encrypted networks against the kernel's IPVS, ESP and WireGuard, as ratios (15 minutes)"
 	@echo "make scale     a host with 1,000 containers, a swarm with 100,000 endpoints, simulations of 10,000 nodes (three quarters of an hour)"
 
 build:
