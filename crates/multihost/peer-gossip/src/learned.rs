@@ -23,10 +23,11 @@ const MOVE: Duration = Duration::from_secs(15);
 /// An entry's network, endpoint and table.
 pub type EntryId = (String, String, String);
 
-/// Endpoints' ids in one block of memory. A string for each id would lie between the records that
-/// stay after a join, and leave holes that the allocator cannot return to the kernel.
+/// Endpoints' ids, which usually have 64 bytes, in one block of memory. A string for each id would
+/// fragment the heap during a join.
 type PackedIds = HashSet<SmallVec<[u8; 64]>>;
 
+/// Sorts the ids, so that the order of changes does not depend on their hashes.
 fn unpack(ids: PackedIds) -> BTreeSet<String> {
     ids.iter()
         .map(|id| String::from_utf8_lossy(id).into_owned())

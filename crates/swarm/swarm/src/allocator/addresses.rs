@@ -63,6 +63,7 @@ impl Networks {
         if used.is_empty() {
             self.used.remove(&holder);
         } else {
+            // `collect` would reserve room for at least four.
             let mut sorted = Vec::with_capacity(used.len());
             sorted.extend(used);
             self.used.insert(holder, sorted);
