@@ -23,8 +23,8 @@ pub struct Networks {
     /// Where the search for a free VNI goes on. Nodes may still be removing the network that had a
     /// lower one.
     next_vni: u32,
-    /// The addresses are sorted. Most holders have one, for which a set would take 500 bytes.
-    /// A tree of all tasks is slow to search; no result may depend on the order of the holders.
+    /// Each holder's addresses, sorted. A `BTreeSet` would take 500 bytes for a single address.
+    /// The hash map is faster than a tree, but no result may depend on its order.
     pub(super) used: HashMap<Holder, Vec<UsedAddress>>,
     /// Addresses with several holders, and how many there are beside the first.
     pub(super) shared: BTreeMap<UsedAddress, usize>,

@@ -66,26 +66,19 @@ impl<'a> Spread<'a> {
 
 impl Branch {
     fn take(&mut self, is_suitable: &impl Fn(usize) -> bool) -> Option<usize> {
-        loop {
-            let taken = match self.nodes.pop() {
-                Some(Reverse((_, node))) => is_suitable(node).then_some(node),
-                None => {
-                    let usable = self
-                        .branches
-                        .values_mut()
-                        .filter(|branch| branch.has_nodes());
-                    usable.min_by_key(|branch| branch.tasks)?.take(is_suitable)
-                }
-            };
-            if taken.is_some() {
+        while let Some(Reverse((_, node))) = self.nodes.pop() {
+            if is_suitable(node) {
                 self.tasks += 1;
-                return taken;
+                return Some(node);
             }
         }
-    }
-
-    fn has_nodes(&self) -> bool {
-        !self.nodes.is_empty() || self.branches.values().any(Branch::has_nodes)
+        let mut branches = Vec::from_iter(self.branches.values_mut());
+        branches.sort_by_key(|branch| branch.tasks);
+        let node = branches
+            .into_iter()
+            .find_map(|branch| branch.take(is_suitable))?;
+        self.tasks += 1;
+        Some(node)
     }
 }
 
