@@ -61,6 +61,52 @@ fn managers_share_the_work_and_survive_their_leader() {
     wait_for_replicas(30, &h1, "web", "2/2");
 }
 
+/// A dying process closes its sockets one by one, so the first probe of its port may not be refused.
+#[test]
+fn the_only_manager_that_can_win_learns_late_that_the_leader_has_died() {
+    if skip_on_docker("Docker's managers wait for Raft's election timeout") {
+        return;
+    }
+    let lab = TestLab::new(&[3]);
+    let [leader, behind, late] = lab.hosts();
+    swarm_init(&leader);
+    swarm_join_as("manager", &behind, &leader);
+    swarm_join_as("manager", &late, &leader);
+    for host in [&behind, &late] {
+        eventually_eq(10, "Leader Reachable Reachable".to_owned(), || {
+            manager_states(host)
+        });
+    }
+    let has_noticed = |host: &lab::Host| {
+        let log = std::fs::read_to_string(host.log()).unwrap();
+        log.contains("the leader has stopped")
+    };
+
+    leader.ok("nft 'add table ip t; add chain ip t out { type filter hook output priority 0; }'");
+    leader.ok(&format!(
+        "nft add rule ip t out ip daddr {} tcp dport 2377 drop",
+        behind.addr
+    ));
+    leader.ok("echo x | docker config create missed -");
+    leader.ok("nft 'add chain ip t in { type filter hook input priority 0; }'");
+    leader.ok(&format!(
+        "nft add rule ip t in ip saddr {} tcp dport 2377 tcp flags == syn reject with icmp type host-unreachable",
+        late.addr
+    ));
+    leader.kill_daemon().unwrap();
+    wait_until(10, "one manager starts elections", || has_noticed(&behind));
+    // Its turn comes meanwhile, and the other manager knows no leader from then on.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert!(!has_noticed(&late));
+
+    leader.ok("nft flush chain ip t in");
+    wait_until(20, "the other one notices too", || has_noticed(&late));
+    eventually_eq(20, "missed".to_owned(), || {
+        let configs = behind.sh("docker config ls --format '{{.Name}}'");
+        configs.stdout.trim().to_owned()
+    });
+}
+
 #[test]
 fn a_far_manager_keeps_up_with_a_busy_leader() {
     let mut lab = TestLab::new(&[3]);

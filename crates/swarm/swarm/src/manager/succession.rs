@@ -9,6 +9,7 @@ use std::time::Duration;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use raft_store::{Status, Store};
+use retry::Backoff;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
@@ -18,8 +19,9 @@ use crate::ca::{Identity, MANAGER};
 use crate::rpc::RPC_TIMEOUT;
 use crate::tls::dial::{Route, connect_tcp, handshake};
 
-/// Pause between two looks at a leader that is alive.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Pauses between the probes of a leader. A dying process closes its sockets one by one, so its
+/// port may accept the first probe.
+const PROBES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long one manager may take to be elected before the next one tries.
 const TURN: Duration = Duration::from_millis(200);
 /// A turn is longer by these round trips: TCP and TLS in each direction, the vote, the winner's
@@ -38,20 +40,35 @@ pub(super) async fn run(store: Store, identity: Identity) {
         let Ok(now) = status.wait_for(has_other_leader).await.map(|s| s.clone()) else {
             return;
         };
-        if let Some(leader) = now.members.get(&now.leader) {
-            tokio::select! {
-                () = wait_until_closed(&leader.addr, &identity) => {}
-                // It has handed over. If it is stopping, it must not wait for this connection to end.
-                _ = status.wait_for(|s| s.leader != 0 && s.leader != now.leader) => continue,
-            }
-            let asked = Instant::now();
-            if refuses(&leader.addr).await {
-                info!(node.id = leader.node_id, "the leader has stopped");
-                let turn = TURN + ROUND_TRIPS * asked.elapsed().min(MAX_ROUND_TRIP);
-                succeed(&store, &now, turn).await;
-            }
+        let round_trip = tokio::select! {
+            biased;
+            // A leader that has handed over and is stopping must not wait for the connection to end.
+            // An election without a winner ends nothing: this manager may be the only one that can win.
+            changed = status.wait_for(|s| s.leader != 0 && *s != now) => match changed {
+                Ok(_) => continue,
+                Err(_) => return,
+            },
+            round_trip = wait_until_stopped(&now, &identity) => round_trip,
+        };
+        let turn = TURN + ROUND_TRIPS * round_trip.min(MAX_ROUND_TRIP);
+        succeed(&store, &now, turn).await;
+    }
+}
+
+/// Waits until the leader's host refuses a connection, and returns how long the refusal took.
+async fn wait_until_stopped(status: &Status, identity: &Identity) -> Duration {
+    let Some(leader) = status.members.get(&status.leader) else {
+        return std::future::pending().await;
+    };
+    let mut probes = PROBES;
+    loop {
+        wait_until_closed(&leader.addr, identity).await;
+        let asked = Instant::now();
+        if refuses(&leader.addr).await {
+            info!(node.id = leader.node_id, "the leader has stopped");
+            return asked.elapsed();
         }
-        sleep(PAUSE).await;
+        sleep(probes.pause()).await;
     }
 }
 
