@@ -1,7 +1,7 @@
 //! Calls OCI runtimes (`runc` and the like) through their command line.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -29,7 +29,26 @@ pub(crate) struct Runtimes {
     /// Folder where the runtimes keep their state.
     pub(crate) root: PathBuf,
     /// What a runtime has answered to an argument.
-    answers: Mutex<BTreeMap<(String, &'static str), String>>,
+    answers: Mutex<BTreeMap<(Program, &'static str), String>>,
+}
+
+/// One version of a runtime's program. A package may replace it while the daemon runs.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Program {
+    path: PathBuf,
+    inode: u64,
+    changed: (i64, i64),
+}
+
+impl Program {
+    fn at(path: PathBuf) -> Option<Self> {
+        let file = path.metadata().ok()?;
+        Some(Self {
+            path,
+            inode: file.ino(),
+            changed: (file.ctime(), file.ctime_nsec()),
+        })
+    }
 }
 
 impl Runtimes {
@@ -48,7 +67,10 @@ impl Runtimes {
 
     /// Asks a runtime about itself, until it has answered. The answer is empty if it does not know the argument.
     async fn ask(&self, runtime: &str, argument: &'static str) -> String {
-        let question = (runtime.to_owned(), argument);
+        let Some(program) = self.binary(runtime).ok().and_then(Program::at) else {
+            return String::new();
+        };
+        let question = (program, argument);
         if let Some(known) = lock(&self.answers).get(&question) {
             return known.clone();
         }
@@ -205,4 +227,37 @@ fn only_a_current_and_complete_crun_replaces_runc() {
     }
     assert!(!can_replace_runc(&output.replace("+EBPF", "")));
     assert!(!can_replace_runc(""));
+}
+
+#[tokio::test]
+async fn a_runtime_is_asked_again_when_its_program_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join("runc");
+    let install = |name: &str| {
+        let script = format!("#!/bin/sh\necho {name} version 1 | tee -a $0.calls\n");
+        disk::replace_file(&program, script.as_bytes(), 0o755, disk::Survives::Crash).unwrap();
+    };
+    let runtimes = Runtimes::new(&Config {
+        data_root: dir.path().into(),
+        exec_root: dir.path().into(),
+        cgroup_parent: String::new(),
+        api_sockets: Vec::new(),
+        runtimes: [("runc".into(), program.display().to_string())].into(),
+        default_runtime: "runc".into(),
+        prefers_crun: false,
+        conmon: PathBuf::new(),
+        labels: Vec::new(),
+        device_specs: Vec::new(),
+        defaults: crate::config::Defaults::default(),
+        registries: registry::Settings::default(),
+        transfers: crate::config::Transfers::default(),
+    });
+
+    install("runc");
+    assert!(runtimes.is_runc("runc").await);
+    assert!(runtimes.is_runc("runc").await);
+    install("crun");
+    assert!(!runtimes.is_runc("runc").await);
+    let calls = std::fs::read_to_string(dir.path().join("runc.calls")).unwrap();
+    assert_eq!(calls, "runc version 1\ncrun version 1\n");
 }
