@@ -328,9 +328,11 @@ pub fn run(options: &Options) -> Result<()> {
     sim.is_cut_off = true;
     sim.churn(seconds(30));
     sim.is_cut_off = false;
+    let converged = sim.converge()?;
+    // Each owner checks the returned node. That may come before or after its own pulls have ended.
+    sim.run(seconds(10));
     println!(
-        "the same while it is cut off for 30 s; all is right after {:.1?}: {}",
-        sim.converge()?,
+        "the same while it is cut off for 30 s; all is right after {converged:.1?}; until 10 s later: {}",
         sim.traffic()
     );
     Ok(())
