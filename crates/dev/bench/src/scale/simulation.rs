@@ -332,7 +332,7 @@ pub fn run(options: &Options) -> Result<()> {
     // Each owner checks the returned node. That may come before or after its own pulls have ended.
     sim.run(seconds(10));
     println!(
-        "the same while it is cut off for 30 s; all is right after {converged:.1?}; until 10 s later: {}",
+        "the same while it is cut off for 30 s; all is right after {converged:.1?}; with the next 10 s: {}",
         sim.traffic()
     );
     Ok(())

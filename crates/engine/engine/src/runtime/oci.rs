@@ -28,7 +28,7 @@ pub(crate) struct Runtimes {
     pub(crate) config: ArcSwap<Config>,
     /// Folder where the runtimes keep their state.
     pub(crate) root: PathBuf,
-    /// What a runtime has answered to an argument.
+    /// Cached output, by program and argument.
     answers: Mutex<BTreeMap<(Program, &'static str), String>>,
 }
 
