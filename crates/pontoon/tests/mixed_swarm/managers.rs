@@ -206,3 +206,24 @@ fn ca_rotation_reaches_workers_of_both_engines() {
     wait_for_service(manager, "t", "3/3");
     lab.assert_clean();
 }
+
+#[test]
+fn a_docker_manager_that_cannot_win_grants_a_pre_vote() {
+    let (mut lab, [leader, behind, next]) = hosts([Pontoon, Docker, Pontoon]);
+    swarm_init(&leader);
+    for manager in [&next, &behind] {
+        let joined = swarm_join_as("manager", manager, &leader);
+        assert_eq!(joined.status, 0, "{}", joined.stderr);
+        wait_until(TIMEOUT, "the manager has caught up", || {
+            manager.sh("docker node ls").status == 0
+        });
+    }
+    leader.ok(&format!("ip route add blackhole {}", behind.addr));
+    leader.ok("echo x | docker config create missed -");
+    lab.network().partition(&[&leader.name]).unwrap();
+    // Docker's manager times out first in half of the rounds, and each takes 10 to 20 s.
+    wait_until(300, "Pontoon's other manager leads", || {
+        next.sh("timeout 5 docker config inspect missed").status == 0
+    });
+    assert_eq!(managers(&next)[&next.name], "Leader");
+}

@@ -82,12 +82,15 @@ fn the_only_manager_that_can_win_learns_late_that_the_leader_has_died() {
         log.contains("the leader has stopped")
     };
 
+    // `behind` misses the last entry.
     leader.ok("nft 'add table ip t; add chain ip t out { type filter hook output priority 0; }'");
     leader.ok(&format!(
         "nft add rule ip t out ip daddr {} tcp dport 2377 drop",
         behind.addr
     ));
     leader.ok("echo x | docker config create missed -");
+    // The probes of `late` fail without a refusal.
+    leader.ok("echo 0 >/proc/sys/net/ipv4/icmp_ratelimit");
     leader.ok("nft 'add chain ip t in { type filter hook input priority 0; }'");
     leader.ok(&format!(
         "nft add rule ip t in ip saddr {} tcp dport 2377 tcp flags == syn reject with icmp type host-unreachable",
@@ -95,7 +98,7 @@ fn the_only_manager_that_can_win_learns_late_that_the_leader_has_died() {
     ));
     leader.kill_daemon().unwrap();
     wait_until(10, "one manager starts elections", || has_noticed(&behind));
-    // Its turn comes meanwhile, and the other manager knows no leader from then on.
+    // Wait until `behind` has campaigned, which makes `late` forget the leader.
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert!(!has_noticed(&late));
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use raft::eraftpb as raftpb;
 use swarm_wire::pb;
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
-use tracing::error;
+use tracing::{error, info};
 
 use crate::applied::Shared;
 use crate::error::Error;
@@ -56,7 +56,7 @@ pub enum Input {
         delivered: bool,
     },
     Transfer(u64),
-    TakeOver,
+    TakeOver(u64),
     Removed,
     /// For an external store.
     WriteWithKey {
@@ -241,7 +241,7 @@ impl Thread {
                 delivered,
             } => return replica.report(to, is_snapshot, delivered),
             Input::Transfer(to) => return replica.transfer(to),
-            Input::TakeOver => return replica.take_over(),
+            Input::TakeOver(dead) => return replica.take_over(dead),
             Input::Removed => return replica.was_removed(),
             Input::WriteWithKey { .. } => return,
         };
@@ -272,6 +272,14 @@ impl Thread {
         // Before the answers: who gets one may ask at once whether this manager leads.
         let status = replica.status();
         self.status.send_if_modified(|old| {
+            if (old.term, old.leader) != (status.term, status.leader) {
+                let leader = status.members.get(&status.leader);
+                let leader = leader.map_or("none", |member| &member.node_id);
+                info!(
+                    term = status.term,
+                    leader, "Raft's term or leader has changed"
+                );
+            }
             let changed = *old != status;
             *old = status;
             changed

@@ -44,23 +44,22 @@ impl Replica {
         self.node.transfer_leader(to);
     }
 
-    /// Starts an election although the leader's lease is not over, because the leader is known to be dead.
-    pub fn take_over(&mut self) {
-        if !self.may_lead() {
+    /// Starts an election although the lease of the `dead` leader is not over, unless it has a successor.
+    pub fn take_over(&mut self, dead: u64) {
+        let raft = &self.node.raft;
+        let has_successor = raft.leader_id != 0 && raft.leader_id != dead;
+        if has_successor || raft.state == StateRole::Leader || !self.may_lead() {
             return;
         }
-        match self.node.raft.state {
-            StateRole::Leader => {}
-            StateRole::Follower => {
-                let mut message = raftpb::Message::default();
-                message.set_msg_type(TAKE_OVER);
-                message.from = self.node.raft.leader_id;
-                message.to = self.node.raft.id;
-                message.term = self.node.raft.term;
-                let _ = self.node.step(message);
-            }
-            // The last election had no winner.
-            StateRole::Candidate | StateRole::PreCandidate => self.campaign(),
+        let mut message = raftpb::Message::default();
+        message.set_msg_type(TAKE_OVER);
+        message.from = dead;
+        message.to = raft.id;
+        message.term = raft.term;
+        // A candidate would ignore the message, and its last request may have been lost.
+        if raft.state != StateRole::Follower {
+            self.node.raft.become_follower(message.term, 0);
         }
+        let _ = self.node.step(message);
     }
 }

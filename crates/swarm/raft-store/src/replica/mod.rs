@@ -69,6 +69,8 @@ pub struct Replica {
     shared: Arc<Shared>,
     /// Managers that the log may not name yet. Without them, the first messages after a join could not be answered.
     contacts: BTreeMap<u64, pb::RaftMember>,
+    /// Managers whose addition is stored but not applied, by the entry's index. If the leader dies now, they may need this one's vote.
+    joining: BTreeMap<u64, pb::RaftMember>,
     /// Ids of proposals that are not applied yet.
     proposed: BTreeSet<u64>,
     /// This leader's requests by the index and term of their entries, which it need not decode then.
@@ -90,7 +92,9 @@ impl Replica {
     pub fn is_alone(&self) -> bool {
         let applied = self.shared.lock();
         let mut members = applied.members.keys().chain(self.contacts.keys());
-        !applied.members.is_empty() && members.all(|id| *id == self.node.raft.id)
+        !applied.members.is_empty()
+            && self.joining.is_empty()
+            && members.all(|id| *id == self.node.raft.id)
     }
 
     /// Takes a message of another manager.
@@ -195,6 +199,7 @@ impl Replica {
                 let snapshot = (!snapshot.is_empty()).then(|| stored(snapshot));
                 let log = self.node.mut_store();
                 log.save(ready.hs(), ready.entries(), snapshot.as_ref())?;
+                self.track_joins(ready.entries())?;
                 if let Some(snapshot) = snapshot {
                     self.shared.restore(&snapshot)?;
                     self.last_snapshot = snapshot.last.index;
@@ -213,6 +218,7 @@ impl Replica {
             self.node.advance_apply();
         }
         let applied = self.shared.lock().last.index;
+        self.joining.retain(|index, _| *index > applied);
         self.reads.retain(|(index, id)| {
             let done = *index <= applied;
             if done {
@@ -222,6 +228,21 @@ impl Replica {
         });
         self.follow_role(emit);
         self.request_snapshot(emit);
+        Ok(())
+    }
+
+    /// Updates `joining` with entries that replace the end of the log.
+    fn track_joins(&mut self, entries: &[Entry]) -> Result<(), Error> {
+        if let Some(first) = entries.first() {
+            self.joining.retain(|index, _| *index < first.index);
+        }
+        for entry in entries {
+            if entry.entry_type() == EntryType::EntryConfChange
+                && let (_, MemberChange::Add(member)) = MemberChange::decode(&entry.data)?
+            {
+                self.joining.insert(entry.index, member);
+            }
+        }
         Ok(())
     }
 
@@ -289,6 +310,10 @@ impl Replica {
         let applied = self.shared.lock();
         let raft = &self.node.raft;
         let mut members = self.contacts.clone();
+        // A leader must not confirm a join before it is committed.
+        if raft.state != StateRole::Leader {
+            members.extend(self.joining.values().map(|m| (m.raft_id, m.clone())));
+        }
         members.extend(applied.members.clone());
         let mut removed = applied.removed.clone();
         if self.removed {

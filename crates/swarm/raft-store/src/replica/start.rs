@@ -82,33 +82,27 @@ impl Replica {
         let config = Config {
             id: raft_id,
             applied,
-            // As in SwarmKit, also that there is no vote in advance.
+            // As in SwarmKit.
             election_tick: clock.0,
             heartbeat_tick: clock.1,
             max_size_per_msg: 64 << 10,
             max_inflight_msgs: 256,
             check_quorum: true,
-            pre_vote: false,
+            // Otherwise a follower returns from a partition with a higher term, and deposes the
+            // leader. SwarmKit asks for no pre-votes, but answers them.
+            pre_vote: true,
             ..Config::default()
         };
         let log = Log::new(disk.clone(), shared.clone())?;
-        let mut contacts: BTreeMap<_, _> = contacts.into_iter().map(|m| (m.raft_id, m)).collect();
-        // Of the entries that are not known to be committed yet.
-        for entry in disk.entries(applied + 1, u64::MAX, u64::MAX)? {
-            if entry.entry_type() == EntryType::EntryConfChange
-                && let (_, MemberChange::Add(member)) = MemberChange::decode(&entry.data)?
-            {
-                contacts.insert(member.raft_id, member);
-            }
-        }
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, log, &logger)
             .map_err(|error| Error::Storage(error.to_string()))?;
-        Ok(Self {
+        let mut replica = Self {
             disk: disk.clone(),
             node,
             shared,
-            contacts,
+            contacts: contacts.into_iter().map(|m| (m.raft_id, m)).collect(),
+            joining: BTreeMap::new(),
             proposed: BTreeSet::new(),
             own_entries: Default::default(),
             reads: Vec::new(),
@@ -116,6 +110,8 @@ impl Replica {
             last_snapshot: applied,
             lost_log: false,
             removed: false,
-        })
+        };
+        replica.track_joins(&disk.entries(applied + 1, u64::MAX, u64::MAX)?)?;
+        Ok(replica)
     }
 }

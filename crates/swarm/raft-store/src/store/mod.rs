@@ -354,9 +354,9 @@ impl Store {
         let _ = self.send(Input::Transfer(to));
     }
 
-    /// Starts an election at once, because the leader is known to be dead. Other managers vote although they have heard it lately.
-    pub fn take_over(&self) {
-        let _ = self.send(Input::TakeOver);
+    /// Starts an election at once, unless another manager has replaced the `dead` leader. Other managers vote although they have heard it lately.
+    pub fn take_over(&self, dead: u64) {
+        let _ = self.send(Input::TakeOver(dead));
     }
 
     fn send(&self, input: Input) -> Result<(), Error> {

@@ -43,7 +43,7 @@ impl Network {
     }
 }
 
-fn member(raft_id: u64) -> pb::RaftMember {
+pub fn member(raft_id: u64) -> pb::RaftMember {
     pb::RaftMember {
         raft_id,
         node_id: format!("n{raft_id}"),
@@ -122,7 +122,7 @@ async fn managers_join_take_over_and_are_removed() {
     assert_eq!(tasks(&third).await, 3);
 
     network.kill(2).await;
-    third.take_over();
+    third.take_over(2);
     until(&third, |status| status.leads).await;
     create(&third, "d").await.unwrap();
     assert_eq!(tasks(&first).await, 4);

@@ -5,6 +5,7 @@
     reason = "a panic is how a test fails"
 )]
 
+mod elections;
 mod external;
 mod group;
 mod model;

@@ -30,28 +30,28 @@ const ROUND_TRIPS: u32 = 8;
 /// A refusal that takes longer was delayed by a lost packet or a busy host, not by distance.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(300);
 /// Number of times that each manager tries.
-const ROUNDS: usize = 10;
+const ROUNDS: usize = 6;
 
 pub(super) async fn run(store: Store, identity: Identity) {
     let mut status = store.status();
     loop {
         let has_other_leader =
             |status: &Status| status.leader != 0 && status.leader != status.raft_id;
-        let Ok(now) = status.wait_for(has_other_leader).await.map(|s| s.clone()) else {
+        let Ok(watched) = status.wait_for(has_other_leader).await.map(|s| s.clone()) else {
             return;
         };
         let round_trip = tokio::select! {
             biased;
             // A leader that has handed over and is stopping must not wait for the connection to end.
-            // An election without a winner ends nothing: this manager may be the only one that can win.
-            changed = status.wait_for(|s| s.leader != 0 && *s != now) => match changed {
+            // Keep probing during an election: this manager may be the only one that can win.
+            changed = status.wait_for(|s| s.leader != 0 && *s != watched) => match changed {
                 Ok(_) => continue,
                 Err(_) => return,
             },
-            round_trip = wait_until_stopped(&now, &identity) => round_trip,
+            round_trip = wait_until_stopped(&watched, &identity) => round_trip,
         };
         let turn = TURN + ROUND_TRIPS * round_trip.min(MAX_ROUND_TRIP);
-        succeed(&store, &now, turn).await;
+        succeed(&store, &watched, turn).await;
     }
 }
 
@@ -62,11 +62,16 @@ async fn wait_until_stopped(status: &Status, identity: &Identity) -> Duration {
     };
     let mut probes = PROBES;
     loop {
+        let began = Instant::now();
         wait_until_closed(&leader.addr, identity).await;
+        if began.elapsed() > RPC_TIMEOUT {
+            probes.reset();
+        }
         let asked = Instant::now();
         if refuses(&leader.addr).await {
+            let round_trip = asked.elapsed();
             info!(node.id = leader.node_id, "the leader has stopped");
-            return asked.elapsed();
+            return round_trip;
         }
         sleep(probes.pause()).await;
     }
@@ -98,6 +103,9 @@ async fn succeed(store: &Store, before: &Status, turn: Duration) {
     let followers = before.members.keys().filter(|id| **id != before.leader);
     let place = followers.clone().position(|id| *id == before.raft_id);
     let mut wait = turn * u32::try_from(place.unwrap_or(0)).unwrap_or(0);
+    // Managers notice the death at different times, so their turns may still coincide. Jitter parts them.
+    let round = turn * u32::try_from(followers.count().max(1)).unwrap_or(1);
+    let mut rounds = Backoff::new(round, 2 * round);
     for _ in 0..ROUNDS {
         // A winner waits for its next turn, too. A late candidate may depose it, and that
         // candidate cannot win without the winner's first entry.
@@ -108,7 +116,7 @@ async fn succeed(store: &Store, before: &Status, turn: Duration) {
         if now.leader != 0 && is_new {
             return;
         }
-        store.take_over();
-        wait = turn * u32::try_from(followers.clone().count()).unwrap_or(1);
+        store.take_over(before.leader);
+        wait = rounds.pause();
     }
 }

@@ -86,10 +86,13 @@ impl Manager {
     }
 
     /// Lets the managers choose another leader before its lease is over.
-    pub(super) async fn remove_dead_leader(&mut self) {
-        let Some(holder) = self.holder.clone().filter(|_| self.office.is_none()) else {
+    pub(super) async fn remove_dead_leader(&mut self, dead: u64) {
+        let Some(holder) = &self.holder else {
             return;
         };
+        if self.office.is_some() || holder.value != dead.to_string().as_bytes() {
+            return;
+        }
         let expected = Expected::Version(holder.version);
         let deleted = self.store.delete(&self.leader_key(), expected).await;
         if deleted.is_ok() {

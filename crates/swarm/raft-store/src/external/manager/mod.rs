@@ -192,7 +192,7 @@ impl Manager {
                     office.lease.revoke().await;
                 }
             }
-            Input::TakeOver => self.remove_dead_leader().await,
+            Input::TakeOver(dead) => self.remove_dead_leader(dead).await,
             Input::WriteWithKey { key, reply } => self.write_with_key(&key, reply).await,
             // Nothing comes from Raft: the leader's messages only show whether the other managers can be reached.
             Input::Read { .. } | Input::Message(_) | Input::Report { .. } | Input::Removed => {}

@@ -203,11 +203,21 @@ async fn managers_share_objects_and_replace_the_leader() {
     // It can be told to, and one that is known to be dead is replaced before its lease ends.
     next.store.transfer(other.id);
     assert_eq!(next.wait_for_leader(|id| id == other.id).await, other.id);
-    next.store.take_over();
+    next.store.take_over(other.id);
     assert_eq!(next.wait_for_leader(|id| id == next.id).await, next.id);
     next.create("d").await.unwrap();
     assert_eq!(other.create("e").await, Err(Error::NotLeader));
     assert_eq!(other.ids().await, ["a", "b", "c", "d"]);
+}
+
+#[tokio::test]
+async fn a_late_take_over_leaves_the_successor_its_key() {
+    let first = open(Memory::default(), 1, 7, true).await.unwrap();
+    let second = join(&first, 2).await;
+    second.store.take_over(9);
+    // Answered after the take-over.
+    second.store.read().await.unwrap();
+    assert_eq!(second.store.status().borrow().leader, first.id);
 }
 
 #[tokio::test]
@@ -363,7 +373,7 @@ async fn late_write_to_a_deleted_part_of_the_log_does_not_count() {
     let others = async {
         // Once the write waits.
         sleep(Duration::from_millis(300)).await;
-        second.store.take_over();
+        second.store.take_over(first.id);
         second.wait_for_leader(|id| id == 2).await;
         let log = async || store.list("cluster/log").await.unwrap();
         let oldest = log().await.pop().unwrap().key;

@@ -174,7 +174,9 @@ impl World {
                 let to = self.managers[agent % self.managers.len()].raft.status();
                 self.managers[manager].run(network, |replica| replica.transfer(to.raft_id));
             }
-            _ => self.managers[manager].run(network, |replica| replica.take_over()),
+            _ => self.managers[manager].run(network, |replica| {
+                replica.take_over(replica.status().leader)
+            }),
         }
     }
 
