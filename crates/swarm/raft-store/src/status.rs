@@ -13,7 +13,7 @@ pub struct Status {
     pub leader: u64,
     /// Whether this manager leads and has applied everything that earlier leaders have committed.
     pub leads: bool,
-    /// All managers by raft id, this one included once it has joined.
+    /// All managers by raft id, this one included once it has joined. Only the leader omits uncommitted joins.
     pub members: BTreeMap<u64, pb::RaftMember>,
     pub removed: BTreeSet<u64>,
     /// Whether the objects are in an external store: then a single manager can lead, however many there were.

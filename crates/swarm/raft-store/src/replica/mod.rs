@@ -112,6 +112,8 @@ impl Replica {
                     && message.commit > self.node.raft.raft_log.last_index() =>
             {
                 self.lost_log = true;
+                // Only a new term makes the leader forget what this manager has confirmed.
+                self.node.raft.pre_vote = false;
                 return;
             }
             MessageType::MsgSnapshot => add_voter(&mut message, me),

@@ -114,3 +114,17 @@ fn a_follower_that_was_cut_off_does_not_depose_the_leader() {
     let returned = group.0[&3].status();
     assert_eq!((returned.leader, returned.term), (1, term));
 }
+
+#[test]
+fn a_follower_that_starts_from_old_files_catches_up() {
+    let mut group = Group::new(3);
+    group.add(4, |_| true);
+    let outdated = Group::new(3).0[&3].restart().unwrap();
+    group.0.insert(3, outdated);
+    for _ in 0..120 {
+        for id in 1..=4 {
+            group.run(id, Replica::tick, |_| true);
+        }
+    }
+    assert_eq!(group.0[&3].status().members.len(), 4);
+}

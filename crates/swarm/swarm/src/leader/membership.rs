@@ -124,7 +124,11 @@ impl pb::raft_membership_server::RaftMembership for Membership {
             info!(node.id = caller.node_id, "a manager has joined");
         }
         let status = self.store.status().borrow().clone();
-        let member = self.member(&caller.node_id);
+        if !status.leads {
+            return Err(store_status(raft_store::Error::NotLeader));
+        }
+        let mut members = status.members.values();
+        let member = members.find(|member| member.node_id == caller.node_id);
         let member = member.ok_or_else(|| Status::aborted("the manager was removed meanwhile"))?;
         Ok(Response::new(pb::JoinResponse {
             raft_id: member.raft_id,

@@ -65,6 +65,7 @@ async fn wait_until_stopped(status: &Status, identity: &Identity) -> Duration {
         let began = Instant::now();
         wait_until_closed(&leader.addr, identity).await;
         if began.elapsed() > RPC_TIMEOUT {
+            // The connection has lasted, so this is a new failure.
             probes.reset();
         }
         let asked = Instant::now();
@@ -103,7 +104,7 @@ async fn succeed(store: &Store, before: &Status, turn: Duration) {
     let followers = before.members.keys().filter(|id| **id != before.leader);
     let place = followers.clone().position(|id| *id == before.raft_id);
     let mut wait = turn * u32::try_from(place.unwrap_or(0)).unwrap_or(0);
-    // Managers notice the death at different times, so their turns may still coincide. Jitter parts them.
+    // Managers notice the death at different times, so their turns may still coincide. Jitter separates them.
     let round = turn * u32::try_from(followers.count().max(1)).unwrap_or(1);
     let mut rounds = Backoff::new(round, 2 * round);
     for _ in 0..ROUNDS {
