@@ -56,7 +56,7 @@ impl Replica {
         message.from = dead;
         message.to = raft.id;
         message.term = raft.term;
-        // A candidate would ignore the message, and its last request may have been lost.
+        // Only a follower acts on this message. A candidate must ask again: its request may have been lost.
         if raft.state != StateRole::Follower {
             self.node.raft.become_follower(message.term, 0);
         }

@@ -354,7 +354,7 @@ impl Store {
         let _ = self.send(Input::Transfer(to));
     }
 
-    /// Starts an election at once, unless another manager has replaced the `dead` leader. Other managers vote although they have heard it lately.
+    /// Starts an election at once, unless another manager has replaced the `dead` leader. The voters ignore that leader's lease.
     pub fn take_over(&self, dead: u64) {
         let _ = self.send(Input::TakeOver(dead));
     }

@@ -56,13 +56,11 @@ impl Membership {
         let keys = keys.map_err(|error| Status::internal(error.to_string()))?;
         Ok(keys.iter().map(|key| key.bytes().to_vec()).collect())
     }
+}
 
-    fn member(&self, node_id: &str) -> Option<pb::RaftMember> {
-        let status = self.store.status();
-        let status = status.borrow();
-        let mut members = status.members.values();
-        members.find(|member| member.node_id == node_id).cloned()
-    }
+fn member_of(group: &raft_store::Status, node_id: &str) -> Option<pb::RaftMember> {
+    let mut members = group.members.values();
+    members.find(|member| member.node_id == node_id).cloned()
 }
 
 #[tonic::async_trait]
@@ -101,7 +99,7 @@ impl pb::raft_membership_server::RaftMembership for Membership {
                 addr = std::net::SocketAddr::new(caller.addr, port).to_string();
             }
         }
-        let known = self.member(&caller.node_id);
+        let known = member_of(&self.store.status().borrow(), &caller.node_id);
         if known.as_ref().is_none_or(|member| member.addr != addr) {
             self.check(&addr).await?;
             let member = pb::RaftMember {
@@ -127,9 +125,8 @@ impl pb::raft_membership_server::RaftMembership for Membership {
         if !status.leads {
             return Err(store_status(raft_store::Error::NotLeader));
         }
-        let mut members = status.members.values();
-        let member = members.find(|member| member.node_id == caller.node_id);
-        let member = member.ok_or_else(|| Status::aborted("the manager was removed meanwhile"))?;
+        let member = member_of(&status, &caller.node_id)
+            .ok_or_else(|| Status::aborted("the manager was removed meanwhile"))?;
         Ok(Response::new(pb::JoinResponse {
             raft_id: member.raft_id,
             members: status.members.into_values().collect(),
