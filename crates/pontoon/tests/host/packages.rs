@@ -66,10 +66,9 @@ fn install_use_upgrade_and_remove() {
     machine.use_socket("/run/pontoon.sock");
     assert_eq!(h1.ok("docker ps -q"), task);
     machine.ok("dpkg -r pontoon && ls /var/lib/pontoon/containers");
-    let processes = machine.ok("cat /proc/[0-9]*/comm");
-    for ended in ["pontoon", "conmon", "nc"] {
-        assert!(!processes.lines().any(|name| name == ended), "{processes}");
-    }
+    eventually_eq(30, String::new(), || {
+        machine.sh("pgrep -lx 'pontoon|conmon|nc'").stdout
+    });
     assert_eq!(h1.ok("ip -o link | cut -d: -f2"), links);
     assert_eq!(h1.ok("nft list tables"), "");
     machine.ok("dpkg -P pontoon && ! ls -d /var/lib/pontoon");

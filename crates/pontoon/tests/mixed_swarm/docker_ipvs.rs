@@ -121,7 +121,8 @@ fn assert_published_ports_work(
             wait_until(TIMEOUT, "every task has answered", || {
                 request(8).servers == *tasks
             });
-            let answers = request(8);
+            // Our node picks tasks at random, and one request has to reach Docker's.
+            let answers = request(20);
             assert_eq!(answers.failed, 0, "port {port} of {}", node.name);
             let seen = &answers.clients;
             match node.name == ours.name && port == 8081 {

@@ -106,7 +106,7 @@ fn managers_are_replaced_one_by_one_and_back() {
     });
     let tasks = |manager: &Host| manager.ok("docker service ps web -q --no-trunc | sort");
     let before = tasks(d1);
-    let ping = Background::start(p1, "docker exec from ping -w 600 -i 0.2 to");
+    let ping = Background::start_for(600, p1, "docker exec from ping -w 600 -i 0.2 to");
     let (over, changes) = (AtomicBool::new(false), AtomicU32::new(0));
 
     std::thread::scope(|scope| {

@@ -163,9 +163,11 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     );
     start_pontoon(host);
     set_availability(manager, "active");
-    eventually_eq(TIMEOUT, ready.clone(), || id_and_status(manager, "h2"));
+    // The node may still be ready from the former engine's session.
     let engine = "docker node inspect -f '{{.Description.Engine.EngineVersion}}' h2";
-    assert!(manager.ok(engine).contains("pontoon"));
+    let runs_pontoon = || manager.ok(engine).contains("pontoon");
+    eventually_eq(TIMEOUT, true, runs_pontoon);
+    eventually_eq(TIMEOUT, ready.clone(), || id_and_status(manager, "h2"));
     assert_eq!(manager.ok("docker node ls -q").lines().count(), 2);
     wait_for_service(manager, "rr", "2/2");
     run(host, "c2", "--network net");
@@ -201,8 +203,8 @@ fn docker_worker_migrates_to_pontoon_and_back() {
     );
     host.spawn_dockerd(&[]).unwrap();
     set_availability(manager, "active");
+    eventually_eq(TIMEOUT, false, runs_pontoon);
     eventually_eq(TIMEOUT, ready, || id_and_status(manager, "h2"));
-    assert!(!manager.ok(engine).contains("pontoon"));
     wait_for_service(manager, "rr", "2/2");
     run(host, "c2", "--network net");
     wait_for_connectivity(&nodes, "net", &["rr"]);
@@ -242,7 +244,8 @@ fn only_manager_of_a_docker_swarm_migrates_to_pontoon_and_back() {
         "sleep 1d",
     );
     wait_for_service(&manager, "old", "2/2");
-    let tasks = || worker.ok("docker ps --no-trunc -q -f name=old | sort");
+    let tasks =
+        || worker.ok("docker ps --no-trunc -q -f label=com.docker.swarm.service.name=old | sort");
     let (before, running) = (objects(&manager), tasks());
 
     let (succeeded, plan, _) = migrate(&manager, "");

@@ -66,6 +66,9 @@ fn assert_published_port_reaches_all_tasks(
         dockers.dir().display()
     ));
     let enter = format!("nsenter --net={balancer}");
+    wait_until(TIMEOUT, "the Docker node has heard of the task", || {
+        send_requests(dockers, &enter, &at, 8080, 1).failed == 0
+    });
     let answers = send_requests(dockers, &enter, &at, 8080, 3);
     assert_eq!((answers.failed, answers.servers), (0, set_of(&task[..12])));
     assert!(answers.clients.iter().all(|c| c.starts_with("10.0.0.")));

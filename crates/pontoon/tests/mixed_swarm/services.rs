@@ -62,10 +62,8 @@ fn assert_services_work(engines: [Engine; 2]) {
     assert_eq!(exec("stat -c %a /run/secrets/renamed"), "400");
     assert_eq!(exec("sh -c 'echo $SLOT; hostname'"), "1\nh2-x");
 
-    assert_eq!(
-        manager.ok(&format!("curl -s -m 3 http://{}:8080/", worker.addr)),
-        "hello"
-    );
+    let fetch = format!("curl -s -m 3 http://{}:8080/", worker.addr);
+    eventually_eq(TIMEOUT, "hello\n".to_owned(), || manager.sh(&fetch).stdout);
     let status = |name: &str| {
         let id = manager.ok(&format!("docker service ps -q {name}"));
         manager.json(&format!(
@@ -130,8 +128,7 @@ fn assert_services_work(engines: [Engine; 2]) {
         || running_tasks(manager, "many"),
     );
     eventually_eq(TIMEOUT, String::new(), || worker.ok("docker ps -q"));
-    let free = format!("curl -s -m 3 http://{}:8080/", worker.addr);
-    assert_ne!(manager.sh(&free).status, 0);
+    assert_ne!(manager.sh(&fetch).status, 0);
     manager.ok("docker node update --availability active h2");
     wait_for_service(manager, "files", "1/1");
     wait_for_service(manager, "web", "1/1");
