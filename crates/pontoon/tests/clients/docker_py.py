@@ -28,6 +28,7 @@ with tarfile.open(fileobj=archive, mode="w") as tar:
 assert web.put_archive("/data", archive.getvalue())
 web.reload()
 assert web.status == "running" and web.ports["80/tcp"][0]["HostIp"] == "127.0.0.1"
+web.exec_run(["sh", "-c", "until netstat -ltn | grep -q ':80 '; do sleep 0.1; done"])
 command = ["sh", "-c", "wget -qO- http://web/page; echo; echo oops >&2; exit 3"]
 code, (out, err) = client.containers.get("web").exec_run(command, demux=True)
 assert (code, out, err) == (3, b"12345\n", b"oops\n"), (code, out, err)

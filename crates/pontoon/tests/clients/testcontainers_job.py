@@ -14,6 +14,8 @@ with Network() as network, DockerImage(path="shop", tag="web:test", buildargs={"
     web = DockerContainer(str(image)).with_network(network).with_env("DATABASE", "db").with_exposed_ports(80)
     with database, web:
         wait_for_logs(database, "ready", timeout=10)
+        for server, port in (database, 5432), (web, 80):
+            server.exec(["sh", "-c", f"until netstat -ltn | grep -q ':{port} '; do sleep 0.1; done"])
         url = f"http://{web.get_container_host_ip()}:{web.get_exposed_port(80)}/cgi-bin/index.cgi"
         assert urllib.request.urlopen(url, timeout=5).read() == b"stock: 7\n"
         assert web.exec(["hostname"]).exit_code == 0

@@ -69,8 +69,9 @@ fn cp_top_stats_prune_df_and_rename() {
         "Images 1 1\nContainers 1 1"
     );
 
-    h1.ok("docker rename c1 renamed && docker exec renamed true");
-    assert_eq!(h1.sh("docker exec c1 true").status, 1);
+    // The name that must be unknown is not `c1`, which may be the beginning of the id.
+    h1.ok("docker rename c1 former && docker rename former renamed && docker exec renamed true");
+    assert_eq!(h1.sh("docker exec former true").status, 1);
     assert_eq!(inspect(&h1, "renamed", "{{.Name}}"), "/renamed");
     run(&h1, "c1", "");
     assert_eq!(h1.sh("docker rename c1 renamed").status, 1);

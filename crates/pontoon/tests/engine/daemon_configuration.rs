@@ -273,7 +273,9 @@ fn sighup_reloads_daemon_json() {
         format!("mine {}", 32 << 20)
     );
     h1.ok("docker commit c1");
-    wait_until(10, "the event comes", || events.lines() == 1);
+    wait_until(10, "the event comes", || {
+        events.output().ends_with('\n') && events.lines() == 1
+    });
     let event = events.output();
     assert!(
         event.contains(" daemon reload ") && event.contains(r#"labels=["c=d"]"#),

@@ -24,7 +24,9 @@ fn events_report_the_life_of_containers_networks_and_images() {
                     container destroy c2\nnetwork destroy net\nimage untag ";
     let reported = || {
         let output = events.output();
-        let lines = output.lines().filter(|line| !line.ends_with("probe"));
+        // The CLI writes a line in pieces.
+        let (complete, _) = output.rsplit_once('\n').unwrap_or_default();
+        let lines = complete.lines().filter(|line| !line.ends_with("probe"));
         lines
             .map(|line| line.replace("sha256:", "").to_string())
             .collect::<Vec<_>>()

@@ -39,22 +39,17 @@ fn containers_stop_wait_kill_pause_and_are_removed() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     let state = |name: &str| inspect(&h1, name, "{{.State.Status}} {{.State.ExitCode}}");
-    let trap =
-        "busybox sh -c 'trap \"exit 9\" TERM; trap \"exit 8\" USR1; while :; do sleep 0.1; done'";
+    let trap = "busybox sh -c 'trap \"exit 9\" TERM; trap \"exit 8\" USR1; echo up; while :; do sleep 0.1; done'";
     h1.ok(&format!("docker run -d --name polite {trap}"));
     let mut wait = Background::start(&h1, "docker wait polite");
-    wait_until(5, "the container runs its loop", || {
-        h1.ok("docker top polite").contains("sleep 0.1")
-    });
+    eventually_eq(5, "up".to_owned(), || h1.ok("docker logs polite"));
     h1.ok("docker stop polite");
     assert_eq!(state("polite"), "exited 9");
     wait_until(5, "docker wait returns", || wait.status() == Some(0));
     assert_eq!(wait.output(), "9\n");
     assert_eq!(h1.ok("docker wait polite"), "9");
     h1.ok("docker start polite");
-    wait_until(5, "the container runs its loop", || {
-        h1.ok("docker top polite").contains("sleep 0.1")
-    });
+    eventually_eq(5, "up\nup".to_owned(), || h1.ok("docker logs polite"));
     h1.ok("docker kill -s USR1 polite");
     eventually_eq(5, "exited 8".to_string(), || state("polite"));
 

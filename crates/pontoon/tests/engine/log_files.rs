@@ -1,7 +1,7 @@
 //! `--log-opt max-size` and `max-file`: rotated logs, read by `docker logs`.
 
 use crate::common::background::Background;
-use crate::common::container::inspect;
+use crate::common::container::{inspect, pid};
 use crate::common::engine_lab::EngineLab;
 use crate::common::{
     Shell as _, TestLab, is_docker, skip_on_docker, skip_part_on_docker, start_daemon, wait_until,
@@ -15,6 +15,11 @@ fn assert_counts(lines: &str) -> (u32, u32) {
     let gap = numbers.iter().copied().zip(counted).find(|(a, b)| a != b);
     assert_eq!(gap, None, "read and expected number");
     (first, numbers[numbers.len() - 1])
+}
+
+/// Creates a file in the container of process `pid`. An exec would be killed if the file ends the container.
+fn touch(pid: &str, file: &str) {
+    std::fs::write(format!("/proc/{pid}/root/{file}"), "").unwrap();
 }
 
 #[test]
@@ -35,8 +40,8 @@ fn rotated_logs_lose_no_line_also_when_the_daemon_is_killed() {
     assert_eq!(assert_counts(&tail), (70_001, 100_000));
 
     // The first half is written while the daemon is away, the second one slowly enough to be rotated.
-    let count = "seq 3000; until [ -e /go ]; do sleep 0.1; done; \
-                 for i in $(seq 3001 6000); do echo $i; [ $((i%20)) = 0 ] && sleep 0.01; done";
+    let count = "seq 3000; for n in $(seq 3000 300 5700); do until [ -e /go$n ]; do sleep 0.1; done; \
+                 for i in $(seq $((n+1)) $((n+300))); do echo $i; [ $((i%20)) = 0 ] && sleep 0.01; done; done";
     h1.ok(&format!(
         "docker run -d --name few --log-opt max-size=20k --log-opt max-file=3 --log-opt compress=true busybox sh -c '{count}'"
     ));
@@ -44,8 +49,15 @@ fn rotated_logs_lose_no_line_also_when_the_daemon_is_killed() {
         h1.kill_daemon().unwrap();
         start_daemon(&h1, &[]);
     }
-    h1.ok("docker exec few touch /go");
+    let writer = pid(&h1, "few");
     let mut followed = Background::start(&h1, "docker logs -f --tail 1 few");
+    // The writer stays less than a file ahead, so no file is deleted before the follower has read it.
+    for line in (3000..6000).step_by(300) {
+        wait_until(30, &format!("the follower has line {line}"), || {
+            followed.output().ends_with(&format!("{line}\n"))
+        });
+        touch(&writer, &format!("go{line}"));
+    }
     wait_until(60, "logs -f ends", || followed.status() == Some(0));
     assert_eq!(assert_counts(&followed.output()).1, 6000);
     let (first, last) = assert_counts(&h1.ok("docker logs few"));
@@ -120,6 +132,7 @@ fn five_hundred_idle_followers_cost_little() {
     h1.ok(
         "docker run -d --name c1 busybox sh -c 'until [ -e /go ]; do sleep 0.1; done; echo late'",
     );
+    let writer = pid(&h1, "c1");
     let pid = h1.daemon_pid().unwrap();
     let before = usage(pid).0;
     let follow = |_| {
@@ -139,7 +152,7 @@ fn five_hundred_idle_followers_cost_little() {
     println!("{each} KiB for each follower, {ticks} ticks of CPU in 2 s");
     assert!(each < 100, "{each} KiB for each follower");
     assert!(ticks < 20, "{ticks} ticks of CPU in 2 s");
-    h1.ok("docker exec c1 touch /go");
+    touch(&writer, "go");
     for mut client in clients {
         let mut text = String::new();
         client.read_to_string(&mut text).unwrap();

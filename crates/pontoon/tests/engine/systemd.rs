@@ -1,7 +1,7 @@
 //! The packages' unit files without systemd: the test opens the socket and hears the notifications, as systemd does.
 
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
+use std::sync::mpsc::{self, Receiver};
 
 use crate::common::background::Background;
 use crate::common::container::{inspect, run};
@@ -22,20 +22,35 @@ fn activate(host: &Host, more: &str) -> Background {
         .unwrap()
         .replace("/usr/bin/pontoon", &binary().display().to_string())
         .replace("$PONTOON_OPTS", &flags);
-    Background::start(
+    let daemon = Background::start(
         host,
         &format!(
             "systemd-socket-activate -l {dir}/docker.sock -E NOTIFY_SOCKET={dir}/notify -E WATCHDOG_USEC=600000 {command}"
         ),
-    )
+    );
+    wait_until(5, "the socket listens", || {
+        daemon.output().contains("Listening on")
+    });
+    daemon
+}
+
+/// Reads notifications as they come: the kernel queues about ten, and then blocks the daemon.
+fn notifications(host: &Host) -> Receiver<String> {
+    let socket = UnixDatagram::bind(host.dir().join("notify")).unwrap();
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut buffer = [0; 256];
+        while let Ok(length) = socket.recv(&mut buffer) {
+            let _ = sender.send(String::from_utf8_lossy(&buffer[..length]).into_owned());
+        }
+    });
+    receiver
 }
 
 /// Waits for a notification, and skips others.
-fn expect(systemd: &UnixDatagram, message: &str) {
+fn expect(systemd: &Receiver<String>, message: &str) {
     wait_until(20, message, || {
-        let mut buffer = [0; 256];
-        let length = systemd.recv(&mut buffer).unwrap_or(0);
-        String::from_utf8_lossy(&buffer[..length]).trim() == message
+        systemd.try_iter().any(|heard| heard.trim() == message)
     });
 }
 
@@ -46,16 +61,12 @@ fn sockets_notifications_and_watchdog() {
     }
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
-    let systemd = UnixDatagram::bind(h1.dir().join("notify")).unwrap();
-    systemd
-        .set_read_timeout(Some(Duration::from_secs(1)))
-        .unwrap();
+    let systemd = notifications(&h1);
     let config = h1.dir().join("daemon.json");
     std::fs::write(&config, r#"{"hosts": ["tcp://127.0.0.1:2375"]}"#).unwrap();
     let flags = format!("--config-file {}", config.display());
 
     let mut daemon = activate(&h1, &flags);
-    wait_until(5, "the socket exists", || h1.socket().exists());
     assert!(
         !h1.dir().join("daemon.pid").exists(),
         "no client, no daemon"
@@ -83,7 +94,6 @@ fn sockets_notifications_and_watchdog() {
     assert!(h1.socket().exists(), "the socket is systemd's");
     std::fs::remove_file(h1.socket()).unwrap();
     let _daemon = activate(&h1, &flags);
-    wait_until(5, "the socket exists", || h1.socket().exists());
     assert_eq!(
         inspect(&h1, "c1", "{{.State.Pid}} {{.State.StartedAt}}"),
         started

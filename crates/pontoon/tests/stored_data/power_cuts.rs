@@ -4,7 +4,7 @@ use lab::Host;
 
 use crate::common::container::{can_ping, run};
 use crate::common::mesh::{host_states, start_mesh};
-use crate::common::swarm::{node_id, node_states, swarm_init, swarm_join};
+use crate::common::swarm::{network_names, node_id, node_states, swarm_init, swarm_join};
 use crate::common::{Shell as _, TestLab, eventually_eq, start_pontoon, wait_until};
 
 fn hosts_with_disks() -> (TestLab, [Host; 2]) {
@@ -79,6 +79,9 @@ fn mesh_hosts_keep_their_ids_and_networks() {
     h2.start_daemon().unwrap();
     // A host that had lost its id would be listed twice.
     eventually_eq(20, "h1:direct h2:own".to_owned(), || host_states(h2));
+    wait_until(20, "h2 knows the network", || {
+        network_names(h2).contains("app")
+    });
     assert_containers_reach_each_other(h1, h2);
     lab.assert_clean();
 }

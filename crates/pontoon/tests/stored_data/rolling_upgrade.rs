@@ -111,6 +111,7 @@ fn swarm_manager_first() {
         task_on(h2, "layers")
     );
     fetches(h1, "on-h1", "layers");
+    fetches(h2, "on-h2", "layers");
     assert_eq!(h2.ok(&fetch), "hello 19");
     site.lab.assert_clean();
 }

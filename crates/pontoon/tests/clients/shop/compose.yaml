@@ -8,6 +8,11 @@ services:
     networks: [front]
     depends_on:
       web: { condition: service_healthy }
+    healthcheck:
+      test: netstat -ltn | grep -q ':80 '
+      interval: 1s
+      start_interval: 200ms
+      start_period: 10s
   web:
     build:
       context: .
@@ -31,7 +36,7 @@ services:
     volumes: ["data:/data"]
     networks: [back]
     healthcheck:
-      test: test -s /data/stock
+      test: wget -qO- http://127.0.0.1:5432/stock
       interval: 1s
       start_interval: 200ms
       start_period: 10s
