@@ -373,7 +373,8 @@ async fn watches_see_every_change(store: &dyn Store) {
 }
 
 async fn keys_go_with_their_lease(store: &dyn Store) {
-    let ttl = Duration::from_secs(2);
+    // ZooKeeper's client drops a connection that is silent for two fifths of this.
+    let ttl = Duration::from_secs(5);
     let [first, second, third] = [ttl; 3].map(|ttl| store.lease(ttl));
     let (first, second, third) = (
         first.await.unwrap(),

@@ -22,7 +22,7 @@ use plugin_server::{self as server, Config, MARK, serve};
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 
-const GRACE: Duration = Duration::from_millis(200);
+const GRACE: Duration = Duration::from_secs(3);
 
 struct RunningServer {
     stop: oneshot::Sender<()>,
@@ -30,14 +30,14 @@ struct RunningServer {
 }
 
 impl RunningServer {
-    async fn start() -> Self {
+    async fn start(grace: Duration) -> Self {
         let kernel = NetState::start(netstate::Config {
             netns_dir: "/mnt/run/netns".into(),
             mark: MARK.into(),
             cgroup: None,
         });
         let config = Config {
-            grace: GRACE,
+            grace,
             ..Config::new("/mnt/data".into(), "/mnt/run".into())
         };
         let server = server::Server::start(config, kernel.await.unwrap())
@@ -53,8 +53,8 @@ impl RunningServer {
     async fn restart(self) -> Self {
         self.stop.send(()).unwrap();
         self.done.await.unwrap().unwrap();
-        tokio::time::sleep(2 * GRACE).await;
-        Self::start().await
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        Self::start(GRACE).await
     }
 }
 
@@ -117,7 +117,8 @@ fn is_there(link: &str) -> bool {
 #[test]
 fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
     isolated(async || {
-        let server = RunningServer::start().await;
+        // A stopped server keeps repairing its links until its grace period ends.
+        let server = RunningServer::start(Duration::ZERO).await;
         let plugin = client().await;
         plugin.create_network(&network('a')).await.unwrap();
         let (taken, abandoned) = (endpoint('b', 2), endpoint('c', 3));
@@ -154,8 +155,8 @@ fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
         );
         let begin = std::time::Instant::now();
         while is_there("vethccccccc") || is_there("vetcccccccc") {
-            assert!(begin.elapsed() < Duration::from_secs(5));
-            tokio::time::sleep(GRACE / 4).await;
+            assert!(begin.elapsed() < GRACE + Duration::from_secs(5));
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
         run("ping -c1 -W1 10.44.0.2");
 

@@ -77,7 +77,10 @@ fn what_is_not_there_or_is_in_use_is_not_taken() {
             .unwrap();
         run("ip link add used type veth peer name port && ip addr add 192.0.2.1/24 dev used");
         run("ip link add br9 type bridge && ip link set port master br9");
-        let before = run("ip -o link | cut -d' ' -f2-3; ip -o addr");
+        // Without carriers and link-local addresses, which the kernel updates up to two seconds later.
+        let list = "ip -o link | cut -d' ' -f2-3 | sed 's/NO-CARRIER,//; s/,LOWER_UP//'; \
+                    ip -o addr | grep -v fe80:";
+        let before = run(list);
         for (from, why) in [
             ("nothing", "there is no link nothing on the host"),
             ("lo", "the host uses it: it is the loopback"),
@@ -89,7 +92,7 @@ fn what_is_not_there_or_is_in_use_is_not_taken() {
             let rows = taken("c1", from, "10.9.0.2/24");
             let error = state.set("endpoint/1", rows).await.unwrap_err().to_string();
             assert!(error.ends_with(why), "{error}");
-            assert_eq!(run("ip -o link | cut -d' ' -f2-3; ip -o addr"), before);
+            assert_eq!(run(list), before);
             assert_eq!(run(&format!("ls {DIR}")).trim(), "c0");
         }
     });

@@ -1,9 +1,17 @@
 //! Restarts of the daemon: containers keep running, and remains of a crash are removed.
 
+use std::path::PathBuf;
+
 use engine::LogOptions;
 use engine_types::container::{HostConfig, RestartPolicy};
 
-use crate::world::{entries, in_world, no_network, text, try_start};
+use crate::world::{World, entries, in_world, no_network, text, try_start};
+
+/// Returns the host's path of a running container's `/tmp/go`.
+fn go_file(world: &World, id: &str) -> PathBuf {
+    let dir = world.config.data_root.join("containers").join(id);
+    dir.join("rootfs/tmp/go")
+}
 
 #[test]
 fn a_new_daemon_takes_over_running_containers() {
@@ -14,10 +22,9 @@ fn a_new_daemon_takes_over_running_containers() {
         world.restart_daemon(async || {}).await;
         let after = world.state(&id).await;
         assert_eq!(after, before);
-        let (output, code) = world
-            .exec(&id, &["sh", "-c", "echo > /tmp/go; echo done"])
-            .await;
+        let (output, code) = world.exec(&id, &["echo", "done"]).await;
         assert_eq!((output.as_str(), code), ("done\n", 0));
+        std::fs::write(go_file(world, &id), "").unwrap();
         let options = LogOptions {
             stdout: true,
             follow: true,
@@ -33,26 +40,28 @@ fn a_new_daemon_takes_over_running_containers() {
 #[test]
 fn an_exit_without_a_daemon_is_recorded_with_its_time() {
     in_world(async |world| {
-        let id = world
-            .run(&["sh", "-c", "sleep 0.3; exit 6"], no_network())
-            .await;
+        let command = "until test -e /tmp/go; do sleep 0.02; done; sleep 0.1; exit 6";
+        let id = world.run(&["sh", "-c", command], no_network()).await;
         let bundle = world.config.exec_root.join("containers").join(&id);
+        let go = go_file(world, &id);
         let away = jiff::Timestamp::now();
+        let mut seen = away;
         world
             .restart_daemon(async || {
+                std::fs::write(&go, "").unwrap();
                 while !bundle.join("exit").exists() {
                     tokio::time::sleep(std::time::Duration::from_millis(20)).await;
                 }
+                seen = jiff::Timestamp::now();
                 tokio::time::sleep(std::time::Duration::from_millis(700)).await;
             })
             .await;
         let state = world.state(&id).await;
         assert_eq!((state.status.as_str(), state.exit_code), ("exited", 6));
         let finished: jiff::Timestamp = state.finished_at.parse().unwrap();
-        let late = finished.duration_since(away).as_millis();
         assert!(
-            (0..650).contains(&late),
-            "ended {late} ms after the daemon left"
+            (away..=seen).contains(&finished),
+            "{finished} is not between {away} and {seen}"
         );
         world.engine.start_container(&id).await.unwrap();
         assert_eq!(world.exit_code(&id).await, 6);
@@ -189,10 +198,13 @@ fn auto_remove_applies_to_exits_without_a_daemon() {
             auto_remove: true,
             ..no_network()
         };
-        let id = world.run(&["sleep", "0.2"], host).await;
+        let command = "until test -e /tmp/go; do sleep 0.02; done";
+        let id = world.run(&["sh", "-c", command], host).await;
+        let go = go_file(world, &id);
         let bundle = world.config.exec_root.join("containers").join(&id);
         world
             .restart_daemon(async || {
+                std::fs::write(&go, "").unwrap();
                 while !bundle.join("exit").exists() {
                     tokio::time::sleep(std::time::Duration::from_millis(20)).await;
                 }

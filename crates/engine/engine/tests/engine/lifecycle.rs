@@ -295,9 +295,10 @@ fn pause_update_and_top() {
 #[test]
 fn health_follows_from_checks() {
     in_world(async |world| {
-        let mut request = request(&["sh", "-c", "echo > /tmp/ok; sleep 100"], no_network());
+        let check = "until test -e /tmp/go; do sleep 0.02; done; echo looked; test -e /tmp/ok";
+        let mut request = request(&["sleep", "100"], no_network());
         request.config.healthcheck = Some(HealthConfig {
-            test: Some(strings(&["CMD-SHELL", "echo looked; test -e /tmp/ok"])),
+            test: Some(strings(&["CMD-SHELL", check])),
             interval: 50_000_000,
             retries: 2,
             ..HealthConfig::default()
@@ -306,6 +307,7 @@ fn health_follows_from_checks() {
         world.engine.start_container(&id).await.unwrap();
         let status = |state: &engine_types::container::State| state.health.clone().unwrap().status;
         assert_eq!(status(&world.state(&id).await), "starting");
+        world.exec(&id, &["touch", "/tmp/ok", "/tmp/go"]).await;
         let state = world.until(&id, |state| status(state) == "healthy").await;
         let log = state.health.unwrap().log.unwrap();
         assert_eq!(log[0].output, "looked\n");

@@ -1,5 +1,6 @@
 //! Named and anonymous volumes.
 
+use engine::StdStream;
 use engine_types::container::{BindOptions, HostConfig, Mount};
 use engine_types::volume::CreateRequest;
 use engine_types::{ErrorKind, Filters};
@@ -312,9 +313,10 @@ fn volumes_keep_data_and_are_filled_from_the_image() {
             )
             .await;
         world.exit_code(&first).await;
-        let output = world.logs(&first).await;
+        let output = world.log_of(&first, StdStream::Stdout).await;
         assert!(output.starts_with("from the image\nhost\n"), "{output}");
-        assert!(output.contains("Read-only"), "{output}");
+        let errors = world.log_of(&first, StdStream::Stderr).await;
+        assert!(errors.contains("Read-only"), "{errors}");
         let second = world
             .run(&["cat", "/data/more"], host(&["keep:/data"]))
             .await;

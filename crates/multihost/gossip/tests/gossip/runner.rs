@@ -2,7 +2,7 @@
 
 use std::{
     future::Future,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     process::Command,
     time::{Duration, Instant},
 };
@@ -139,7 +139,10 @@ fn three_agents_share_entries() {
         c.set("ep3", "old").await;
         a.wait_for_set("ep3", "old").await;
         drop(c);
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        eventually("the sockets are closed", async || {
+            UdpSocket::bind(addr(3)).is_ok() && TcpListener::bind(addr(3)).is_ok()
+        })
+        .await;
         let start = Instant::now();
         let mut c = Node::start(3, "dddddddddddd", &[key(3)]).await;
         c.set("ep4", "new").await;
@@ -156,12 +159,15 @@ fn three_agents_share_entries() {
         let start = Instant::now();
         c.gossip.leave().await;
         a.wait_for_delete("ep4").await;
+        eventually("two nodes are left", async || {
+            b.gossip.cluster_peers().await.len() == 2
+        })
+        .await;
         assert!(
             start.elapsed() < Duration::from_secs(2),
             "took {:?}",
             start.elapsed()
         );
-        assert_eq!(b.gossip.cluster_peers().await.len(), 2);
 
         // The sockets are free again.
         let mut c = Node::start(3, "eeeeeeeeeeee", &[key(3)]).await;
@@ -195,6 +201,9 @@ async fn rotate_under_traffic(a: &mut Node, b: &mut Node, c: &mut Node) {
         }
         b.wait_for_set("rotating", &format!("{round}")).await;
         c.wait_for_set("rotating", &format!("{round}")).await;
+        // `b` has to read the packets with the former key before the next round removes that key.
+        c.set("rotated", &format!("{round}")).await;
+        b.wait_for_set("rotated", &format!("{round}")).await;
     }
     assert_eq!(b.gossip.stats().rejected_packets, before);
     assert_eq!(b.gossip.cluster_peers().await.len(), 3);

@@ -93,6 +93,12 @@ impl Node {
         } = self;
         drop((controller, netstate));
         // The store stays locked until the last task of the old controller has ended.
+        for name in ["networks.redb", "live.redb"] {
+            let path = dir.join("network").join(name);
+            let is_free = || std::fs::File::open(&path).unwrap().try_lock().is_ok();
+            wait_until("the store is unlocked", is_free).await;
+        }
+        // Its resolvers and its netstate end in the background.
         tokio::time::sleep(Duration::from_millis(100)).await;
         let node = Self::with(start_netstate(&dir).await, dir).await;
         node.controller.restore(alive).await.unwrap();

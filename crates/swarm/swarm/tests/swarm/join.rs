@@ -13,6 +13,9 @@ use swarm_wire::pb::node_status::State as NodeState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// A node that stalls for a second is not down yet, and misses no rotation of keys.
+const SHORT_HEARTBEAT: Duration = Duration::from_millis(600);
+
 #[tokio::test(flavor = "multi_thread")]
 async fn new_swarm_has_the_same_objects_as_swarmkit_s() {
     let swarm = Swarm::new().await;
@@ -211,10 +214,10 @@ async fn restarted_manager_keeps_its_state_and_nodes_reconnect() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_heartbeats_is_down_until_it_reconnects() {
-    let swarm = Swarm::with(Duration::from_millis(100)).await;
+    let swarm = Swarm::with(SHORT_HEARTBEAT).await;
     let node = swarm.join().await;
     swarm.until_node(node.id(), NodeState::Ready).await;
-    tokio::time::sleep(Duration::from_millis(600)).await;
+    tokio::time::sleep(6 * SHORT_HEARTBEAT).await;
     let status = swarm.view().nodes[node.id()].status.clone().unwrap();
     assert_eq!(status.state(), NodeState::Ready);
     node.agent.stop(false).await;
@@ -228,7 +231,7 @@ async fn node_without_heartbeats_is_down_until_it_reconnects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_a_removed_node_knows_are_replaced_one_by_one() {
-    let swarm = Swarm::with(Duration::from_millis(100)).await;
+    let swarm = Swarm::with(SHORT_HEARTBEAT).await;
     let (node, removed) = (swarm.join().await, swarm.join().await);
     node.until_status(|status| status.connected).await;
     removed.until_status(|status| status.connected).await;

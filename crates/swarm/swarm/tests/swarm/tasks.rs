@@ -33,6 +33,7 @@ async fn task_is_started_stopped_and_removed() {
         (status.message.as_str(), status.applied_by.as_str()),
         ("started", swarm.identity.node_id.as_str())
     );
+    node.executor.until_call("t1", "wait").await;
     swarm
         .edit_task("t1", |task| task.desired_state = TaskState::Shutdown.into())
         .await;
@@ -107,6 +108,7 @@ async fn tasks_continue_after_an_agent_restart_with_and_without_a_manager() {
         .until_call("t1", "prepare start wait prepare start wait")
         .await;
     swarm.until_task("t2", TaskState::Running).await;
+    node.executor.until_call("t2", "wait").await;
     let status = swarm.view().tasks["t1"].status.clone().unwrap();
     assert_eq!(status.state(), TaskState::Running);
     node.agent.stop(false).await;
@@ -114,7 +116,9 @@ async fn tasks_continue_after_an_agent_restart_with_and_without_a_manager() {
 
     let node = Node::start(&swarm, node.dir, node.identity, node.executor).await;
     node.executor.until_call("t1", "shutdown remove").await;
-    node.executor.until_call("t2", "prepare start wait").await;
+    node.executor
+        .until_call("t2", "prepare start wait prepare start wait")
+        .await;
     swarm.manager.stop().await;
     node.agent.stop(false).await;
     let swarm = Swarm::new().await;

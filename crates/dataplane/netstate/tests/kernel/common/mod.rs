@@ -73,15 +73,18 @@ fn inside(ns: &str, command: &str) -> String {
     format!("nsenter --net={DIR}/{ns} {command}")
 }
 
-/// Waits until it holds, a second at most, and says how long that took.
+/// Waits until it holds, and says how long that took. Fails if a poll that began after a second
+/// says no.
 pub async fn within_a_second(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
     let start = Instant::now();
+    let mut asked = Duration::ZERO;
     while !holds() {
         assert!(
-            start.elapsed() < Duration::from_secs(1),
+            asked < Duration::from_secs(1),
             "not within a second: {what}"
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
+        asked = start.elapsed();
     }
     start.elapsed()
 }

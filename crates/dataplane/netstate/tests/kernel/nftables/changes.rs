@@ -35,9 +35,9 @@ fn a_flushed_ruleset_heals_itself() {
         .enumerate()
         {
             run(command);
-            let time = within_a_second(command, || sorted() == whole).await;
+            let is_healed = || sorted() == whole && state.stats().healed > i as u64;
+            let time = within_a_second(command, is_healed).await;
             println!("{time:?} {command}");
-            assert!(state.stats().healed > i as u64, "{command}");
             tokio::time::sleep(Duration::from_millis(220)).await;
         }
         // What others add to our tables goes once everything of ours is declared.

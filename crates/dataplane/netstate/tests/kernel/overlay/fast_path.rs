@@ -425,8 +425,8 @@ fn the_fast_path_survives_a_restart_and_ends_with_its_rows() {
         for command in ["ip link del crossing", "ip link del veth0"] {
             let healed = state.stats().healed;
             run(&format!("nsenter --net=/mnt/d0/ov {command}"));
-            within_a_second(command, || state.stats().healed > healed).await;
-            assert_eq!(way(), Way::Fast, "{command}");
+            let is_healed = || state.stats().healed > healed && way() == Way::Fast;
+            within_a_second(command, is_healed).await;
             assert_eq!(state.audit().await.unwrap(), [""; 0], "{command}");
         }
         // The container is said to be elsewhere, and comes back.

@@ -490,10 +490,7 @@ async fn docker_nodes_learn_of_a_network_well_before_its_first_task() {
         ..Default::default()
     };
     swarm.manager.control().create_network(spec).await.unwrap();
-    for (node_id, version, at_least, at_most) in [
-        ("docker", "20.10.24", 80, 5000),
-        ("ours", "28.5.2+pontoon.0.1.0", 0, 80),
-    ] {
+    let measure = async |node_id: &str, version: &str| {
         let mut worker = swarm.worker(node_id).await;
         let description = pb::NodeDescription {
             engine: Some(pb::EngineDescription {
@@ -550,11 +547,19 @@ async fn docker_nodes_learn_of_a_network_well_before_its_first_task() {
             tokio::time::Instant::now()
         };
         let (told, assigned) = tokio::join!(told, assigned);
-        let between = assigned.saturating_duration_since(told).as_millis();
-        assert!(
-            (at_least..at_most).contains(&between),
-            "{node_id}: {between} ms"
-        );
+        assigned.saturating_duration_since(told).as_millis()
+    };
+    for (name, version, expected) in [
+        ("docker", "20.10.24", 80..5000),
+        ("ours", "28.5.2+pontoon.0.1.0", 0..80),
+    ] {
+        // The median counts: a busy machine may deliver either message late.
+        let mut times = Vec::new();
+        for n in 0..9 {
+            times.push(measure(&format!("{name}{n}"), version).await);
+        }
+        times.sort();
+        assert!(expected.contains(&times[4]), "{name}: {times:?} ms");
     }
 }
 
