@@ -62,7 +62,9 @@ fn open_connections_continue_while_their_task_drains() {
     let (hosts, outside) = (lab.all_hosts(), lab.outside());
     // The server ignores SIGTERM because it is process 1.
     hosts[0].ok(&format!(
-        "{CREATE_SERVICE} --stop-grace-period 20s --name echo -p 8080:80 --replicas 2 busybox nc -ll -p 80 -e cat"
+        "{CREATE_SERVICE} --stop-grace-period 20s --name echo -p 8080:80 --replicas 2 \
+         --health-cmd 'nc 127.0.0.1 80 </dev/null' --health-start-period 30s --health-start-interval 200ms \
+         busybox nc -ll -p 80 -e cat"
     ));
     wait_for_replicas(20, &hosts[0], "echo", "2/2");
     let own = hosts[0].addr;
@@ -207,6 +209,10 @@ fn persistent_connections_lose_no_request_during_an_update() {
     eventually_eq(60, "completed".to_string(), || {
         update_state(manager, "keeps")
     });
+    // The update is complete before the last former task gets its signal.
+    wait_until(10, "every connection has moved to another task", || {
+        count("last").iter().all(|n| *n > 0)
+    });
     let before = count("more");
     wait_until(10, "all connections are still in use", || {
         count("more")
@@ -214,10 +220,6 @@ fn persistent_connections_lose_no_request_during_an_update() {
             .zip(&before)
             .all(|(now, n)| *now > n + 5)
     });
-    assert!(
-        count("last").iter().sum::<usize>() >= 6,
-        "every connection had to move to another task"
-    );
     let failed: Vec<String> = connections.iter().map(|c| c.output()).collect();
     assert_eq!(count("FAILED").iter().sum::<usize>(), 0, "{failed:?}");
     drop(connections);
@@ -235,7 +237,8 @@ fn requests_avoid_tasks_of_a_lost_node() {
     for host in [&hosts[0], &hosts[2]] {
         let own = host.addr.to_string();
         wait_until(40, "the lost node's task gets no more requests", || {
-            send_requests(&outside, "", &own, 8080, 10).failed == 0
+            // Fewer requests might all miss that task by chance.
+            (0..40).all(|_| send_requests(&outside, "", &own, 8080, 1).failed == 0)
         });
         assert_eq!(send_requests(&outside, "", &own, 8080, 30).failed, 0);
     }

@@ -53,7 +53,7 @@ fn assert_udp_works(nodes: &[Host], client: &Host, at: impl Fn(usize) -> String)
             // Routers do not fragment IPv6 packets: the first long datagrams are lost until the client knows the path's MTU.
             wait_until(10, "the client knows the path's MTU", || {
                 // Only the path to the other node's task leads through a tunnel.
-                (0..12).all(|_| send_datagram(client, &at(i), bytes) == answer)
+                (0..20).all(|_| send_datagram(client, &at(i), bytes) == answer)
             });
             for _ in 0..6 {
                 assert_eq!(

@@ -233,7 +233,8 @@ fn relayed_connections_survive_daemon_restart_and_upgrade() {
     std::fs::copy(env!("CARGO_BIN_EXE_pontoon"), &copy).unwrap();
     h2.spawn_pontoon(Path::new(&copy), &[]).unwrap();
     wait_until(20, "a new relay has started", || {
-        relays().len() == 1 && relays() != first
+        let now = relays();
+        now.len() == 1 && now != first
     });
     assert_eq!(host_processes(&h2, "pontoon-drain"), first);
     let before = asking.output().lines().count();
@@ -252,7 +253,8 @@ fn relayed_connections_survive_daemon_restart_and_upgrade() {
     let second = relays();
     h2.ok(&format!("kill -9 {}", second[0]));
     wait_until(30, "the killed relay is replaced", || {
-        relays().len() == 1 && relays() != second
+        let now = relays();
+        now.len() == 1 && now != second
     });
     assert_answers("after the relay was replaced");
     h2.ok("docker swarm leave");
@@ -291,7 +293,7 @@ fn waiting_connection_follows_an_update_to_another_header_version() {
                 .ok("ss -Htn state established state fin-wait-2")
                 .is_empty()
         });
-        let former = h1.ok("docker ps -q -f name=web");
+        let former = h1.ok("docker ps -q -f name=^web");
         update(&h1, &change);
         wait_until(20, "the former task is gone", || {
             !h1.ok("docker ps -q").contains(&former)

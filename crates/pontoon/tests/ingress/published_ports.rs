@@ -60,7 +60,7 @@ fn published_port_answers_on_every_node_and_the_task_sees_the_client() {
     for (i, host) in hosts.iter().enumerate() {
         let own = host.addr.to_string();
         let through =
-            |from: &Host, prefix: &str, at: &str| send_requests(from, prefix, at, 8080, 20);
+            |from: &Host, prefix: &str, at: &str| send_requests(from, prefix, at, 8080, 24);
         let answers = through(&outside, "", &own);
         assert_eq!((answers.failed, answers.servers.len()), (0, 2), "{own}");
         assert_eq!(answers.clients, set_of(outside.addr), "through {own}");
@@ -85,9 +85,11 @@ fn published_port_answers_on_every_node_and_the_task_sees_the_client() {
         wait_until(10, "the port is closed", || {
             send_requests(host, "", &host.addr.to_string(), 8080, 1).failed == 1
         });
-        let mut listener = Background::start(host, "busybox nc -l -p 8080");
-        std::thread::sleep(Duration::from_millis(200));
-        assert_eq!(listener.status(), None, "the port is free again");
+        wait_until(10, "the port is free again", || {
+            let mut listener = Background::start(host, "busybox nc -l -p 8080");
+            std::thread::sleep(Duration::from_millis(200));
+            listener.status().is_none()
+        });
     }
     lab.assert_clean();
 }

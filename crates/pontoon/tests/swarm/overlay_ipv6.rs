@@ -12,6 +12,7 @@ use crate::common::{
     Shell as _, TestLab, add_ipv6_addresses, eventually_eq, skip_on_docker, start_daemon,
     wait_until,
 };
+use crate::service_vip::wait_for_tasks;
 use lab::Host;
 
 /// Waits until the containers (one on each host, in order) reach each other by IPv6, by address and by name.
@@ -82,7 +83,10 @@ fn containers_on_all_hosts_reach_each_other_by_ipv6() {
     // Neighbour solicitations are answered locally: none reaches another host.
     let quiet = pid(&hosts[2], "b2");
     let before = neighbour_solicitations(&hosts[2], &quiet);
-    hosts[0].ok("docker run --rm --network both busybox ping -6 -q -c1 -W1 fd61::77");
+    let ping = "for n in $(seq 10); do ping -6 -q -c1 -W1 fd61::77 && exit; done; false";
+    hosts[0].ok(&format!(
+        "docker run --rm --network both busybox sh -c '{ping}'"
+    ));
     assert_eq!(neighbour_solicitations(&hosts[2], &quiet), before);
 
     // A restarted daemon still has the peers.
@@ -103,7 +107,9 @@ fn containers_on_all_hosts_reach_each_other_by_ipv6() {
         eventually_eq(10, 3, || resolve_v6(&hosts[2], "b2", name).len());
     }
     for task in resolve_v6(&hosts[2], "b2", "rr") {
-        assert!(can_ping_v6(&hosts[2], "b2", &task, 56), "{task}");
+        wait_until(10, &format!("b2 reaches {task}"), || {
+            can_ping_v6(&hosts[2], "b2", &task, 56)
+        });
     }
     assert_errors(
         &hosts[0],
@@ -144,9 +150,7 @@ fn service_has_a_virtual_ip_for_ipv4_and_ipv6() {
         eventually_eq(10, [vip.clone()].into(), || {
             resolve_v6(host, &client, "web")
         });
-        wait_until(10, "all tasks resolve", || {
-            resolve_v6(host, &client, "tasks.web").len() == 3
-        });
+        wait_for_tasks(host, &client, resolve_v6);
         let seen = responders(host, &format!("docker exec {client}"), &vip, 40);
         assert!(seen.len() == 3 && !seen.contains("FAILED"), "{seen:?}");
         assert!(

@@ -12,6 +12,7 @@ use crate::common::http_service::{HOSTNAME_SERVER, responders};
 use crate::common::swarm::{CREATE_SERVICE, task_on, virtual_ips, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
 use crate::overlay_ipv6::wait_for_ipv6_connectivity;
+use crate::service_vip::wait_for_tasks;
 use lab::Host;
 
 #[test]
@@ -80,7 +81,8 @@ fn ipv6_only_overlay_connects_containers_and_services() {
         eventually_eq(10, [vip.clone()].into(), || {
             resolve_v6(host, &client, "web")
         });
-        for name in ["tasks.web", "rr", "tasks.rr"] {
+        wait_for_tasks(host, &client, resolve_v6);
+        for name in ["rr", "tasks.rr"] {
             eventually_eq(10, 3, || resolve_v6(host, &client, name).len());
         }
         let own = pid(host, &client);
@@ -193,9 +195,7 @@ fn overlay_with_several_subnets_of_each_family() {
     wait_for_replicas(30, &hosts[0], "web", "3/3");
     let vips = virtual_ips(&hosts[0], "web");
     for (host, name) in hosts.iter().zip(&names) {
-        wait_until(10, "all tasks resolve", || {
-            resolve_v6(host, name, "tasks.web").len() == 3
-        });
+        wait_for_tasks(host, name, resolve_v6);
         let own = pid(host, name);
         for vip in &vips {
             let vip = vip.split('/').next().unwrap();

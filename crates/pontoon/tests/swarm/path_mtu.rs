@@ -188,9 +188,11 @@ fn large_packets_through_the_routing_mesh_are_not_lost() {
             assert_eq!(bytes_received(host).trim(), all, "through {}", host.name);
         }
     };
-    wait_until(10, "the node's published port reaches the task", || {
-        bytes_received(&hosts[0]).trim() == all
-    });
+    for host in &hosts {
+        wait_until(10, "the node's published port reaches the task", || {
+            bytes_received(host).trim() == all
+        });
+    }
     assert_complete_through_all_nodes();
     lab.network().narrow(1400).unwrap();
     assert_complete_through_all_nodes();

@@ -101,7 +101,12 @@ fn containers_go_where_they_fit() {
 }
 
 fn check_rules(client: &Client) {
-    client.ok("docker node update --label-add zone=a h1; docker node update --label-add zone=a h3");
+    let endpoint = client.address();
+    for node in ["h1", "h3"] {
+        client.0[0].ok(&format!(
+            "docker -H {endpoint} node update --label-add zone=a {node}"
+        ));
+    }
     // h2 has the most containers, so only a rule leads there.
     client.places("--name db -l tier=data -e constraint:node==h2 -e A=b", "h2");
     let env = client.ok("docker inspect -f '{{.Config.Env}}' db");

@@ -62,6 +62,9 @@ fn a_manager_reaches_a_task_on_another_node_and_its_streams_end_cleanly() {
     wait_for_replicas(60, &h1, "web", "1/1");
     let task = h1.ok("docker service ps -q web");
     let container = task_on(&h2, "web");
+    eventually_eq(60, "started".to_owned(), || {
+        h2.ok(&format!("docker logs {container}"))
+    });
     let full_name = h2.ok("docker ps --format '{{.Names}}'");
     for name in ["web.1", &task, &container, &full_name] {
         assert_eq!(

@@ -22,6 +22,20 @@ fn tasks_reached(host: &Host, container: &str, to: &str, connections: usize) -> 
     responders(host, &format!("docker exec {container}"), to, connections)
 }
 
+/// Waits until the container finds three tasks of `web`, and each answers at its own address.
+#[track_caller]
+pub fn wait_for_tasks(
+    host: &Host,
+    container: &str,
+    look_up: fn(&Host, &str, &str) -> BTreeSet<String>,
+) {
+    wait_until(20, "all tasks resolve and answer", || {
+        let tasks = look_up(host, container, "tasks.web");
+        let answers = |task: &String| !tasks_reached(host, container, task, 1).contains("FAILED");
+        tasks.len() == 3 && tasks.iter().all(answers)
+    });
+}
+
 /// A swarm with the network `app`, a client on each host, and the service `web` with three tasks.
 fn lab_with_service() -> TestLab {
     let lab = TestLab::swarm(&[2, 1]);
@@ -50,9 +64,7 @@ fn virtual_ip_reaches_all_tasks_from_every_host() {
         for name in ["web", "site", "web.app"] {
             eventually_eq(5, [own.clone()].into(), || resolve(host, &client, name));
         }
-        wait_until(5, "all tasks resolve", || {
-            resolve(host, &client, "tasks.web").len() == 3
-        });
+        wait_for_tasks(host, &client, resolve);
         assert!(!resolve(host, &client, "tasks.web").contains(&own));
         let seen = tasks_reached(host, &client, "web", 40);
         assert_eq!(seen.len(), 3, "{seen:?}");
@@ -94,9 +106,9 @@ fn no_connection_fails_during_scaling_and_updates() {
          --health-start-period 30s --health-start-interval 200ms web",
     );
     eventually_eq(40, "completed".to_string(), || update_state(manager, "web"));
-    wait_until(5, "all tasks resolve", || {
-        resolve(&hosts[2], "c2", "tasks.web").len() == 3
-    });
+    for (i, host) in hosts.iter().enumerate() {
+        wait_for_tasks(host, &format!("c{i}"), resolve);
+    }
     let asking: Vec<Background> = hosts
         .iter()
         .enumerate()
@@ -196,9 +208,7 @@ fn virtual_ip_works_while_the_daemon_is_down() {
     }
     let lab = lab_with_service();
     let hosts = lab.all_hosts();
-    wait_until(5, "all tasks resolve", || {
-        resolve(&hosts[2], "c2", "tasks.web").len() == 3
-    });
+    wait_for_tasks(&hosts[2], "c2", resolve);
     let own = virtual_ip(&hosts[0], "web");
     let pid = pid(&hosts[2], "c2");
     hosts[2].kill_daemon().unwrap();
@@ -206,7 +216,7 @@ fn virtual_ip_works_while_the_daemon_is_down() {
     let group = hosts[2].ok(&format!("grep ^0:: /proc/{pid}/cgroup | cut -d: -f3"));
     let ask = format!(
         "for g in /sys/fs/cgroup/unified{group} /sys/fs/cgroup{group}; do test -d $g && echo $$ >$g/cgroup.procs && break; done; \
-         for i in $(seq 30); do nsenter -t {pid} -n busybox nc -w 2 {own} 80 </dev/null || echo FAILED; done"
+         for i in $(seq 40); do nsenter -t {pid} -n busybox nc -w 2 {own} 80 </dev/null || echo FAILED; done"
     );
     let seen: BTreeSet<String> = hosts[2].ok(&ask).lines().map(str::to_owned).collect();
     assert!(seen.len() == 3 && !seen.contains("FAILED"), "{seen:?}");

@@ -53,7 +53,10 @@ fn service_tasks_run_on_all_hosts_and_reach_each_other() {
             "{service:?}"
         );
         for there in &addresses {
-            assert!(can_ping(host, task, there));
+            // The other host may not know this task yet.
+            wait_until(5, &format!("{task} reaches {there}"), || {
+                can_ping(host, task, there)
+            });
         }
         let name = host.ok(&format!("docker inspect -f '{{{{.Name}}}}' {task}"));
         assert!(name.starts_with("/test."), "{name}");
@@ -184,7 +187,11 @@ fn placement_constraints_container_options_and_logs() {
                     busybox sh -c 'hostname; pwd; id -un; echo done'"));
     if !skip_part_on_docker() {
         // `logs -f` of a task ends with the task; in Docker it does not.
-        let task = h1.ok("docker service ps -q says");
+        let mut task = String::new();
+        wait_until(20, "the service has a task", || {
+            task = h1.ok("docker service ps -q says");
+            !task.is_empty()
+        });
         let followed = format!("timeout 30 docker service logs --raw -f {task}");
         assert_eq!(h1.ok(&followed), "its-name\n/tmp\nnobody\ndone");
     }

@@ -67,7 +67,9 @@ fn stacks_deploy_update_and_remove() {
             }
         }
         let page = format!("busybox wget -q -O - {}:8080", h2.addr);
-        assert_eq!(h1.ok(&page), "site_web, task 1: open sesame");
+        eventually_eq(10, "site_web, task 1: open sesame".to_owned(), || {
+            h1.sh(&page).stdout.trim_end().to_owned()
+        });
     }
     let web = [&h1, &h2].into_iter().find(|host| {
         let label = "label=com.docker.swarm.service.name=site_web";
@@ -134,7 +136,7 @@ fn stack_uses_the_nodes_own_network_and_runs_jobs() {
     wait_for_services(&h1, "ops", &expected);
     for host in [&h1, &h2] {
         let exporter = format!("{} 9100", host.addr);
-        assert_eq!(connect(&h1, &exporter), host.name);
+        eventually_eq(10, host.name.clone(), || connect(&h1, &exporter));
     }
     let volumes = "docker volume ls -f label=from=ops --format '{{.Name}}'";
     let mut names = [h1.ok(volumes), h2.ok(volumes)];

@@ -93,9 +93,8 @@ fn managers_need_nothing_but_etcd() {
     start_daemon(&h1, &[&flag]);
     h1.ok(&join);
     assert_eq!(services(&h1), "web");
-    h3.ok(&format!(
-        "docker node demote {lost} && docker node rm -f {lost}"
-    ));
+    h3.ok(&format!("docker node demote {lost}"));
+    h3.ok(&format!("docker node rm -f {lost}"));
 
     // Without etcd, containers run and commands say what is missing. A daemon may start before etcd.
     etcd.stop();
@@ -106,9 +105,13 @@ fn managers_need_nothing_but_etcd() {
     wait_until(20, "the managers work again", || {
         h2.sh("docker service scale -d web=3").status == 0
     });
+    // Each manager connects to etcd again by itself.
+    eventually_eq(20, "web".to_owned(), || services(&h1));
     wait_for_replicas(30, &h1, "web", "3/3");
     // The leader demotes itself.
-    h1.ok("docker node demote $(docker node ls --format '{{.ManagerStatus}} {{.ID}}' | sed -n 's/^Leader //p')");
+    let leader =
+        h1.ok("docker node ls --format '{{.ManagerStatus}} {{.ID}}' | sed -n 's/^Leader //p'");
+    h1.ok(&format!("docker node demote {leader}"));
     wait_until(20, "two managers are left", || {
         let hosts = [&h1, &h2, &h3].into_iter();
         let managers = hosts.filter(|host| manager_states(host) == "Leader Reachable");
