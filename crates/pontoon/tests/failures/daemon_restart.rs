@@ -19,13 +19,14 @@ fn containers_keep_running_while_the_daemon_is_down() {
     h1.ok("docker network create net");
     run(&h1, "c1", "--network net -p 8080:80 --restart always");
     h1.ok("docker run -d --name counts --network net busybox sh -c 'i=0; while :; do i=$((i+1)); echo $i; sleep 0.05; done'");
-    h1.ok("docker run -d --name ends --network net busybox sleep 2");
+    h1.ok("docker run -d --name ends --network net busybox sh -c 'until test -e /end; do sleep 0.1; done'");
     let shown = h1.ok("docker ps --no-trunc --format '{{.ID}} {{.Names}}' -f name=c");
     let started = inspect(&h1, "c1", "{{.State.StartedAt}} {{.State.Pid}}");
     let ping = PingMonitor::start(&h1, "c1", &h2.addr.to_string());
     wait_until(5, "pings are answered", || ping.answers() > 2);
     let ends = format!("/proc/{}", pid(&h1, "ends"));
     h1.kill_daemon().unwrap();
+    h1.ok(&format!("touch {ends}/root/end"));
     wait_until(5, "a container ends while the daemon is down", || {
         !std::path::Path::new(&ends).exists()
     });
@@ -57,7 +58,7 @@ fn containers_keep_running_while_the_daemon_is_down() {
             .and_then(|line| line.parse::<usize>().ok())
             .unwrap_or(0)
     };
-    let before = last();
+    let before = h1.ok("docker logs counts").lines().count();
     wait_until(5, "the log grows", || last() > before + 5);
     assert!(
         followed

@@ -49,14 +49,19 @@ fn swarm_recovers_when_all_hosts_lose_power() {
     println!("names are correct after {took:?}");
     let vip = resolve(&h1, "c1", "svc").pop_first().unwrap();
     let p1 = pid(&h1, "c1");
+    let curl = "curl -s --connect-timeout 1 -m 10 -o /dev/null";
+    let from_c1 = |to: &str| format!("nsenter -t {p1} -n {curl} http://{to}/passwd");
+    let published = format!("{curl} http://{}:8080/passwd", h2.addr);
+    // A task has its name before its server listens, and h2 may learn of it later than h1.
+    wait_until(10, "all tasks and the published port answer", || {
+        running()
+            .iter()
+            .all(|task| h1.sh(&from_c1(task)).status == 0)
+            && h1.sh(&published).status == 0
+    });
     for _ in 0..20 {
-        h1.ok(&format!(
-            "nsenter -t {p1} -n curl -s -m 1 -o /dev/null http://{vip}/passwd"
-        ));
-        h1.ok(&format!(
-            "curl -s -m 1 -o /dev/null http://{}:8080/passwd",
-            h2.addr
-        ));
+        h1.ok(&from_c1(&vip));
+        h1.ok(&published);
     }
     wait_until(20, "the container with a restart policy runs again", || {
         inspect(&h2, "always", "{{.State.Running}}") == "true"

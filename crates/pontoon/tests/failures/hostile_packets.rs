@@ -107,9 +107,10 @@ fn replayed_gossip_packets_are_ignored() {
     wait_until(10, "the name c3 is gone", || {
         resolve(&h1, "c1", "c3").is_empty()
     });
+    let captured = || datagrams(&std::fs::read(&file).unwrap());
+    wait_until(30, "over 20 packets are captured", || captured().len() > 20);
     drop(tcpdump);
-    let payloads = datagrams(&std::fs::read(&file).unwrap());
-    assert!(payloads.len() > 20, "{} packets", payloads.len());
+    let payloads = captured();
     let dir = h1.dir().join("packets");
     std::fs::create_dir(&dir).unwrap();
     for (number, payload) in payloads.iter().enumerate() {

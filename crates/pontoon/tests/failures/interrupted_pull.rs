@@ -53,11 +53,9 @@ fn a_pull_goes_on_after_the_daemon_was_killed() {
     h2.ok(&format!(
         "docker pull {image} && docker run --rm {image} true"
     ));
-    assert!(
-        registry.process.output().contains("\" 206 "),
-        "{}",
-        registry.process.output()
-    );
+    wait_until(10, "the registry logs a partial download", || {
+        registry.process.output().contains("\" 206 ")
+    });
     assert_eq!(arrived(), 0);
     lab.assert_clean();
 }

@@ -1,8 +1,7 @@
 //! Kernel state that somebody else deletes is restored within a second.
 
-use std::collections::BTreeSet;
-
-use crate::common::container::{address, can_ping_without_daemon, pid, resolve};
+use crate::common::container::{address, can_ping_without_daemon, pid};
+use crate::common::dns_server::dig_short;
 use crate::common::swarm::{overlay_namespace, overlay_pair};
 use crate::common::{Shell as _, skip_on_docker, wait_until};
 use lab::Host;
@@ -61,13 +60,10 @@ fn deleted_kernel_state_is_restored() {
     ] {
         h1.ok(&format!("nsenter -t {p1} -n {damage}"));
         wait_until(1, damage, || {
-            can_ping_without_daemon(&h1, &p1, &a2) && can_ping_without_daemon(&h1, &p1, &outside)
+            can_ping_without_daemon(&h1, &p1, &a2)
+                && can_ping_without_daemon(&h1, &p1, &outside)
+                && dig_short(&h1, &p1, "+time=1 c2") == a2
         });
-        assert_eq!(
-            resolve(&h1, "c1", "c2"),
-            BTreeSet::from([a2.clone()]),
-            "{damage}"
-        );
     }
     // Links and tables of others are left alone.
     h1.ok("ip link add theirs type bridge && ip addr add 10.123.0.1/24 dev theirs && nft add table ip theirs");

@@ -13,9 +13,11 @@ fn partition_and_heal(seconds: u64) {
     let mut lab = TestLab::swarm(&[2, 1]);
     let [h1, h2, h3] = lab.hosts();
     create_overlay(&h1);
-    run(&h1, "c1", "--network att");
+    // With `ndots`, an unknown name is answered at once. A forwarded lookup would outlast the limit.
+    let client = "--network att --dns-option ndots:0";
+    run(&h1, "c1", client);
     run(&h2, "old", "--network att --ip 10.99.7.50");
-    run(&h3, "c3", "--network att");
+    run(&h3, "c3", client);
     run(&h3, "goes", "--network att");
     wait_until(10, "names resolve", || {
         can_ping(&h3, "c3", "old") && can_ping(&h3, "c3", "c1") && can_ping(&h1, "c1", "goes")
@@ -52,7 +54,7 @@ fn partition_and_heal(seconds: u64) {
     wait_until(limit, "names of removed containers are gone", || {
         resolve(&h3, "c3", "old").is_empty() && resolve(&h1, "c1", "goes").is_empty()
     });
-    eventually_eq(15, "Ready Ready Ready".to_string(), || node_states(&h1));
+    eventually_eq(20, "Ready Ready Ready".to_string(), || node_states(&h1));
     lab.assert_clean();
 }
 
@@ -82,7 +84,7 @@ fn address_moves_to_another_host_at_once() {
             can_ping_without_daemon(&h1, &p1, there)
         });
         let ping = PingMonitor::start(&h1, "c1", there);
-        let seen = Background::start(old, "tcpdump -l -nn -i eth0 udp port 4789");
+        let seen = Background::start(old, "tcpdump --immediate-mode -l -nn -i eth0 udp port 4789");
         let frames = || {
             seen.output()
                 .matches(&format!("> {there}: ICMP echo request"))

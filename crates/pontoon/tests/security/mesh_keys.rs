@@ -173,7 +173,10 @@ fn password_is_exposed_only_until_the_last_old_host_is_upgraded() {
     wait_until(5, "the log has the reason", || {
         log().contains("older release")
     });
-    wait_until(30, "the password's key is dropped", || !old.ping(upgraded));
+    // A single answer may just be late.
+    wait_until(30, "the password's key is dropped", || {
+        (0..3).all(|_| !old.ping(upgraded))
+    });
     h1.restart_daemon().unwrap();
     old.connect(upgraded.0).unwrap_err();
     assert!(!old.ping(upgraded));

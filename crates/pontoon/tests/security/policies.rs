@@ -4,7 +4,7 @@ use lab::Host;
 use serde_json::Value;
 
 use crate::common::background::Background;
-use crate::common::container::{address, pid, run};
+use crate::common::container::{address, pid, resolve, run};
 use crate::common::mixed_swarm::{self, Engine};
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
 use crate::common::{
@@ -182,7 +182,10 @@ fn policies_of_services_change_without_new_tasks() {
     wait_until(30, "the proxy and clients outside reach the shop", || {
         calls("proxy", "shop 80") && is_published(&h1) && is_published(&h2)
     });
-    assert!(calls("proxy", "blog 80") && !calls("proxy", "shop 81") && !calls("blog", "shop 80"));
+    wait_until(30, "the blog listens, and the shop's node knows it", || {
+        calls("proxy", "blog 80") && !resolve(&h2, &task, "tasks.blog").is_empty()
+    });
+    assert!(!calls("proxy", "shop 81") && !calls("blog", "shop 80"));
     wait_for_flow(
         &h1,
         "blog shop 80 dropped no rule in pontoon.allow.from of shop",
@@ -212,8 +215,9 @@ fn policies_of_services_change_without_new_tasks() {
         });
     }
     label("pontoon.allow.from=service blog on 80");
-    wait_until(30, "the blog reaches the shop", || calls("blog", "shop 80"));
-    assert!(!is_published(&h1) && !is_published(&h2));
+    wait_until(30, "only the blog reaches the shop", || {
+        calls("blog", "shop 80") && !is_published(&h1) && !is_published(&h2)
+    });
     wait_until(30, "explain names the rule", || {
         explain().contains("shop allows it: \"service blog on 80\"")
     });
@@ -284,6 +288,10 @@ fn tasks_on_docker_nodes_are_known_by_their_service() {
     let [app, web] = ["app", "web"].map(|name| pid(&h2, &task_on(&h2, name)));
     wait_until(mixed_swarm::TIMEOUT, "app reaches db", || {
         reaches(&h2, &app, &db)
+    });
+    // A flow from an unknown address gets no name.
+    wait_until(mixed_swarm::TIMEOUT, "h1 knows web", || {
+        !resolve(&h1, &task_on(&h1, "db"), "web").is_empty()
     });
     assert!(!reaches(&h2, &web, &db));
     wait_for_flow(&h1, "web db 80 dropped");

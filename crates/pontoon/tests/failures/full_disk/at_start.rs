@@ -29,7 +29,10 @@ fn check(lab: &TestLab, flags: &[&str], is_manager: bool, faults: &[Fault]) {
         disk.begin(fault);
         if fault == Fault::ReadOnly {
             assert!(h1.start_daemon().is_err());
-            disk.ok("tail -1 $D/../daemon.log | grep -E 'Read-only|not permitted'");
+            // The stand-in writes to the same log.
+            disk.ok(
+                "grep '^pontoon: ' $D/../daemon.log | tail -1 | grep -E 'Read-only|not permitted'",
+            );
             disk.end(fault);
             h1.start_daemon().unwrap();
         } else {
