@@ -209,7 +209,9 @@ fn switching_keeps_tasks_and_names_and_leaves_nothing_in_the_clear() {
     h2.ok("nft delete table inet wall");
     under_traffic(h1, h2, || switch_off(h1, ""));
     check_traffic();
-    assert_ne!(packets(&clear), Vec::<String>::new());
+    wait_until(10, "packets travel outside the tunnel", || {
+        !packets(&clear).is_empty()
+    });
     assert_eq!(packets(&secret), Vec::<String>::new());
     assert_eq!(h1.ok("docker service ps -q web"), task);
     wait_until_tunnel_is_removed(h1);

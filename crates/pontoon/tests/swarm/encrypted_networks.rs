@@ -41,15 +41,18 @@ fn encrypted_networks_send_and_accept_nothing_in_the_clear() {
     h1.ok("docker network create -d overlay --opt encrypted --attachable secret");
     run(h1, "c1", "--network secret");
     run(h2, "c2", "--network secret");
-    wait_until(20, "the containers reach each other", || {
-        can_ping(h1, "c1", "c2")
-    });
-    assert!(can_ping(h2, "c2", "c1"));
+    wait_until(20, "c1 reaches c2", || can_ping(h1, "c1", "c2"));
+    wait_until(20, "c2 reaches c1", || can_ping(h2, "c2", "c1"));
 
     // The payload is SECRSECR…; the longest packet leaves the hosts in one piece.
     let c2 = address(h2, "c2", "secret");
     assert!(ping(h1, "c1", &format!("-p 53454352 -s 1380 -M do {c2}")));
     assert!(!ping(h1, "c1", &format!("-s 1381 -M do {c2}")));
+    // Once tcpdump has printed a later packet, it has printed the pings.
+    h1.ok(&format!("bash -c 'echo last >/dev/udp/{}/9999'", h2.addr));
+    wait_until(10, "tcpdump prints the last packet", || {
+        capture.output().contains(".9999: ")
+    });
     let seen = capture.output();
     assert!(seen.contains(".4500: ") && !seen.contains("frag"), "{seen}");
     // The ingress network is in the clear.
@@ -75,10 +78,9 @@ fn encrypted_networks_send_and_accept_nothing_in_the_clear() {
          ip neigh replace {c2} lladdr {mac} dev evil && (ping -c 2 -i 0.2 -W 1 {c2} || true) &&
          ip link del evil"
     ));
-    assert!(
-        capture.output().contains(&in_the_clear),
-        "the packets have been sent"
-    );
+    wait_until(10, "the packets have been sent", || {
+        capture.output().contains(&in_the_clear)
+    });
     assert!(can_ping(h1, "c1", &c2));
     wait_until(5, "tcpdump prints the ping", || {
         inside.output().contains("ICMP echo")

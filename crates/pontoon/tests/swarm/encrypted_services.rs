@@ -26,6 +26,12 @@ fn services_and_the_routing_mesh_work_on_encrypted_networks() {
     h2.ok("docker rm -f c2");
     remove_network(10, &h1, "app");
     remove_ingress_network(10, &h1, "ingress");
+    // Nodes probe each other through the ingress network as long as they have it.
+    for host in [&h1, &h2] {
+        wait_until(20, "the node has left the ingress network", || {
+            host.ok("docker network ls -q -f name=ingress").is_empty()
+        });
+    }
 
     let underlay = capture(&h2, "", "-i eth0 udp port 4789");
     h1.ok("docker network create -d overlay --opt encrypted --attachable app");

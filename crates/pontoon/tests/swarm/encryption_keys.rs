@@ -8,14 +8,18 @@ use crate::common::background::PingMonitor;
 use crate::common::container::{address, can_ping, can_ping_without_daemon, pid, resolve, run};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
-/// Asks a host how its encrypted packets get to another container's host.
-pub fn encryption(host: &Host, from: &str, to: &str) -> Encryption {
+pub fn explain(host: &Host, from: &str, to: &str) -> Explanation {
     let pontoon = binary().display().to_string();
     let output = host.sh(&format!(
         "{pontoon} network explain --format json {from} {to}"
     ));
-    let explanation: Explanation = serde_json::from_str(&output.stdout)
-        .unwrap_or_else(|error| panic!("{error}: {}{}", output.stdout, output.stderr));
+    serde_json::from_str(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {}{}", output.stdout, output.stderr))
+}
+
+/// Asks a host how its encrypted packets get to another container's host.
+pub fn encryption(host: &Host, from: &str, to: &str) -> Encryption {
+    let explanation = explain(host, from, to);
     let missing = || panic!("{explanation:?}");
     explanation.encryption.clone().unwrap_or_else(missing)
 }
@@ -78,7 +82,7 @@ fn keys_are_replaced_without_losing_a_packet_and_nodes_that_slept_catch_up() {
     // A node that is removed while its daemon is down does not hear of it: its containers go on with the old keys.
     let [in_c1, in_c3] = [pid(h1, "c1"), pid(h3, "c3")];
     h3.kill_daemon().unwrap();
-    assert!(can_ping_without_daemon(h3, &in_c3, &a1));
+    h3.ok(&format!("nsenter -t {in_c3} -n ping -c1 -W5 {a1}"));
     let monitor = PingMonitor::start(h1, "c1", &a2);
     h1.ok("docker node rm --force h3");
     until_key(11);

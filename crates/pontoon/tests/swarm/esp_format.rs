@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use engine_types::pontoon::EncryptedPath;
+use engine_types::pontoon::{EncryptedPath, Encryption};
 
-use super::encryption_keys::encryption;
+use super::encryption_keys::{encryption, explain};
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{address, can_ping, pid, run};
 use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, wait_until};
@@ -26,12 +26,15 @@ fn a_node_changes_to_dockers_esp_format_and_back() {
     run(h1, "c1", "--network secret");
     run(h2, "c2", "--network secret");
     let (a1, a2) = (address(h1, "c1", "secret"), address(h2, "c2", "secret"));
-    let both = || [encryption(h1, "c1", &a2), encryption(h2, "c2", &a1)];
+    // A daemon that has just started reports no encryption until a manager has sent it the keys.
+    let both = |holds: &dyn Fn(Encryption) -> bool| {
+        explain(h1, "c1", &a2).encryption.is_some_and(holds)
+            && explain(h2, "c2", &a1).encryption.is_some_and(holds)
+    };
     let wait_for = |path: EncryptedPath| {
         wait_until(TIMEOUT, &format!("both nodes use {path:?}"), || {
-            can_ping(h1, "c1", &a2) && encryption(h1, "c1", &a2).path == path
+            both(&|node| node.path == path) && can_ping(h1, "c1", &a2)
         });
-        assert_eq!(encryption(h2, "c2", &a1).path, path);
     };
     wait_for(EncryptedPath::Udp);
     let capture = Background::start(h1, "tcpdump -l -n -A -i eth0 not tcp and not port 7946");
@@ -70,10 +73,10 @@ fn a_node_changes_to_dockers_esp_format_and_back() {
     }
     h1.ok(&format!("{} swarm rotate-keys", binary().display()));
     wait_until(TIMEOUT, "both nodes use a new key", || {
-        both().iter().all(|node| node.key > key + 1)
+        both(&|node| node.key > key + 1)
     });
     assert_eq!(monitor.lost(), Vec::<String>::new());
-    for node in both() {
+    for node in [encryption(h1, "c1", &a2), encryption(h2, "c2", &a1)] {
         assert!(node.dropped.is_empty(), "{node:?}");
     }
 

@@ -42,9 +42,8 @@ fn node_with_an_expired_certificate_comes_back_once_it_is_approved() {
     let (n2, n3) = (node_id(&h2), node_id(&h3));
     h2.kill_daemon().unwrap();
     h3.stop_daemon().unwrap();
-    h1.ok(&format!(
-        "docker node rm --force {n3} && docker swarm update --cert-expiry 2160h"
-    ));
+    h1.ok("docker swarm update --cert-expiry 2160h");
+    h1.ok(&format!("docker node rm --force {n3}"));
 
     start_in_future(&h2, "+3h");
     start_in_future(&h3, "+3h");

@@ -5,7 +5,9 @@ use lab::Host;
 use crate::common::background::Background;
 use crate::common::error_table::error_text;
 use crate::common::swarm::node_states;
-use crate::common::{Shell as _, TestLab, eventually_eq, swarm_init, swarm_join};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, swarm_init, swarm_join, wait_for_listener,
+};
 
 /// Makes a CA, and a certificate for its server at `$1`. That one is marked as a CA, too, as
 /// `openssl req -x509` would write it.
@@ -40,7 +42,7 @@ fn start_cfssl(host: &Host, dir: &str, swarm_root: &str) -> Background {
              -tls-cert {dir}/server.pem -tls-key {dir}/server.key -mutual-tls-ca {dir}/clients.pem"
         ),
     );
-    eventually_eq(5, true, || server.output().contains("Now listening"));
+    wait_for_listener(host, 8888);
     server
 }
 

@@ -28,7 +28,7 @@ impl Store {
     fn start(&mut self) {
         let dir = self.host.dir().join(self.kind.scheme());
         let line = self.kind.command(&dir, (self.host.addr, 2379).into());
-        self.server = Some(Background::start(&self.host, &line));
+        self.server = Some(Background::start_for(1200, &self.host, &line));
         let address = self.host.addr;
         let connect = match self.kind {
             // It listens before it has stored its membership, and never recovers if it is killed then.
@@ -204,11 +204,13 @@ fn consul_and_zookeeper() {
         store.stop();
         wait_for_pings(&[(&h1, "c1", "c2")]);
         store.start();
-        wait_until(20, "containers start again", || {
-            h2.sh("docker run --rm --network app busybox ping -c1 -W1 c1")
-                .status
-                == 0
-        });
+        for host in [&h2, &h1] {
+            wait_until(20, "containers start again", || {
+                host.sh("docker run --rm --network app busybox ping -c1 -W1 c1")
+                    .status
+                    == 0
+            });
+        }
         start_and_remove_many(&lab.hosts::<2>(), 8, "app");
         remove_all(&[&h1, &h2]);
         h1.stop_daemon().unwrap();

@@ -7,10 +7,11 @@ use crate::common::{
     wait_until,
 };
 
-/// What `docker node ls` says about the managers, in one line.
+/// What `docker node ls` says about the managers, in one line, or its error while the leader changes.
 fn manager_states(host: &lab::Host) -> String {
     let mut states: Vec<_> = host
-        .ok("docker node ls --format '{{.ManagerStatus}}'")
+        .sh("docker node ls --format '{{.ManagerStatus}}' 2>&1")
+        .stdout
         .lines()
         .filter(|state| !state.is_empty())
         .map(str::to_owned)

@@ -35,9 +35,10 @@ fn containers_reach_each_other_again_soon_after_a_node_s_address_has_changed() {
     // A few pings may still be answered before the old address is gone.
     std::thread::sleep(Duration::from_millis(300));
     let before = pings.answers();
-    wait_until(10, "a ping is answered", || pings.answers() > before);
+    wait_until(10, "pings are answered in both directions", || {
+        pings.answers() > before && can_ping_without_daemon(&h2, &p2, &a3)
+    });
     println!("reached after {:?}", changed.elapsed());
-    assert!(can_ping_without_daemon(&h2, &p2, &a3));
     let addresses = || h1.ok("docker node inspect -f '{{.Status.Addr}}' $(docker node ls -q)");
     wait_until(5, "the manager knows the address", || {
         addresses().lines().any(|addr| addr == new)
