@@ -176,12 +176,18 @@ fn failing_nameservers_cause_little_delay() {
             let limit = if is_docker() { 5000 } else { 1000 };
             assert!(query_time_ms(&output) < limit, "{name}: {output}");
         }
-        // The failure is remembered: the next query does not wait.
-        let output = dig(&h1, &p, "n2.world.test");
-        assert!(output.contains("\t192.0.2.2\n"), "{name}: {output}");
+        // The failure is remembered: further queries do not wait. A busy machine may delay some.
+        let times = [2, 3, 4].map(|n| {
+            let output = dig(&h1, &p, &format!("n{n}.world.test"));
+            assert!(
+                output.contains(&format!("\t192.0.2.{n}\n")),
+                "{name}: {output}"
+            );
+            query_time_ms(&output)
+        });
         assert!(
-            skip_part_on_docker() || query_time_ms(&output) < 200,
-            "{name}: {output}"
+            skip_part_on_docker() || times.iter().any(|time| *time < 200),
+            "{name}: {times:?}"
         );
     }
     assert!(refuses.queries_for("n0.world.test") > 0 && upstream.queries_for("n0.world.test") > 0);

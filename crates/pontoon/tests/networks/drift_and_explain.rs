@@ -207,7 +207,8 @@ fn explain_and_drift_on_one_host() {
     assert_eq!(broken.healed, before.healed);
     assert!(!can_ping(&h1, "aa", &b));
     release_and_wait_for_repair(&h1, &before);
-    assert!(can_ping(&h1, "aa", "bb"));
+    // A ping may be dropped with the ARP request that began while the links were down.
+    wait_until(5, "aa reaches bb again", || can_ping(&h1, "aa", "bb"));
     assert_eq!(first_error(&h1, "aa", "bb"), FINE);
 
     // Without a hold the repair shows in the counter.

@@ -9,7 +9,7 @@ use lab::Host;
 /// Runs the container `web`, which answers on port 80 with `web` and the client's address.
 fn run_web(host: &Host, options: &str) {
     run(host, "web", options);
-    let line = "docker exec -d web nc -ll -p 80 -e sh -c 'echo web; netstat -tn | grep -o \"198[.]18[0-9.]*\" | tail -1'";
+    let line = "docker exec -d web nc -ll -p 80 -e sh -c 'echo web; netstat -tn | grep -v TIME_WAIT | grep -o \"198[.]18[0-9.]*\" | tail -1'";
     host.ok(line);
 }
 

@@ -45,7 +45,9 @@ fn older_clusters_with_plain_routes_and_then_udp() {
     let can_ping = || h1.sh(&format!("ping -c1 -W1 -s1400 -I {from} {to}")).status == 0;
     wait_until(5, "routes are there", can_ping);
     assert_eq!(v2(&format!("ls {LEASES}")).lines().count(), 2);
-    assert_eq!(h1.ok("curl -s http://127.0.0.1:8080/readyz"), "ok");
+    eventually_eq(10, "ok".to_owned(), || {
+        h1.ok("curl -s http://127.0.0.1:8080/readyz")
+    });
     // Docker's daemon may have set the chain's policy to DROP.
     wait_until(5, "the FORWARD chain accepts the network", || {
         h1.sh("iptables -S")
@@ -71,11 +73,14 @@ fn older_clusters_with_plain_routes_and_then_udp() {
             .map(|agent| agent.variable("FLANNEL_SUBNET")),
         former.map(String::clone)
     );
+    for (host, other) in [(&h1, &h2), (&h2, &h1)] {
+        wait_until(10, "no plain route is left", || {
+            !host
+                .ok("ip route")
+                .contains(&format!(" via {} ", other.addr))
+        });
+    }
     wait_until(5, "the tunnel is there", can_ping);
-    assert!(
-        !h1.ok("ip route").contains(" via 198.18.1.12 "),
-        "no plain route is left"
-    );
     drop(agents);
     assert!(can_ping(), "packets do not need the agent");
     lab.assert_clean();

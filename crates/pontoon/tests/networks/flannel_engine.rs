@@ -97,7 +97,9 @@ fn containers_reach_each_other_by_leased_addresses() {
     wait_until(10, "a deleted lease is back", || {
         leases(&etcd).contains(&key)
     });
-    assert!(h1.can_reach(h3, 56) && h3.can_reach(h1, 56));
+    wait_until(10, "its routes are back", || {
+        h1.can_reach(h3, 56) && h3.can_reach(h1, 56)
+    });
 
     // A stopped agent leaves the routes, and gets the same subnet again.
     agents[0].stop();
@@ -239,6 +241,9 @@ fn a_daemon_leases_the_subnet_of_its_default_bridge() {
     };
     assert_eq!(address_of(&h1), ("10.5.7.2".into(), "fc00:5:0:7::2".into()));
     let (v4, v6) = address_of(&h2);
+    wait_until(10, "the hosts route each other's subnets", || {
+        can_ping(&h1, "c1", &v4) && can_ping(&h1, "c1", &v6)
+    });
     // The headers of a tunnel over IPv6 are longer.
     assert!(can_ping_with_size(&h1, "c1", &v4, 1450 - 28));
     assert!(can_ping_v6(&h1, "c1", &v6, 1430 - 48));

@@ -17,6 +17,9 @@ fn copy_of_a_host_joins_as_a_new_one() {
     start_mesh(&hosts[..2]);
     h1.ok("docker network create -d overlay my-net");
     run(h1, "c1", "--network my-net");
+    wait_until(15, "h2 knows the network", || {
+        h2.sh("docker network inspect my-net").status == 0
+    });
     run(h2, "c2", "--network my-net --restart always");
     h2.power_off().unwrap();
     let [data, copy] = [h2, h3].map(|host| host.dir().join("data").display().to_string());

@@ -600,7 +600,10 @@ fn restarted_daemon_restores_plugin_endpoints() {
         deleted.iter().any(|body| body["EndpointID"] == unfinished)
     });
     assert!(can_ping(&h1, "c1", "c2"));
-    h1.ok("docker rm -f $(docker ps -aq) && docker network rm net");
+    wait_until(10, "the container with --rm is removed", || {
+        h1.ok("docker ps -aq").lines().count() == 2
+    });
+    h1.ok("docker rm -f c1 c2 && docker network rm net");
     wait_until(5, "nothing is left on the host", || {
         footprint(&h1) == before
     });

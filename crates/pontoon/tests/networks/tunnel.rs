@@ -71,12 +71,16 @@ fn plain_packets_reach_the_host_of_their_subnet() {
         assert_eq!(process.configure(Some(&config)), Ok(Status::default()));
         processes.push(process);
     }
-    // Both tunnels count as routers.
-    let ping = h1.ok("ping -c 3 -i 0.1 -W 2 -s 1444 -M do 10.244.2.0");
-    assert!(
-        ping.contains("3 received") && ping.contains("ttl=62"),
-        "{ping}"
-    );
+    // The kernel activates a device's queues in the background.
+    wait_until(10, "the hosts reach each other", || {
+        h1.sh("ping -c 1 -W 1 10.244.2.0").status == 0
+    });
+    // One by one: `-W` holds only for the first answer.
+    for _ in 0..3 {
+        let ping = h1.ok("ping -c 1 -W 2 -s 1444 -M do 10.244.2.0");
+        // Both tunnels count as routers.
+        assert!(ping.contains("ttl=62"), "{ping}");
+    }
     transfer(h1, h2, [10, 244, 2, 0].into());
     transfer(h2, h1, [10, 244, 1, 0].into());
 
@@ -184,8 +188,10 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
     ));
     transfer(h1, h2, virtual_address(2).into());
     transfer(h3, h1, virtual_address(1).into());
+    wait_until(10, "tcpdump shows the tunnel's packets", || {
+        capture.output().contains(".4500: ")
+    });
     let seen = capture.output();
-    assert!(seen.contains(".4500: "), "{seen}");
     assert!(
         !seen.contains("SECRSECR") && !seen.contains("ICMP echo"),
         "{seen}"
@@ -445,7 +451,7 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
         wait_until(5, "the hosts reach each other", || {
             h1.sh(&format!("ping -c 1 -W 1 {}", h2.addr)).status == 0
         });
-        let ping = Background::start(h1, &format!("ping -i 0.01 -c 200 {}", h2.addr));
+        let ping = Background::start(h1, &format!("ping -i 0.01 {}", h2.addr));
         for tags in [[3, 2, 4], [4, 3, 5], [5, 4, 6]] {
             for each in hosts.iter().zip(&mut processes) {
                 configure(each, tags);
@@ -453,14 +459,14 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
                 wait_until(5, "there are more answers", || ping.lines() > before + 10);
             }
         }
-        wait_until(10, "all pings have been sent", || {
-            ping.output().contains("transmitted")
+        let pings = ping.lines().max(200);
+        eventually_eq(20, None, || {
+            let output = ping.output();
+            (1..=pings).find(|number| !output.contains(&format!("icmp_seq={number} ttl=")))
         });
-        let output = ping.output();
-        assert!(output.contains(" 0% packet loss"), "{output}");
-        let seen = capture.output();
         let without_udp = format!("{}: ESP(", h2.addr);
-        assert_eq!(seen.contains(&without_udp), plain_esp, "{seen}");
+        eventually_eq(10, plain_esp, || capture.output().contains(&without_udp));
+        let seen = capture.output();
         assert!(!seen.contains("ICMP echo"), "{seen}");
     }
     drop((capture, processes));
@@ -479,9 +485,11 @@ fn hosts_tell_how_they_compute_spis() {
         secret: vec![7; 16],
     };
     let hashes = [(h2, SpiHash::SixteenBytes), (h3, SpiHash::FourBytes)];
-    let processes = hashes.map(|(host, hash)| {
+    for (host, _) in hashes {
         create_device(host, "10.99.0.1/32", 1400, "10.99.0.0/16");
         host.ok(&format!("sysctl net.ipv4.conf.{DEVICE}.rp_filter=2"));
+    }
+    let start = |(host, hash): (&Host, SpiHash)| {
         let framing = Framing::DockerEsp(DockerEsp {
             address: host.addr,
             counter: host.dir().join("counter"),
@@ -491,11 +499,15 @@ fn hosts_tell_how_they_compute_spis() {
         let mut process = Process::start(host);
         process.configure(Some(&config(0, framing))).unwrap();
         process
+    };
+    let expected = BTreeMap::from(hashes.map(|(host, hash)| (host.addr, hash)));
+    // A probe waits for 300 ms, and the daemon repeats it. A process would take that for a replay.
+    eventually_eq(10, expected, || {
+        let _processes = hashes.map(start);
+        let (own, others) = (h1.addr, [h2.addr, h3.addr, without_keys.addr].into());
+        let key = key.clone();
+        let probe = move || tunnel::probe_spi_hashes(own, &key, &others).unwrap();
+        netstate::run_in_netns(&h1.netns(), probe).unwrap()
     });
-    let (own, others) = (h1.addr, [h2.addr, h3.addr, without_keys.addr].into());
-    let probe = move || tunnel::probe_spi_hashes(own, &key, &others).unwrap();
-    let found = netstate::run_in_netns(&h1.netns(), probe).unwrap();
-    assert_eq!(found, hashes.map(|(host, hash)| (host.addr, hash)).into());
-    drop(processes);
     lab.assert_clean();
 }

@@ -97,9 +97,8 @@ fn the_manifest_runs(proxy_mode: &str) {
                --command -- busybox httpd -f -h /usr/share/doc/pontoon"#
         ));
     }
-    administrator(
-        "kubectl expose pod h2 --port=80 && kubectl wait --for=condition=Ready pod --all",
-    );
+    administrator("kubectl expose pod h2 --port=80");
+    administrator("kubectl wait --for=condition=Ready pod --all");
     for address in [
         "pod h2 -o jsonpath={.status.podIP}",
         "service h2 -o jsonpath={.spec.clusterIP}",

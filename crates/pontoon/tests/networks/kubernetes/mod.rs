@@ -131,7 +131,7 @@ fn pods_reach_each_other_while_the_cluster_changes() {
         wait_until(15, problem, || {
             hosts[0].sh(&doctor).stdout.contains(problem)
         });
-        assert_eq!(routes(&nodes[0]), 1);
+        eventually_eq(10, 1, || routes(&nodes[0]));
     }
     assert!(
         hosts[0]
