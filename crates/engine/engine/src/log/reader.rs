@@ -13,6 +13,9 @@ use crate::log::tail::tail_range;
 use crate::state::container::Phase;
 use crate::streams::{Output, StdStream};
 
+/// A rotation may delete the wanted lines before their file is open. Then the search begins again.
+const MAX_SEARCHES: usize = 5;
+
 #[derive(Clone, Debug, Default)]
 pub struct LogOptions {
     pub stdout: bool,
@@ -62,19 +65,32 @@ impl LogReader {
         }
     }
 
-    pub async fn run(mut self, mut phase: watch::Receiver<Phase>, output: &Output) -> Result<()> {
-        let (files, options) = (self.files.clone(), &self.filter.options);
+    /// Returns a cursor at the first wanted line, and the log's present end.
+    async fn open(&self) -> Result<(Cursor, Position)> {
+        let options = &self.filter.options;
         let (tail, streams) = (options.tail, (options.stdout, options.stderr));
-        let range = blocking(move || {
-            files.prepare().doing("read the log")?;
-            let (start, end) = tail_range(&files, tail.unwrap_or(0), streams)?;
+        let files = self.files.clone();
+        blocking(move || files.prepare().doing("read the log")).await?;
+        let mut searches = 0;
+        loop {
+            let files = self.files.clone();
+            let range = blocking(move || tail_range(&files, tail.unwrap_or(0), streams));
+            let (start, end) = range.await?;
+            searches += 1;
             let start = tail.map_or(Position::default(), |_| start);
-            Ok((start, end))
-        });
-        let (start, end) = range.await?;
+            let mut cursor = Cursor::new(self.files.clone(), start);
+            let is_in_range = cursor.open().await? && cursor.position() <= end;
+            if is_in_range || searches == MAX_SEARCHES {
+                return Ok((cursor, end));
+            }
+        }
+    }
+
+    pub async fn run(mut self, mut phase: watch::Receiver<Phase>, output: &Output) -> Result<()> {
+        let (mut cursor, end) = self.open().await?;
         // Without `follow`, stop where the log ended at first: the container may write faster than the client reads.
         let follow = self.changes.is_some();
-        let mut cursor = Cursor::new(self.files, start);
+
         loop {
             // Get the phase before reading. If the container has exited, its last output is read in this round.
             self.next_run &= !phase.has_changed().unwrap_or(true);
@@ -210,6 +226,29 @@ mod tests {
             text.extend_from_slice(&bytes);
         }
         String::from_utf8(text).unwrap()
+    }
+
+    #[tokio::test]
+    async fn the_tail_is_searched_again_when_a_rotation_deletes_it() {
+        let dir = log(&[]);
+        let current = dir.path().join("log");
+        // The reader waits at this pipe in the middle of its search.
+        let former = dir.path().join("log.1.gz");
+        rustix::fs::mkfifoat(rustix::fs::CWD, &former, rustix::fs::Mode::RWXU).unwrap();
+        let rotation = std::thread::spawn(move || {
+            let pipe = std::fs::File::create(&former).unwrap();
+            std::fs::remove_file(former).unwrap();
+            std::fs::write(current, "t stdout F b\nt stdout F c\n").unwrap();
+            let mut pipe = flate2::write::GzEncoder::new(pipe, flate2::Compression::fast());
+            std::io::Write::write_all(&mut pipe, b"t stdout F a\n").unwrap();
+        });
+        let options = LogOptions {
+            stdout: true,
+            tail: Some(1),
+            ..LogOptions::default()
+        };
+        assert_eq!(read(&dir, options).await, "c\n");
+        rotation.join().unwrap();
     }
 
     #[tokio::test]
