@@ -4,8 +4,11 @@ use std::path::{Path, PathBuf};
 
 use lab::Host;
 
+use crate::common::background::Background;
 use crate::common::container::{inspect, run};
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker};
+use crate::common::{
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
+};
 
 /// Returns a folder that `scripts/setup test` has filled, or reports the test as skipped.
 pub fn unpacked(name: &str) -> Option<PathBuf> {
@@ -212,5 +215,41 @@ fn a_current_crun_is_chosen_and_confines_as_runc_does() {
         );
     }
     h1.ok("docker pause crun runc && docker rm -f crun runc");
+    lab.assert_clean();
+}
+
+#[test]
+fn a_client_attaches_while_the_runtime_starts_the_container() {
+    if skip_on_docker("Docker's clients wait for the end of a start") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let held = h1.dir().join("held");
+    let script = format!(
+        r#"case " $* " in *" start "*) touch {0}; timeout 60 sh -c 'while [ -e {0} ]; do sleep 0.1; done';; esac
+        exec runc "$@""#,
+        held.display()
+    );
+    let runtime = write_script(&h1, "slow", &script);
+    start_daemon(&h1, &[&format!("--add-runtime=slow={}", runtime.display())]);
+    h1.import_busybox().unwrap();
+    h1.ok("docker create --name clock --runtime slow busybox sh -c 'while sleep 0.1; do echo tick; done'");
+    let start = Background::start(&h1, "docker start clock");
+    wait_until(20, "the runtime starts the container", || held.exists());
+    let attach = format!(
+        "curl -sN -X POST --unix-socket {} 'http://d/containers/clock/attach?stream=1&stdout=1'",
+        h1.socket().display()
+    );
+    let client = Background::start(&h1, &attach);
+    wait_until(10, "the client is attached", || {
+        !h1.ok("docker events --since 1h --until 0s -f event=attach")
+            .is_empty()
+    });
+    std::fs::remove_file(held).unwrap();
+    wait_until(10, "the client gets output", || {
+        client.output().contains("tick")
+    });
+    drop((start, client));
     lab.assert_clean();
 }

@@ -213,10 +213,7 @@ impl Engine {
             handle: pidfd(pid)?,
             outputs: Mutex::default(),
         };
-        for client in std::mem::take(&mut *lock(&container.waiting_clients)) {
-            process.keep_open(client.output.clone());
-            Connection::open(&bundle)?.serve(client);
-        }
+        self.serve_waiting_clients(container, &process)?;
         let started_at = Time::now();
         inner
             .runtimes
@@ -224,6 +221,15 @@ impl Engine {
             .await
             .map_err(Failure::start)?;
         Ok((process, started_at))
+    }
+
+    fn serve_waiting_clients(&self, container: &Container, process: &Process) -> Result<()> {
+        let clients = std::mem::take(&mut *lock(&container.waiting_clients));
+        for client in clients {
+            process.keep_open(client.output.clone());
+            Connection::open(&self.inner.bundle(&container.id))?.serve(client);
+        }
+        Ok(())
     }
 
     /// Records that the container runs, publishes the event and its names, and watches for its exit.
@@ -243,7 +249,12 @@ impl Engine {
             state.held = false;
             state.health = health::initial(&record.config);
         });
-        *lock(&container.process) = Some(Arc::new(process));
+        let process = Arc::new(process);
+        *lock(&container.process) = Some(process.clone());
+        // These clients attached during `runc start`. The container may have exited already.
+        if let Err(error) = self.serve_waiting_clients(container, &process) {
+            tracing::debug!(container = container.id, %error, "cannot attach a client");
+        }
         // No need to wait for the disk: after a crash, the next daemon sees that the container runs. Only the start time
         // would be lost.
         self.inner.save_soon(container);
