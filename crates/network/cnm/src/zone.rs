@@ -40,6 +40,14 @@ impl Zone {
         }
     }
 
+    /// Whether an endpoint or a service has this name, which is in lower case.
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        let listings = self.endpoints.values().map(Named::listing);
+        listings
+            .flat_map(|listing| listing.names)
+            .any(|(other, _)| other == name)
+    }
+
     /// Returns what has to be removed from a former zone, and what has to be added.
     pub fn changes_since(&self, former: &Self) -> (Vec<Listing>, Vec<Listing>) {
         let (mut removed, mut added) = (Vec::new(), Vec::new());

@@ -106,6 +106,16 @@ fn explain_and_drift_on_one_host() {
         assert_eq!(first_error(&h1, "aa", to), FINE, "{to}");
     }
     assert_eq!(first_error(&h1, "d1", "d2"), FINE);
+    // A name comes before the beginning of an id.
+    let prefix = &inspect(&h1, "cc", "{{.Id}}")[..8];
+    assert_eq!(explain(&h1, "aa", prefix).to, "cc");
+    run(
+        &h1,
+        "alike",
+        &format!("--network net --network-alias {prefix}"),
+    );
+    assert_eq!(first_error(&h1, "aa", prefix), FINE);
+    h1.ok("docker rm -f alike");
     // The gateway, and a host outside.
     let gateway = h1.ok("docker network inspect -f '{{(index .IPAM.Config 0).Gateway}}' net");
     assert_eq!(first_error(&h1, "aa", &gateway), FINE);

@@ -1,6 +1,7 @@
 //! `pontoon network explain`.
 
 use engine_types::Result;
+use engine_types::id::short;
 use engine_types::pontoon::Explanation;
 use explain::Target;
 
@@ -16,13 +17,18 @@ impl Engine {
         let source_name = name(&source);
         let networks = &self.inner.networks;
         let from = named(&source.id, &source_name);
+        // A name like `db` may also be the beginning of another container's id.
+        let hides_a_name = |target: &Container| {
+            let is_abbreviated = target.id.starts_with(to) && to.len() < short(&target.id).len();
+            is_abbreviated && networks.knows_name(&source.id, to)
+        };
         match self.inner.containers.find(to) {
-            Ok(target) => {
+            Ok(target) if !hides_a_name(&target) => {
                 let target_name = name(&target);
                 let to = Target::Container(named(&target.id, &target_name));
                 networks.explain(from, to, port).await
             }
-            Err(_) => networks.explain(from, Target::Named(to), port).await,
+            _ => networks.explain(from, Target::Named(to), port).await,
         }
     }
 }

@@ -27,6 +27,17 @@ impl Controller {
         explain::explain(self.0.kernel.as_ref(), self, from, to, port).await
     }
 
+    /// Whether this lower-case name resolves on one of the container's networks.
+    pub fn knows_name(&self, container: &str, name: &str) -> bool {
+        let state = self.0.state();
+        let Some(sandbox) = find_sandbox(&state, container) else {
+            return false;
+        };
+        let endpoints = sandbox.endpoints.iter();
+        let mut networks = endpoints.filter_map(|endpoint| state.networks.get(&endpoint.network));
+        networks.any(|entry| entry.zone.has_name(name))
+    }
+
     /// Connects to a closed port of each other node's ingress sandbox (`pontoon doctor`).
     pub async fn try_tunnels(&self) -> Result<Vec<Tunnel>> {
         const DISCARD: u16 = 9;
