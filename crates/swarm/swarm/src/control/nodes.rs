@@ -77,21 +77,21 @@ fn desired_role(node: &pb::Node) -> pb::NodeRole {
 }
 
 fn check_role(tx: &Tx, node: &pb::Node, spec: &pb::NodeSpec) -> Result<(), Refusal> {
-    match (desired_role(node), spec.desired_role()) {
-        (pb::NodeRole::Manager, pb::NodeRole::Worker) => {
-            let nodes = tx.state().nodes.values();
-            match nodes
-                .filter(|node| node.role() == pb::NodeRole::Manager)
-                .count()
-            {
-                0 | 1 => Err(Refusal::precondition(
-                    "attempting to demote the last manager of the swarm",
-                )),
-                _ => Ok(()),
-            }
-        }
-        _ => Ok(()),
+    let manager = pb::NodeRole::Manager;
+    let is_demoted = desired_role(node) == manager && spec.desired_role() != manager;
+    // A demoted manager keeps its role until it has left the managers' group.
+    let mut others = tx
+        .state()
+        .nodes
+        .values()
+        .filter(|other| other.id != node.id);
+    if is_demoted && !others.any(|other| other.role() == manager && desired_role(other) == manager)
+    {
+        return Err(Refusal::precondition(
+            "attempting to demote the last manager of the swarm",
+        ));
     }
+    Ok(())
 }
 
 fn blacklist(tx: &mut Tx, node: &pb::Node) -> Result<(), Refusal> {

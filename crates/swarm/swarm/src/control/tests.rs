@@ -481,12 +481,15 @@ async fn nodes_are_only_demoted_or_removed_when_possible() {
         .store()
         .update(|tx| {
             tx.create(node("m", pb::NodeRole::Manager))?;
+            tx.create(node("leaving", pb::NodeRole::Manager))?;
             tx.create(node("w", pb::NodeRole::Worker))?;
             tx.create(task.clone())
         })
         .await;
     made.unwrap();
     let seen = |id: &str| version(&control.view().nodes[id].meta);
+    let demoted = control.update_node("leaving", seen("leaving"), pb::NodeSpec::default());
+    assert_eq!(demoted.await.unwrap().role(), pb::NodeRole::Manager);
     refused(
         control
             .update_node("m", seen("m"), pb::NodeSpec::default())
