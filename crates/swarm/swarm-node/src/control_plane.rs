@@ -28,6 +28,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How long the list of networks waits for the leader. Commands for local networks need it, too.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the creation of a network waits for its subnet.
+const ALLOCATION_TIME: Duration = Duration::from_secs(2);
+
 /// How long a host may take to answer its first encrypted packet.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
@@ -67,11 +70,24 @@ impl ControlPlane for SwarmControlPlane {
     }
 
     async fn create(&self, name: &str, options: network::CreateOptions) -> Result<String> {
-        let control = self.node()?.control()?;
-        let made = control
+        let manager = self.node()?.manager()?;
+        let made = manager
+            .control()
             .create_network(network_spec_pb(name, options)?)
             .await
             .map_err(errors::from_status)?;
+        // The leader assigns the subnet in a later commit, and clients inspect the network at once.
+        let is_allocated = |network: &Arc<pb::Network>| network.driver_state.is_some();
+        let end = Instant::now() + ALLOCATION_TIME;
+        while Instant::now() < end
+            && !manager
+                .view()
+                .networks
+                .get(&made.id)
+                .is_some_and(is_allocated)
+        {
+            sleep(Duration::from_millis(2)).await;
+        }
         Ok(made.id.clone())
     }
 
