@@ -1,5 +1,6 @@
 //! Manages the process from the daemon's side.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::Path;
@@ -19,6 +20,8 @@ const ROLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Each message has all endpoints. The pause after it is this many times as long as it took, up to
 /// `ROLE_INTERVAL`, so that a dense host spends little time on them.
 const PAUSE_FACTOR: u32 = 20;
+/// A message about few endpoints is slow only by chance, or because it starts the process.
+const MAX_PAUSE_PER_ENDPOINT: Duration = Duration::from_millis(1);
 
 /// When this is dropped, the process takes over.
 #[derive(Clone)]
@@ -85,7 +88,19 @@ impl StandIn {
             } else if has_changed || role != former {
                 self.update(networks).await;
             }
-            sleep(ROLE_INTERVAL.min(start.elapsed() * PAUSE_FACTOR)).await;
+            let count: usize = endpoints
+                .borrow()
+                .networks
+                .values()
+                .map(BTreeMap::len)
+                .sum();
+            let longest = MAX_PAUSE_PER_ENDPOINT * u32::try_from(count).unwrap_or(u32::MAX);
+            sleep(
+                (start.elapsed() * PAUSE_FACTOR)
+                    .min(longest)
+                    .min(ROLE_INTERVAL),
+            )
+            .await;
             has_changed = timeout(ROLE_INTERVAL, endpoints.changed()).await.is_ok();
         }
     }
