@@ -10,7 +10,7 @@ use serde_json::Value;
 use swarm_node::{ListedPath, PathListing, Switch};
 
 use crate::report::Report;
-use crate::requests::{connect, get};
+use crate::requests::{connect, try_tunnels};
 
 const CHECK: &str = "nodes";
 /// Longer than the daemon probes its paths.
@@ -28,10 +28,10 @@ pub async fn check(report: &mut Report, host: &str, swarm: &Value) {
     };
     let Switch { port, tcp_port, .. } = listing.switch;
     let is_manager = swarm["ControlAvailable"] == true;
-    let (tunnels, ()) = tokio::join!(
-        get::<Vec<Tunnel>>(host, "/pontoon/tunnels"),
-        check_managers(report, &listing, swarm),
-    );
+    let (tunnels, ()) = tokio::join!(try_tunnels(host), check_managers(report, &listing, swarm),);
+    if let Err(error) = &tunnels {
+        report.warning(CHECK, format!("{error:#}"), "see the daemon's log");
+    }
     let tried = Vec::from_iter(listing.paths.iter().filter(|path| !path.is_idle()));
     if is_manager && !tried.is_empty() && !tried.iter().any(|path| path.is_direct()) {
         let text = format!("no node reaches this manager at {port}/udp");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use engine_types::pontoon::{MeshHost, MeshHostState, Tunnel};
+use engine_types::pontoon::{MeshHost, MeshHostState};
 use futures_util::future::join_all;
 use path_probe::estimate_path_mtu;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use swarm_node::{Phase, Switch};
 use crate::anywhere;
 use crate::daemon::{check_swarm, check_warnings};
 use crate::report::Report;
-use crate::requests::{PATIENCE, connect, get};
+use crate::requests::{PATIENCE, connect, get, try_tunnels};
 
 const CHECK: &str = "nodes";
 const GOSSIP: u16 = 7946;
@@ -23,7 +23,7 @@ pub async fn check(report: &mut Report, host: &str) {
     let (info, nodes, tunnels, mesh, switch) = tokio::join!(
         get::<Value>(host, "/info"),
         get::<Vec<Value>>(host, "/nodes"),
-        get::<Vec<Tunnel>>(host, "/pontoon/tunnels"),
+        try_tunnels(host),
         get::<Vec<MeshHost>>(host, "/pontoon/mesh"),
         get::<Switch>(host, "/pontoon/anywhere"),
     );
@@ -76,6 +76,9 @@ pub async fn check(report: &mut Report, host: &str) {
             "unless a change is under way, run pontoon swarm anywhere on or off",
         ),
         Phase::On => return anywhere::check(report, host, swarm).await,
+    }
+    if let Err(error) = &tunnels {
+        report.warning(CHECK, format!("{error:#}"), "see the daemon's log");
     }
     for tunnel in tunnels.iter().flatten() {
         // It may be the address of a separate data path, where nothing else listens.

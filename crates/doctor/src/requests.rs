@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use engine_types::pontoon::Tunnel;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 
@@ -13,6 +14,14 @@ pub const PATIENCE: Duration = Duration::from_millis(1200);
 pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
     Ok(serde_json::from_slice(
         &api_client::ask(host, "GET", path, Duration::from_secs(2)).await?,
+    )?)
+}
+
+/// Has the daemon try its tunnels. It waits 1.5 s for one that is blocked.
+pub async fn try_tunnels(host: &str) -> Result<Vec<Tunnel>> {
+    let answer = api_client::ask(host, "GET", "/pontoon/tunnels", Duration::from_secs(5)).await;
+    Ok(serde_json::from_slice(
+        &answer.context("the tunnels were not tried")?,
     )?)
 }
 
