@@ -355,8 +355,10 @@ impl Reader {
                 return;
             }
             let first = first.get_or_insert_with(|| shown.clone());
+            // See `Shell::ok`.
+            let is_overtaken = shown.contains("update out of sequence");
             assert!(
-                command.waits() && start.elapsed() < WAIT_TIMEOUT,
+                (command.waits() || is_overtaken) && start.elapsed() < WAIT_TIMEOUT,
                 "{place}: {text}\n--- the page shows\n{}\n--- first output\n{first}\n--- last output\n{shown}",
                 command.output.join("\n")
             );
