@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -37,6 +38,7 @@ impl Background {
                 "-c",
                 &format!("exec {line}"),
             ])
+            .process_group(0)
             .stdin(Stdio::null())
             .stdout(file.try_clone().unwrap())
             .stderr(file)
@@ -75,7 +77,7 @@ impl Drop for Background {
         if self.status().is_some() {
             return;
         }
-        // `timeout` made itself the leader of a process group, which has everything that it started.
+        // `timeout` leads a process group, which has everything that it started.
         let group = self.child.id().to_string();
         let succeeds = |line: &[&str]| {
             let output = Command::new(line[0]).args(&line[1..]).output();

@@ -80,8 +80,7 @@ pub fn error_text(stderr: &str) -> String {
             let hex = id.bytes().all(|b| b.is_ascii_hexdigit());
             let swarm = id
                 .bytes()
-                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
-                && id.bytes().any(|b| b.is_ascii_digit());
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
             match (id.len(), hex, swarm) {
                 (12 | 64, true, _) | (25, _, true) => word.replace(id, "<id>"),
                 _ => word.to_string(),

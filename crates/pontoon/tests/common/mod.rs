@@ -298,13 +298,20 @@ pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool)
     let mut asked = start;
     while !condition() {
         assert!(
-            start.elapsed() < Duration::from_secs(seconds),
+            !is_too_late(start, asked, seconds),
             "not within {seconds} s: {what}"
         );
         pause(start, &mut asked);
     }
     report_if_close(start, seconds);
     start.elapsed()
+}
+
+/// Whether a failed poll that began at `asked` ends the wait. One that began in time may have seen
+/// a state that was still allowed, so it is repeated, unless it hung.
+fn is_too_late(start: Instant, asked: Instant, seconds: u64) -> bool {
+    let end = start + Duration::from_secs(seconds);
+    asked >= end || end.elapsed() > Duration::from_secs(5)
 }
 
 /// Prints the place of a wait that took over a third of its limit: a slower machine may miss it.
@@ -335,10 +342,9 @@ pub fn eventually_eq<T: PartialEq + Debug>(
     let seconds = time_limit(seconds);
     let start = Instant::now();
     let mut asked = start;
-    let end = start + Duration::from_secs(seconds);
     loop {
         let now = actual();
-        if now == expected || Instant::now() >= end {
+        if now == expected || is_too_late(start, asked, seconds) {
             assert_eq!(now, expected, "after {seconds} s");
             return report_if_close(start, seconds);
         }

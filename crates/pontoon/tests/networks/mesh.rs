@@ -51,13 +51,16 @@ fn hosts_share_networks_without_managers() {
         .collect();
     assert_eq!(addresses.iter().collect::<BTreeSet<_>>().len(), 3);
     for (n, host) in (1..).zip(&hosts) {
+        for (m, there) in (1..).zip(&addresses) {
+            eventually_eq(10, BTreeSet::from([there.clone()]), || {
+                resolve(host, &format!("c{n}"), &format!("c{m}"))
+            });
+        }
+    }
+    for (n, host) in (1..).zip(&hosts) {
         let me = format!("c{n}");
         for (m, there) in (1..).zip(&addresses) {
-            let name = format!("c{m}");
-            wait_until(10, "the name resolves", || {
-                resolve(host, &me, &name) == BTreeSet::from([there.clone()])
-            });
-            assert!(can_ping(host, &me, &name), "{me} to {name}");
+            assert!(can_ping(host, &me, &format!("c{m}")), "{me} to c{m}");
             assert!(
                 can_ping_with_size(host, &me, there, 1300),
                 "{me} to {there}, 1300 bytes"
@@ -71,14 +74,15 @@ fn hosts_share_networks_without_managers() {
         assert!(more.contains(&format!("from {there}")), "{there}: {more}");
     }
     // Nothing of that can be read on the wire, and nobody on the wire can send into the network.
-    h3.ok("docker exec -d c3 sh -c 'nc -l -p 77 >/tmp/heard'");
+    h3.ok("docker exec -d c3 nc -ll -p 77 -e cat");
     let send = format!(
         "docker exec c1 sh -c 'echo open-sesame | nc -w1 {} 77'",
         addresses[2]
     );
-    wait_until(5, "the text arrives", || {
-        h1.sh(&send);
-        h3.sh("docker exec c3 cat /tmp/heard").stdout == "open-sesame\n"
+    eventually_eq(5, "open-sesame\n".to_owned(), || h1.sh(&send).stdout);
+    h1.sh(&format!("ping -c1 {}", h3.addr));
+    wait_until(5, "tcpdump has printed all packets so far", || {
+        capture.output().contains("ICMP echo request")
     });
     let seen = capture.output();
     assert!(seen.contains(".6783: UDP"), "{seen}");
