@@ -139,7 +139,7 @@ impl DataPath {
         if let Some(gossip) = &*gossip {
             let others = records.members().filter(|(id, _)| *id != self.node.id);
             let others = others.map(|(_, host)| (address(host.number), GOSSIP_PORT).into());
-            gossip.agent.set_bootstrap(others.collect());
+            gossip.set_bootstrap(others.collect());
         }
         Ok(())
     }

@@ -32,13 +32,18 @@ pub struct Role {
 }
 
 impl Role {
-    pub(crate) async fn of(agent: &Gossip, gossip: Settings, managers: Vec<SocketAddr>) -> Self {
+    pub(crate) async fn of(
+        agent: &Gossip,
+        gossip: Settings,
+        managers: Vec<SocketAddr>,
+        bootstrap: Vec<SocketAddr>,
+    ) -> Self {
         let peers = agent.cluster_peers().await.into_iter();
         let others = peers
             .filter(|peer| peer.addr != gossip.advertise)
-            .take(CONTACTS);
+            .map(|peer| SocketAddr::new(peer.addr, GOSSIP_PORT));
         let mut contacts = managers;
-        contacts.extend(others.map(|peer| SocketAddr::new(peer.addr, GOSSIP_PORT)));
+        contacts.extend(others.chain(bootstrap).take(CONTACTS));
         Self { gossip, contacts }
     }
 }

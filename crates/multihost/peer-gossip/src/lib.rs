@@ -41,6 +41,7 @@ pub struct PeerGossip {
     pub agent: Gossip,
     settings: watch::Sender<Settings>,
     managers: watch::Sender<Vec<SocketAddr>>,
+    bootstrap: watch::Sender<Vec<SocketAddr>>,
     stand_in: StandIn,
     /// See [`Self::tell_to_stop`].
     told_to_stop: BTreeSet<String>,
@@ -60,6 +61,7 @@ impl PeerGossip {
             agent,
             settings: watch::Sender::new(settings),
             managers: watch::Sender::default(),
+            bootstrap: watch::Sender::default(),
             stand_in,
             told_to_stop: BTreeSet::new(),
             tasks: JoinSet::new(),
@@ -75,6 +77,7 @@ impl PeerGossip {
         let agent = self.agent.clone();
         let settings = self.settings.subscribe();
         let managers = self.managers.subscribe();
+        let bootstrap = self.bootstrap.subscribe();
         let stand_in = self.stand_in.clone();
         self.tasks.spawn(async move {
             let role = || async {
@@ -84,7 +87,8 @@ impl PeerGossip {
                     return None;
                 }
                 let settings = settings.borrow().clone();
-                Some(Role::of(&agent, settings, managers).await)
+                let bootstrap = bootstrap.borrow().clone();
+                Some(Role::of(&agent, settings, managers, bootstrap).await)
             };
             stand_in.keep_ready(&networks, role).await;
         });
@@ -93,6 +97,16 @@ impl PeerGossip {
     pub fn set_keys(&self, keys: Vec<Vec<u8>>) {
         self.agent.set_keys(keys.clone());
         self.settings.send_modify(|settings| settings.keys = keys);
+        self.stand_in.refresh_role();
+    }
+
+    /// Sets the addresses to join through. The stand-in needs them if the daemon ends before it has peers.
+    pub fn set_bootstrap(&self, mut addresses: Vec<SocketAddr>) {
+        // Another order must not count as another role.
+        addresses.sort();
+        self.bootstrap.send_replace(addresses.clone());
+        self.stand_in.refresh_role();
+        self.agent.set_bootstrap(addresses);
     }
 
     /// Sets the gossip addresses of the swarm's managers.

@@ -10,17 +10,14 @@ use std::time::{Duration, Instant};
 use peers::LocalEndpoints;
 use serde::Serialize;
 use serde_json::Value;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::orders::Orders;
 
 const ROLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Each message has all endpoints. The pause after it is this many times as long as it took, up to
-/// `ROLE_INTERVAL`, so that a dense host spends little time on them.
 const PAUSE_FACTOR: u32 = 20;
-/// A message about few endpoints is slow only by chance, or because it starts the process.
 const MAX_PAUSE_PER_ENDPOINT: Duration = Duration::from_millis(1);
 
 /// When this is dropped, the process takes over.
@@ -29,6 +26,7 @@ pub struct StandIn {
     supervisor: Arc<sidecar::Supervisor<Option<Orders<Value>>, ()>>,
     /// Held while a message is sent.
     wanted: Arc<Mutex<Wanted>>,
+    role_changed: Arc<Notify>,
 }
 
 struct Wanted {
@@ -50,6 +48,7 @@ impl StandIn {
         Self {
             supervisor: Arc::new(sidecar::Supervisor::start("stand-in", socket, arguments)),
             wanted: Arc::new(Mutex::new(Wanted { role: None, grace })),
+            role_changed: Arc::default(),
         }
     }
 
@@ -88,21 +87,23 @@ impl StandIn {
             } else if has_changed || role != former {
                 self.update(networks).await;
             }
-            let count: usize = endpoints
+            let count = endpoints
                 .borrow()
                 .networks
                 .values()
                 .map(BTreeMap::len)
                 .sum();
-            let longest = MAX_PAUSE_PER_ENDPOINT * u32::try_from(count).unwrap_or(u32::MAX);
-            sleep(
-                (start.elapsed() * PAUSE_FACTOR)
-                    .min(longest)
-                    .min(ROLE_INTERVAL),
-            )
-            .await;
-            has_changed = timeout(ROLE_INTERVAL, endpoints.changed()).await.is_ok();
+            sleep(pause(start.elapsed(), count)).await;
+            has_changed = tokio::select! {
+                changed = timeout(ROLE_INTERVAL, endpoints.changed()) => changed.is_ok(),
+                () = self.role_changed.notified() => false,
+            };
         }
+    }
+
+    /// Makes [`Self::keep_ready`] ask for the role now.
+    pub fn refresh_role(&self) {
+        self.role_changed.notify_one();
     }
 
     /// Sends this host's endpoints now, if this daemon has a role for the process.
@@ -131,5 +132,24 @@ impl StandIn {
                 "cannot configure the process that stands in for a stopped daemon"
             );
         }
+    }
+}
+
+/// Returns the pause after a message. Each has all endpoints, so a dense host sends them rarely. A
+/// message about few endpoints is slow only by chance, or because it starts the process.
+fn pause(took: Duration, endpoints: usize) -> Duration {
+    let longest = MAX_PAUSE_PER_ENDPOINT * u32::try_from(endpoints).unwrap_or(u32::MAX);
+    (took * PAUSE_FACTOR).min(longest).min(ROLE_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_dense_host_pauses_long_after_a_slow_message() {
+        let slow = Duration::from_millis(100);
+        assert!(pause(slow, 3) < Duration::from_millis(10));
+        assert_eq!(pause(slow, 2000), ROLE_INTERVAL);
     }
 }

@@ -103,6 +103,31 @@ fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
 }
 
 #[test]
+fn the_stand_in_of_a_daemon_without_peers_calls_the_other_nodes() {
+    if skip_on_docker("Docker has no stand-in") {
+        return;
+    }
+    let lab = swarm_with(&[]);
+    let [h1, h2] = lab.hosts();
+    for host in [&h1, &h2] {
+        host.ok(
+            "nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }; \
+                 add rule ip wall in th dport 7946 drop'",
+        );
+    }
+    let wait_for_calls = |count: u8| {
+        h2.ok(&format!(
+            "timeout 60 tcpdump -n -c {count} -Q in -i eth0 'dst port 7946 and tcp[tcpflags] == tcp-syn'"
+        ))
+    };
+    h1.restart_daemon().unwrap();
+    wait_for_calls(4);
+    h1.kill_daemon().unwrap();
+    wait_for_calls(1);
+    lab.assert_clean();
+}
+
+#[test]
 fn a_mesh_keeps_containers_for_the_grace_period() {
     if skip_on_docker("Docker has no mesh") {
         return;

@@ -371,8 +371,8 @@ async fn update_gossip_bootstrap(
         if let Some(gossip) = &*context.gossip.lock().await
             && in_tunnel == context.networks.vtep_in_tunnel()
         {
-            gossip.agent.set_bootstrap(nodes);
             gossip.set_managers(contacts.managers(&managers));
+            gossip.set_bootstrap(nodes);
             let mut peers = gossip.agent.cluster_peers().await;
             peers.retain(|peer| !tunnel::device::is_inside(peer.addr));
             let now = Instant::now();
