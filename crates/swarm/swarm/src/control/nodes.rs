@@ -44,6 +44,11 @@ impl Control {
         node.ok_or_else(|| unknown(id).into())
     }
 
+    fn is_only_member(&self, id: &str) -> bool {
+        let members = self.store.status().borrow().members.clone();
+        members.values().map(|member| &member.node_id).eq([id])
+    }
+
     /// Removes a node. Its certificate is no longer accepted, its tasks are orphaned, and the keys that it knows are replaced.
     pub async fn remove_node(&self, id: &str, force: bool) -> Result<(), Status> {
         self.update(|tx| {
@@ -51,6 +56,11 @@ impl Control {
             if desired_role(&node) == pb::NodeRole::Manager {
                 return Err(Refusal::precondition(format!(
                     "node {id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal"
+                )));
+            }
+            if self.is_only_member(id) {
+                return Err(Refusal::precondition(format!(
+                    "node {id} is the last manager of the swarm until a promoted node has taken over"
                 )));
             }
             if !force && node.state() == pb::node_status::State::Ready {

@@ -481,15 +481,20 @@ async fn nodes_are_only_demoted_or_removed_when_possible() {
         .store()
         .update(|tx| {
             tx.create(node("m", pb::NodeRole::Manager))?;
-            tx.create(node("leaving", pb::NodeRole::Manager))?;
+            tx.create(node("n1", pb::NodeRole::Manager))?;
             tx.create(node("w", pb::NodeRole::Worker))?;
             tx.create(task.clone())
         })
         .await;
     made.unwrap();
     let seen = |id: &str| version(&control.view().nodes[id].meta);
-    let demoted = control.update_node("leaving", seen("leaving"), pb::NodeSpec::default());
+    let demoted = control.update_node("n1", seen("n1"), pb::NodeSpec::default());
     assert_eq!(demoted.await.unwrap().role(), pb::NodeRole::Manager);
+    refused(
+        control.remove_node("n1", true).await,
+        Code::FailedPrecondition,
+        "node n1 is the last manager of the swarm until a promoted node has taken over",
+    );
     refused(
         control
             .update_node("m", seen("m"), pb::NodeSpec::default())
