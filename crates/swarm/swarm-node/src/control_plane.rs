@@ -77,16 +77,16 @@ impl ControlPlane for SwarmControlPlane {
             .await
             .map_err(errors::from_status)?;
         // The leader assigns the subnet in a later commit, and clients inspect the network at once.
-        let is_allocated = |network: &Arc<pb::Network>| network.driver_state.is_some();
+        let mut changes = manager.store().changed();
         let end = Instant::now() + ALLOCATION_TIME;
-        while Instant::now() < end
-            && !manager
-                .view()
-                .networks
-                .get(&made.id)
-                .is_some_and(is_allocated)
-        {
-            sleep(Duration::from_millis(2)).await;
+        let is_allocated = || {
+            let network = manager.view().networks.get(&made.id).cloned();
+            network.is_some_and(|network| network.driver_state.is_some())
+        };
+        while !is_allocated() {
+            let Ok(Ok(())) = timeout_at(end, changes.changed()).await else {
+                break;
+            };
         }
         Ok(made.id.clone())
     }
