@@ -43,10 +43,12 @@ impl Server {
             let state = server.state.lock().await;
             state.endpoints.keys().cloned().collect()
         };
-        let cleanup = server.clone();
+        let cleanup = Arc::downgrade(&server);
         tokio::spawn(async move {
             tokio::time::sleep(config.grace).await;
-            cleanup.remove_abandoned(known).await;
+            if let Some(server) = cleanup.upgrade() {
+                server.remove_abandoned(known).await;
+            }
         });
         Ok(server)
     }

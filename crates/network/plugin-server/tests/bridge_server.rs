@@ -30,14 +30,14 @@ struct RunningServer {
 }
 
 impl RunningServer {
-    async fn start(grace: Duration) -> Self {
+    async fn start() -> Self {
         let kernel = NetState::start(netstate::Config {
             netns_dir: "/mnt/run/netns".into(),
             mark: MARK.into(),
             cgroup: None,
         });
         let config = Config {
-            grace,
+            grace: GRACE,
             ..Config::new("/mnt/data".into(), "/mnt/run".into())
         };
         let server = server::Server::start(config, kernel.await.unwrap())
@@ -54,7 +54,7 @@ impl RunningServer {
         self.stop.send(()).unwrap();
         self.done.await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_millis(400)).await;
-        Self::start(GRACE).await
+        Self::start().await
     }
 }
 
@@ -117,8 +117,7 @@ fn is_there(link: &str) -> bool {
 #[test]
 fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
     isolated(async || {
-        // A stopped server keeps repairing its links until its grace period ends.
-        let server = RunningServer::start(Duration::ZERO).await;
+        let server = RunningServer::start().await;
         let plugin = client().await;
         plugin.create_network(&network('a')).await.unwrap();
         let (taken, abandoned) = (endpoint('b', 2), endpoint('c', 3));
