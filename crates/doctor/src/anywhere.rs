@@ -28,7 +28,7 @@ pub async fn check(report: &mut Report, host: &str, swarm: &Value) {
     };
     let Switch { port, tcp_port, .. } = listing.switch;
     let is_manager = swarm["ControlAvailable"] == true;
-    let (tunnels, ()) = tokio::join!(try_tunnels(host), check_managers(report, &listing, swarm),);
+    let (tunnels, ()) = tokio::join!(try_tunnels(host), check_managers(report, &listing, swarm));
     if let Err(error) = &tunnels {
         report.warning(CHECK, format!("{error:#}"), "see the daemon's log");
     }

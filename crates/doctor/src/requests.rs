@@ -17,7 +17,7 @@ pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
     )?)
 }
 
-/// Has the daemon try its tunnels. It waits 1.5 s for one that is blocked.
+/// Asks the daemon to probe its tunnels, which takes 1.5 s if one is blocked.
 pub async fn try_tunnels(host: &str) -> Result<Vec<Tunnel>> {
     let answer = api_client::ask(host, "GET", "/pontoon/tunnels", Duration::from_secs(5)).await;
     Ok(serde_json::from_slice(

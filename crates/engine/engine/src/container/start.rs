@@ -251,7 +251,8 @@ impl Engine {
         });
         let process = Arc::new(process);
         *lock(&container.process) = Some(process.clone());
-        // These clients attached during `runc start`. The container may have exited already.
+        // These clients attached during `runc start`. They get the output from now on, unless the
+        // container has exited already.
         if let Err(error) = self.serve_waiting_clients(container, &process) {
             tracing::debug!(container = container.id, %error, "cannot attach a client");
         }

@@ -29,14 +29,16 @@ pub(crate) fn tail_range(
         stderr,
     };
     let mut end = None;
+    let mut oldest = Position::default();
     for number in files.numbers().doing(WHAT)?.into_iter().rev() {
         let Some(mut open) = files.open(number).doing(WHAT)? else {
-            break;
+            return Ok((Position::default(), end.unwrap_or_default()));
         };
         let place = |offset| Position {
             file: number,
             offset,
         };
+        oldest = place(0);
         let length = complete_length(&mut open.file)?;
         if length == 0 {
             continue;
@@ -46,7 +48,7 @@ pub(crate) fn tail_range(
             return Ok((place(offset), end));
         }
     }
-    Ok((Position::default(), end.unwrap_or_default()))
+    Ok((oldest, end.unwrap_or(oldest)))
 }
 
 /// Length of the file up to the end of its last complete record. The container may go on writing.

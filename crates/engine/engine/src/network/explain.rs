@@ -20,7 +20,8 @@ impl Engine {
         // A name like `db` may also be the beginning of another container's id.
         let hides_a_name = |target: &Container| {
             let is_abbreviated = target.id.starts_with(to) && to.len() < short(&target.id).len();
-            is_abbreviated && networks.knows_name(&source.id, to)
+            let is_its_name = name(target).trim_start_matches('/') == to;
+            is_abbreviated && !is_its_name && networks.knows_name(&source.id, to)
         };
         match self.inner.containers.find(to) {
             Ok(target) if !hides_a_name(&target) => {

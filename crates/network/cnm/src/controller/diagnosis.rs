@@ -34,8 +34,10 @@ impl Controller {
             return false;
         };
         let endpoints = sandbox.endpoints.iter();
-        let mut networks = endpoints.filter_map(|endpoint| state.networks.get(&endpoint.network));
-        networks.any(|entry| entry.zone.has_name(name))
+        let networks = endpoints.filter_map(|endpoint| state.networks.get(&endpoint.network));
+        let zones = Vec::from_iter(networks.map(|entry| entry.zone.clone()));
+        drop(state);
+        zones.iter().any(|zone| zone.has_name(name))
     }
 
     /// Connects to a closed port of each other node's ingress sandbox (`pontoon doctor`).
