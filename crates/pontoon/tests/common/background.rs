@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use lab::Host;
 
+use super::Shell as _;
+
 /// A shell command on a host; killed when the value is dropped.
 pub struct Background {
     child: Child,
@@ -140,4 +142,16 @@ impl PingMonitor {
             .filter(|line| sequence(line).is_some_and(|n| n < last && !answered.contains(&n)));
         lost.map(str::to_string).collect()
     }
+}
+
+/// Returns the output of a `tcpdump -n` between two hosts, once it has printed all packets so far.
+pub fn whole_capture(capture: &Background, from: &Host, to: &Host) -> String {
+    let markers = || capture.output().matches(".9999: ").count();
+    let before = markers();
+    // A busy tcpdump drops packets.
+    crate::common::wait_until(20, "tcpdump prints a later packet", || {
+        from.ok(&format!("bash -c 'echo last >/dev/udp/{}/9999'", to.addr));
+        markers() > before
+    });
+    capture.output()
 }

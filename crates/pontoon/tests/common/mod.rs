@@ -272,15 +272,7 @@ impl Shell for Host {
     }
 
     fn ok(&self, line: &str) -> String {
-        let mut output = self.sh(line);
-        // The CLI reads an object, then writes it. If a node has reported its state in between,
-        // the managers change nothing, and a user repeats the command.
-        let is_one_command = line.starts_with("docker ") && !line.contains([';', '&', '|', '\n']);
-        for _ in 0..2 {
-            if is_one_command && output.stderr.contains("update out of sequence") {
-                output = self.sh(line);
-            }
-        }
+        let output = repeat_if_overtaken(line, || self.sh(line));
         assert_eq!(
             output.status, 0,
             "{}: {line}\n{}{}",
@@ -288,6 +280,20 @@ impl Shell for Host {
         );
         output.stdout.trim_end().to_string()
     }
+}
+
+/// The CLI reads an object, then writes it. If a node has reported its state in between, the
+/// managers change nothing, and a user repeats the command.
+pub fn repeat_if_overtaken(line: &str, run: impl Fn() -> Output) -> Output {
+    let is_one_command = line.starts_with("docker ") && !line.contains([';', '&', '|', '\n']);
+    let is_overtaken = |text: &str| text.contains("update out of sequence");
+    let mut output = run();
+    for _ in 0..2 {
+        if is_one_command && (is_overtaken(&output.stderr) || is_overtaken(&output.stdout)) {
+            output = run();
+        }
+    }
+    output
 }
 
 /// Waits until the condition holds and returns how long that took. `what` completes the sentence "not within 5 s: …".
@@ -310,8 +316,9 @@ pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool)
 /// Whether a failed poll that began at `asked` ends the wait. One that began in time may have seen
 /// a state that was still allowed, so it is repeated, unless it hung.
 fn is_too_late(start: Instant, asked: Instant, seconds: u64) -> bool {
-    let end = start + Duration::from_secs(seconds);
-    asked >= end || end.elapsed() > Duration::from_secs(5)
+    let limit = Duration::from_secs(seconds);
+    let allowance = Duration::from_secs(5).min(limit / 2);
+    asked >= start + limit || start.elapsed() > limit + allowance
 }
 
 /// Prints the place of a wait that took over a third of its limit: a slower machine may miss it.

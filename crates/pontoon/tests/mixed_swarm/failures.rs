@@ -42,11 +42,11 @@ fn assert_recovery_from_daemon_crashes(nodes: &[Host; 2], engines: [Engine; 2]) 
         match engine {
             // Docker's containers end with their daemon in a swarm. The start needs a manager, and an election takes a while.
             // An attempt fails only after half a minute if dockerd is just removing the network.
-            Docker => drop(wait_until(
-                2 * TIMEOUT,
-                "the container starts again",
-                || host.sh(&format!("docker start {own}")).status == 0,
-            )),
+            Docker => {
+                wait_until(2 * TIMEOUT, "the container starts again", || {
+                    host.sh(&format!("docker start {own}")).status == 0
+                });
+            }
             Pontoon => assert_eq!(inspect(host, &own, "{{.State.Pid}}"), before),
         }
         wait_for_service(manager, "rr", "2/2");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use lab::Host;
 
-use crate::common::background::Background;
+use crate::common::background::{Background, whole_capture};
 use crate::common::container::{address, can_ping, can_ping_with_size, resolve, run};
 use crate::common::many_containers::start_and_remove_many;
 use crate::common::mesh::{host_states, join_mesh, mesh, start_mesh};
@@ -80,11 +80,7 @@ fn hosts_share_networks_without_managers() {
         addresses[2]
     );
     eventually_eq(5, "open-sesame\n".to_owned(), || h1.sh(&send).stdout);
-    h1.sh(&format!("ping -c1 {}", h3.addr));
-    wait_until(5, "tcpdump has printed all packets so far", || {
-        capture.output().contains("ICMP echo request")
-    });
-    let seen = capture.output();
+    let seen = whole_capture(&capture, h1, h3);
     assert!(seen.contains(".6783: UDP"), "{seen}");
     for secret in ["open-sesame", "10.99.7.", "VXLAN"] {
         assert!(!seen.contains(secret), "{secret} is on the wire");

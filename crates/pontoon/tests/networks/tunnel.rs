@@ -11,7 +11,7 @@ use tunnel::{
     PeerStatus, Plain, SpiHash, Status, Swarm, SwarmKey, SwarmPeer,
 };
 
-use crate::common::background::Background;
+use crate::common::background::{Background, whole_capture};
 use crate::common::swarm::change_address;
 use crate::common::tunnel_process::{DEVICE, Process, config, create_device};
 use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
@@ -188,10 +188,8 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
     ));
     transfer(h1, h2, virtual_address(2).into());
     transfer(h3, h1, virtual_address(1).into());
-    wait_until(10, "tcpdump shows the tunnel's packets", || {
-        capture.output().contains(".4500: ")
-    });
-    let seen = capture.output();
+    let seen = whole_capture(&capture, h1, h2);
+    assert!(seen.contains(".4500: "), "{seen}");
     assert!(
         !seen.contains("SECRSECR") && !seen.contains("ICMP echo"),
         "{seen}"
@@ -465,8 +463,8 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
             (1..=pings).find(|number| !output.contains(&format!("icmp_seq={number} ttl=")))
         });
         let without_udp = format!("{}: ESP(", h2.addr);
-        eventually_eq(10, plain_esp, || capture.output().contains(&without_udp));
-        let seen = capture.output();
+        let seen = whole_capture(&capture, h1, h2);
+        assert_eq!(seen.contains(&without_udp), plain_esp, "{seen}");
         assert!(!seen.contains("ICMP echo"), "{seen}");
     }
     drop((capture, processes));
@@ -501,7 +499,8 @@ fn hosts_tell_how_they_compute_spis() {
         process
     };
     let expected = BTreeMap::from(hashes.map(|(host, hash)| (host.addr, hash)));
-    // A probe waits for 300 ms, and the daemon repeats it. A process would take that for a replay.
+    // A probe waits for 300 ms, and the daemon repeats it. Each try starts new processes, because
+    // a running one drops a repeated probe as a replay.
     eventually_eq(10, expected, || {
         let _processes = hashes.map(start);
         let (own, others) = (h1.addr, [h2.addr, h3.addr, without_keys.addr].into());

@@ -2,7 +2,7 @@
 
 use lab::Host;
 
-use crate::common::background::{Background, PingMonitor};
+use crate::common::background::{Background, PingMonitor, whole_capture};
 use crate::common::container::{address, can_ping, inspect, pid, run};
 use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 
@@ -48,12 +48,7 @@ fn encrypted_networks_send_and_accept_nothing_in_the_clear() {
     let c2 = address(h2, "c2", "secret");
     assert!(ping(h1, "c1", &format!("-p 53454352 -s 1380 -M do {c2}")));
     assert!(!ping(h1, "c1", &format!("-s 1381 -M do {c2}")));
-    // Once tcpdump has printed a later packet, it has printed the pings.
-    h1.ok(&format!("bash -c 'echo last >/dev/udp/{}/9999'", h2.addr));
-    wait_until(10, "tcpdump prints the last packet", || {
-        capture.output().contains(".9999: ")
-    });
-    let seen = capture.output();
+    let seen = whole_capture(&capture, h1, h2);
     assert!(seen.contains(".4500: ") && !seen.contains("frag"), "{seen}");
     // The ingress network is in the clear.
     let vni = h1.ok("docker network inspect secret -f '{{index .Options \"com.docker.network.driver.overlay.vxlanid_list\"}}'");

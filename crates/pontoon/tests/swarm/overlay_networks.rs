@@ -65,10 +65,12 @@ fn containers_on_an_attachable_overlay_reach_each_other_across_hosts() {
             wait_until(5, "the name resolves", || {
                 resolve(host, &me, &name) == BTreeSet::from([there.clone()])
             });
-            // The other host may not know this container yet.
-            wait_until(5, &format!("{me} reaches {name}"), || {
-                can_ping(host, &me, &name)
-            });
+        }
+    }
+    for (n, host) in (1..).zip(&hosts) {
+        let me = format!("c{n}");
+        for (m, there) in (1..).zip(&addresses) {
+            assert!(can_ping(host, &me, &format!("c{m}")), "{me} to c{m}");
             assert!(
                 can_ping_with_size(host, &me, there, 1400),
                 "{me} to {there}, 1400 bytes"

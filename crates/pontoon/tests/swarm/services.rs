@@ -47,16 +47,15 @@ fn service_tasks_run_on_all_hosts_and_reach_each_other() {
     for (host, task) in hosts.iter().zip(&tasks) {
         assert!(network_names(host).contains("uber-net"));
         eventually_eq(5, addresses.clone(), || resolve(host, task, "tasks.test"));
+    }
+    for (host, task) in hosts.iter().zip(&tasks) {
         let service = resolve(host, task, "test");
         assert!(
             service.len() == 1 && service.is_disjoint(&addresses),
             "{service:?}"
         );
         for there in &addresses {
-            // The other host may not know this task yet.
-            wait_until(5, &format!("{task} reaches {there}"), || {
-                can_ping(host, task, there)
-            });
+            assert!(can_ping(host, task, there));
         }
         let name = host.ok(&format!("docker inspect -f '{{{{.Name}}}}' {task}"));
         assert!(name.starts_with("/test."), "{name}");

@@ -14,7 +14,8 @@ use self::machine::{
 use self::markdown::{Command, Part};
 use crate::common::background::Background;
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, is_docker, swarm_init, swarm_join_all, wait_until,
+    Shell as _, TestLab, add_ipv6_addresses, is_docker, repeat_if_overtaken, swarm_init,
+    swarm_join_all, wait_until,
 };
 use lab::{Host, Router};
 
@@ -324,7 +325,7 @@ impl Reader {
     }
 
     /// Runs a command, which has to print what the page shows, or to succeed if the page shows
-    /// nothing. Only a command that is marked as waiting gets more than one try.
+    /// nothing. Only a command that is marked as waiting, or an overtaken update, gets more than one try.
     fn run(&mut self, command: &Command) {
         let place = format!("{}:{}", self.path, command.line);
         let host = self.host(&command.host);
@@ -340,7 +341,8 @@ impl Reader {
         let start = Instant::now();
         let mut first = None;
         loop {
-            let output = host.sh(&format!("exec 2>&1; {environment}; {text}"));
+            let line = format!("exec 2>&1; {environment}; {text}");
+            let output = repeat_if_overtaken(&text, || host.sh(&line));
             let shown = with_default_paths(&host, &output.stdout);
             let fits = match command.output.iter().any(|line| line != "…") {
                 true => markdown::matches(&command.output, &shown),
@@ -355,10 +357,8 @@ impl Reader {
                 return;
             }
             let first = first.get_or_insert_with(|| shown.clone());
-            // See `Shell::ok`.
-            let is_overtaken = shown.contains("update out of sequence");
             assert!(
-                (command.waits() || is_overtaken) && start.elapsed() < WAIT_TIMEOUT,
+                command.waits() && start.elapsed() < WAIT_TIMEOUT,
                 "{place}: {text}\n--- the page shows\n{}\n--- first output\n{first}\n--- last output\n{shown}",
                 command.output.join("\n")
             );
