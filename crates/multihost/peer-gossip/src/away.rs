@@ -29,6 +29,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 pub struct Role {
     gossip: Settings,
     contacts: Vec<SocketAddr>,
+    #[serde(default)]
+    managers: Vec<SocketAddr>,
 }
 
 impl Role {
@@ -42,9 +44,16 @@ impl Role {
         let others = peers
             .filter(|peer| peer.addr != gossip.advertise)
             .map(|peer| SocketAddr::new(peer.addr, GOSSIP_PORT));
-        let mut contacts = managers;
-        contacts.extend(others.chain(bootstrap).take(CONTACTS));
-        Self { gossip, contacts }
+        let mut contacts = Vec::from_iter(others.take(CONTACTS));
+        if contacts.is_empty() {
+            contacts = bootstrap;
+        }
+        contacts.extend(&managers);
+        Self {
+            gossip,
+            contacts,
+            managers,
+        }
     }
 }
 
@@ -70,6 +79,12 @@ pub async fn stand_in(
     let mut published = Published::new();
     let mut stopped = BTreeSet::new();
     while !has_to_stop(&settings.node).await {
+        // The daemon may have ended before it knew its managers' engines.
+        if agent.has_docker_at(&role.managers) {
+            warn!("a manager runs Docker: no longer announcing this node's containers");
+            agent.leave().await;
+            return Ok(());
+        }
         let mut local = endpoints.borrow_and_update().clone();
         for (id, endpoint) in local.networks.values_mut().flatten() {
             if let Some(record) = &endpoint.record

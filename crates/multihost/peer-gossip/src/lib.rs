@@ -101,9 +101,7 @@ impl PeerGossip {
     }
 
     /// Sets the addresses to join through. The stand-in needs them if the daemon ends before it has peers.
-    pub fn set_bootstrap(&self, mut addresses: Vec<SocketAddr>) {
-        // Another order must not count as another role.
-        addresses.sort();
+    pub fn set_bootstrap(&self, addresses: Vec<SocketAddr>) {
         self.bootstrap.send_replace(addresses.clone());
         self.stand_in.refresh_role();
         self.agent.set_bootstrap(addresses);
@@ -112,6 +110,7 @@ impl PeerGossip {
     /// Sets the gossip addresses of the swarm's managers.
     pub fn set_managers(&self, managers: Vec<SocketAddr>) {
         self.managers.send_replace(managers);
+        self.stand_in.refresh_role();
     }
 
     /// Lists the ids of the nodes whose daemons are away while their hosts answer.

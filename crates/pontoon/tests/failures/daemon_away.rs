@@ -121,6 +121,11 @@ fn the_stand_in_of_a_daemon_without_peers_calls_the_other_nodes() {
         ))
     };
     h1.restart_daemon().unwrap();
+    let daemon = format!("pid={},", h1.daemon_pid().unwrap());
+    wait_until(30, "the daemon has relieved its stand-in", || {
+        h1.ok("ss -Hltnp 'sport = :7946'").contains(&daemon)
+    });
+    // These take a few seconds, in which the stand-in gets its orders.
     wait_for_calls(4);
     h1.kill_daemon().unwrap();
     wait_for_calls(1);

@@ -56,6 +56,28 @@ fn assert_recovery_from_daemon_crashes(nodes: &[Host; 2], engines: [Engine; 2]) 
 }
 
 #[test]
+fn a_stand_in_ends_when_it_finds_a_docker_manager() {
+    let (lab, [docker, worker]) = hosts([Docker, Pontoon]);
+    swarm_init(&docker);
+    // Without gossip, the worker cannot tell its manager's engine.
+    docker.ok(
+        "nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }; \
+               add rule ip wall in th dport 7946 drop'",
+    );
+    swarm_join(&worker, &docker);
+    // The calls take a few seconds, in which the stand-in gets its orders.
+    docker.ok("timeout 60 tcpdump -n -c 4 -Q in -i eth0 tcp dst port 7946");
+    worker.kill_daemon().unwrap();
+    docker.ok("nft delete table ip wall");
+    wait_until(TIMEOUT, "the stand-in gives up", || {
+        std::fs::read_to_string(worker.log())
+            .unwrap()
+            .contains("a manager runs Docker")
+    });
+    lab.assert_clean();
+}
+
+#[test]
 fn lost_node_disappears_from_dns_and_peers() {
     let (lab, nodes) = swarm([Pontoon, Docker, Pontoon]);
     let [h1, h2, h3] = &nodes;
