@@ -148,7 +148,7 @@ impl PingMonitor {
 pub fn whole_capture(capture: &Background, from: &Host, to: &Host) -> String {
     let markers = || capture.output().matches(".9999: ").count();
     let before = markers();
-    // A busy tcpdump drops packets.
+    // The marker is repeated, because a busy tcpdump may drop it.
     crate::common::wait_until(20, "tcpdump prints a later packet", || {
         from.ok(&format!("bash -c 'echo last >/dev/udp/{}/9999'", to.addr));
         markers() > before

@@ -317,7 +317,7 @@ pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool)
 /// a state that was still allowed, so it is repeated, unless it hung.
 fn is_too_late(start: Instant, asked: Instant, seconds: u64) -> bool {
     let limit = Duration::from_secs(seconds);
-    let allowance = Duration::from_secs(5).min(limit / 2);
+    let allowance = (limit / 2).clamp(Duration::from_millis(1500), Duration::from_secs(5));
     asked >= start + limit || start.elapsed() > limit + allowance
 }
 

@@ -33,7 +33,7 @@ fn services_and_the_routing_mesh_work_on_encrypted_networks() {
         });
     }
 
-    let underlay = capture(&h2, "", "--immediate-mode -i eth0 udp port 4789");
+    let underlay = capture(&h2, "", "-i eth0 udp port 4789");
     h1.ok("docker network create -d overlay --opt encrypted --attachable app");
     h1.ok("docker network create -d overlay --opt encrypted --ingress ingress");
     h1.ok(&format!(

@@ -12,7 +12,10 @@ use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon, w
 
 /// Prints packets, once it has started.
 pub fn capture(host: &Host, prefix: &str, arguments: &str) -> Background {
-    let capture = Background::start(host, &format!("{prefix} tcpdump -l -n {arguments}"));
+    let capture = Background::start(
+        host,
+        &format!("{prefix} tcpdump -l -n --immediate-mode {arguments}"),
+    );
     wait_until(5, "tcpdump captures", || {
         capture.output().contains("listening")
     });

@@ -40,7 +40,7 @@ fn strangers_and_spoofed_macs_do_not_reach_containers() {
     let of_c2 = with(&unannounced, SOURCE_MAC, &to_c2[DESTINATION_MAC]);
     let arrives = |from: &Host, prefix: &str, packet: &[u8]| {
         let inside = format!("nsenter -t {} -n", pid(h1, "c1"));
-        let inside = capture(h1, &inside, "--immediate-mode -i eth0 udp port 9999");
+        let inside = capture(h1, &inside, "-i eth0 udp port 9999");
         send(from, prefix, packet, h1, 4789);
         send(h2, "", &with(&of_c2, SOURCE_PORT, &[0, 77]), h1, 4789);
         wait_until(5, "a genuine packet arrives afterwards", || {
@@ -94,7 +94,7 @@ fn container_cannot_send_with_the_mac_of_another() {
     }
     wait_until(10, "they are connected", || can_ping(h1, "thief", "server"));
     let inside = format!("nsenter -t {} -n", pid(h2, "server"));
-    let inside = capture(h2, &inside, "--immediate-mode -i eth0 udp port 9999");
+    let inside = capture(h2, &inside, "-i eth0 udp port 9999");
     let packet = vxlan_packet(h2, "server", "app");
     for (owner, port) in [("victim", 66), ("thief", 77)] {
         let mac = &vxlan_packet(h1, owner, "app")[DESTINATION_MAC];

@@ -32,6 +32,7 @@ pub(crate) fn tail_range(
     let mut oldest = Position::default();
     for number in files.numbers().doing(WHAT)?.into_iter().rev() {
         let Some(mut open) = files.open(number).doing(WHAT)? else {
+            // A rotation has deleted the file. Without an end, the caller searches again.
             return Ok((Position::default(), end.unwrap_or_default()));
         };
         let place = |offset| Position {

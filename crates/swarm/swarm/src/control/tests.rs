@@ -481,6 +481,7 @@ async fn nodes_are_only_demoted_or_removed_when_possible() {
         .store()
         .update(|tx| {
             tx.create(node("m", pb::NodeRole::Manager))?;
+            // This is the store's only member.
             tx.create(node("n1", pb::NodeRole::Manager))?;
             tx.create(node("w", pb::NodeRole::Worker))?;
             tx.create(task.clone())
