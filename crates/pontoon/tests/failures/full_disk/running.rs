@@ -6,7 +6,8 @@ use super::disk::{Disk, Fault, NOT_DOCKER, assert_clean};
 use crate::common::background::Background;
 use crate::common::mesh::start_mesh;
 use crate::common::{
-    Shell as _, TestLab, binary, skip_on_docker, start_daemon, swarm_init, swarm_join,
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, swarm_init,
+    swarm_join,
 };
 
 /// Something that the daemon writes, with shell commands for the times around the fault.
@@ -185,6 +186,10 @@ fn worker_catches_up_with_its_tasks_and_its_promotion() {
     );
     disk.end(Fault::ReadOnly);
     disk.eventually("tasks.db", "grep -q marker-two $D/swarm/worker/tasks.db");
+    // A task that starts or ends frees blocks, which would be room for the certificate.
+    eventually_eq(70, "Shutdown".to_owned(), || {
+        manager.ok("docker service ps --format '{{.DesiredState}}' once")
+    });
 
     disk.begin(Fault::NoSpace);
     manager.ok("docker node promote h1");
