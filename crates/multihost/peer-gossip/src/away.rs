@@ -66,7 +66,8 @@ pub fn stop_network(name: &str) -> String {
     format!("stop.{name}")
 }
 
-/// Announces the endpoints until their channel is closed, or the leader gives up this node.
+/// Announces the endpoints until their channel is closed, the leader gives up this node, or a
+/// manager turns out to run Docker.
 pub async fn stand_in(
     role: Role,
     mut endpoints: watch::Receiver<LocalEndpoints>,

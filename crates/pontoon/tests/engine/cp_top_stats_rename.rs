@@ -69,7 +69,7 @@ fn cp_top_stats_prune_df_and_rename() {
         "Images 1 1\nContainers 1 1"
     );
 
-    // The name that must be unknown is not `c1`, which may be the beginning of the id.
+    // Two renames, because `c1` may still match the beginning of the id.
     h1.ok("docker rename c1 former && docker rename former renamed && docker exec renamed true");
     assert_eq!(h1.sh("docker exec former true").status, 1);
     assert_eq!(inspect(&h1, "renamed", "{{.Name}}"), "/renamed");

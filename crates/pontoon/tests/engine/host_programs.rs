@@ -220,7 +220,7 @@ fn a_current_crun_is_chosen_and_confines_as_runc_does() {
 
 #[test]
 fn a_client_attaches_while_the_runtime_starts_the_container() {
-    if skip_on_docker("Docker's clients wait for the end of a start") {
+    if skip_on_docker("Docker does not use conmon") {
         return;
     }
     let lab = TestLab::without_daemons(&[1]);

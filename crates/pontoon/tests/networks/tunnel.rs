@@ -503,7 +503,8 @@ fn hosts_tell_how_they_compute_spis() {
     // a running one drops a repeated probe as a replay.
     eventually_eq(10, expected, || {
         let _processes = hashes.map(start);
-        let (own, others) = (h1.addr, [h2.addr, h3.addr, without_keys.addr].into());
+        let own = h1.addr;
+        let others = [h2.addr, h3.addr, without_keys.addr].into();
         let key = key.clone();
         let probe = move || tunnel::probe_spi_hashes(own, &key, &others).unwrap();
         netstate::run_in_netns(&h1.netns(), probe).unwrap()

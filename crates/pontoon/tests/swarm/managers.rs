@@ -7,7 +7,7 @@ use crate::common::{
     wait_until,
 };
 
-/// What `docker node ls` says about the managers, in one line, or its error while the leader changes.
+/// Returns the managers' states in one line, or the error of `docker node ls` during an election.
 fn manager_states(host: &lab::Host) -> String {
     let mut states: Vec<_> = host
         .sh("docker node ls --format '{{.ManagerStatus}}' 2>&1")

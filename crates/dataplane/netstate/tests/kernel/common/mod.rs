@@ -73,8 +73,8 @@ fn inside(ns: &str, command: &str) -> String {
     format!("nsenter --net={DIR}/{ns} {command}")
 }
 
-/// Waits until it holds, and says how long that took. Fails if a poll that began after a second
-/// says no.
+/// Waits until the condition holds, and returns how long that took. Fails if it is false in a poll
+/// that began after a second.
 pub async fn within_a_second(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
     let start = Instant::now();
     let mut asked = Duration::ZERO;
