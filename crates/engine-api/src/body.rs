@@ -66,7 +66,7 @@ fn content_type(headers: &HeaderMap) -> &str {
 /// Streams a request body. The client is slowed down to the speed at which the chunks are consumed.
 pub fn chunks(body: Body) -> engine::Chunks {
     let (sender, receiver) = mpsc::channel(4);
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let mut stream = body.into_data_stream();
         while let Some(chunk) = stream.next().await {
             let chunk = chunk.map_err(|e| Error::invalid(format!("reading the request body: {e}")));

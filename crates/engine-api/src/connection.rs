@@ -126,7 +126,7 @@ where
             request
         });
         let served = serve_one(io, service, has_asked, stop.clone());
-        tasks.spawn(async move {
+        tasks.spawn(boxed::future(async move {
             let in_time = async {
                 match first_request {
                     Some(first_request) => first_request.await,
@@ -137,7 +137,7 @@ where
                 () = served => {}
                 Err(error) = in_time => tracing::debug!(%error, "closing a silent connection"),
             }
-        });
+        }));
     }
     drop(listener);
     tasks.close();
@@ -173,7 +173,8 @@ async fn serve_one<S>(
         request.extensions_mut().insert(certificates.clone());
         request.map(Body::new)
     });
-    let service = TowerToHyperService::new(service);
+    // With a box, hyper's server is compiled once for each kind of socket, whatever it serves.
+    let service = TowerToHyperService::new(service.boxed_clone());
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(io), service);
     let mut connection = pin!(connection);
     let served = async {

@@ -68,7 +68,7 @@ impl Drop for DrainOnDrop {
         }
         let rest = std::mem::take(&mut self.0).into_data_stream();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(drain(rest));
+            runtime.spawn(boxed::future(drain(rest)));
         }
     }
 }

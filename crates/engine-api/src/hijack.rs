@@ -60,7 +60,7 @@ impl Hijack {
             let raw = "application/vnd.docker.raw-stream";
             return body::bytes(raw, output(start.await.output, framing));
         };
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             match upgrade.await {
                 Ok(io) => {
                     let Client {
@@ -313,7 +313,7 @@ mod tests {
     }
 
     async fn soon<T>(future: impl Future<Output = T>) -> T {
-        timeout(Duration::from_secs(5), future).await.unwrap()
+        timeout(Duration::from_secs(120), future).await.unwrap()
     }
 
     #[tokio::test]

@@ -34,6 +34,7 @@ mod params;
 mod remote;
 mod reply;
 mod routes;
+mod routing;
 mod serve;
 pub mod system;
 #[cfg(test)]

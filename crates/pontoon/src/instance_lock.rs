@@ -96,7 +96,7 @@ pub async fn lock_namespace(mark: &str, data_root: &Path) -> Result<()> {
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let data_root = data_root.display().to_string();
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         loop {
             match listener.accept().await {
                 Ok((mut client, _)) => drop(client.write_all(data_root.as_bytes()).await),

@@ -34,7 +34,7 @@ pub async fn is_host_stopping() -> bool {
 /// Reports regularly that the daemon still runs its tasks, if the unit has a `WatchdogSec`. systemd restarts a daemon that does not.
 pub fn start_watchdog() {
     if let Some(limit) = sd_notify::watchdog_enabled() {
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             loop {
                 notify(NotifyState::Watchdog);
                 tokio::time::sleep(limit / 3).await;

@@ -1,8 +1,8 @@
-//! Generates code from the files in `proto/`, with protox instead of `protoc`.
+//! Generates code from the files in `proto/`.
 
 use std::path::PathBuf;
 
-use tonic_prost_build::FileDescriptorSet;
+use tonic_prost_build::{Config, FileDescriptorSet};
 
 const SHARED_NETWORK: &str = ".docker.swarmkit.v1.SharedNetwork";
 
@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "watch",
     ]
     .map(|name| dir.join(name).with_extension("proto"));
-    let mut descriptors = protox::compile(files, [dir])?;
+    let mut descriptors = Config::new().load_fds(&files, &[dir])?;
     share_networks(&mut descriptors).ok_or("NetworkAttachment has no network")?;
     // Ordered maps, so that equal objects have equal bytes and iteration is deterministic.
     tonic_prost_build::configure()

@@ -73,7 +73,7 @@ impl Nodes {
             let node = TokioIo::new(node.map_err(Error::unavailable)?);
             let cut_streams = self.cut_streams.clone();
             let path: String = target.split('?').take(1).collect();
-            tokio::spawn(hijack::splice(client, node, move || cut_streams.add(&path)));
+            boxed::spawn(hijack::splice(client, node, move || cut_streams.add(&path)));
         }
         response.headers_mut().remove(header::TRANSFER_ENCODING);
         Ok(response)

@@ -10,7 +10,6 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::State;
 use axum::http::Method;
-use axum::routing::{get, post};
 use engine_types::Error;
 use engine_types::traffic::{Path, Traffic};
 use swarm_node::{PathListing, Phase, SetAnywhere};
@@ -19,6 +18,7 @@ use crate::backend::Api;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::{Reply, ok};
+use crate::routing::{get, post};
 
 /// Longer than a node probes its paths.
 const TIMEOUT: Duration = Duration::from_secs(10);

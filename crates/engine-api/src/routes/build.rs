@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
 use builder::{BuildOptions, BuildkitOptions, PruneLimits};
@@ -18,6 +17,7 @@ use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
 use crate::reply::{Reply, ok};
+use crate::routing::post;
 
 pub fn routes() -> Router<Api> {
     Router::new()

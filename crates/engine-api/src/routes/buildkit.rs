@@ -4,13 +4,13 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use axum::routing::post;
 use engine_types::Error;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
 use crate::backend::Api;
 use crate::reply::Reply;
+use crate::routing::post;
 
 pub fn routes() -> Router<Api> {
     Router::new()
@@ -53,7 +53,7 @@ where
     {
         return Err(Error::invalid("the request must ask for an upgrade to h2c").into());
     }
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Ok(io) = hyper::upgrade::on(request).await {
             serve(TokioIo::new(io)).await;
         }

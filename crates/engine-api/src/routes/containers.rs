@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
-use axum::routing::{get, post};
 use engine::CommitOptions;
 use engine_types::container::{Config, ContainerUpdate, CreateRequest, InspectResponse};
 use engine_types::{Error, Result, id};
@@ -13,6 +12,7 @@ use crate::backend::Api;
 use crate::body::{self, Json};
 use crate::params::Params;
 use crate::reply::{Reply, created, no_content, ok, ok_empty};
+use crate::routing::{delete, get, post};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
@@ -21,7 +21,7 @@ pub fn routes() -> Router<Api> {
         .route("/containers/create", post(create))
         .route("/containers/json", get(list))
         .route("/containers/prune", post(prune))
-        .route("/containers/{id}", axum::routing::delete(remove))
+        .route("/containers/{id}", delete(remove))
         .route("/containers/{id}/json", get(inspect))
         .route("/containers/{id}/changes", get(changes))
         .route("/containers/{id}/top", get(top))

@@ -2,13 +2,13 @@
 
 use axum::Router;
 use axum::extract::{Extension, State};
-use axum::routing::get;
 use engine_types::{Error, Filters, Result};
 use serde_json::{Value, json};
 
 use crate::backend::{Api, Backend};
 use crate::params::Params;
 use crate::reply::{Reply, ok};
+use crate::routing::get;
 use crate::version::ApiVersion;
 
 const KINDS: [&str; 4] = ["build-cache", "container", "image", "volume"];

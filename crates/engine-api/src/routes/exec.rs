@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
-use axum::routing::{get, post};
 use engine_types::Error;
 use engine_types::container::{ExecCreateResponse, ExecOptions, ExecStartOptions};
 
@@ -14,6 +13,7 @@ use crate::framing::Framing;
 use crate::hijack::Hijack;
 use crate::params::Params;
 use crate::reply::{Reply, created, ok, ok_empty};
+use crate::routing::{get, post};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {

@@ -5,7 +5,6 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
-use axum::routing::post;
 use engine_types::{Error, Result};
 use hyper_util::rt::TokioIo;
 
@@ -15,6 +14,7 @@ use crate::hijack::{splice, switching_protocols};
 use crate::params::Params;
 use crate::remote::{Nodes, read_json};
 use crate::reply::{Reply, no_content};
+use crate::routing::post;
 
 const CONTENT_TYPE: &str = "application/octet-stream";
 /// How many tasks are tried for one connection.
@@ -64,7 +64,7 @@ async fn to_service(
         };
         match connect.await {
             Ok(node) => {
-                tokio::spawn(splice(
+                boxed::spawn(splice(
                     hyper::upgrade::on(request),
                     TokioIo::new(node),
                     || (),
@@ -92,7 +92,7 @@ async fn to_container(
         .cluster
         .connect_to_port(&id, port(&params)?)
         .await?;
-    tokio::spawn(splice(hyper::upgrade::on(request), server, || ()));
+    boxed::spawn(splice(hyper::upgrade::on(request), server, || ()));
     Ok(switching_protocols(CONTENT_TYPE))
 }
 

@@ -4,7 +4,6 @@ use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
-use axum::routing::{get, post};
 use engine_types::Error;
 use serde_json::json;
 
@@ -12,6 +11,7 @@ use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
 use crate::reply::{Reply, ok, page_not_found};
+use crate::routing::{delete, get, post};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
@@ -24,7 +24,9 @@ pub fn routes() -> Router<Api> {
         .route("/images/search", get(search))
         .route(
             "/images/{*name}",
-            get(get_by_name).post(post_by_name).delete(remove),
+            get(get_by_name)
+                .merge(post(post_by_name))
+                .merge(delete(remove)),
         )
         .route("/auth", post(log_in))
         .route("/distribution/{*name}", get(distribution))

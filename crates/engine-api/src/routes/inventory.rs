@@ -5,7 +5,6 @@ use std::net::{IpAddr, UdpSocket};
 
 use axum::Router;
 use axum::extract::State;
-use axum::routing::get;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use engine::Engine;
@@ -18,6 +17,7 @@ use crate::backend::Api;
 use crate::client::FromManager;
 use crate::params::Params;
 use crate::reply::{Reply, ok};
+use crate::routing::get;
 
 pub type Labels = BTreeMap<String, String>;
 

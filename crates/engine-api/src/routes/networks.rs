@@ -1,7 +1,6 @@
 //! `/networks`.
 
 use axum::extract::{Path, State};
-use axum::routing::{get, post};
 use axum::{Extension, Router};
 use engine_types::network::{ConnectOptions, CreateRequest, DisconnectOptions, Inspect};
 use serde::Serialize;
@@ -11,6 +10,7 @@ use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
 use crate::reply::{Reply, created, no_content, ok, ok_empty};
+use crate::routing::{delete, get, post};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
@@ -19,7 +19,7 @@ pub fn routes() -> Router<Api> {
         .route("/networks/", get(list))
         .route("/networks/create", post(create))
         .route("/networks/prune", post(prune))
-        .route("/networks/{id}", get(inspect).delete(remove))
+        .route("/networks/{id}", get(inspect).merge(delete(remove)))
         .route("/networks/{id}/connect", post(connect))
         .route("/networks/{id}/disconnect", post(disconnect))
 }

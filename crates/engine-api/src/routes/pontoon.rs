@@ -24,7 +24,6 @@ use axum::Router;
 use axum::extract::{Path, RawQuery, State};
 use axum::http::header;
 use axum::response::IntoResponse as _;
-use axum::routing::{delete, get, post};
 use engine_types::traffic::Traffic;
 use engine_types::{Error, ErrorKind};
 use serde::Serialize;
@@ -38,6 +37,7 @@ use crate::client::FromManager;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::{Reply, no_content, ok};
+use crate::routing::{delete, get, post};
 
 pub fn routes() -> Router<Api> {
     Router::new()
@@ -54,7 +54,7 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/detach", post(detach))
         .route(
             "/pontoon/join-tokens",
-            get(join_tokens).post(create_join_token),
+            get(join_tokens).merge(post(create_join_token)),
         )
         .route("/pontoon/join-tokens/remove", post(remove_join_token))
         .route("/pontoon/rotate-keys", post(rotate_keys))

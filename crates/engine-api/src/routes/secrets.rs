@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::routing::{get, post};
 use engine_types::reference::{Unresolved, find};
 use engine_types::swarm::{Config, ConfigCreateResponse, ConfigSpec};
 use engine_types::swarm::{Secret, SecretCreateResponse, SecretSpec};
@@ -12,16 +11,17 @@ use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
 use crate::reply::{Reply, created, no_content, ok, ok_empty};
+use crate::routing::{delete, get, post};
 
 pub fn routes() -> Router<Api> {
     Router::new()
         .route("/secrets", get(secrets))
         .route("/secrets/create", post(secret_create))
-        .route("/secrets/{id}", get(secret).delete(secret_remove))
+        .route("/secrets/{id}", get(secret).merge(delete(secret_remove)))
         .route("/secrets/{id}/update", post(secret_update))
         .route("/configs", get(configs))
         .route("/configs/create", post(config_create))
-        .route("/configs/{id}", get(config).delete(config_remove))
+        .route("/configs/{id}", get(config).merge(delete(config_remove)))
         .route("/configs/{id}/update", post(config_update))
 }
 

@@ -3,7 +3,6 @@
 use axum::Router;
 use axum::extract::{Extension, Path, State};
 use axum::http::HeaderMap;
-use axum::routing::{get, post};
 use engine_types::swarm::ServiceSpec;
 use engine_types::{Error, Result};
 
@@ -13,13 +12,14 @@ use crate::params::Params;
 use crate::reply::{Reply, created, ok, ok_empty};
 use crate::routes::images::registry_auth;
 use crate::routes::streams::{log_response, service_log_options};
+use crate::routing::{delete, get, post};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
     Router::new()
         .route("/services", get(list))
         .route("/services/create", post(create))
-        .route("/services/{id}", get(inspect).delete(remove))
+        .route("/services/{id}", get(inspect).merge(delete(remove)))
         .route("/services/{id}/update", post(update))
         .route("/services/{id}/logs", get(logs))
 }

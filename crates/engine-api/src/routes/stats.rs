@@ -2,13 +2,13 @@
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::routing::get;
 use futures_util::StreamExt;
 
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
 use crate::reply::Reply;
+use crate::routing::get;
 
 pub fn routes() -> Router<Api> {
     Router::new().route("/containers/{id}/stats", get(stats))

@@ -9,7 +9,6 @@ use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use engine::{Attached, LogOptions, WaitCondition};
 use engine_types::container::{WaitExitError, WaitResponse};
 use engine_types::{Error, Result};
@@ -22,6 +21,7 @@ use crate::framing::Framing;
 use crate::hijack::{self, Hijack};
 use crate::params::Params;
 use crate::reply::{Reply, ok_empty};
+use crate::routing::{get, head, post, put};
 use crate::version::ApiVersion;
 use crate::websocket;
 
@@ -39,7 +39,9 @@ pub fn routes() -> Router<Api> {
         .route("/containers/{id}/export", get(export))
         .route(
             "/containers/{id}/archive",
-            get(archive_get).head(archive_head).put(archive_put),
+            get(archive_get)
+                .merge(head(archive_head))
+                .merge(put(archive_put)),
         )
 }
 

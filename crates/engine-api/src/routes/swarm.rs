@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::extract::{Extension, Path, State};
-use axum::routing::{get, post};
 use engine_types::swarm::{
     InitRequest, JoinRequest, NodeSpec, Spec, UnlockKeyResponse, UnlockRequest,
 };
@@ -13,6 +12,7 @@ use crate::body::Json;
 use crate::params::Params;
 use crate::reply::{Reply, ok, ok_empty};
 use crate::routes::streams::{log_response, service_log_options};
+use crate::routing::{delete, get, post};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
@@ -25,7 +25,7 @@ pub fn routes() -> Router<Api> {
         .route("/swarm/unlockkey", get(unlock_key))
         .route("/swarm/unlock", post(unlock))
         .route("/nodes", get(nodes))
-        .route("/nodes/{id}", get(node).delete(node_remove))
+        .route("/nodes/{id}", get(node).merge(delete(node_remove)))
         .route("/nodes/{id}/update", post(node_update))
         .route("/tasks", get(tasks))
         .route("/tasks/{id}", get(task))

@@ -6,7 +6,6 @@ use axum::Router;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use engine_types::Error;
 use engine_types::system::DeviceInfo;
 use futures_util::StreamExt;
@@ -16,11 +15,12 @@ use crate::body;
 use crate::events::EventQuery;
 use crate::params::Params;
 use crate::reply::{Reply, ok};
+use crate::routing::{get, head};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
     Router::new()
-        .route("/_ping", get(ping).head(ping_head))
+        .route("/_ping", get(ping).merge(head(ping_head)))
         .route("/version", get(version))
         .route("/info", get(info))
         .route("/events", get(events))

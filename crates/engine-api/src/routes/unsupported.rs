@@ -2,11 +2,12 @@
 
 use axum::Router;
 use axum::extract::Path;
-use axum::routing::{MethodRouter, delete, get};
+use axum::routing::MethodRouter;
 use engine_types::Error;
 
 use crate::backend::Api;
 use crate::reply::{Reply, ok};
+use crate::routing::{delete, get};
 
 const CHECKPOINT: &str = "checkpoints are not supported by this engine";
 const MANAGED_PLUGIN: &str = "managed plugins are not supported by this engine: run the plugin as a service or in a container, with its \

@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::extract::{Extension, Path, State};
-use axum::routing::{get, post};
 use engine_types::Error;
 use engine_types::volume::{CreateRequest, ListResponse};
 
@@ -10,6 +9,7 @@ use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
 use crate::reply::{Reply, created, no_content, ok};
+use crate::routing::{delete, get, post, put};
 use crate::version::ApiVersion;
 
 pub fn routes() -> Router<Api> {
@@ -17,7 +17,10 @@ pub fn routes() -> Router<Api> {
         .route("/volumes", get(list))
         .route("/volumes/create", post(create))
         .route("/volumes/prune", post(prune))
-        .route("/volumes/{name}", get(inspect).put(update).delete(remove))
+        .route(
+            "/volumes/{name}",
+            get(inspect).merge(put(update)).merge(delete(remove)),
+        )
 }
 
 async fn list(State(api): State<Api>, params: Params) -> Reply {

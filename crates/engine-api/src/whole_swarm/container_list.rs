@@ -3,7 +3,6 @@
 use axum::Router;
 use axum::extract::State;
 use axum::http::Method;
-use axum::routing::get;
 use engine_types::{Filters, Result};
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
@@ -18,6 +17,7 @@ use crate::backend::Api;
 use crate::params::Params;
 use crate::remote::{LISTING_TIMEOUT, Nodes};
 use crate::reply::Reply;
+use crate::routing::get;
 
 pub fn routes() -> Router<Api> {
     Router::new().route("/containers/json", get(list))

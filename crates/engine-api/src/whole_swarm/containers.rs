@@ -3,7 +3,6 @@
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{Method, Uri};
-use axum::routing::{any, delete, get, post};
 use engine_types::{Error, Result};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
@@ -18,6 +17,7 @@ use crate::body;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::{Reply, ok};
+use crate::routing::{any, delete, get, post};
 
 pub fn routes() -> Router<Api> {
     Router::new()

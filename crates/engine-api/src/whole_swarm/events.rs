@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::routing::get;
 use engine_types::Result;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, future, stream};
@@ -28,6 +27,7 @@ use crate::events::EventQuery;
 use crate::params::Params;
 use crate::remote::{LISTING_TIMEOUT, Nodes, read_json, silence};
 use crate::reply::Reply;
+use crate::routing::get;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The bytes of one node's past events that are held for sorting. The rest follows unsorted.
@@ -68,7 +68,7 @@ async fn events(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
     past.sort_by_key(|event| event["timeNano"].as_i64());
     let (sender, receiver) = mpsc::channel(16);
     let cluster = api.backend.cluster.clone();
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         tokio::select! {
             () = sender.closed() => {}
             () = subscription.follow_all(cluster, sources, &sender) => {}
@@ -128,7 +128,7 @@ impl Subscription {
             for source in new.drain(..) {
                 followed.insert(
                     source.node.id.clone(),
-                    tasks.spawn(source.follow(sender.clone())),
+                    tasks.spawn(boxed::future(source.follow(sender.clone()))),
                 );
             }
             if self.is_over() {

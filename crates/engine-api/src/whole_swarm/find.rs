@@ -112,7 +112,7 @@ pub async fn search(
             task: task.map(|task| task.name.clone()),
         };
         // It outlives the search, so that a late answer shows that the node is back.
-        answers.push(tokio::spawn(question.ask(nodes.clone())));
+        answers.push(boxed::spawn(question.ask(nodes.clone())));
     }
     let mut search = Search {
         found: Vec::new(),

@@ -7,7 +7,6 @@ use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::IntoResponse as _;
-use axum::routing::{get, post};
 use engine_types::{Error, ErrorKind, Result};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
@@ -23,6 +22,7 @@ use crate::body;
 use crate::params::Params;
 use crate::remote::{Answers, Nodes, read_json, silence};
 use crate::reply::Reply;
+use crate::routing::{delete, get, post};
 
 const NAME_LISTS: [&str; 2] = ["RepoTags", "RepoDigests"];
 
@@ -30,7 +30,10 @@ pub fn routes() -> Router<Api> {
     Router::new()
         .route("/images/json", get(list))
         .route("/images/create", post(pull))
-        .route("/images/{*name}", get(by_name).post(by_name).delete(remove))
+        .route(
+            "/images/{*name}",
+            get(by_name).merge(post(by_name)).merge(delete(remove)),
+        )
 }
 
 async fn list(State(api): State<Api>, nodes: Nodes, params: Params, uri: Uri) -> Reply {

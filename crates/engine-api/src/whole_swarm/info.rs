@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
-use axum::routing::get;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 
@@ -11,6 +10,7 @@ use super::messages::{Local, add, set};
 use crate::backend::Api;
 use crate::remote::{Nodes, read_json};
 use crate::reply::Reply;
+use crate::routing::get;
 
 const TOTALS: [&str; 7] = [
     "Containers",

@@ -5,7 +5,6 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::request::Parts;
-use axum::routing::{get, post};
 use engine_types::network::{ConnectOptions, CreateOptions, CreateRequest, DisconnectOptions};
 use engine_types::{Error, ErrorKind, Result};
 use serde_json::{Map, Value};
@@ -21,6 +20,7 @@ use crate::body::{self, Json};
 use crate::params::Params;
 use crate::remote::{Nodes, read_json};
 use crate::reply::{Reply, no_content, page_not_found};
+use crate::routing::{delete, get, post};
 
 /// How long the managers may take to hear that a network's last container has gone.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +32,9 @@ pub fn routes() -> Router<Api> {
         .route("/networks/create", post(create))
         .route(
             "/networks/{*name}",
-            get(inspect).post(connect_or_disconnect).delete(remove),
+            get(inspect)
+                .merge(post(connect_or_disconnect))
+                .merge(delete(remove)),
         )
 }
 

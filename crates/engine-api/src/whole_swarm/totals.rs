@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{Method, Uri};
-use axum::routing::{get, post};
 use engine_types::Filters;
 use serde_json::json;
 
@@ -16,6 +15,7 @@ use crate::backend::Api;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::Reply;
+use crate::routing::{get, post};
 
 pub fn routes() -> Router<Api> {
     Router::new()

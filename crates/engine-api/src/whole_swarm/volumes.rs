@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::Method;
-use axum::routing::{get, post};
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Filters, Result};
 use serde_json::{Value, json};
@@ -20,6 +19,7 @@ use crate::body::Json;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::{Reply, no_content};
+use crate::routing::{delete, get, post};
 
 const PROJECT: &str = "com.docker.compose.project";
 /// Marks a project's volume whose node the user chose. The project's other volumes do not follow it.
@@ -29,7 +29,7 @@ pub fn routes() -> Router<Api> {
     Router::new()
         .route("/volumes", get(list))
         .route("/volumes/create", post(create))
-        .route("/volumes/{*name}", get(inspect).delete(remove))
+        .route("/volumes/{*name}", get(inspect).merge(delete(remove)))
 }
 
 async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Params) -> Reply {

@@ -30,7 +30,7 @@ impl Builder {
             buildkit: Arc::new(Supervisor::new(engine)),
         };
         let classic = builder.classic.clone();
-        tokio::spawn(async move { classic.tidy_cache(true).await });
+        boxed::spawn(async move { classic.tidy_cache(true).await });
         builder
     }
 

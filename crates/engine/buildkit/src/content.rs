@@ -157,7 +157,7 @@ impl Store {
             Err(_) => {}
         }
         let (answers, answered) = mpsc::channel(1);
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let last = self.store(first, rest, &answers).await;
             let _ = answers.send(last.map(grpc::encode)).await;
         });

@@ -61,8 +61,8 @@ async fn answer(daemon: Arc<Daemon>, request: Request) -> Response {
         SESSION => {
             let handler = |incoming: tonic::Streaming<_>| async move {
                 let (io, outgoing, pipe) = session::tunnel();
-                tokio::spawn(session::receive(incoming, pipe));
-                tokio::spawn(session::serve_session(daemon, headers, io));
+                boxed::spawn(session::receive(incoming, pipe));
+                boxed::spawn(session::serve_session(daemon, headers, io));
                 Ok(outgoing.map(Ok).boxed())
             };
             grpc::answer(request, handler).await

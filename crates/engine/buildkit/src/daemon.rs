@@ -26,7 +26,7 @@ impl Daemon {
         let connected = Client::new(Box::new(socket)).await;
         let (client, connection) =
             connected.map_err(|error| Error::system(format!("connect to buildkitd: {error}")))?;
-        tokio::spawn(connection);
+        boxed::spawn(connection);
         Ok(Arc::new(Self {
             client,
             engine,

@@ -28,7 +28,7 @@ impl Exchange {
         let (news, incoming) = mpsc::channel(64);
         let store = hosts.store.clone();
         let watch = follow_hosts(hosts, host.address, news.clone());
-        let watch = AbortOnDropHandle::new(tokio::spawn(watch));
+        let watch = AbortOnDropHandle::new(boxed::spawn(watch));
         Self {
             publisher: Publisher::new(store.clone(), host.clone()),
             store,
@@ -50,7 +50,7 @@ impl PeerExchange for Exchange {
                 watches.entry(network.clone()).or_insert_with(|| {
                     let (store, host) = (self.store.clone(), self.host.id.clone());
                     let follow = follow_network(store, host, network.clone(), self.news.clone());
-                    AbortOnDropHandle::new(tokio::spawn(follow))
+                    AbortOnDropHandle::new(boxed::spawn(follow))
                 });
             }
         }

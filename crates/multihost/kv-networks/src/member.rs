@@ -74,7 +74,7 @@ impl Member {
         networks.set_control_plane(Scope::Global, Some(plane));
         let stop = watch::Sender::default();
         let (member, stopped) = (shared.clone(), stop.subscribe());
-        let task = tokio::spawn(async move {
+        let task = boxed::spawn(async move {
             let exchange = &exchange;
             let role = (!address.is_unspecified()).then_some(&member.config);
             tokio::select! {

@@ -60,7 +60,7 @@ pub async fn listen(node: Arc<Node>, listener: TcpListener) {
             }
         };
         let (node, handshakes, hosts) = (node.clone(), handshakes.clone(), hosts.clone());
-        connections.spawn(async move {
+        connections.spawn(boxed::future(async move {
             // The listener sees IPv4 addresses as IPv6 ones.
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             let served = async {
@@ -74,7 +74,7 @@ pub async fn listen(node: Arc<Node>, listener: TcpListener) {
                 serve(&node, connection, from).await
             };
             (from.ip(), served.await)
-        });
+        }));
     }
 }
 
@@ -251,7 +251,7 @@ pub async fn follow_members(node: Arc<Node>) {
             followed.entry((id, number)).or_insert_with(|| {
                 let keys = rekey::keep_fresh(node.clone(), id, number);
                 let connection = follow_member(node.clone(), id, number, name);
-                tasks.spawn(async { tokio::join!(keys, connection) })
+                tasks.spawn(boxed::future(async { tokio::join!(keys, connection) }))
             });
         }
         while tasks.try_join_next().is_some() {}

@@ -324,7 +324,7 @@ pub mod tests {
 
             let (listener, address) = listen().await;
             let acceptor = TlsAcceptor::from(old_server.clone());
-            let server = tokio::spawn(async move {
+            let server = boxed::spawn(async move {
                 for _ in 0..2 {
                     let _ = acceptor.accept(listener.accept().await.unwrap().0).await;
                 }

@@ -84,14 +84,20 @@ impl Running {
         let data_path = Arc::new(data_path);
         data_path.update().await?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(connections::listen(node.clone(), listener));
-        tasks.spawn(connections::follow_members(node.clone()));
+        tasks.spawn(boxed::future(connections::listen(node.clone(), listener)));
+        tasks.spawn(boxed::future(connections::follow_members(node.clone())));
         for host in &around.hosts {
-            tasks.spawn(connections::follow_named(node.clone(), host.clone()));
+            tasks.spawn(boxed::future(connections::follow_named(
+                node.clone(),
+                host.clone(),
+            )));
         }
-        tasks.spawn(data_path.clone().follow());
-        tasks.spawn(maintenance::share_addresses(node.clone()));
-        tasks.spawn(maintenance::forget_networks(node.clone(), networks.clone()));
+        tasks.spawn(boxed::future(data_path.clone().follow()));
+        tasks.spawn(boxed::future(maintenance::share_addresses(node.clone())));
+        tasks.spawn(boxed::future(maintenance::forget_networks(
+            node.clone(),
+            networks.clone(),
+        )));
         info!(host = %node.id, address = %node.own_address(), "mesh started");
         let since = Instant::now();
         let running = Self {

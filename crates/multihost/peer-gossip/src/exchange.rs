@@ -181,7 +181,7 @@ impl PeerExchange for GossipExchange {
             }
         };
         send();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             tokio::time::sleep(REPEAT).await;
             send();
         });

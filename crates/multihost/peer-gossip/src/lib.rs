@@ -79,7 +79,7 @@ impl PeerGossip {
         let managers = self.managers.subscribe();
         let bootstrap = self.bootstrap.subscribe();
         let stand_in = self.stand_in.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn(boxed::future(async move {
             let role = || async {
                 let managers = managers.borrow().clone();
                 // Docker's leader would replace the tasks, and both copies would get connections.
@@ -91,7 +91,7 @@ impl PeerGossip {
                 Some(Role::of(&agent, settings, managers, bootstrap).await)
             };
             stand_in.keep_ready(&networks, role).await;
-        });
+        }));
     }
 
     pub fn set_keys(&self, keys: Vec<Vec<u8>>) {

@@ -30,7 +30,7 @@ impl Ingress {
         change: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Result<()> {
         let lock = self.changing.clone().lock_owned().await;
-        let task = tokio::spawn(async move {
+        let task = boxed::spawn(async move {
             let _lock = lock;
             change.await
         });

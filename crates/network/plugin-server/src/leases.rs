@@ -170,7 +170,7 @@ impl Leases {
             state.activations
         };
         let leases = self.clone();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             tokio::time::sleep(leases.grace).await;
             leases.release_unconfirmed(activation).await;
         });

@@ -67,7 +67,7 @@ pub async fn serve(
             () = &mut shutdown => break,
         };
         if let Some(permit) = clients.admit((&stream).into()) {
-            tokio::spawn(connection(stream, server.clone(), permit));
+            boxed::spawn(connection(stream, server.clone(), permit));
         }
     }
     // Waits for calls that are still running.
@@ -102,7 +102,7 @@ async fn answer(request: Request<Incoming>, server: Arc<Server>) -> Response<Ful
         Err(error) => return response(StatusCode::BAD_REQUEST, &error_body(&error.to_string())),
     };
     // In a task of its own, so that the call is completed even if the engine closes the connection.
-    let called = tokio::spawn(async move {
+    let called = boxed::spawn(async move {
         let answer = dispatch::call(&server, &method, &body).await;
         match &answer {
             dispatch::Answer::Refused(error) => tracing::info!(method, %error, "request refused"),

@@ -44,7 +44,7 @@ impl Server {
             state.endpoints.keys().cloned().collect()
         };
         let cleanup = Arc::downgrade(&server);
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             tokio::time::sleep(config.grace).await;
             if let Some(server) = cleanup.upgrade() {
                 server.remove_abandoned(known).await;

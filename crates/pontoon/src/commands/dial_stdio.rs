@@ -19,7 +19,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         .build()?;
     let copied = runtime.block_on(async {
         let (mut from_daemon, mut to_daemon) = split(api_client::connect(&host(matches)).await?);
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let _ = copy(&mut stdin(), &mut to_daemon).await;
             to_daemon.shutdown().await
         });

@@ -60,7 +60,7 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     // `localhost` often means ::1, where it must not lead to another program.
     match TcpListener::bind((Ipv6Addr::LOCALHOST, address.port())).await {
         Ok(v6) => {
-            tokio::spawn(serve(v6, host.clone(), path.clone()));
+            boxed::spawn(serve(v6, host.clone(), path.clone()));
         }
         Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(error).with_context(hint),
         Err(_) => {}
@@ -73,7 +73,7 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
 async fn serve(listener: TcpListener, host: String, path: String) {
     loop {
         let (client, _) = admission::accept(|| listener.accept()).await;
-        tokio::spawn(forward(client, host.clone(), path.clone()));
+        boxed::spawn(forward(client, host.clone(), path.clone()));
     }
 }
 

@@ -24,7 +24,7 @@ pub async fn follow(settings: &Settings, kernel: &NetState) -> Result<()> {
     let discovery = Discovery::new(settings.exec_root.join("flannel.env"));
     let (kernel, firewall) = (kernel.clone(), settings.firewall.clone());
     let mut result = update(&discovery, &kernel, &firewall).await;
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         loop {
             if let Err(error) = result {
                 let error = format!("{error:#}");

@@ -195,7 +195,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         authorization,
     };
     if let Some(listener) = metrics {
-        tokio::spawn(engine_api::serve_metrics(listener, backend.clone()));
+        boxed::spawn(engine_api::serve_metrics(listener, backend.clone()));
     }
     let mut api = ApiServers::start(
         listeners,
@@ -323,7 +323,7 @@ async fn start_networks(
         cnm::Controller::start(config, kernel, drivers::all(), Some(plugins), sender).await;
     let networks = networks.context("cannot restore the networks")?;
     let events = events.clone();
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         while let Some(e) = network_events.recv().await {
             events.publish("network", e.action, &e.network_id, e.attributes, e.scope);
         }

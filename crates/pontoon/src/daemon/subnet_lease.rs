@@ -65,7 +65,7 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
         tunnel_arguments: arguments.clone(),
     };
     let (sender, mut leased) = mpsc::channel(1);
-    tokio::spawn({
+    boxed::spawn({
         let previous = previous.clone();
         let socket = settings.exec_root.join("subnet.sock");
         async move {
@@ -120,7 +120,7 @@ impl Awaited {
             "the store has not confirmed this host's subnet",
         );
         networks.set_waiting(flag, Some(reason.into()));
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             self.0.recv().await;
             networks.set_waiting(flag, None);
         });

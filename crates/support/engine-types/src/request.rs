@@ -7,7 +7,7 @@ use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{
     DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Unexpected, Visitor,
 };
-use serde_json::{Error, Value};
+use serde_json::{Error, Map, Value};
 
 /// Parses a request body. Errors have the words of Docker, which are those of Go's parser.
 pub fn from_json<T: DeserializeOwned>(text: &[u8]) -> crate::Result<T> {
@@ -52,6 +52,28 @@ fn syntax_error(text: &[u8], error: &Error) -> crate::Error {
 #[derive(Clone, Copy)]
 pub struct GoJson<'a>(pub &'a Value);
 
+/// Finds the values of a struct's fields. It is not generic, so that it is compiled once.
+fn known_fields<'a>(
+    map: Option<&'a Map<String, Value>>,
+    fields: &[&'static str],
+) -> BTreeMap<&'static str, GoJson<'a>> {
+    let mut known = BTreeMap::new();
+    for (key, value) in map.into_iter().flatten().filter(|(_, v)| !v.is_null()) {
+        let Some(field) = fields.iter().find(|field| field.eq_ignore_ascii_case(key)) else {
+            continue;
+        };
+        // If a client sends both, the exact name wins.
+        if key == field || !known.contains_key(field) {
+            known.insert(*field, GoJson(value));
+        }
+    }
+    known
+}
+
+fn entry<'a>((key, value): (&'a String, &'a Value)) -> (&'a str, GoJson<'a>) {
+    (key, GoJson(value))
+}
+
 impl<'de> Deserializer<'de> for GoJson<'de> {
     type Error = Error;
 
@@ -68,24 +90,14 @@ impl<'de> Deserializer<'de> for GoJson<'de> {
             Value::Array(_) => return Err(Error::invalid_type(Unexpected::Seq, &visitor)),
             other => return other.deserialize_struct(name, fields, visitor),
         };
-        let mut known = BTreeMap::new();
-        for (key, value) in map.into_iter().flatten().filter(|(_, v)| !v.is_null()) {
-            let Some(field) = fields.iter().find(|field| field.eq_ignore_ascii_case(key)) else {
-                continue;
-            };
-            // If a client sends both, the exact name wins.
-            if key == field || !known.contains_key(field) {
-                known.insert(field, GoJson(value));
-            }
-        }
-        let entries = known.into_iter().map(|(field, value)| (*field, value));
+        let entries = known_fields(map, fields).into_iter();
         visitor.visit_map(MapDeserializer::new(entries))
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.0 {
             Value::Object(map) => {
-                let entries = map.iter().map(|(key, value)| (key.as_str(), GoJson(value)));
+                let entries = map.iter().map(entry);
                 visitor.visit_map(MapDeserializer::new(entries))
             }
             Value::Array(items) => {

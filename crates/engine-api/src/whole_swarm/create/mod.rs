@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use axum::Router;
 use axum::extract::State;
-use axum::routing::post;
 use engine_types::container::{CreateRequest, CreateResponse};
 use engine_types::{Error, ErrorKind, Result};
 use swarm_node::placement::Usage;
@@ -26,6 +25,7 @@ use crate::params::Params;
 use crate::remote::{Nodes, read_json};
 use crate::reply::{Reply, created};
 use crate::routes::inventory::{self, Container, Inventory, Question};
+use crate::routing::post;
 
 pub fn routes() -> Router<Api> {
     Router::new().route("/containers/create", post(create))

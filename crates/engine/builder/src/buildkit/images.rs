@@ -41,7 +41,9 @@ impl Drop for Images {
         self.kept_layers = None;
         let store = self.store.clone();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { store.remove_unused_layers().await });
+            runtime.spawn(boxed::future(
+                async move { store.remove_unused_layers().await },
+            ));
         }
     }
 }

@@ -42,7 +42,7 @@ impl Supervisor {
     /// Starts `buildkitd` unless it runs. It keeps running while the result is held.
     pub async fn daemon(self: Arc<Self>) -> Result<Arc<Daemon>> {
         // A client that gives up must not interrupt the pull of BuildKit's image.
-        let task = tokio::spawn(self.find_or_start());
+        let task = boxed::spawn(self.find_or_start());
         task.await.doing("start BuildKit")?
     }
 
@@ -57,7 +57,7 @@ impl Supervisor {
         let process = Buildkitd::start(&self.engine, &self.cache).await?;
         let daemon = process.daemon.clone();
         *slot = Some(process);
-        tokio::spawn(self.clone().stop_when_idle(Arc::downgrade(&daemon)));
+        boxed::spawn(self.clone().stop_when_idle(Arc::downgrade(&daemon)));
         Ok(daemon)
     }
 

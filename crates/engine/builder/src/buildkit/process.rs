@@ -185,7 +185,7 @@ async fn spawn(
     let mut command = prepare(engine, cache, program, sandbox).await?;
     command.arg(format!("--addr=unix://{}", socket.display()));
     let mut child = command.stdout(Stdio::null()).spawn().doing(what)?;
-    let mut log = tokio::spawn(log(child.stderr.take()));
+    let mut log = boxed::spawn(log(child.stderr.take()));
     let connect = async {
         loop {
             match UnixStream::connect(&socket).await {

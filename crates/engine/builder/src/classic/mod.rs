@@ -89,7 +89,7 @@ impl Classic {
             dir: Arc::new(dir),
             messages,
         };
-        tokio::spawn(self.run_and_clean_up(build, context));
+        boxed::spawn(self.run_and_clean_up(build, context));
         Ok(progress)
     }
 

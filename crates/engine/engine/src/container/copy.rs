@@ -223,7 +223,7 @@ impl View {
         let (base, rest) = (PathBuf::from(&mounted.point.destination), rest.to_owned());
         let (path, id) = (path.to_owned(), container.id.clone());
         // A task, so that the volume is also unmounted if the client goes away.
-        let opened = tokio::spawn(async move {
+        let opened = boxed::spawn(async move {
             let user = engine_types::id::random()?;
             let mounted = inner.volumes.mount(&user, &mut mounts).await;
             let (volumes, again) = (inner.clone(), mounts.clone());

@@ -133,7 +133,7 @@ impl Engine {
             }
         };
         let (engine, container, exec) = (self.clone(), container.clone(), exec.clone());
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let code = started.exit_code().await;
             exec.set_ended(code);
             remove_dir(&bundle);

@@ -36,7 +36,7 @@ impl Engine {
         };
         let engine = self.clone();
         let container = container.clone();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let bundle = engine.inner.bundle(&container.id);
             let parent = &engine.inner.config.cgroup_parent;
             let group =
@@ -128,7 +128,7 @@ impl Engine {
     fn restart_later(&self, container: &Arc<Container>, wait: Duration) {
         let engine = self.clone();
         let container = container.clone();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let cancelled = container.cancel_restart.notified();
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}

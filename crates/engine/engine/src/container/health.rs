@@ -40,7 +40,7 @@ pub(crate) fn spawn(engine: &Engine, container: &Arc<Container>) {
         return;
     };
     let (engine, container) = (engine.clone(), container.clone());
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let mut phase = container.phase.subscribe();
         let exits = phase.borrow().exits;
         tokio::select! {

@@ -62,7 +62,7 @@ impl Engine {
         let reader = LogReader::new(LogFiles::new(path), options, details, changes, next_run);
         let phase = container.phase.subscribe();
         let container = container.clone();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             if let Err(error) = reader.run(phase, &output).await {
                 tracing::warn!(id = container.id, %error, "failed to read the container's log");
             }
@@ -90,7 +90,7 @@ impl Engine {
         };
         let (inner, container) = (self.inner.clone(), container.clone());
         let mut phase = container.phase.subscribe();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let exits = phase.borrow_and_update().exits;
             let files = LogFiles::new(inner.log_path(&container.id));
             let bundle = inner.bundle(&container.id);
@@ -123,7 +123,7 @@ impl Engine {
         let changes = inner.logs.watch(&inner.data_dir(&container.id)).await?;
         let files = LogFiles::new(inner.log_path(&container.id));
         let forwarder = Forwarder::new(driver, details, files).await;
-        tokio::spawn(forwarder.run(changes, container.phase.subscribe()));
+        boxed::spawn(forwarder.run(changes, container.phase.subscribe()));
         Ok(())
     }
 

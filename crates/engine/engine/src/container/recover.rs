@@ -297,12 +297,12 @@ impl Engine {
                 && container.with(|r| r.host_config.auto_remove && !r.managed)
             {
                 let engine = self.clone();
-                tokio::spawn(async move { engine.auto_remove(&container).await });
+                boxed::spawn(async move { engine.auto_remove(&container).await });
             }
         }
         for container in containers {
             let engine = self.clone();
-            tokio::spawn(async move {
+            boxed::spawn(async move {
                 let mut last = String::new();
                 for attempt in 0u32.. {
                     let id = &container.id;

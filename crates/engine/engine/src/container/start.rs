@@ -88,7 +88,7 @@ impl Engine {
                 if container.with(|record| record.host_config.auto_remove) {
                     let engine = self.clone();
                     let container = container.clone();
-                    tokio::spawn(async move { engine.auto_remove(&container).await });
+                    boxed::spawn(async move { engine.auto_remove(&container).await });
                 }
                 Err(error)
             }

@@ -26,7 +26,7 @@ impl Engine {
         let mut phase = container.phase.subscribe();
         let exits = phase.borrow().exits;
         let (mut send, receive) = oneshot::channel();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let reached = phase.wait_for(|phase| match condition {
                 // The end of a run counts, even if a restart policy has started the next one.
                 WaitCondition::NotRunning => !phase.running || phase.exits > exits,

@@ -146,7 +146,7 @@ where
 {
     let (send, receive) = mpsc::channel(16);
     let work = work(send.clone());
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         if let Err(error) = work.await {
             let _ = send.send(Err(error)).await;
         }

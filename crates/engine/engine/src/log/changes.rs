@@ -40,7 +40,7 @@ impl Watches {
                 fd: crate::sockets::register(fd).doing(WHAT)?,
                 folders: Mutex::default(),
             });
-            tokio::spawn(report(inotify.clone()));
+            boxed::spawn(report(inotify.clone()));
             Ok::<_, Error>(inotify)
         };
         let inotify = self.0.get_or_try_init(start).await?;

@@ -58,8 +58,8 @@ impl Connection {
             stdin,
             linger,
         } = client;
-        let input = stdin.map(|stdin| tokio::spawn(send_input(self.0.clone(), stdin)));
-        tokio::spawn(async move {
+        let input = stdin.map(|stdin| boxed::spawn(send_input(self.0.clone(), stdin)));
+        boxed::spawn(async move {
             let mut client = Some(output);
             let mut packet = vec![0; PACKET];
             loop {

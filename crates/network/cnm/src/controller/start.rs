@@ -66,13 +66,13 @@ impl Controller {
         containers.iter().for_each(|c| update_resolver(&context, c));
         let names = context.changed_names.added.clone();
         let nodes = context.nodes_changed.clone();
-        tokio::spawn(follow_names(Arc::downgrade(&context), names));
-        tokio::spawn(plugin::follow_nodes(Arc::downgrade(&context), nodes));
+        boxed::spawn(follow_names(Arc::downgrade(&context), names));
+        boxed::spawn(plugin::follow_nodes(Arc::downgrade(&context), nodes));
         let refused = context.refused.added.clone();
-        tokio::spawn(retry_refused(Arc::downgrade(&context), refused));
-        tokio::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
-        tokio::spawn(follow_bridge_netfilter(Arc::downgrade(&context)));
-        tokio::spawn(follow_filters(
+        boxed::spawn(retry_refused(Arc::downgrade(&context), refused));
+        boxed::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
+        boxed::spawn(follow_bridge_netfilter(Arc::downgrade(&context)));
+        boxed::spawn(follow_filters(
             Arc::downgrade(&context),
             context.policies.needed.clone(),
         ));

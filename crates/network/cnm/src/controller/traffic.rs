@@ -33,7 +33,7 @@ impl Controller {
         let context = &self.0;
         // The filters have to be completed even if the caller gives up.
         let owned = context.clone();
-        let watched = tokio::spawn(async move { watch(&owned).await });
+        let watched = boxed::spawn(async move { watch(&owned).await });
         let since = watched.await.map_err(Error::system)??;
         collect(context, &*context.policies.lock_filters().await).await;
         // Flows whose names come too late are in the next report.
@@ -79,7 +79,7 @@ impl Controller {
                 && measured.is_none_or(|measured| measured.elapsed() > PING_INTERVAL)
             {
                 *measured = Some(Instant::now());
-                tokio::spawn(measure(
+                boxed::spawn(measure(
                     self.0.clone(),
                     nodes.iter().map(|(node, _)| *node).collect(),
                 ));

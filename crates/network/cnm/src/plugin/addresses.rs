@@ -143,7 +143,7 @@ pub(crate) fn replay_requests(context: &Arc<Context>) {
     };
     for network in networks {
         let context = context.clone();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             if let Err(error) = replay(&context, &network).await {
                 tracing::warn!(network = %network.name, ipam = %network.ipam.driver, %error, "cannot request a network's addresses again from its plugin");
             }

@@ -181,7 +181,7 @@ pub(crate) fn remove_unfinished(context: &Arc<Context>) {
     };
     for (endpoint, network) in unfinished {
         let context = context.clone();
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             leave(&context, &endpoint, &network).await;
             if network.has_ipam_plugin() {
                 let addresses: Vec<_> = endpoint.ips().collect();

@@ -33,7 +33,7 @@ pub(crate) fn announce_endpoint(context: &Arc<Context>, container: &str, network
             addresses,
         ))
     };
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         for _ in 0..count {
             let Some((kernel, ns, link, addresses)) = find() else {
                 return;

@@ -129,7 +129,7 @@ impl Anywhere {
         if let Err(error) = this.apply_stored().await {
             warn!(%error, "cannot resume the tunnel to the other nodes");
         }
-        tokio::spawn(retry(Arc::downgrade(&this)));
+        boxed::spawn(retry(Arc::downgrade(&this)));
         this
     }
 
@@ -212,7 +212,7 @@ impl Anywhere {
 
     pub(crate) async fn set_directory(self: Arc<Self>, directory: Arc<Directory>) {
         // A session that ends must not leave a move half done.
-        let applied = tokio::spawn(async move {
+        let applied = boxed::spawn(async move {
             let mut state = self.state.lock().await;
             if state.host.is_some() && state.directory != directory {
                 state.set_directory(directory);

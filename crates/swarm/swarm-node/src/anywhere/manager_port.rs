@@ -45,10 +45,10 @@ pub async fn forward_manager_port(
             match accepted {
                 Ok(Ok((node, source))) => {
                     if let Some(permit) = nodes.admit(source.into()) {
-                        connections.spawn(async move {
+                        connections.spawn(boxed::future(async move {
                             let _permit = permit;
                             forward(node, manager).await
-                        });
+                        }));
                     }
                 }
                 Ok(Err(_)) => sleep(CHECK_EVERY).await,

@@ -70,7 +70,7 @@ impl Cluster {
             let stream = TokioIo::new(manager.open_engine(node_id).await?);
             let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
             let response = sender.send_request(request);
-            tokio::spawn(connection.with_upgrades());
+            boxed::spawn(connection.with_upgrades());
             Ok::<_, axum::BoxError>(response.await?.map(Body::new))
         };
         response.await.map_err(|error| {

@@ -57,7 +57,7 @@ impl Cluster {
             .await
             .map_err(errors::from_status)?;
         let (sink, output) = mpsc::channel(BUFFER);
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             while let Some(message) = messages.message().await.transpose() {
                 let lines = match message {
                     Ok(message) => message

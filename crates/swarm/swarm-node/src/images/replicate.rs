@@ -33,7 +33,7 @@ pub async fn replicate(fetcher: Arc<Fetcher>, manager: impl Fn() -> Option<Manag
         let missing: BTreeSet<_> = ids.iter().filter(|id| !fetcher.has(id)).cloned().collect();
         copies.retain(|id, copy| missing.contains(id) && !copy.is_finished());
         for id in missing {
-            let start = || AbortOnDropHandle::new(tokio::spawn(copy(fetcher.clone(), id.clone())));
+            let start = || AbortOnDropHandle::new(boxed::spawn(copy(fetcher.clone(), id.clone())));
             copies.entry(id.clone()).or_insert_with(start);
         }
     }

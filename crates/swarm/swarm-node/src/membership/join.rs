@@ -46,7 +46,7 @@ impl Cluster {
         };
         let (done, outcome) = tokio::sync::oneshot::channel();
         let node = self.node.clone();
-        let attempt = tokio::spawn(async move {
+        let attempt = boxed::spawn(async move {
             let result = join.run(&node).await;
             if let Err(e) = &result {
                 node.anywhere.stop().await;

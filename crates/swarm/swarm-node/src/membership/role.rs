@@ -64,7 +64,7 @@ impl Role {
         }));
         manager.serve_images(self.images.clone());
         let commits = manager.store().watch();
-        tokio::spawn(events::publish(commits, self.events.clone()));
+        boxed::spawn(events::publish(commits, self.events.clone()));
         self.manager.replace(Some(manager));
     }
 

@@ -66,7 +66,7 @@ impl Cluster {
             warn!(error = %e, "cannot resume this node's membership in the swarm");
             node.keep_resuming(&e, None);
         }
-        tokio::spawn(follow_address(Arc::downgrade(&node)));
+        boxed::spawn(follow_address(Arc::downgrade(&node)));
         Ok(Self { node })
     }
 
@@ -162,7 +162,7 @@ impl LocalNode {
     /// Shows why the membership could not be resumed, and tries again in the background.
     pub fn keep_resuming(self: &Arc<Self>, error: &Error, unlock_key: Option<UnlockKey>) {
         self.set_inactive(error.message.clone());
-        tokio::spawn(resume_later(Arc::downgrade(self), unlock_key));
+        boxed::spawn(resume_later(Arc::downgrade(self), unlock_key));
     }
 
     pub fn manager_config(&self, addresses: &Addresses) -> manager::Config {
@@ -244,35 +244,45 @@ impl LocalNode {
         }
         let manager = role.manager.clone();
         let mut background = JoinSet::new();
-        background.spawn(role.follow());
+        background.spawn(boxed::future(role.follow()));
         let own = manager.clone();
-        background.spawn(replicate(context.images.clone(), move || own.get()));
+        background.spawn(boxed::future(replicate(
+            context.images.clone(),
+            move || own.get(),
+        )));
         let own = manager.clone();
-        background.spawn(forward_manager_port(
+        background.spawn(boxed::future(forward_manager_port(
             self.anywhere.clone(),
             addresses.listen,
             move || own.get().is_some(),
-        ));
-        background.spawn(report_away_nodes(manager.clone(), context.clone()));
-        background.spawn(update_gossip_bootstrap(
+        )));
+        background.spawn(boxed::future(report_away_nodes(
+            manager.clone(),
+            context.clone(),
+        )));
+        background.spawn(boxed::future(update_gossip_bootstrap(
             agent.clone(),
             manager.clone(),
             context.clone(),
             addresses,
-        ));
+        )));
         let (tunnel_status, requests) = mpsc::channel(1);
-        background.spawn(encrypt_tunnels(
+        background.spawn(boxed::future(encrypt_tunnels(
             self.networks.clone(),
             context.tunnel_keys.subscribe(),
             self.config.tunnels.clone(),
             self.config.dir.join("packet-numbers"),
             requests,
+        )));
+        let networks = self.networks.clone();
+        background.spawn(boxed::future(async move {
+            networks.follow_path_mtus(addresses.local).await
+        }));
+        let networks = self.networks.clone();
+        background.spawn(boxed::future(
+            async move { networks.follow_offloads().await },
         ));
-        let networks = self.networks.clone();
-        background.spawn(async move { networks.follow_path_mtus(addresses.local).await });
-        let networks = self.networks.clone();
-        background.spawn(async move { networks.follow_offloads().await });
-        background.spawn(reclaim_addresses(agent.clone(), forgotten));
+        background.spawn(boxed::future(reclaim_addresses(agent.clone(), forgotten)));
         self.set_membership(Membership::Active(Arc::new(Member {
             identity,
             addresses,

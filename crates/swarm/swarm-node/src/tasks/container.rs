@@ -97,7 +97,7 @@ impl ContainerTask {
         let holds = self.create_networks().await?;
         let starting = self.starting.clone().lock_owned().await;
         let (engine, name) = (self.context.engine.clone(), self.name.clone());
-        let start = tokio::spawn(async move {
+        let start = boxed::spawn(async move {
             let started = engine.start_container(&name).await;
             drop((holds, starting));
             started

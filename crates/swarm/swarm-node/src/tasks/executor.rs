@@ -126,7 +126,7 @@ impl Executor for NodeExecutor {
                     "stopping a task, because policies need eBPF"
                 );
                 let engine = self.context.engine.clone();
-                tokio::spawn(async move { engine.stop(&id, None, None).await });
+                boxed::spawn(async move { engine.stop(&id, None, None).await });
             }
         }
     }

@@ -22,7 +22,7 @@ pub fn follow_task(
 ) -> mpsc::Receiver<pb::LogMessage> {
     let (sink, lines) = mpsc::channel(BUFFER);
     let label = format!("com.docker.swarm.task.id={task_id}");
-    tokio::spawn(async move {
+    boxed::spawn(async move {
         let Some(container) = find_container(&engine, label, options.follow, &sink).await else {
             return;
         };

@@ -50,7 +50,7 @@ pub(super) async fn listen(
         let closed = CancellationToken::new();
         open.insert(message.id.clone(), closed.clone().drop_guard());
         let served = publish(worker.clone(), node_id.to_owned(), client.clone(), message);
-        tokio::spawn(closed.run_until_cancelled_owned(served));
+        boxed::spawn(closed.run_until_cancelled_owned(served));
     }
 }
 
@@ -137,7 +137,9 @@ async fn collect(
                 task_id: task.id.clone(),
             };
             let reader = forward(subscription.id.clone(), context, lines, sink.clone());
-            readers.spawn(cancelled.clone().run_until_cancelled_owned(reader));
+            readers.spawn(boxed::future(
+                cancelled.clone().run_until_cancelled_owned(reader),
+            ));
         }
         if !options.follow || listing.changed().await.is_err() {
             break;

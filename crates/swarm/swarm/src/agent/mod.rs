@@ -119,15 +119,15 @@ impl Agent {
             stop: CancellationToken::new(),
         });
         let agent = inner.clone();
-        inner.background.spawn(async move {
+        inner.background.spawn(boxed::future(async move {
             let connected = connection::run(&agent.shared);
             agent.stop.run_until_cancelled(connected).await
-        });
+        }));
         let agent = inner.clone();
-        inner.background.spawn(async move {
+        inner.background.spawn(boxed::future(async move {
             let renewed = agent.shared.renewal.run();
             agent.stop.run_until_cancelled(renewed).await
-        });
+        }));
         Ok(Self(inner))
     }
 
@@ -143,10 +143,10 @@ impl Agent {
     /// Offers this node's Engine API to its own manager, and `to_others`, until the agent stops.
     pub fn offer_engine(&self, api: crate::engine_stream::Connections, to_others: bool) {
         let agent = self.0.clone();
-        self.0.background.spawn(async move {
+        self.0.background.spawn(boxed::future(async move {
             let offered = engine_offer::run(&agent.shared, &api, to_others);
             agent.stop.run_until_cancelled(offered).await
-        });
+        }));
     }
 
     /// Adds addresses (`host:2377`) where a manager may answer, until a manager names them all again.

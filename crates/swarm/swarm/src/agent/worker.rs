@@ -151,7 +151,7 @@ impl Worker {
             self.database.clone(),
         );
         let running = self.stop.clone().run_until_cancelled_owned(runner.run());
-        self.runners.spawn(running);
+        self.runners.spawn(boxed::future(running));
         tasks.insert(task.id.clone(), desired);
         self.listing.send_if_modified(|all| {
             all.insert(task.id.clone(), task);

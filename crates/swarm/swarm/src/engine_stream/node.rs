@@ -78,7 +78,7 @@ pub(crate) async fn offer(
                 let Some(Ok((request, respond))) = accepted else {
                     return Ok(());
                 };
-                streams.spawn(connect(request.into_body(), respond, asker.clone(), api.clone()));
+                streams.spawn(boxed::future(connect(request.into_body(), respond, asker.clone(), api.clone())));
             }
             Some(_) = streams.join_next() => {}
             _ = &mut silence => return Ok(()),

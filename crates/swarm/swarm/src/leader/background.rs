@@ -22,7 +22,7 @@ pub(crate) struct Background {
 impl Background {
     /// Runs a task that ends by itself soon after [`Self::stopping`].
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.running.spawn(task);
+        self.running.spawn(boxed::future(task));
     }
 
     /// Makes [`Self::stop`] wait for `future`, whoever runs it.

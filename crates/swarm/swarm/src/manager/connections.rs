@@ -94,7 +94,7 @@ pub(super) async fn serve(
         let tls = handshake(tcp, addr, live.clone());
         let tls = handshakes.run(addr.into(), HANDSHAKE_TIMEOUT, tls);
         let connections = connections.clone();
-        tasks.spawn(async move {
+        tasks.spawn(boxed::future(async move {
             let served = match connections.stop.run_until_cancelled(tls).await {
                 Some(Ok(Ok((stream, peer)))) => connections.admit(stream, peer).await,
                 Some(Ok(Err(error)) | Err(error)) => Err(error),
@@ -103,7 +103,7 @@ pub(super) async fn serve(
             if let Err(error) = served {
                 debug!(%addr, %error, "connection to the swarm port failed");
             }
-        });
+        }));
     }
     drop(listener);
     tasks.close();

@@ -186,16 +186,18 @@ impl Manager {
             server: Mutex::new(Some(server)),
         }));
         let tasks = &manager.0.tasks;
-        tasks.spawn(peers.clone().run(messages, stop.clone()));
-        tasks.spawn(locking::run(
+        tasks.spawn(boxed::future(peers.clone().run(messages, stop.clone())));
+        tasks.spawn(boxed::future(locking::run(
             cluster.clone(),
             identity.clone(),
             stop.clone(),
-        ));
+        )));
         let succession = succession::run(store.clone(), identity.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(succession));
+        tasks.spawn(boxed::future(
+            stop.clone().run_until_cancelled_owned(succession),
+        ));
         let moved = moved::run(store.clone(), identity.clone(), config.advertise);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(moved));
+        tasks.spawn(boxed::future(stop.clone().run_until_cancelled_owned(moved)));
         let following = follow_elections(
             cluster,
             identity.clone(),
@@ -203,7 +205,9 @@ impl Manager {
             leadership.clone(),
             config.excluded.clone(),
         );
-        tasks.spawn(stop.clone().run_until_cancelled_owned(following));
+        tasks.spawn(boxed::future(
+            stop.clone().run_until_cancelled_owned(following),
+        ));
         if store.status().borrow().leads && timeout(START, leadership.wait()).await.is_err() {
             manager.stop().await;
             return Err(Error::Other(

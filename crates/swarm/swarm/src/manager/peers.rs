@@ -105,7 +105,7 @@ impl Peers {
                     .get_or_insert_with(|| {
                         let (queue, receiver) = mpsc::channel(QUEUE);
                         let sending = self.clone().send_to(to, receiver);
-                        tokio::spawn(stop.clone().run_until_cancelled_owned(sending));
+                        boxed::spawn(stop.clone().run_until_cancelled_owned(sending));
                         queue
                     })
                     .clone()

@@ -75,9 +75,9 @@ impl Server {
                 connections::serve(listener, live.clone(), gate.clone(), engines.clone(), stop)
             };
             let ipv6 = ipv6_port::run(cluster.clone(), local.port(), server.stop.clone(), serve);
-            server.serving.push(tokio::spawn(ipv6));
+            server.serving.push(boxed::spawn(ipv6));
         }
-        tokio::spawn(server.stop.clone().run_until_cancelled_owned(following));
+        boxed::spawn(server.stop.clone().run_until_cancelled_owned(following));
         server
     }
 
@@ -103,7 +103,7 @@ impl Server {
             engines.clone(),
             stop.clone(),
         );
-        let serving = vec![tokio::spawn(serving)];
+        let serving = vec![boxed::spawn(serving)];
         Self {
             engines,
             stop,

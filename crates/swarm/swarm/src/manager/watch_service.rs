@@ -38,7 +38,7 @@ impl pb::watch_server::Watch for WatchService {
         let (sink, stream) = mpsc::channel(BUFFER);
         // The first message is empty: it says that nothing is missed from now on.
         let _ = sink.try_send(Ok(pb::WatchMessage::default()));
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             loop {
                 let received = tokio::select! {
                     received = commits.recv() => received,

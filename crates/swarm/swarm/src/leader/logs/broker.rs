@@ -232,7 +232,7 @@ impl Inner {
         ));
         let sink = subscription.sink;
         // The channel may be full of lines that a slow reader has not taken yet.
-        tokio::spawn(async move {
+        boxed::spawn(async move {
             let _ = sink.send(Err(warning)).await;
         });
     }
