@@ -135,3 +135,26 @@ pub fn add(total: &mut Value, part: Value) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_replaced_parameter_cannot_add_another() {
+        let uri = Uri::from_static("/create?name=a&names=b&name=c");
+        let query = replace_parameter(&uri, "name", "x&force=1");
+        assert_eq!(query, "name=x%26force%3D1&names=b");
+    }
+
+    #[test]
+    fn totals_add_numbers_and_join_lists() {
+        let mut total = Value::Null;
+        add(&mut total, json!({"Deleted": ["a"], "Bytes": 2}));
+        add(&mut total, json!({"Deleted": null, "Bytes": 0}));
+        add(&mut total, json!({"Deleted": ["b"], "Bytes": 3}));
+        assert_eq!(total, json!({"Deleted": ["a", "b"], "Bytes": 5}));
+    }
+}

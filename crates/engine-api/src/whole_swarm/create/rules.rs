@@ -115,3 +115,40 @@ impl Rule {
         values.any(|value| self.pattern.is_match(value.as_ref())) == self.is_equal
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_names_globs_or_regular_expressions() {
+        for (text, accepted, refused) in [
+            ("node==h1", "h1", "h10"),
+            ("node==a.b*", "a.b7", "axb7"),
+            ("node==/h[12]/", "h2", "h3"),
+            ("node != ~h1", "h2", "h1"),
+        ] {
+            let rule = Rule::parse("constraint:", text).unwrap();
+            assert!(rule.accepts([accepted]), "{text}");
+            assert!(!rule.accepts([refused]), "{text}");
+            assert_eq!(rule.is_soft, text.contains('~'));
+        }
+        for text in ["node", "node=h1", "==h1", "node==", "node==/(/"] {
+            assert!(Rule::parse("constraint:", text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn rules_move_from_the_environment_into_labels_once() {
+        let mut config = Config {
+            env: Some(vec!["A=b".into(), "affinity:image==app".into()]),
+            ..Config::default()
+        };
+        for _ in 0..2 {
+            assert_eq!(take(&mut config).unwrap().len(), 1);
+        }
+        assert_eq!(config.env.unwrap(), ["A=b"]);
+        let labels = config.labels.unwrap();
+        assert_eq!(labels["com.docker.swarm.affinities"], r#"["image==app"]"#);
+    }
+}

@@ -169,3 +169,37 @@ fn milliseconds(time: SystemTime) -> i64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pinned_service(image: &str, time: i64) -> pb::Service {
+        let pin = format!("{image} sha256:{time:064} amd64 {time}");
+        let container = pb::ContainerSpec {
+            image: image.into(),
+            labels: [(LABEL.into(), pin)].into(),
+            ..Default::default()
+        };
+        let mut spec = pb::ServiceSpec::default();
+        spec.annotations.get_or_insert_default().name = time.to_string();
+        spec.task.get_or_insert_default().runtime = Some(Runtime::Container(container));
+        pb::Service {
+            id: time.to_string(),
+            spec: Some(spec),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_new_service_gets_the_newest_pin_of_the_same_name_and_tag() {
+        let mut tx = raft_store::Tx::new(State::default(), UNIX_EPOCH);
+        for (image, time) in [("app", 1), ("app:latest", 2), ("app:v2", 3), ("db", 4)] {
+            tx.create(pinned_service(image, time)).unwrap();
+        }
+        let newest = |image| newest_pin(tx.state(), &Reference::parse(image).unwrap());
+        assert_eq!(newest("app").unwrap().time, 2);
+        assert_eq!(newest("app:v2").unwrap().time, 3);
+        assert!(newest("app:v3").is_none());
+    }
+}
