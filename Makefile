@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
-# Both need root (network namespaces) and Debian 12.
+# Both need Debian 12, and root for network namespaces. Without root, `make test` skips what needs it.
 
-.PHONY: help demo check test test-area test-all long-test dockerd-test mixed-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -13,22 +13,26 @@ endif
 
 ARCHITECTURE = $(shell dpkg --print-architecture)
 STATIC = target/static/$(ARCHITECTURE)/pontoon
-LAST_RELEASE := 0f95895
-AREAS := kernel $(patsubst crates/pontoon/tests/%/main.rs,%,$(wildcard crates/pontoon/tests/*/main.rs))
+LAST_RELEASE := e4f13a2
+AREAS := $(patsubst crates/pontoon/tests/%/main.rs,%,$(wildcard crates/pontoon/tests/*/main.rs))
 
 help:
 	@echo "make demo      a lab of three hosts, the walkthrough, a ping across hosts"
+	@echo "make static    one program for any Linux host of this architecture, as $(STATIC)"
+	@echo "make test      the lints and the quick tests; writes nothing to the tree"
+	@echo "make test-full also the other end-to-end tests; FAILED=1 repeats what failed, and AREA=… runs some of:"
+	@echo "               lints crates vm $(AREAS)"
+	@echo "make test-all  the long tests that make test-full leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
+	@echo
+	@echo "make build     the optimised program, as target/release/pontoon"
 	@echo "make check     formatting, clippy and the tests that need no kernel or server"
-	@echo "make test      the lints and tests, some in a virtual machine; writes nothing to the tree"
-	@echo "make test-area AREA=…  the tests of one area that need the kernel: $(AREAS)"
-	@echo "make test-all  the long tests that make test leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
+	@echo "make test-area AREA=…  one test program in all tiers: kernel, or a folder of crates/pontoon/tests"
 	@echo "make long-test the longest end-to-end tests: large swarms with Docker, and failures of pontoon node add"
 	@echo "make dockerd-test  the end-to-end tests against Docker's own daemon"
 	@echo "make mixed-test    the tests of swarms with Docker's nodes, against Debian unstable's dockerd"
 	@echo "make slow-links-test  the tests of managers, gossip and updates over links with delay, loss and reordering"
 	@echo "make fix       formats and applies what clippy can mend"
 	@echo "make dist      a release in target/dist: archives, packages and the image for amd64 and arm64, with checksums"
-	@echo "make static    one program for any Linux host of this architecture, as $(STATIC)"
 	@echo "make arm64-test     the arm64 program runs a network and a service in an emulated machine"
 	@echo "make debian13-test  a Debian 13 server becomes a node by ssh and is upgraded, in a virtual machine"
 	@echo "make deb       Debian packages in target/debian"
@@ -64,40 +68,45 @@ test:
 	@scripts/setup test
 	@scripts/test
 
+test-full:
+	$(if $(filter-out lints crates vm $(AREAS),$(AREA)),$(error set AREA to some of: lints crates vm $(AREAS)))
+	@scripts/setup full
+	@scripts/test-full $(if $(FAILED),--failed,$(or $(AREA),lints crates vm $(AREAS)))
+
 test-area:
-	$(if $(filter $(AREA),$(AREAS)),,$(error set AREA to one of: $(AREAS)))
-	@scripts/setup test
+	$(if $(filter $(AREA),kernel $(AREAS)),,$(error set AREA to one of: kernel $(AREAS)))
+	@scripts/setup full
 	cargo nextest run --locked --workspace --no-fail-fast $(AREA:%=--test %)
 
 test-all:
 	@scripts/test-all $(PARTS)
 
 long-test:
-	@scripts/setup test
+	@scripts/setup full
 	cargo nextest run --locked --workspace --no-fail-fast --profile long
 	@scripts/test-report target/nextest/long/junit.xml
 
 dockerd-test:
-	@scripts/setup test
+	@scripts/setup full
 	PONTOON_E2E_ENGINE=docker cargo nextest run --locked --workspace --no-fail-fast --profile dockerd
 	@scripts/test-report target/nextest/dockerd/junit.xml
 
 mixed-test:
-	@scripts/setup test
+	@scripts/setup full
 	target/clients/dockerd/bin/dockerd --version
 	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo nextest run --locked --workspace --no-fail-fast --test mixed_swarm
 
 slow-links-test:
-	@scripts/setup test
+	@scripts/setup full
 	PONTOON_E2E_LINKS=slow cargo nextest run --locked --workspace --no-fail-fast --profile slow-links
 	@scripts/test-report target/nextest/slow-links/junit.xml
 
 upgrade-test:
-	@scripts/setup test
+	@scripts/setup full
 	scripts/with-release '$(or $(FROM),$(LAST_RELEASE))' 'rolling_upgrade|nodes_by_ssh'
 
 fixtures:
-	@scripts/setup test
+	@scripts/setup full
 	scripts/with-release '$(FROM)' fixtures
 
 static:
@@ -118,24 +127,24 @@ image: static
 	scripts/image target/image/pontoon.tar $(ARCHITECTURE)
 
 arm64-test: dist
-	@scripts/setup test
+	@scripts/setup full
 	scripts/test-arm64 target/static/arm64/pontoon
 
 debian13-test: static
-	@scripts/setup test
+	@scripts/setup full
 	scripts/test-debian13 $(STATIC)
 
 kubernetes-test: image
-	@scripts/setup test
+	@scripts/setup full
 	cargo test --locked --workspace --test networks -- --ignored --nocapture --test-threads=1 kubernetes::kubelet kubernetes::mixed
 
 host-test: deb
-	@scripts/setup test
+	@scripts/setup full
 	scripts/test-host target/debian
 	scripts/test-install target/debian
 
 migrate-test:
-	@scripts/setup test
+	@scripts/setup full
 	cargo test --locked --workspace --test host -- --ignored --nocapture migrate_random::many_seeds
 
 ALL_MODES := swarm anywhere mesh external_store flannel
@@ -143,7 +152,7 @@ MODES ?= $(ALL_MODES)
 soak:
 	$(if $(filter-out $(ALL_MODES),$(or $(MODES),none)),$(error set MODES to some of: $(ALL_MODES)))
 	$(MAKE) build
-	@scripts/setup test
+	@scripts/setup full
 	cargo build --locked --release -p pontoon --example probe
 	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --locked --workspace --test failures -- --ignored --nocapture --test-threads=1 $(MODES:%=soak::%)
 

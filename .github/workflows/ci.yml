@@ -2,8 +2,6 @@ name: CI
 
 on:
   push:
-    branches: [main]
-    tags: ["v*"]
   pull_request:
   schedule:
     - cron: "17 3 * * 0"
@@ -13,17 +11,26 @@ permissions:
 
 jobs:
   make:
+    strategy:
+      fail-fast: false
+      matrix:
+        # Each push runs the areas of `make test-full`, and `make test` as a newcomer does.
+        area: >-
+          ${{ fromJSON(github.event_name == 'schedule' && '["all"]' ||
+          '["quick", "lints", "crates", "vm", "clients", "engine", "failures", "host", "ingress",
+          "mixed_swarm", "networks", "security", "stored_data", "swarm"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     # The runner's own system has docker-ce, which conflicts with the engine that the tests compare with.
-    container:
+    container: &container
       image: rust:1-bookworm
       # The tests create namespaces and cgroups, and overlayfs does not stack on the container's root.
       options: --privileged --init --cgroupns=host --tmpfs /run:exec,dev,suid --volume /tmp --volume /lib/modules:/lib/modules:ro
     env:
       CARGO_INCREMENTAL: "0"
     steps:
-      - uses: actions/checkout@v4
+      - &checkout
+        uses: actions/checkout@v4
         with:
           # The upgrade tests build earlier releases.
           fetch-depth: 0
@@ -31,29 +38,51 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - name: Set up git and Rust
+      - &rust
+        name: Set up git and Rust
         run: |
           git config --global --add safe.directory '*'
           rustup toolchain install
           rustup target add aarch64-unknown-linux-gnu
-      - if: github.event_name != 'schedule'
-        run: make test
-      - if: github.event_name == 'schedule'
-        run: make test-all
-      - name: Build the release that the tag names
-        if: github.ref_type == 'tag'
+      - name: Take buildkitd from the image that Pontoon pins
+        if: matrix.area == 'clients'
+        env:
+          STORAGE_DRIVER: vfs
         run: |
-          make dist
-          test -e "target/dist/pontoon-${GITHUB_REF_NAME#v}-linux-amd64.tar.gz"
-      - if: github.ref_type == 'tag'
-        uses: actions/upload-artifact@v4
-        with:
-          name: dist
-          path: target/dist
+          scripts/setup image
+          digest=$(grep -om1 'sha256:[0-9a-f]\{64\}' crates/engine/builder/src/buildkit/process.rs)
+          container=$(buildah from "docker://moby/buildkit@$digest")
+          install "$(buildah mount "$container")/usr/bin/buildkitd" /usr/local/bin/
+      - name: Test
+        env:
+          PART: ${{ matrix.area }}
+        run: |
+          case $PART in
+          quick) make test ;;
+          all) make test-all ;;
+          *) make test-full "AREA=$PART" ;;
+          esac
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: logs
+          name: logs-${{ matrix.area }}
           path: |
             target/test-logs
             target/test-all
+
+  release:
+    if: startsWith(github.ref, 'refs/tags/v')
+    needs: make
+    runs-on: ubuntu-24.04
+    container: *container
+    steps:
+      - *checkout
+      - *rust
+      - name: Build the release that the tag names
+        run: |
+          make dist
+          test -e "target/dist/pontoon-${GITHUB_REF_NAME#v}-linux-amd64.tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist

@@ -191,12 +191,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_changes_continue_when_the_client_leaves() {
-        for (method, expected) in [("POST", "done"), ("GET", "aborted")] {
+        for (method, duration, expected) in [
+            ("POST", Duration::from_millis(200), "done"),
+            ("GET", Duration::from_secs(120), "aborted"),
+        ] {
             let (sender, mut receiver) = mpsc::channel(2);
             let work = async move || {
                 let mut outcome = Dropped(sender.clone(), "aborted");
                 sender.send("begun").await.unwrap();
-                tokio::time::sleep(Duration::from_millis(200)).await;
+                tokio::time::sleep(duration).await;
                 outcome.1 = "done";
             };
             let routes = Router::new().route("/work", get(work.clone()).post(work));

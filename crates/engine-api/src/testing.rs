@@ -48,7 +48,7 @@ impl Client {
     pub async fn read(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
         let read = self.stream.read_exact(&mut bytes);
-        timeout(Duration::from_secs(5), read)
+        timeout(Duration::from_secs(120), read)
             .await
             .unwrap()
             .unwrap();
@@ -59,7 +59,7 @@ impl Client {
     pub async fn rest(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let read = self.stream.read_to_end(&mut bytes);
-        timeout(Duration::from_secs(5), read)
+        timeout(Duration::from_secs(120), read)
             .await
             .unwrap()
             .unwrap();

@@ -84,7 +84,7 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    fn lab(lab: &str) -> Self {
+    pub fn lab(lab: &str) -> Self {
         Self::new(lab, &dir(lab), &format!("/{}", cgroup::of_lab(lab)))
     }
 
@@ -107,7 +107,7 @@ impl Scope {
         }
     }
 
-    fn processes(&self) -> impl Iterator<Item = process::Id> {
+    pub fn processes(&self) -> impl Iterator<Item = process::Id> {
         process::all().filter(|process| {
             process::cgroups(process.pid)
                 .iter()

@@ -39,17 +39,22 @@ mod skip;
 mod slow_link;
 mod state;
 mod store_server;
+mod tier;
 mod underlay;
+mod watchdog;
 
 pub use cleanup::{leftovers, sweep};
 pub use host::Host;
 pub use image::busybox_tar;
+pub use lab_macros::test;
 pub use logs::keep_log;
 pub use paths::ROOT;
 pub use router::Router;
 pub use run::Output;
 pub use skip::{missing_client, skip, skip_part};
 pub use store_server::StoreServer;
+pub use tier::{begin_test, time_limit};
+pub use watchdog::Watchdog;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -21,7 +21,7 @@ pub(crate) fn target() -> PathBuf {
     tree.join("target")
 }
 
-/// A program that `scripts/setup test` installs from conda-forge.
+/// A program that `scripts/setup full` installs from conda-forge.
 pub(crate) fn client(package: &str, program: &str) -> PathBuf {
     target().join(format!("clients/{package}/bin/{program}"))
 }

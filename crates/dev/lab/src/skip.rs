@@ -13,7 +13,7 @@ pub fn skip_part(reason: &str) {
     println!("\nSKIPPED IN PART: {reason}");
 }
 
-/// Returns the reason to skip if `target/clients/<package>` lacks the program. `scripts/setup test`
+/// Returns the reason to skip if `target/clients/<package>` lacks the program. `scripts/setup full`
 /// installs it there if the machine has micromamba.
 ///
 /// # Panics
@@ -23,7 +23,7 @@ pub fn missing_client(package: &str, program: &str) -> Option<String> {
     if paths::client(package, program).exists() {
         return None;
     }
-    let reason = format!("{program} is missing: install micromamba, then run scripts/setup test");
+    let reason = format!("{program} is missing: install micromamba, then run scripts/setup full");
     let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
     assert!(!is_ci, "{reason}");
     Some(reason)

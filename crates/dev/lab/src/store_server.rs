@@ -50,7 +50,7 @@ impl StoreServer {
                  --listen-peer-urls=http://{ip}:{second} --initial-advertise-peer-urls=http://{ip}:{second} \
                  --initial-cluster=default=http://{ip}:{second} --unsafe-no-fsync"
             ),
-            // Installed by `scripts/setup test`, as Debian has no package of it.
+            // Installed by `scripts/setup full`, as Debian has no package of it.
             Self::Consul => format!(
                 "{} agent -server -bootstrap -data-dir={dir} -bind={ip} -client={ip} \
                  -http-port={port} -server-port={second} -serf-lan-port={third} -serf-wan-port=-1 -dns-port=-1 \

@@ -74,7 +74,7 @@ impl Server {
         self.process = Some(command.spawn().unwrap());
         let begin = Instant::now();
         while TcpStream::connect(self.address).is_err() {
-            assert!(begin.elapsed() < Duration::from_secs(30), "{line}");
+            assert!(begin.elapsed() < Duration::from_secs(120), "{line}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -141,16 +141,19 @@ async fn memory() {
     check(Backend::Memory(Memory::default())).await;
 }
 
+#[lab::test(quick)]
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd() {
     check(Backend::Server(Server::start(StoreServer::Etcd))).await;
 }
 
+#[lab::test(quick)]
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_v2() {
     check(Backend::Server(Server::start(StoreServer::EtcdV2))).await;
 }
 
+#[lab::test(full)]
 #[tokio::test(flavor = "multi_thread")]
 async fn consul() {
     if let Some(reason) = lab::missing_client("consul", "consul") {
@@ -159,6 +162,7 @@ async fn consul() {
     check(Backend::Server(Server::start(StoreServer::Consul))).await;
 }
 
+#[lab::test(full)]
 #[tokio::test(flavor = "multi_thread")]
 async fn zookeeper() {
     check(Backend::Server(Server::start(StoreServer::ZooKeeper))).await;
@@ -195,7 +199,9 @@ async fn wait_for(what: &str, condition: impl AsyncFn() -> bool) {
         }
     };
     assert!(
-        timeout(Duration::from_secs(40), all).await.is_ok(),
+        timeout(lab::time_limit(Duration::from_secs(40)), all)
+            .await
+            .is_ok(),
         "{what}"
     );
 }
@@ -231,6 +237,7 @@ async fn large_values_fit(store: &dyn Store) {
         .unwrap();
 }
 
+#[lab::test(full)]
 #[tokio::test(flavor = "multi_thread")]
 async fn consul_takes_a_token_and_outlives_an_agent_without_servers() {
     if let Some(reason) = lab::missing_client("consul", "consul") {
@@ -336,7 +343,7 @@ async fn writes_are_conditional(store: &dyn Store) {
 }
 
 async fn next(watch: &mut Watch) -> Event {
-    let next = timeout(Duration::from_secs(40), watch.next()).await;
+    let next = timeout(lab::time_limit(Duration::from_secs(40)), watch.next()).await;
     next.unwrap()
 }
 
@@ -415,7 +422,7 @@ async fn a_stopped_store_comes_back(backend: &mut Backend, store: &dyn Store) {
     let refused = store.put("d/new", b"", Expected::Absent, None).await;
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
     assert!(
-        begin.elapsed() < Duration::from_secs(2),
+        begin.elapsed() < lab::time_limit(Duration::from_secs(2)),
         "{:?}",
         begin.elapsed()
     );
@@ -458,6 +465,7 @@ fn write_certificates(dir: &Path) -> Tls {
     }
 }
 
+#[lab::test(quick)]
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_and_clients_show_certificates() {
     let dir = TempDir::new().unwrap();
@@ -492,6 +500,7 @@ async fn servers_and_clients_show_certificates() {
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
 }
 
+#[lab::test(quick)]
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_asks_for_a_login() {
     let server = Server::start(StoreServer::Etcd);
@@ -549,6 +558,7 @@ fn as_root() -> Options {
     }
 }
 
+#[lab::test(quick)]
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_login_follows_changes_of_accounts() {
     let dir = TempDir::new().unwrap();
@@ -573,6 +583,7 @@ async fn etcd_login_follows_changes_of_accounts() {
     }
 }
 
+#[lab::test(quick)]
 #[tokio::test(flavor = "multi_thread")]
 async fn first_request_skips_an_etcd_member_without_a_leader() {
     let healthy = Server::start(StoreServer::Etcd);

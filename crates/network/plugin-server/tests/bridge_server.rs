@@ -114,7 +114,7 @@ fn is_there(link: &str) -> bool {
     try_run(&format!("ip link show {link}")).0
 }
 
-#[test]
+#[lab::test(full)]
 fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
     isolated(async || {
         let server = RunningServer::start().await;

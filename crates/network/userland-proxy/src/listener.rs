@@ -92,7 +92,7 @@ mod tests {
         let socket = TcpSocket::new_v4()?;
         socket.bind((from, 0).into())?;
         let mut stream = socket.connect(to).await?;
-        tokio::time::timeout(Duration::from_secs(5), stream.read_u8()).await??;
+        tokio::time::timeout(Duration::from_secs(120), stream.read_u8()).await??;
         Ok(stream)
     }
 

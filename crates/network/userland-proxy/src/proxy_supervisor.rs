@@ -108,6 +108,7 @@ mod tests {
 
     use super::*;
 
+    #[lab::test(quick)]
     #[tokio::test]
     async fn a_relay_of_an_older_release_is_stopped_when_its_successor_answers() {
         let mut older = Command::new("unshare")

@@ -97,7 +97,7 @@ fn pin(host: &Host, name: &str) {
 
 const OFFICIAL: &str = "moby/buildkit:v0.32.2";
 
-#[test]
+#[lab::test(full)]
 fn without_buildkit_a_build_fails_or_is_a_classic_one() {
     if are_missing() || skip_on_docker("Docker has its own BuildKit") {
         return;
@@ -149,7 +149,7 @@ fn without_buildkit_a_build_fails_or_is_a_classic_one() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn buildkit_comes_from_its_image_and_stops_when_idle() {
     if lacks_buildkit() {
         return;
@@ -202,7 +202,7 @@ COPY --link f /f
 CMD ["cat", "/made", "/f"]
 "#;
 
-#[test]
+#[lab::test(full)]
 fn buildkit_builds_from_the_engines_images_into_the_engine() {
     if lacks_buildkit() {
         return;

@@ -37,7 +37,7 @@ pub fn with_cli(line: &str) -> String {
     format!("export PATH={}/cli/bin:$PATH; {line}", clients().display())
 }
 
-#[test]
+#[lab::test(full)]
 fn docker_29_gets_the_fields_of_its_api() {
     if are_missing() || skip_on_docker("Docker 20.10 has an older API") {
         return;
@@ -108,7 +108,7 @@ fn docker_29_gets_the_fields_of_its_api() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn traefik_routes_to_a_service_through_an_update() {
     if skip_on_docker("--health-start-interval needs API 1.44") {
         return;

@@ -5,7 +5,7 @@ use crate::common::background::Background;
 use crate::common::swarm::wait_for_replicas;
 use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn live_map_shows_a_stack() {
     if skip_on_docker("Docker has no live map") {
         return;

@@ -1,4 +1,4 @@
-//! Clients that others wrote do real jobs: Docker 29's CLI with buildx, Compose, Traefik, the SDKs for Python and Node.js, testcontainers and Ansible. `scripts/setup test`
+//! Clients that others wrote do real jobs: Docker 29's CLI with buildx, Compose, Traefik, the SDKs for Python and Node.js, testcontainers and Ansible. `scripts/setup full`
 //! installs them. Each job is a script of the kind that their users write, and fails if anything is not as with Docker.
 #![allow(
     clippy::unwrap_used,
@@ -24,7 +24,7 @@ use crate::common::{Shell as _, TestLab};
 fn clients() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let clients = root.join("../../target/clients").canonicalize();
-    clients.expect("the clients are missing: run scripts/setup test")
+    clients.expect("the clients are missing: run scripts/setup full")
 }
 
 /// Runs a command on a host, in this folder and with the programs of `target/clients`, and returns its output.
@@ -39,14 +39,14 @@ fn run(host: &Host, command: &str) -> String {
     ))
 }
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn docker_py() {
     let (lab, host) = EngineLab::start();
     assert_eq!(run(&host, "python docker_py.py"), "done");
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn testcontainers() {
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
@@ -54,7 +54,7 @@ fn testcontainers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn dockerode() {
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
@@ -63,7 +63,7 @@ fn dockerode() {
 }
 
 /// The shape of a common web application: a built image, a front and a back network, a volume, and services that wait for healthy ones.
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn compose() {
     if let Some(reason) = lab::missing_client("compose", "docker-compose") {
         return lab::skip(&reason);
@@ -99,7 +99,7 @@ fn compose() {
 }
 
 /// The second run of a playbook finds everything as it should be.
-#[test]
+#[lab::test(full, busy)]
 fn ansible() {
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();

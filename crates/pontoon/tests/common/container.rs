@@ -85,7 +85,8 @@ pub fn resolve_v6(host: &Host, container: &str, name: &str) -> BTreeSet<String> 
 
 fn look_up(host: &Host, container: &str, kind: &str, name: &str) -> BTreeSet<String> {
     // Bounded in time: a name that the resolver does not know is forwarded to a server that no lab can reach.
-    let line = format!("docker exec {container} timeout 2 nslookup -type={kind} {name}");
+    let seconds = super::answer_limit(2);
+    let line = format!("docker exec {container} timeout {seconds} nslookup -type={kind} {name}");
     let output = host.sh(&line).stdout;
     // The server and its address come first; after an empty line `Name:` and `Address:` of each answer.
     let answers = output.split_once("\n\n").map_or("", |(_, answers)| answers);

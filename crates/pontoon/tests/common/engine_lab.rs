@@ -4,8 +4,8 @@
 //!   client on h1 ──► endpoint of h2, a drained manager ──► h1, a worker with all containers
 //! ```
 //!
-//! Files, loopback ports and the daemon of the containers are on h1 in both cases. The profile
-//! `swarm-endpoint` in `.config/nextest.toml` lists the tests that run in both ways.
+//! Files, loopback ports and the daemon of the containers are on h1 in both cases. Tests with the
+//! tag `swarm_endpoint` run in both ways.
 
 use lab::Host;
 

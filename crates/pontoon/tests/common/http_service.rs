@@ -30,7 +30,8 @@ pub fn start_client_address_server(host: &Host) -> Background {
 /// Shell command that fetches the page; fails without output if there is no answer.
 pub fn request_command(address: &str, port: u16) -> String {
     let request = "printf \"GET /cgi-bin/who HTTP/1.0\\r\\n\\r\\n\"";
-    format!("{request} | busybox nc -w 3 {address} {port} 2>/dev/null | tail -n 1 | grep .")
+    let seconds = super::answer_limit(3);
+    format!("{request} | busybox nc -w {seconds} {address} {port} 2>/dev/null | tail -n 1 | grep .")
 }
 
 /// What a series of requests brought: the clients' addresses that servers saw, and the servers' short ids.
@@ -88,8 +89,9 @@ pub const HOSTNAME_SERVER: &str = "busybox nc -ll -p 80 -e hostname";
 /// Connects to port 80 of a [`HOSTNAME_SERVER`] again and again; returns the short ids that answered, and `FAILED` if a
 /// connection failed. `prefix` is as for [`send_requests`].
 pub fn responders(host: &Host, prefix: &str, to: &str, connections: usize) -> BTreeSet<String> {
+    let seconds = super::answer_limit(2);
     let script = format!(
-        "for i in $(seq {connections}); do busybox nc -w 2 {to} 80 </dev/null || echo FAILED; done"
+        "for i in $(seq {connections}); do busybox nc -w {seconds} {to} 80 </dev/null || echo FAILED; done"
     );
     let answers = host.ok(&format!("{prefix} sh -c '{script}'"));
     answers.lines().map(str::to_owned).collect()

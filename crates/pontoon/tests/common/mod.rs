@@ -38,7 +38,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use lab::{Host, Lab, Output};
+use lab::{Host, Lab, Output, Watchdog};
 pub use swarm::{swarm_init, swarm_join, swarm_join_all};
 
 /// Whether the tests run against Docker's own daemon.
@@ -51,13 +51,21 @@ pub fn has_slow_links() -> bool {
     std::env::var("PONTOON_E2E_LINKS").is_ok_and(|links| links == "slow")
 }
 
-/// Extends a time limit in seconds for slow links.
+/// Extends a time limit in seconds for `make test` and for slow links.
 fn time_limit(seconds: u64) -> u64 {
+    let seconds = lab::time_limit(Duration::from_secs(seconds)).as_secs();
     if has_slow_links() {
         seconds + 20
     } else {
         seconds
     }
+}
+
+/// Returns how many seconds a client waits for one answer. In `make test` that outlasts a stalled
+/// server, but leaves time for further polls, because the request may be lost.
+pub fn answer_limit(seconds: u64) -> u64 {
+    let limit = lab::time_limit(Duration::from_secs(seconds));
+    limit.as_secs().min(10)
 }
 
 /// Reports the test as skipped if it runs against Docker's own daemon, and returns whether it does.
@@ -258,6 +266,7 @@ pub trait Shell {
 
 impl Shell for Host {
     fn sh(&self, line: &str) -> Output {
+        let _watchdog = Watchdog::start(line, Duration::from_secs(70));
         // Not SIGTERM: some docker commands pass that on to the container.
         let mut command = self.command("timeout");
         command

@@ -20,7 +20,7 @@ fn assert_refused(host: &Host, request: &str, body: &str, reason: &str) {
     assert!(message.contains(reason), "{request} {body}: {answer}");
 }
 
-#[test]
+#[lab::test(full)]
 fn parameters_of_images_take_effect() {
     if skip_on_docker("the lab's dockerd is older than these parameters") {
         return;
@@ -67,7 +67,7 @@ fn parameters_of_images_take_effect() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn fields_of_containers_and_volumes_take_effect_or_are_refused() {
     if skip_on_docker("it ignores some of these fields") {
         return;

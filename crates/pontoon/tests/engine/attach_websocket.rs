@@ -8,7 +8,7 @@ use tungstenite::Message;
 use crate::common::engine_lab::EngineLab;
 use crate::common::{Shell as _, eventually_eq, skip_part_on_docker};
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn attach_by_websocket_passes_input_and_output() {
     let (lab, h1) = EngineLab::start();
     h1.ok("docker run -di --name c1 busybox sh -c 'read line; echo got $line; read line; exit 3'");

@@ -4,7 +4,7 @@ use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
 use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon};
 use serde_json::json;
 
-#[test]
+#[lab::test(full)]
 fn authorization_plugin_decides_over_each_request() {
     if skip_on_docker("dockerd has no --plugin-dir") {
         return;

@@ -27,7 +27,7 @@ HEALTHCHECK CMD true
 CMD ["cat", "/greeting", "/page"]
 "#;
 
-#[test]
+#[lab::test(full)]
 fn stages_arguments_and_networks() {
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
@@ -94,7 +94,7 @@ fn stages_arguments_and_networks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn failures_and_a_killed_client_leave_nothing() {
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
@@ -142,7 +142,7 @@ fn failures_and_a_killed_client_leave_nothing() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn health_checks_keep_their_start_interval_and_buildkits_features_are_named() {
     if crate::common::skip_on_docker("Docker 20.10 has no start interval") {
         return;

@@ -2,7 +2,7 @@
 
 use crate::common::{Shell as _, TestLab};
 
-#[test]
+#[lab::test(full)]
 fn output_of_steps_is_shown_as_it_is() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

@@ -7,7 +7,7 @@ use crate::common::{Shell as _, TestLab, is_docker};
 const CHANGES: &str = "echo new >/data/a; rm /data/b; rm -rf /old; mkdir /old; echo new >/old/x; touch /old/z; chmod 700 /lib; \
     mkdir -p /new/deep; echo 1 >/new/deep/f; ln /new/deep/f /new/hard; ln -s nowhere /new/sym; touch /tmp/t; rm /tmp/t";
 
-#[test]
+#[lab::test(full)]
 fn diff_and_commit_of_a_container() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::common::container::{inspect, run};
 use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn commands_end_although_conmon_hangs_or_dies() {
     if skip_on_docker("Docker does not use conmon") {
         return;
@@ -28,7 +28,7 @@ fn commands_end_although_conmon_hangs_or_dies() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_flooded_log_stays_small_and_others_get_answers() {
     if skip_on_docker("Docker does not use conmon") {
         return;

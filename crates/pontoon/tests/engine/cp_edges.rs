@@ -54,7 +54,7 @@ const COPIES: &[(&str, &str)] = &[
     ),
 ];
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn cp_of_links_owners_folders_and_read_only_places() {
     if skip_on_docker("Docker 20.10 looks up the container's user in the host's list of users") {
         return;

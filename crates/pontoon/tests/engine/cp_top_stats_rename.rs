@@ -4,7 +4,7 @@ use crate::common::Shell as _;
 use crate::common::container::{inspect, run};
 use crate::common::engine_lab::{EngineLab, listed_name};
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn cp_top_stats_prune_df_and_rename() {
     let (lab, h1) = EngineLab::start();
     run(&h1, "c1", "");

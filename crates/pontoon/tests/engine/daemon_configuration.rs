@@ -72,7 +72,7 @@ fn terminate(host: &Host) {
     );
 }
 
-#[test]
+#[lab::test(full)]
 fn dockerd_flags_take_effect() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
@@ -161,7 +161,7 @@ fn dockerd_flags_take_effect() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn invalid_configuration_stops_the_daemon() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
@@ -204,7 +204,7 @@ fn invalid_configuration_stops_the_daemon() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn daemon_json_has_the_effect_of_flags() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
@@ -234,7 +234,7 @@ fn daemon_json_has_the_effect_of_flags() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn sighup_reloads_daemon_json() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
@@ -296,7 +296,7 @@ fn sighup_reloads_daemon_json() {
     lab.assert_clean_except(|line| line.contains("no-such-key"));
 }
 
-#[test]
+#[lab::test(full)]
 fn sigterm_stops_the_daemon_cleanly_and_containers_keep_running() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
@@ -362,7 +362,7 @@ fn sigterm_stops_the_daemon_cleanly_and_containers_keep_running() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn version_help_and_validate_flags() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();

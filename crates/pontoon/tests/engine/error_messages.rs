@@ -20,7 +20,7 @@ fn assert_unsupported_commands_say_so(host: &Host) {
     );
 }
 
-#[test]
+#[lab::test(full)]
 fn container_commands_fail_like_dockers() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

@@ -3,7 +3,7 @@
 use crate::common::background::Background;
 use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn events_report_the_life_of_containers_networks_and_images() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

@@ -9,7 +9,7 @@ use crate::common::engine_lab::EngineLab;
 use crate::common::{Shell as _, eventually_eq, is_docker, skip_part_on_docker, wait_until};
 use lab::Host;
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn exec_runs_commands_in_a_running_container() {
     let (lab, h1) = EngineLab::start();
     run(&h1, "c1", "-e BASE=1");
@@ -54,7 +54,7 @@ fn exec_runs_commands_in_a_running_container() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn attach_and_logs_show_a_containers_output() {
     let (lab, h1) = EngineLab::start();
     let talk = |name: &str, meanwhile: &str| {
@@ -142,7 +142,7 @@ fn upgrade(host: &Host, path: &str, body: &str) -> (UnixStream, String) {
     (stream, first)
 }
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn hijacked_streams_are_complete_and_end_after_the_exit_code_is_known() {
     let (lab, h1) = EngineLab::start();
     run(&h1, "c1", "");
@@ -218,7 +218,7 @@ fn hijacked_streams_are_complete_and_end_after_the_exit_code_is_known() {
 }
 
 /// Nomad asks at once, and takes an exec that is not running for one that has ended.
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn an_exec_is_running_once_its_start_is_answered() {
     if crate::common::skip_on_docker("Docker answers first") {
         return;

@@ -47,7 +47,7 @@ fn start_firewalld(host: &Host, root: &Path) -> [Background; 2] {
     [server, bus]
 }
 
-#[test]
+#[lab::test(full)]
 fn firewalld_lets_routed_packets_reach_containers_and_keeps_runtime_rules() {
     let Some(root) = unpacked("firewalld") else {
         return;
@@ -100,7 +100,7 @@ fn firewalld_lets_routed_packets_reach_containers_and_keeps_runtime_rules() {
     lab.assert_clean_except(|error| error.contains("runtime rules"));
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_pass_a_legacy_forward_chain_behind_iptables_nft() {
     if skip_on_docker("dockerd knows one back end") {
         return;

@@ -10,7 +10,7 @@ use crate::common::{
     Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
 };
 
-/// Returns a folder that `scripts/setup test` has filled, or reports the test as skipped.
+/// Returns a folder that `scripts/setup full` has filled, or reports the test as skipped.
 pub fn unpacked(name: &str) -> Option<PathBuf> {
     if skip_on_docker("Docker does not run this program") {
         return None;
@@ -18,7 +18,7 @@ pub fn unpacked(name: &str) -> Option<PathBuf> {
     let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients");
     let dir = clients.join(name);
     if !dir.join(".versions").exists() {
-        lab::skip(&format!("{name} is missing: run scripts/setup test"));
+        lab::skip(&format!("{name} is missing: run scripts/setup full"));
         return None;
     }
     Some(dir.canonicalize().unwrap())
@@ -75,12 +75,12 @@ fn check_conmon(name: &str, bin: &str) {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn conmon_2_0_25_gives_the_exit_codes_of_execs() {
     check_conmon("conmon-2.0", "usr/bin");
 }
 
-#[test]
+#[lab::test(full)]
 fn conmon_2_2_says_why_an_exec_cannot_start() {
     check_conmon("conmon-2.2", "bin");
 }
@@ -128,17 +128,17 @@ fn check_buildah(name: &str, bin: &str) {
 
 /// No package source of the tests has Ubuntu 22.04's 1.23. This version lacks `--identity-label`
 /// and `--no-hosts` too, and has the same form of errors.
-#[test]
+#[lab::test(full)]
 fn buildah_1_24_builds_without_the_newer_flags() {
     check_buildah("buildah-1.24", "bin");
 }
 
-#[test]
+#[lab::test(full)]
 fn buildah_1_39_builds_without_netavark() {
     check_buildah("buildah-1.39", "usr/bin");
 }
 
-#[test]
+#[lab::test(full)]
 fn doctor_names_git_and_xz() {
     if skip_on_docker("doctor is Pontoon's") {
         return;
@@ -152,7 +152,7 @@ fn doctor_names_git_and_xz() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_current_crun_is_chosen_and_confines_as_runc_does() {
     let Some(crun) = unpacked("crun") else { return };
     // Debian 12's conmon gives each exec an OOM score of 0.
@@ -218,7 +218,7 @@ fn a_current_crun_is_chosen_and_confines_as_runc_does() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_client_attaches_while_the_runtime_starts_the_container() {
     if skip_on_docker("Docker does not use conmon") {
         return;

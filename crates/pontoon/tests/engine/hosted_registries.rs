@@ -200,7 +200,7 @@ fn start(flags: &[&str]) -> (TestLab, lab::Host, Arc<Mutex<Hosted>>) {
     (lab, host, hosted)
 }
 
-#[test]
+#[lab::test(full)]
 fn pushes_survive_failures_and_keep_the_password_at_the_registry() {
     if skip_on_docker("the mock has no media types") {
         return;
@@ -232,7 +232,7 @@ fn pushes_survive_failures_and_keep_the_password_at_the_registry() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn pulls_follow_redirects_indexes_and_mirrors_and_spare_the_rate_limit() {
     if skip_on_docker("the mock has no media types") {
         return;

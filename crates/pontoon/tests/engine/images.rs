@@ -3,7 +3,7 @@
 use crate::common::container::run;
 use crate::common::{Shell as _, TestLab};
 
-#[test]
+#[lab::test(full)]
 fn images_are_imported_saved_loaded_tagged_and_removed() {
     let lab = TestLab::new(&[1, 1]);
     let [h1, h2] = lab.hosts();
@@ -72,7 +72,7 @@ fn images_are_imported_saved_loaded_tagged_and_removed() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn platforms_filters_and_unused_tags() {
     if crate::common::skip_on_docker("Docker 20.10 has no --platform for these commands") {
         return;

@@ -13,7 +13,7 @@ fn has_cgroup_v2() -> bool {
     std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
 }
 
-#[test]
+#[lab::test(full)]
 fn crun_runs_containers_or_reports_why_not() {
     if skip_on_docker("Docker would need crun in its configuration") {
         return;
@@ -35,7 +35,7 @@ fn crun_runs_containers_or_reports_why_not() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn limits_apply_with_the_hosts_cgroup_version() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -110,7 +110,7 @@ fn assert_limits_and_lifecycle(host: &Host, runtime: &str) {
     );
 }
 
-#[test]
+#[lab::test(full)]
 fn overlay_networks_need_vxlan() {
     let lab = TestLab::swarm(&[1]);
     let [h1] = lab.hosts();

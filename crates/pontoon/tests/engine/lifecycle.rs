@@ -4,7 +4,7 @@ use crate::common::background::Background;
 use crate::common::container::{inspect, pid, run};
 use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn restart_policies_restart_containers() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -34,7 +34,7 @@ fn restart_policies_restart_containers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_stop_wait_kill_pause_and_are_removed() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

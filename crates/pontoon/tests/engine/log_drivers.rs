@@ -55,7 +55,7 @@ fn syslog(host: &Host) -> String {
     lines.join("\n")
 }
 
-#[test]
+#[lab::test(full)]
 fn syslog_gets_every_line_by_every_transport_also_those_it_missed() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -117,7 +117,7 @@ fn syslog_gets_every_line_by_every_transport_also_those_it_missed() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn fluentd_gets_records_and_confirms_them() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -151,7 +151,7 @@ fn fluentd_gets_records_and_confirms_them() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn gelf_gets_json_by_tcp() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -184,7 +184,7 @@ fn gelf_gets_json_by_tcp() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn options_of_log_drivers_are_checked() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

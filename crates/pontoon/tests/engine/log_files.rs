@@ -22,7 +22,7 @@ fn touch(pid: &str, file: &str) {
     std::fs::write(format!("/proc/{pid}/root/{file}"), "").unwrap();
 }
 
-#[test]
+#[lab::test(full)]
 fn rotated_logs_lose_no_line_also_when_the_daemon_is_killed() {
     if skip_on_docker("dockerd loses log lines when it is killed") {
         return;
@@ -69,7 +69,7 @@ fn rotated_logs_lose_no_line_also_when_the_daemon_is_killed() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, swarm_endpoint)]
 fn log_options_are_checked() {
     let (lab, h1) = EngineLab::start();
     for (options, error) in [
@@ -121,7 +121,7 @@ fn usage(pid: u32) -> (u64, u64) {
     (memory, ticks(11) + ticks(12))
 }
 
-#[test]
+#[lab::test(full)]
 fn five_hundred_idle_followers_cost_little() {
     use std::io::{Read, Write};
     if skip_on_docker("the limits are those of Pontoon's daemon") {

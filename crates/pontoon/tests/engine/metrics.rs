@@ -6,7 +6,7 @@ use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, swarm_in
 
 const PAGE: &str = include_str!("../../../../docs/metrics.md");
 
-#[test]
+#[lab::test(full)]
 fn metrics_are_documented_and_follow_the_engine() {
     if skip_on_docker("Docker has other metrics") {
         return;

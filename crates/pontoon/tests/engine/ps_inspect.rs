@@ -3,7 +3,7 @@
 use crate::common::container::{pid, run};
 use crate::common::{Differences, Shell as _, TestLab, is_docker, skip_on_docker};
 
-#[test]
+#[lab::test(full)]
 fn ps_formats_and_filters() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -87,7 +87,7 @@ fn ps_formats_and_filters() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn inspect_shows_all_fields_of_a_container() {
     if skip_on_docker("the CLI needs API 1.44 for --mac-address") {
         return;

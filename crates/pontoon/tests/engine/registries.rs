@@ -30,7 +30,7 @@ fn masked(text: &str) -> String {
     words.collect()
 }
 
-#[test]
+#[lab::test(full)]
 fn images_are_pushed_and_pulled() {
     let lab = TestLab::with_flags(&[2], INSECURE);
     let [h1, h2] = lab.hosts();
@@ -139,7 +139,7 @@ fn images_are_pushed_and_pulled() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_registry_with_tls_and_a_password() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
@@ -190,7 +190,7 @@ fn a_registry_with_tls_and_a_password() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn mirrors_and_search() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();

@@ -24,7 +24,7 @@ fn make_certificates(host: &Host) -> String {
     dir.display().to_string()
 }
 
-#[test]
+#[lab::test(full)]
 fn stock_cli_uses_the_api_over_mutual_tls() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
@@ -102,7 +102,7 @@ fn stock_cli_uses_the_api_over_mutual_tls() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn api_takes_old_certificates_and_logs_few_refusals() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
@@ -144,7 +144,7 @@ fn api_takes_old_certificates_and_logs_few_refusals() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn context_with_ssh_needs_only_a_login() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();

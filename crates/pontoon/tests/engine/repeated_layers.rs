@@ -32,7 +32,7 @@ fn load(host: &Host, name: &str, layers: &[&str]) {
     host.ok(&format!("{here} && tar -c *.json *.tar | docker load"));
 }
 
-#[test]
+#[lab::test(full)]
 fn the_topmost_copy_of_a_repeated_layer_counts() {
     if skip_on_docker("Docker 20.10 has no image mounts") {
         return;

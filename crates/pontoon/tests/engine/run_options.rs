@@ -3,7 +3,7 @@
 use crate::common::container::{inspect, run};
 use crate::common::{Differences, Shell as _, TestLab, eventually_eq, skip_part_on_docker};
 
-#[test]
+#[lab::test(full)]
 fn run_passes_on_exit_code_and_streams() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -45,7 +45,7 @@ fn run_passes_on_exit_code_and_streams() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(quick)]
 fn run_options_take_effect() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

@@ -54,7 +54,7 @@ fn expect(systemd: &Receiver<String>, message: &str) {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn sockets_notifications_and_watchdog() {
     if skip_on_docker("the systemd units are Pontoon's") {
         return;
@@ -101,7 +101,7 @@ fn sockets_notifications_and_watchdog() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn refuses_to_run_beside_dockerd() {
     if skip_on_docker("the systemd units are Pontoon's") {
         return;

@@ -27,7 +27,7 @@ const JSON: &str = r#"{"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices
     {"name": "0", "containerEdits": {"deviceNodes": [{"path": "/dev/gpu0", "type": "c", "major": 1, "minor": 5}]}},
     {"name": "1", "containerEdits": {"env": ["GPU=1"]}}]}"#;
 
-#[test]
+#[lab::test(full)]
 fn containers_get_what_a_device_needs() {
     if skip_on_docker("Docker 20.10 does not read CDI files") {
         return;

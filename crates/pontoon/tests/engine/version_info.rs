@@ -3,7 +3,7 @@
 use crate::common::container::run;
 use crate::common::{Differences, Shell as _, TestLab, is_docker};
 
-#[test]
+#[lab::test(full)]
 fn version_and_info_describe_the_engine() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

@@ -6,7 +6,7 @@ use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
 use crate::common::{Shell as _, TestLab, footprint, is_docker, skip_part_on_docker};
 use serde_json::json;
 
-#[test]
+#[lab::test(full)]
 fn volumes_of_a_plugin() {
     let sockets = tempfile::tempdir().unwrap();
     let dir = plugin_dir(&sockets);

@@ -19,7 +19,7 @@ fn mounted_volumes(host: &Host) -> String {
     host.ok(&format!("sed -nE '{names}' /proc/mounts | sort | xargs"))
 }
 
-#[test]
+#[lab::test(full)]
 fn volumes_are_mounted_while_containers_need_them() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -115,7 +115,7 @@ fn volumes_are_mounted_while_containers_need_them() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, idle)]
 fn a_dead_file_server_stops_only_containers_that_need_it() {
     if skip_on_docker("Docker waits forever") {
         return;
@@ -176,7 +176,7 @@ fn a_dead_file_server_stops_only_containers_that_need_it() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn parts_of_volumes_and_images_are_mounted() {
     if skip_on_docker("Docker 20.10 mounts neither subpaths nor images") {
         return;

@@ -38,7 +38,7 @@ fn swarm_with(services: &[&str]) -> TestLab {
     lab
 }
 
-#[test]
+#[lab::test(full)]
 fn a_node_keeps_the_tasks_that_run_and_gets_no_new_ones() {
     if skip_on_docker("Docker's tasks end with their daemon") {
         return;
@@ -77,7 +77,7 @@ fn a_node_keeps_the_tasks_that_run_and_gets_no_new_ones() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
     if skip_on_docker("Docker's tasks end with their daemon") {
         return;
@@ -102,7 +102,7 @@ fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn the_stand_in_of_a_daemon_without_peers_calls_the_other_nodes() {
     if skip_on_docker("Docker has no stand-in") {
         return;
@@ -132,7 +132,7 @@ fn the_stand_in_of_a_daemon_without_peers_calls_the_other_nodes() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_mesh_keeps_containers_for_the_grace_period() {
     if skip_on_docker("Docker has no mesh") {
         return;

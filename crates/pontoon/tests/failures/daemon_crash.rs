@@ -87,7 +87,7 @@ fn assert_consistent(host: &Host, what: &str) {
     assert_eq!(namespaces.len(), running.len(), "{what}: {namespaces:?}");
 }
 
-#[test]
+#[lab::test(full, busy)]
 fn daemon_killed_during_a_change_leaves_consistent_state() {
     if skip_on_docker("Docker 20.10 leaves unfinished changes behind") {
         return;

@@ -11,7 +11,7 @@ use crate::common::swarm::{
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use lab::Host;
 
-#[test]
+#[lab::test(quick)]
 fn containers_keep_running_while_the_daemon_is_down() {
     // 20.10 keeps containers running only with this flag; Pontoon always does.
     let lab = TestLab::with_flags(&[1, 1], &["--live-restore"]);
@@ -76,7 +76,7 @@ fn containers_keep_running_while_the_daemon_is_down() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(quick, other_paths)]
 fn swarm_keeps_working_while_daemons_restart() {
     if skip_on_docker("Docker's containers end with their daemon") {
         return;
@@ -155,7 +155,7 @@ fn swarm_keeps_working_while_daemons_restart() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn swarm_state_that_cannot_be_read_is_kept() {
     if skip_on_docker("Docker stores a swarm's state in other files") {
         return;

@@ -8,7 +8,7 @@ use crate::common::swarm::{
 };
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn swarm_recovers_when_all_hosts_lose_power() {
     if skip_on_docker("the recovery times are Pontoon's") {
         return;
@@ -74,7 +74,7 @@ fn swarm_recovers_when_all_hosts_lose_power() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_of_a_lost_host_are_removed_from_dns_and_replaced() {
     let lab = TestLab::swarm(&[2, 1]);
     let [h1, h2, h3] = lab.hosts();

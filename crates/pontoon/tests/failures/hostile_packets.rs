@@ -8,7 +8,7 @@ use crate::common::swarm::{create_overlay, node_states, overlay_pair};
 use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn random_data_on_swarm_ports_is_ignored() {
     let (lab, h1, h2) = overlay_pair();
     let memory = |host: &Host| -> usize {
@@ -78,7 +78,7 @@ fn datagrams(capture: &[u8]) -> Vec<Vec<u8>> {
     payloads
 }
 
-#[test]
+#[lab::test(full)]
 fn replayed_gossip_packets_are_ignored() {
     let lab = TestLab::swarm(&[3]);
     let [h1, h2, h3] = lab.hosts();

@@ -6,7 +6,7 @@ use crate::common::background::Background;
 use crate::common::registry::{Options, Registry};
 use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn a_pull_goes_on_after_the_daemon_was_killed() {
     if skip_on_docker("Docker does not resume a pull after a restart") {
         return;

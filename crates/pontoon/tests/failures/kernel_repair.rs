@@ -14,7 +14,7 @@ fn run_in_overlay(host: &Host, line: &str) {
     ));
 }
 
-#[test]
+#[lab::test(quick, alone)]
 fn deleted_kernel_state_is_restored() {
     if skip_on_docker("Docker does not restore kernel state") {
         return;

@@ -18,3 +18,4 @@ mod many_containers;
 mod network_partition;
 mod random_kills;
 mod soak;
+mod watchdog;

@@ -95,7 +95,7 @@ fn leader(hosts: &[Host]) -> Option<Host> {
     hosts.iter().find(leads).cloned()
 }
 
-#[test]
+#[lab::test(full, busy, slow_links)]
 fn clients_of_all_managers_see_one_history() {
     if skip_on_docker(
         "dockerd leaves too many calls without an answer to check the history in time",

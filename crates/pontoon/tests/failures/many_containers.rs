@@ -11,7 +11,7 @@ use crate::common::{Shell as _, TestLab, eventually_eq, footprint, skip_part_on_
 
 const CONTAINERS: usize = 200;
 
-#[test]
+#[lab::test(full, busy)]
 fn two_hundred_containers_start_and_stop_concurrently() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

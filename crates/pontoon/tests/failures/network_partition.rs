@@ -58,17 +58,17 @@ fn partition_and_heal(seconds: u64) {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, timed, other_paths, slow_links)]
 fn short_partition_heals() {
     partition_and_heal(12);
 }
 
-#[test]
+#[lab::test(full, timed, slow_links)]
 fn partition_heals_after_members_are_declared_dead() {
     partition_and_heal(30);
 }
 
-#[test]
+#[lab::test(full, alone, other_paths)]
 fn address_moves_to_another_host_at_once() {
     let lab = TestLab::swarm(&[3]);
     let [h1, h2, h3] = lab.hosts();

@@ -21,7 +21,7 @@ const TIME: Duration = Duration::from_secs(15);
 /// The longest command takes about as long.
 const LONGEST_MS: u64 = 250;
 
-#[test]
+#[lab::test(full, busy)]
 fn daemon_killed_at_random_moments_leaves_whole_containers_and_images() {
     if skip_on_docker("Docker 20.10 leaves unfinished changes behind") {
         return;

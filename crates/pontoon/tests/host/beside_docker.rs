@@ -4,7 +4,7 @@ use crate::common::container::{address, run};
 use crate::common::http_service::{CLIENT_ADDRESS_SERVER, client_address_seen};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker};
 
-#[test]
+#[lab::test(full)]
 fn a_subnet_of_dockers_works_or_is_refused() {
     if skip_on_docker("the test starts both engines itself") {
         return;

@@ -47,7 +47,7 @@ fn assert_finds(host: &Host, before: &str, flags: &str, expected: &str) {
     assert!(found.contains(expected), "{expected:?} is not in\n{found}");
 }
 
-#[test]
+#[lab::test(full)]
 fn faults_of_the_host() {
     if skip_on_docker("doctor is Pontoon's") {
         return;
@@ -190,7 +190,7 @@ fn assert_sound(host: &Host) {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn faults_of_forwarding_and_routes() {
     if skip_on_docker("doctor is Pontoon's") {
         return;
@@ -232,7 +232,7 @@ fn faults_of_forwarding_and_routes() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn faults_of_the_daemon_and_its_databases() {
     if skip_on_docker("doctor is Pontoon's") {
         return;
@@ -305,7 +305,7 @@ fn faults_of_the_daemon_and_its_databases() {
     lab.assert_clean_except(|line| line.contains("tasks.db"));
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_without_a_quorum() {
     if skip_on_docker("doctor is Pontoon's") {
         return;
@@ -320,7 +320,7 @@ fn manager_without_a_quorum() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn faults_between_nodes() {
     if skip_on_docker("doctor is Pontoon's") {
         return;

@@ -15,7 +15,7 @@ fn serve(host: &Host, name: &str, options: &str) {
     ));
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_pass_a_forward_chain_that_drops_also_after_a_reload() {
     if skip_on_docker("dockerd does not restore its rules") {
         return;
@@ -59,7 +59,7 @@ sleep 0.2
 echo "$@" >>calls
 "#;
 
-#[test]
+#[lab::test(full)]
 fn a_new_bridge_waits_for_a_slow_firewall_but_not_for_a_hung_one() {
     if skip_on_docker("dockerd does not run firewall-cmd") {
         return;
@@ -118,7 +118,7 @@ fn a_new_bridge_waits_for_a_slow_firewall_but_not_for_a_hung_one() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn rules_in_docker_user_protect_published_ports() {
     let lab = TestLab::new(&[3]);
     let [h1, h2, h3] = lab.hosts();
@@ -130,7 +130,7 @@ fn rules_in_docker_user_protect_published_ports() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn the_saved_ruleset_loads_again() {
     if skip_on_docker("the tables are Pontoon's") {
         return;
@@ -159,7 +159,7 @@ fn the_saved_ruleset_loads_again() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn explain_tries_a_port_and_names_the_rule_that_drops_it() {
     if skip_on_docker("explain is Pontoon's") {
         return;

@@ -4,7 +4,7 @@ use crate::common::container::{inspect, run};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker};
 use crate::machine::Machine;
 
-#[test]
+#[lab::test(full, busy)]
 fn the_program_installs_upgrades_and_removes_itself() {
     if skip_on_docker("install is Pontoon's") {
         return;

@@ -177,7 +177,7 @@ fn move_and_move_back(host: &Host, client: &Host, root: &str) {
     host.stop_daemon().unwrap();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_host_moves_without_copies_and_back() {
     if skip_on_docker("migrate is Pontoon's") {
         return;
@@ -193,7 +193,7 @@ fn a_host_moves_without_copies_and_back() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_host_moves_to_another_file_system_and_back() {
     if skip_on_docker("migrate is Pontoon's") {
         return;
@@ -210,7 +210,7 @@ fn a_host_moves_to_another_file_system_and_back() {
 }
 
 /// Docker 20.10 does not use that store, but its containerd has one.
-#[test]
+#[lab::test(full)]
 fn an_image_moves_from_containerds_store() {
     if skip_on_docker("migrate is Pontoon's") {
         return;

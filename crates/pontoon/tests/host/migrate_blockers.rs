@@ -24,7 +24,7 @@ pub fn assert_fails(server: &Server, flags: &str, parts: &[&str]) {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn blockers_stop_nothing_and_can_be_left_behind() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -67,7 +67,7 @@ fn blockers_stop_nothing_and_can_be_left_behind() {
     assert_eq!(names(), "db future orphan renamed shipped");
 }
 
-#[test]
+#[lab::test(full)]
 fn another_storage_driver_is_refused() {
     let Some(server) = with_database(Dockerd::Installed, &json!({"storage-driver": "vfs"})) else {
         return;
@@ -77,7 +77,7 @@ fn another_storage_driver_is_refused() {
     assert_fails(&server, "--apply", &["storage driver vfs"]);
 }
 
-#[test]
+#[lab::test(full)]
 fn a_stale_copy_of_the_root_never_moves() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -106,7 +106,7 @@ fn a_stale_copy_of_the_root_never_moves() {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn only_the_active_image_store_moves() {
     let store = |is_containerd| json!({"features": {"containerd-snapshotter": is_containerd}});
     let Some(server) = with_database(Dockerd::Current, &store(true)) else {

@@ -19,7 +19,7 @@ fn before_systemctl(server: &Server, words: &str, command: &str) {
     std::fs::write(path, script.replacen('\n', &once, 1)).unwrap();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_container_that_does_not_stay_up_takes_the_host_back() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -42,7 +42,7 @@ fn a_container_that_does_not_stay_up_takes_the_host_back() {
     );
 }
 
-#[test]
+#[lab::test(full)]
 fn a_full_disk_or_an_engine_that_does_not_start_takes_the_host_back() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -63,7 +63,7 @@ fn a_full_disk_or_an_engine_that_does_not_start_takes_the_host_back() {
     assert_runs(Engine::Pontoon);
 }
 
-#[test]
+#[lab::test(full)]
 fn a_container_that_comes_after_the_plan_is_not_stopped() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -81,7 +81,7 @@ fn a_container_that_comes_after_the_plan_is_not_stopped() {
     assert_eq!(server.ok(STATES), "db=running late=running");
 }
 
-#[test]
+#[lab::test(full)]
 fn data_inside_dockers_root_outlives_a_purge() {
     const PURGE: &str = "/usr/share/docker.io/contrib/nuke-graph-directory.sh";
     if !std::path::Path::new(PURGE).exists() {
@@ -102,7 +102,7 @@ fn data_inside_dockers_root_outlives_a_purge() {
     server.ok(&purge);
 }
 
-#[test]
+#[lab::test(full)]
 fn logs_of_both_drivers_move_and_return_despite_a_torn_file() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -117,7 +117,7 @@ fn logs_of_both_drivers_move_and_return_despite_a_torn_file() {
 }
 
 /// Release 0f95895 left the same folders, and this journal.
-#[test]
+#[lab::test(full)]
 fn a_move_with_a_journal_of_format_1_is_undone() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -145,7 +145,7 @@ fn a_move_with_a_journal_of_format_1_is_undone() {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn the_daemons_folders_may_be_links() {
     let Some(server) = Server::new(Dockerd::Installed) else {
         return;
@@ -166,7 +166,7 @@ fn the_daemons_folders_may_be_links() {
     server.ok("docker exec db ping -c 1 172.17.0.1 && docker rm -f db");
 }
 
-#[test]
+#[lab::test(full)]
 fn an_old_interruption_starts_no_container_that_a_user_has_replaced() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -192,7 +192,7 @@ fn an_old_interruption_starts_no_container_that_a_user_has_replaced() {
     assert_eq!(server.ok(STATES), "db=exited successor=running");
 }
 
-#[test]
+#[lab::test(full)]
 fn a_rollback_does_not_need_a_pontoon_that_has_died() {
     let Some(server) = Server::new(Dockerd::Installed) else {
         return;
@@ -211,7 +211,7 @@ fn a_rollback_does_not_need_a_pontoon_that_has_died() {
     assert_eq!(server.ok(STATES), "db=running");
 }
 
-#[test]
+#[lab::test(full)]
 fn a_container_that_fails_once_keeps_its_port_and_a_replaced_volume_loses_its_device() {
     let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
         return;
@@ -232,7 +232,7 @@ fn a_container_that_fails_once_keeps_its_port_and_a_replaced_volume_loses_its_de
     );
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_stop_and_start_in_the_order_of_their_needs() {
     let Some(server) = Server::new(Dockerd::Installed) else {
         return;

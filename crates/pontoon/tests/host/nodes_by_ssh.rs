@@ -56,7 +56,7 @@ impl Admin {
     }
 }
 
-#[test]
+#[lab::test(full, busy)]
 fn servers_become_a_swarm_and_are_upgraded_in_order() {
     if skip_on_docker("node add is Pontoon's") {
         return;
@@ -160,7 +160,7 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(long, busy)]
 fn a_failure_leaves_nothing_behind() {
     if skip_on_docker("node add is Pontoon's") {
         return;
@@ -220,7 +220,7 @@ fn a_failure_leaves_nothing_behind() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(long, busy)]
 fn a_server_behind_nat_is_added_once_the_swarm_is_anywhere() {
     if skip_on_docker("node add is Pontoon's") {
         return;
@@ -242,7 +242,7 @@ fn a_server_behind_nat_is_added_once_the_swarm_is_anywhere() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(long, busy)]
 fn a_server_with_the_package_and_a_password_for_sudo() {
     if skip_on_docker("node add is Pontoon's") {
         return;

@@ -5,7 +5,7 @@ use crate::common::registry::{Options, Registry};
 use crate::common::{Shell as _, TestLab, connect, eventually_eq, skip_on_docker, swarm_init};
 use crate::machine::Machine;
 
-#[test]
+#[lab::test(full, busy)]
 fn install_use_upgrade_and_remove() {
     if skip_on_docker("the packages are Pontoon's") {
         return;
@@ -76,7 +76,7 @@ fn install_use_upgrade_and_remove() {
 }
 
 /// rpm does not know Debian's packages, so it cannot check the dependencies.
-#[test]
+#[lab::test(full, busy)]
 fn the_rpm_installs_upgrades_and_leaves() {
     if skip_on_docker("the packages are Pontoon's") {
         return;

@@ -3,7 +3,7 @@
 use crate::common::container::{inspect, pid, run};
 use crate::common::{Shell as _, TestLab, skip_on_docker};
 
-#[test]
+#[lab::test(full)]
 fn a_mounted_api_socket_survives_and_requests_wait() {
     if skip_on_docker("dockerd replaces its socket") {
         return;
@@ -41,7 +41,7 @@ fn a_mounted_api_socket_survives_and_requests_wait() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn sighup_ends_neither_conmon_nor_the_relay_and_containers_can_get_it() {
     if skip_on_docker("conmon is Pontoon's") {
         return;
@@ -49,10 +49,15 @@ fn sighup_ends_neither_conmon_nor_the_relay_and_containers_can_get_it() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     for runtime in ["runc", "crun"] {
-        if runtime == "crun" && h1.sh("docker run --rm --runtime crun busybox true").status != 0 {
-            lab::skip("crun does not work with this machine's cgroups");
+        let trial = h1.sh(&format!("docker run --rm --runtime {runtime} busybox true"));
+        if trial
+            .stderr
+            .contains("cgroups in hybrid mode not supported")
+        {
+            lab::skip_part("crun refuses a machine with both cgroup versions");
             continue;
         }
+        assert_eq!(trial.status, 0, "{}", trial.stderr);
         run(&h1, runtime, &format!("--runtime {runtime} -p [::1]::80"));
         let conmon = h1.ok(&format!("ps -o ppid= -p {}", pid(&h1, runtime)));
         let relay = h1.ok(&format!("pgrep -P {} -f relay", h1.daemon_pid().unwrap()));

@@ -61,7 +61,7 @@ exec cat
 pub enum Dockerd {
     /// The machine's own: 20.10 on Debian 12.
     Installed,
-    /// The one that `scripts/setup test` unpacks.
+    /// The one that `scripts/setup full` unpacks.
     Current,
 }
 
@@ -97,7 +97,7 @@ impl Server {
         let current =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients/dockerd/bin");
         if dockerd == Dockerd::Current && !current.join("dockerd").exists() {
-            lab::skip("a current dockerd is missing: scripts/setup test says why");
+            lab::skip("a current dockerd is missing: scripts/setup full says why");
             return None;
         }
         let lab = TestLab::without_daemons(&[1]);

@@ -7,7 +7,7 @@ use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_unt
 use crate::published_ports::lab_with_service;
 use lab::Host;
 
-#[test]
+#[lab::test(full, timed, slow_links)]
 fn no_request_fails_during_scaling_and_updates() {
     if skip_on_docker("Docker does not drain connections") {
         return;
@@ -53,7 +53,7 @@ fn no_request_fails_during_scaling_and_updates() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn open_connections_continue_while_their_task_drains() {
     if skip_on_docker("Docker does not drain connections") {
         return;
@@ -110,7 +110,7 @@ fn milliseconds_until_signal(manager: &Host, host: &Host, line: &str) -> i64 {
     (first.parse::<i64>().unwrap() - start) / 1_000_000
 }
 
-#[test]
+#[lab::test(full, timed)]
 fn task_gets_the_stop_signal_once_no_node_sends_it_connections() {
     if skip_on_docker("Docker does not drain connections") {
         return;
@@ -166,7 +166,7 @@ fn task_gets_the_stop_signal_once_no_node_sends_it_connections() {
 const PERSISTENT_SERVER: &str = "busybox sh -c \"printf '#!/bin/sh\\nwhile read q; do test -e /stop && echo last && exit; echo more; done\\n' >/serve; \
     chmod +x /serve; nc -ll -p 80 -e /serve & trap 'touch /stop; sleep 3; exit' TERM; wait\"";
 
-#[test]
+#[lab::test(full, slow_links)]
 fn persistent_connections_lose_no_request_during_an_update() {
     if skip_on_docker("Docker does not drain connections") {
         return;
@@ -226,7 +226,7 @@ fn persistent_connections_lose_no_request_during_an_update() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn requests_avoid_tasks_of_a_lost_node() {
     if skip_on_docker("Docker does not drain connections") {
         return;

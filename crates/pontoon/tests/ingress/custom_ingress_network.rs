@@ -10,7 +10,7 @@ use crate::common::{Shell as _, TestLab, skip_part_on_docker, swarm_init, swarm_
 const WARNING: &str = "WARNING! Before removing the routing-mesh network, make sure all the nodes in your swarm run the same \
     docker engine version.";
 
-#[test]
+#[lab::test(full)]
 fn routing_mesh_works_on_custom_ingress_and_gwbridge() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -89,7 +89,7 @@ fn routing_mesh_works_on_custom_ingress_and_gwbridge() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn node_joins_the_ingress_network_once_its_vni_is_free() {
     if crate::common::skip_on_docker("dockerd tries only once") {
         return;

@@ -69,7 +69,7 @@ fn assert_udp_works(nodes: &[Host], client: &Host, at: impl Fn(usize) -> String)
     nodes[0].ok("docker service rm echo");
 }
 
-#[test]
+#[lab::test(full)]
 fn published_port_answers_by_ipv6_and_the_task_sees_the_client() {
     if skip_on_docker("Docker's routing mesh has no IPv6") {
         return;

@@ -7,7 +7,7 @@ use crate::common::swarm::{CREATE_SERVICE, replicas};
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn sticky_clients_keep_their_task_and_local_tasks_are_preferred() {
     if skip_on_docker("Docker has no labels for load balancing") {
         return;

@@ -7,7 +7,7 @@ use crate::common::swarm::task_on;
 use crate::common::{Shell as _, binary, skip_on_docker, start_daemon};
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn a_task_on_the_node_gets_its_share_directly() {
     if skip_on_docker("the direct path to local tasks is Pontoon's") {
         return;

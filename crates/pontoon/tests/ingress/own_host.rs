@@ -20,7 +20,7 @@ fn answers(host: &Host, enter: &str, to: &str) -> bool {
         == "hello\n"
 }
 
-#[test]
+#[lab::test(full)]
 fn all_clients_reach_all_published_ports_with_and_without_br_netfilter() {
     if skip_on_docker("Docker's routing mesh needs IPVS") {
         return;

@@ -44,7 +44,7 @@ fn update(manager: &Host, options: &str) {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn header_has_the_clients_address_and_the_destination() {
     if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
@@ -134,7 +134,7 @@ fn header_has_the_clients_address_and_the_destination() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn header_has_ipv6_addresses() {
     if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
@@ -191,7 +191,7 @@ impl OpenConnection {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn relayed_connections_survive_daemon_restart_and_upgrade() {
     if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
@@ -264,7 +264,7 @@ fn relayed_connections_survive_daemon_restart_and_upgrade() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn waiting_connection_follows_an_update_to_another_header_version() {
     if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;
@@ -306,7 +306,7 @@ fn waiting_connection_follows_an_update_to_another_header_version() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, timed)]
 fn tasks_get_the_header_version_they_were_created_for_during_updates() {
     if skip_on_docker("Docker does not send PROXY protocol headers") {
         return;

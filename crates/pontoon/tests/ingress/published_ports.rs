@@ -50,7 +50,7 @@ pub fn start_udp_service(nodes: &[Host], server: &str) -> Vec<Background> {
     nodes.iter().map(start).collect()
 }
 
-#[test]
+#[lab::test(quick)]
 fn published_port_answers_on_every_node_and_the_task_sees_the_client() {
     if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
@@ -94,7 +94,7 @@ fn published_port_answers_on_every_node_and_the_task_sees_the_client() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn published_port_answers_while_the_daemon_is_down() {
     if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
@@ -112,7 +112,7 @@ fn published_port_answers_while_the_daemon_is_down() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn publish_labels_set_bind_address_and_source_address() {
     if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
@@ -175,7 +175,7 @@ fn publish_labels_set_bind_address_and_source_address() {
 const UDP_SERVER: &str = "perl -MSocket -e 'socket(S,PF_INET,SOCK_DGRAM,17); bind(S,sockaddr_in(53,INADDR_ANY)); \
     while($from=recv(S,$_,9999,0)) { ($port,$ip)=sockaddr_in($from); send(S,inet_ntoa($ip).\" \".length,0,$from) }'";
 
-#[test]
+#[lab::test(full)]
 fn udp_datagrams_are_answered_and_follow_the_tasks() {
     if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;
@@ -227,7 +227,7 @@ fn udp_datagrams_are_answered_and_follow_the_tasks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn node_publishes_more_ports_than_its_file_limit() {
     if skip_on_docker("Docker's routing mesh needs IPVS and hides the client's address") {
         return;

@@ -50,7 +50,7 @@ fn transfer(from: &Host, client: &str, to: &Host, server: &str, at: &str) {
     assert_eq!(got, "300000", "from {}: {sent:?}", from.name);
 }
 
-#[test]
+#[lab::test(full)]
 fn encrypted_networks_reach_docker_workers() {
     if kernel_has_esp() {
         let (lab, [pontoon, docker]) = swarm([Pontoon, Docker]);
@@ -59,7 +59,7 @@ fn encrypted_networks_reach_docker_workers() {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn encrypted_networks_reach_docker_managers() {
     if kernel_has_esp() {
         let (lab, [docker, pontoon]) = swarm([Docker, Pontoon]);

@@ -27,14 +27,14 @@ fn kernel_has_ipvs() -> bool {
     has
 }
 
-#[test]
+#[lab::test(full)]
 fn services_are_balanced_with_a_docker_worker() {
     if kernel_has_ipvs() {
         assert_services_are_balanced([Pontoon, Docker]);
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn services_are_balanced_with_a_docker_manager() {
     if kernel_has_ipvs() {
         assert_services_are_balanced([Docker, Pontoon]);

@@ -10,14 +10,14 @@ use crate::common::swarm::{change_address, swarm_init, swarm_join, swarm_join_by
 use crate::common::{Shell as _, eventually_eq, wait_until};
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn nodes_recover_from_daemon_crashes_with_a_pontoon_manager() {
     let (lab, nodes) = swarm([Pontoon, Docker]);
     assert_recovery_from_daemon_crashes(&nodes, [Pontoon, Docker]);
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn nodes_recover_from_daemon_crashes_with_a_docker_manager() {
     let (lab, nodes) = swarm([Docker, Pontoon]);
     assert_recovery_from_daemon_crashes(&nodes, [Docker, Pontoon]);
@@ -55,7 +55,7 @@ fn assert_recovery_from_daemon_crashes(nodes: &[Host; 2], engines: [Engine; 2]) 
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn a_stand_in_ends_when_it_finds_a_docker_manager() {
     let (lab, [docker, worker]) = hosts([Docker, Pontoon]);
     swarm_init(&docker);
@@ -77,7 +77,7 @@ fn a_stand_in_ends_when_it_finds_a_docker_manager() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn lost_node_disappears_from_dns_and_peers() {
     let (lab, nodes) = swarm([Pontoon, Docker, Pontoon]);
     let [h1, h2, h3] = &nodes;
@@ -106,7 +106,7 @@ fn lost_node_disappears_from_dns_and_peers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn network_partition_heals() {
     let (mut lab, nodes) = swarm([Docker, Pontoon, Pontoon, Docker]);
     let [h1, h2, ..] = &nodes;
@@ -134,7 +134,7 @@ fn network_partition_heals() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn docker_node_follows_a_pontoon_node_to_its_new_address() {
     let (lab, [h1, h2, h3]) = hosts([Pontoon, Pontoon, Docker]);
     swarm_init(&h1);

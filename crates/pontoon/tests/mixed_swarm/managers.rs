@@ -80,7 +80,7 @@ fn wait_for_sessions(nodes: &[Host], managers: &[&Host]) {
 
 /// A swarm goes from Docker's managers to Pontoon's and back, one by one. Nothing notices: containers reach each other all the
 /// time, no task is replaced, and a client goes on changing services.
-#[test]
+#[lab::test(long)]
 fn managers_are_replaced_one_by_one_and_back() {
     let (lab, nodes) = hosts([Docker, Docker, Docker, Pontoon, Pontoon, Pontoon]);
     let [d1, d2, d3, p1, p2, p3] = &nodes;
@@ -172,7 +172,7 @@ fn scopeguard(flag: &AtomicBool) -> impl Drop {
     Guard(flag)
 }
 
-#[test]
+#[lab::test(full)]
 fn ca_rotation_reaches_workers_of_both_engines() {
     let (lab, nodes) = swarm([Pontoon, Docker, Pontoon]);
     let [manager, docker, pontoon] = &nodes;
@@ -207,7 +207,7 @@ fn ca_rotation_reaches_workers_of_both_engines() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_docker_manager_that_cannot_win_grants_a_pre_vote() {
     let (mut lab, [leader, behind, next]) = hosts([Pontoon, Docker, Pontoon]);
     swarm_init(&leader);

@@ -75,7 +75,7 @@ fn set_availability(manager: &Host, availability: &str) {
     ));
 }
 
-#[test]
+#[lab::test(full)]
 fn docker_worker_migrates_to_pontoon_and_back() {
     let (lab, nodes) = hosts([Docker, Docker]);
     let [manager, host] = &nodes;
@@ -226,7 +226,7 @@ fn objects(manager: &Host) -> String {
     .join("")
 }
 
-#[test]
+#[lab::test(full)]
 fn only_manager_of_a_docker_swarm_migrates_to_pontoon_and_back() {
     let (lab, [manager, worker]) = hosts([Docker, Docker]);
     swarm_init(&manager);
@@ -297,7 +297,7 @@ fn only_manager_of_a_docker_swarm_migrates_to_pontoon_and_back() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn one_of_three_docker_managers_migrates_to_pontoon_and_back() {
     let (lab, [h1, h2, h3]) = hosts([Docker, Docker, Docker]);
     swarm_init(&h1);

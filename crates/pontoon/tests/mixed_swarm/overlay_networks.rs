@@ -18,17 +18,17 @@ use lab::Host;
 const MODES: &str =
     "docker node ls --format '{{.Hostname}} {{.Status}} {{.Availability}} {{.ManagerStatus}}'";
 
-#[test]
+#[lab::test(full)]
 fn docker_worker_shares_overlay_networks_with_a_pontoon_manager() {
     assert_overlay_is_shared([Pontoon, Docker]);
 }
 
-#[test]
+#[lab::test(full)]
 fn pontoon_worker_shares_overlay_networks_with_a_docker_manager() {
     assert_overlay_is_shared([Docker, Pontoon]);
 }
 
-#[test]
+#[lab::test(full)]
 fn docker_worker_may_send_from_another_address_than_it_advertises() {
     let (lab, nodes) = swarm([Pontoon, Docker]);
     let [ours, dockers] = &nodes;
@@ -49,7 +49,7 @@ fn docker_worker_may_send_from_another_address_than_it_advertises() {
 }
 
 /// The Docker node uses IPv4, and our additional fields for IPv6 do not disturb it.
-#[test]
+#[lab::test(full)]
 fn pontoon_nodes_use_ipv6_beside_a_docker_worker() {
     let (lab, nodes) = swarm([Pontoon, Docker, Pontoon]);
     nodes[0].ok(
@@ -83,7 +83,7 @@ fn pontoon_nodes_use_ipv6_beside_a_docker_worker() {
 }
 
 /// Tasks on networks that Docker's engine does not support run on Pontoon nodes only.
-#[test]
+#[lab::test(full)]
 fn networks_unsupported_by_docker_avoid_a_docker_worker() {
     let (lab, nodes) = swarm([Pontoon, Docker, Pontoon]);
     let [manager, dockers, ours] = &nodes;
@@ -233,7 +233,7 @@ fn assert_overlay_is_shared(engines: [Engine; 2]) {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn address_that_moves_between_engines_is_reached_at_its_new_host() {
     let (lab, nodes) = swarm([Pontoon, Docker]);
     let [h1, h2] = &nodes;
@@ -261,7 +261,7 @@ fn address_that_moves_between_engines_is_reached_at_its_new_host() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn mtu_subnets_address_pool_and_data_path_are_shared() {
     for engines in [[Pontoon, Docker], [Docker, Pontoon]] {
         let (lab, nodes) = hosts(engines);

@@ -11,7 +11,7 @@ use crate::common::swarm::CREATE_SERVICE;
 use crate::common::{Shell as _, TestLab, eventually_eq, wait_until};
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn published_port_and_proxy_headers_reach_tasks_on_a_docker_worker() {
     let (lab, [ours, dockers]) = swarm([Pontoon, Docker]);
     assert_published_port_reaches_all_tasks(&lab, &ours, &ours, &dockers);
@@ -23,7 +23,7 @@ fn published_port_and_proxy_headers_reach_tasks_on_a_docker_worker() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn published_port_reaches_all_tasks_with_a_docker_manager() {
     let (lab, [dockers, ours]) = swarm([Docker, Pontoon]);
     assert_published_port_reaches_all_tasks(&lab, &dockers, &ours, &dockers);

@@ -7,12 +7,12 @@ use crate::common::mixed_swarm::{
 };
 use crate::common::{Shell as _, eventually_eq};
 
-#[test]
+#[lab::test(full)]
 fn pontoon_manager_runs_services_on_a_docker_worker() {
     assert_services_work([Pontoon, Docker]);
 }
 
-#[test]
+#[lab::test(full)]
 fn docker_manager_runs_services_on_a_pontoon_worker() {
     assert_services_work([Docker, Pontoon]);
 }

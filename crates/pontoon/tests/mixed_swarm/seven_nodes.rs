@@ -55,7 +55,7 @@ fn restore_container(host: &Host, engine: Engine, pid: &str) {
     }
 }
 
-#[test]
+#[lab::test(long, busy)]
 fn swarm_of_seven_nodes_survives_partition_crashes_power_loss_and_ca_rotation() {
     let (mut lab, nodes) = hosts(KINDS);
     let [h1, h2, h3, h4, h5, h6, h7] = &nodes;

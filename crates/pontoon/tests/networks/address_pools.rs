@@ -11,7 +11,7 @@ fn subnet(host: &Host, network: &str) -> String {
     ))
 }
 
-#[test]
+#[lab::test(full)]
 fn default_address_pools_avoid_subnets_in_use() {
     let pools = ["--default-address-pool", "base=10.90.0.0/16,size=24"];
     let exclude: &[&str] = match is_docker() {
@@ -57,7 +57,7 @@ fn default_address_pools_avoid_subnets_in_use() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn smallest_and_largest_subnets_are_usable() {
     if skip_on_docker("Docker 20.10 reserves two addresses, even if there are no others") {
         return;

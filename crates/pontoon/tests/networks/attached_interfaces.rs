@@ -14,7 +14,7 @@ fn default_route(host: &Host, container: &str) -> String {
     host.ok(&format!("docker exec {container} ip route | grep default"))
 }
 
-#[test]
+#[lab::test(full)]
 fn attached_interfaces_survive_restarts_and_repairs() {
     if skip_on_docker("Docker has no `pontoon attach`") {
         return;

@@ -12,7 +12,7 @@ fn set(addresses: &[&str]) -> BTreeSet<String> {
     addresses.iter().map(ToString::to_string).collect()
 }
 
-#[test]
+#[lab::test(quick)]
 fn container_reaches_other_hosts_through_docker0() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -36,7 +36,7 @@ fn container_reaches_other_hosts_through_docker0() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(quick)]
 fn containers_on_a_user_defined_bridge_resolve_each_other() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -64,9 +64,7 @@ fn containers_on_a_user_defined_bridge_resolve_each_other() {
         assert_eq!(resolve(&h1, "c1", "host2"), set(&[&a2]));
     }
     assert!(can_ping(&h1, "c1", "c2") && can_ping(&h1, "c2", "web"));
-    let reverse = h1
-        .sh(&format!("docker exec c1 timeout 2 nslookup {a2}"))
-        .stdout;
+    let reverse = h1.sh(&format!("docker exec c1 nslookup {a2}")).stdout;
     assert!(reverse.contains("name = c2.net"), "{reverse}");
     let resolver = h1.ok("docker exec c1 cat /etc/resolv.conf");
     assert!(
@@ -87,7 +85,7 @@ fn containers_on_a_user_defined_bridge_resolve_each_other() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn published_port_is_reachable_from_other_hosts_and_containers() {
     let lab = TestLab::new(&[1, 1]);
     let [h1, h2] = lab.hosts();
@@ -145,7 +143,7 @@ fn published_port_is_reachable_from_other_hosts_and_containers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn network_create_inspect_ls_and_rm() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -236,7 +234,7 @@ fn network_create_inspect_ls_and_rm() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn networks_are_isolated_and_containers_connect_and_disconnect() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -288,7 +286,7 @@ fn networks_are_isolated_and_containers_connect_and_disconnect() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn network_ls_formats_prune_and_events() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

@@ -8,7 +8,7 @@ use crate::common::{
     skip_part_on_docker, start_daemon,
 };
 
-#[test]
+#[lab::test(full)]
 fn bridge_is_dual_stack_or_ipv6_only() {
     if skip_on_docker("Docker 20.10 has no default pool for IPv6, and no networks without IPv4") {
         return;
@@ -100,7 +100,7 @@ fn bridge_is_dual_stack_or_ipv6_only() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn ipv6_clients_reach_published_ports_of_ipv4_only_containers() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -166,7 +166,7 @@ fn ipv6_clients_reach_published_ports_of_ipv4_only_containers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn ports_are_published_for_ipv4_and_ipv6() {
     if skip_on_docker("Docker 20.10 has no NAT for IPv6 by default") {
         return;

@@ -30,7 +30,7 @@ fn seen_as(host: &Host, container: &str, server: &Host) -> String {
     client_address_seen(host, &prefix, &server.addr.to_string(), 7000)
 }
 
-#[test]
+#[lab::test(full)]
 fn gateway_modes_decide_what_is_reachable_and_translated() {
     if skip_on_docker("Docker 20.10 has no gateway modes") {
         return;
@@ -103,7 +103,7 @@ fn gateway_modes_decide_what_is_reachable_and_translated() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn source_address_isolated_mode_and_interface_options() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -192,7 +192,7 @@ fn source_address_isolated_mode_and_interface_options() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn default_route_uses_the_network_with_the_highest_gateway_priority() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -229,7 +229,7 @@ fn default_route_uses_the_network_with_the_highest_gateway_priority() {
 }
 
 /// The example from Docker's description of the container network model.
-#[test]
+#[lab::test(full)]
 fn container_on_two_networks_reaches_both_without_joining_them() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

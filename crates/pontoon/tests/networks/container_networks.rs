@@ -15,7 +15,7 @@ fn create(host: &Host, name: &str, config: &str) {
     ));
 }
 
-#[test]
+#[lab::test(full)]
 fn container_joins_the_networks_of_its_create_request() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -67,7 +67,7 @@ fn container_joins_the_networks_of_its_create_request() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn container_does_not_join_a_new_network_of_the_same_name() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

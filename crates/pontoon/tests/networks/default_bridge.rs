@@ -6,7 +6,7 @@ use crate::common::{
     start_daemon,
 };
 
-#[test]
+#[lab::test(full)]
 fn daemon_flags_configure_the_default_bridge() {
     let mut flags = vec![
         "--bip=10.50.0.1/24",
@@ -61,7 +61,7 @@ fn daemon_flags_configure_the_default_bridge() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn existing_bridge_or_none_instead_of_docker0() {
     if skip_on_docker("Docker 20.10 takes the bridge's first address") {
         return;

@@ -32,7 +32,7 @@ fn outside_nameserver(lab: &TestLab, _: &Host) -> String {
     format!("nameserver {}\nsearch lab.test\n", lab.outside().addr)
 }
 
-#[test]
+#[lab::test(full)]
 fn answers_of_upstream_servers_are_cached() {
     let (lab, h1) = lab_with_resolv_conf(outside_nameserver, &[]);
     let upstream = DnsServer::with_test_zone(&lab.outside());
@@ -116,7 +116,7 @@ fn answers_of_upstream_servers_are_cached() {
 }
 
 /// Docker keeps using the servers that were configured when the container started.
-#[test]
+#[lab::test(full)]
 fn changes_of_the_hosts_resolv_conf_are_followed() {
     if skip_on_docker("Docker does not follow changes of resolv.conf") {
         return;
@@ -143,7 +143,7 @@ fn changes_of_the_hosts_resolv_conf_are_followed() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn failing_nameservers_cause_little_delay() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -205,7 +205,7 @@ fn failing_nameservers_cause_little_delay() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_on_internal_networks_do_not_use_the_hosts_nameservers() {
     let (lab, h1) = lab_with_resolv_conf(outside_nameserver, &[]);
     let upstream = DnsServer::with_test_zone(&lab.outside());
@@ -237,7 +237,7 @@ fn containers_on_internal_networks_do_not_use_the_hosts_nameservers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn fifty_containers_send_queries_concurrently() {
     let (lab, h1) = lab_with_resolv_conf(outside_nameserver, &[]);
     let upstream = DnsServer::with_test_zone(&lab.outside());
@@ -280,7 +280,7 @@ fn fifty_containers_send_queries_concurrently() {
 }
 
 /// The host's server forwards to a container, which forwards to its own resolver, which forwards to the host's server.
-#[test]
+#[lab::test(full)]
 fn forwarding_loop_ends() {
     let (lab, h1) = lab_with_resolv_conf(|_, host| format!("nameserver {}\n", host.addr), &[]);
     h1.ok("docker network create --subnet 10.77.0.0/24 net");
@@ -303,7 +303,7 @@ fn forwarding_loop_ends() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn nameserver_with_an_ipv6_address() {
     let flags: &[&str] = &[];
     let (lab, h1) = lab_with_resolv_conf(|_, _| "nameserver fd00:53::1\n".into(), flags);
@@ -339,7 +339,7 @@ fn nameserver_with_an_ipv6_address() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn contents_of_resolv_conf_and_hosts_files() {
     let (lab, h1) = lab_with_resolv_conf(
         |_, _| {
@@ -443,7 +443,7 @@ for n in range(60000):
     except OSError as e: print(repr(e), flush=True)
     time.sleep(0.001)"#;
 
-#[test]
+#[lab::test(full)]
 fn no_lookup_fails_while_the_daemon_is_killed_stopped_or_upgraded() {
     if skip_on_docker("Docker's daemon answers the queries itself") {
         return;

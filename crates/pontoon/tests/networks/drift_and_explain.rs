@@ -67,7 +67,7 @@ fn release_and_wait_for_repair(host: &Host, before: &Drift) {
     assert_eq!(after.failed, 0);
 }
 
-#[test]
+#[lab::test(full)]
 fn explain_and_drift_on_one_host() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -245,7 +245,7 @@ fn explain_and_drift_on_one_host() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn explain_across_two_hosts() {
     if skip_on_docker("Docker has no `pontoon explain`") {
         return;

@@ -9,7 +9,7 @@ use crate::common::{Shell as _, TestLab, footprint, is_docker};
 
 const NO_CONTAINER: &str = "No such container: nope";
 
-#[test]
+#[lab::test(full)]
 fn networks() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -118,7 +118,7 @@ fn networks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn configurations_of_networks() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -156,7 +156,7 @@ fn configurations_of_networks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn no_subnet_is_left() {
     let lab = TestLab::with_flags(
         &[1],

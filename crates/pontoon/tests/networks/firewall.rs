@@ -45,7 +45,7 @@ table inet admin {{
     )
 }
 
-#[test]
+#[lab::test(full)]
 fn input_rules_apply_to_published_ports_with_policy_host() {
     if skip_on_docker("the firewall's settings and chains are Pontoon's") {
         return;
@@ -99,7 +99,7 @@ fn input_rules_apply_to_published_ports_with_policy_host() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn administrators_forward_rules_run_before_ours() {
     if skip_on_docker("the firewall's settings and chains are Pontoon's") {
         return;
@@ -164,7 +164,7 @@ table inet containers {{
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn allow_direct_routing_opens_published_ports_at_the_containers_address() {
     if skip_on_docker("the firewall's settings and chains are Pontoon's") {
         return;

@@ -13,7 +13,7 @@ use crate::common::vpn::start_vpn;
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 /// Clusters of flannel before 0.18 use version 2 of etcd's API. Their administrator changes the backend.
-#[test]
+#[lab::test(full)]
 fn older_clusters_with_plain_routes_and_then_udp() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
@@ -87,7 +87,7 @@ fn older_clusters_with_plain_routes_and_then_udp() {
 }
 
 /// `make vm` runs this on a kernel that has both.
-#[test]
+#[lab::test(full)]
 fn ipip_and_wireguard_where_the_kernel_has_them() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
@@ -122,7 +122,7 @@ fn ipip_and_wireguard_where_the_kernel_has_them() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn the_agent_names_a_wrong_password_and_outlasts_a_server_that_hangs() {
     if skip_on_docker("the agent needs no engine") {
         return;
@@ -172,7 +172,7 @@ fn the_agent_names_a_wrong_password_and_outlasts_a_server_that_hangs() {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn a_host_keeps_its_subnet_at_a_new_address() {
     if skip_on_docker("Docker 20.10 has no --bridge-accept-fwmark") {
         return;
@@ -211,7 +211,7 @@ fn a_host_keeps_its_subnet_at_a_new_address() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn an_agent_waits_for_its_vpn() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = &lab.hosts();
@@ -239,7 +239,7 @@ fn an_agent_waits_for_its_vpn() {
 }
 
 /// `h1` has what flanneld leaves behind when it stops.
-#[test]
+#[lab::test(full)]
 fn the_device_and_routes_of_flanneld_are_taken_over_without_loss() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
@@ -280,7 +280,7 @@ fn the_device_and_routes_of_flanneld_are_taken_over_without_loss() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_host_joins_several_networks_with_options_of_their_own() {
     let lab = TestLab::without_daemons(&[2]);
     let hosts: [Host; 2] = lab.hosts();
@@ -384,7 +384,7 @@ fn a_host_joins_several_networks_with_options_of_their_own() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn the_dry_run_and_readiness_tell_what_would_cut_a_host_off() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
@@ -448,7 +448,7 @@ fn the_dry_run_and_readiness_tell_what_would_cut_a_host_off() {
 }
 
 /// Pings work in each of these faults, and little else does.
-#[test]
+#[lab::test(full, idle)]
 fn broken_offloads_and_narrow_paths_are_mended_and_doctor_tells() {
     measure_paths_often();
     let mut lab = TestLab::without_daemons(&[1, 1]);

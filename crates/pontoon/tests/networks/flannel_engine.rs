@@ -16,7 +16,7 @@ use crate::common::{
 };
 
 /// The walkthrough of flannel's users: three hosts, one of them behind a router.
-#[test]
+#[lab::test(full)]
 fn containers_reach_each_other_by_leased_addresses() {
     if skip_on_docker("Docker 20.10 has no --bridge-accept-fwmark") {
         return;
@@ -121,7 +121,7 @@ fn containers_reach_each_other_by_leased_addresses() {
 }
 
 /// The engine knows nothing of flannel but its subnet and MTU. `h3` is a stranger on the same link.
-#[test]
+#[lab::test(full)]
 fn bip_and_mtu_let_the_cluster_in_and_strangers_not() {
     if skip_on_docker("Docker 20.10 lets strangers' packets in") {
         return;
@@ -203,7 +203,7 @@ fn bip_and_mtu_let_the_cluster_in_and_strangers_not() {
 }
 
 /// The daemon does all of it itself: IPv4 and IPv6, a reserved subnet, a login, and a start while etcd is down.
-#[test]
+#[lab::test(full)]
 fn a_daemon_leases_the_subnet_of_its_default_bridge() {
     if skip_on_docker("dockerd has no --subnet-lease") {
         return;
@@ -268,7 +268,7 @@ fn a_daemon_leases_the_subnet_of_its_default_bridge() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_restart_moves_running_containers_into_a_new_subnet() {
     if skip_on_docker("dockerd has no --subnet-lease") {
         return;

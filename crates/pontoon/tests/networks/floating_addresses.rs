@@ -63,21 +63,21 @@ fn addresses_follow_keepalived(lab: TestLab, options: &str) {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn addresses_float_in_a_mesh() {
     if !skip_on_docker("Docker has no mesh") {
         addresses_follow_keepalived(mesh(&[2]), "");
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn addresses_float_in_a_swarm_with_an_option() {
     if !skip_on_docker("Docker's overlay networks have no multicast") {
         addresses_follow_keepalived(TestLab::swarm(&[2]), "-o pontoon.multicast=true");
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn new_addresses_are_announced_as_often_as_the_network_says() {
     if skip_on_docker("Docker 20.10 announces no addresses") {
         return;

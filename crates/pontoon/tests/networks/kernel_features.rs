@@ -6,7 +6,7 @@ use crate::common::{
     Shell as _, TestLab, add_ipv6_addresses, binary, connect, eventually_eq, skip_on_docker,
 };
 
-#[test]
+#[lab::test(full)]
 fn doctor_names_what_other_programs_cannot_use() {
     if skip_on_docker("doctor is Pontoon's") {
         return;
@@ -40,7 +40,7 @@ fn doctor_names_what_other_programs_cannot_use() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn ports_are_published_with_or_without_nft_fib() {
     if skip_on_docker("Docker does not use nft_fib") {
         return;

@@ -13,7 +13,7 @@ fn answers(host: &Host, from: &str, at: &str) -> bool {
         .is_empty()
 }
 
-#[test]
+#[lab::test(full)]
 fn link_gives_environment_hosts_entry_and_access_without_icc() {
     let lab = TestLab::with_flags(&[1], &["--icc=false"]);
     let [h1] = lab.hosts();
@@ -103,7 +103,7 @@ fn link_gives_environment_hosts_entry_and_access_without_icc() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn links_can_be_renamed_inspected_and_removed() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -139,7 +139,7 @@ fn links_can_be_renamed_inspected_and_removed() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn link_on_a_user_defined_network_resolves_for_its_container_only() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

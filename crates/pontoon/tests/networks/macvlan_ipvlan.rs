@@ -24,7 +24,7 @@ fn kernel_has(host: &Host, kind: &str) -> bool {
     !output.stderr.contains("Unknown device type")
 }
 
-#[test]
+#[lab::test(quick)]
 fn macvlan_containers_reach_the_segment_and_other_hosts() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -83,7 +83,7 @@ fn macvlan_containers_reach_the_segment_and_other_hosts() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn macvlan_modes_and_parent_interfaces() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -134,7 +134,7 @@ fn macvlan_modes_and_parent_interfaces() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn macvlan_without_a_parent_is_internal() {
     if skip_on_docker("Docker needs a dummy device, which not every kernel has") {
         return;
@@ -157,7 +157,7 @@ fn macvlan_without_a_parent_is_internal() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn macvlan_interfaces_survive_the_daemon_and_are_restored() {
     if skip_on_docker("Docker's containers end with their daemon, and it restores nothing") {
         return;
@@ -189,7 +189,7 @@ fn macvlan_interfaces_survive_the_daemon_and_are_restored() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(quick)]
 fn ipvlan_containers_reach_the_segment_and_other_hosts() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -254,7 +254,7 @@ fn ipvlan_containers_reach_the_segment_and_other_hosts() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn macvlan_parent_can_be_a_vlan_subinterface() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();

@@ -19,7 +19,7 @@ fn drop_packets_from(host: &Host, other: &Host) {
     ));
 }
 
-#[test]
+#[lab::test(full, busy, slow_links)]
 fn hosts_share_networks_without_managers() {
     if skip_on_docker("Docker has no mesh") {
         return;
@@ -121,7 +121,7 @@ fn hosts_share_networks_without_managers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn hosts_are_relayed_move_and_are_replaced() {
     if skip_on_docker("Docker has no mesh") {
         return;

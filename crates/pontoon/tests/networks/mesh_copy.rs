@@ -6,7 +6,7 @@ use crate::common::container::{address, can_ping, run};
 use crate::common::mesh::{host_states, join_mesh, start_mesh};
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn copy_of_a_host_joins_as_a_new_one() {
     if skip_on_docker("Docker has no mesh") {
         return;

@@ -27,7 +27,7 @@ fn wait_for_pings([h1, h2]: &[Host; 2], network: &str) {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_have_ipv6_addresses() {
     if skip_on_docker("Docker has no mesh") {
         return;

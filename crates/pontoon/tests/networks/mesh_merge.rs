@@ -8,7 +8,7 @@ use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 const IDS: &str =
     "{{range $name, $n := .NetworkSettings.Networks}}{{$name}}={{$n.NetworkID}} {{end}}";
 
-#[test]
+#[lab::test(full)]
 fn containers_stay_on_a_network_that_loses_its_name() {
     if skip_on_docker("Docker has no mesh") {
         return;

@@ -6,7 +6,7 @@ use crate::common::container::{can_ping, run};
 use crate::common::mesh::{host_states, start_mesh};
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn hosts_behind_different_routers_reach_each_other() {
     if skip_on_docker("Docker has no mesh") {
         return;

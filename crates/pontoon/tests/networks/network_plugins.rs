@@ -42,7 +42,7 @@ fn driver_calls(calls: &[(String, Value)]) -> Vec<&str> {
         .collect()
 }
 
-#[test]
+#[lab::test(quick)]
 fn plugin_driver_gets_the_calls_of_a_networks_life() {
     let dir = tempfile::tempdir().unwrap();
     let (lab, h1) = lab_with_plugins(&dir);
@@ -142,7 +142,7 @@ fn plugin_driver_gets_the_calls_of_a_networks_life() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn ipam_plugin_chooses_subnets_and_addresses() {
     let dir = tempfile::tempdir().unwrap();
     let (lab, h1) = lab_with_plugins(&dir);
@@ -212,7 +212,7 @@ fn ipam_plugin_chooses_subnets_and_addresses() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn plugin_driver_gets_published_ports_and_sets_the_gateway() {
     let dir = tempfile::tempdir().unwrap();
     let (lab, h1) = lab_with_plugins(&dir);
@@ -251,7 +251,7 @@ fn plugin_driver_gets_published_ports_and_sets_the_gateway() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn plugin_driver_with_global_connectivity_is_notified_of_swarm_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let lab = match is_docker() {
@@ -293,7 +293,7 @@ fn plugin_driver_with_global_connectivity_is_notified_of_swarm_nodes() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn invalid_plugin_answers_are_reported_and_leave_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (lab, h1) = lab_with_plugins(&dir);
@@ -489,7 +489,7 @@ fn invalid_plugin_answers_are_reported_and_leave_nothing() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn hanging_or_dead_plugin_blocks_only_its_own_networks() {
     if skip_on_docker("Docker waits forever") {
         return;
@@ -544,7 +544,7 @@ fn hanging_or_dead_plugin_blocks_only_its_own_networks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn restarted_daemon_restores_plugin_endpoints() {
     let dir = tempfile::tempdir().unwrap();
     let (lab, h1) = lab_with_plugins(&dir);

@@ -142,7 +142,7 @@ fn fetch(from: &Host, url: &str) -> String {
         .to_string()
 }
 
-#[test]
+#[lab::test(full)]
 fn docker_uses_pontoon_as_network_and_ipam_driver() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, outside] = lab.hosts();

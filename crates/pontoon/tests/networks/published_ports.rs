@@ -9,7 +9,7 @@ use crate::common::{
 };
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn server_sees_the_clients_address() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
@@ -52,7 +52,7 @@ fn server_sees_the_clients_address() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(quick)]
 fn port_ranges_take_one_firewall_element_each() {
     if skip_on_docker("Docker 20.10 starts a proxy for each port, which takes too long") {
         return;
@@ -128,7 +128,7 @@ fn port_ranges_take_one_firewall_element_each() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn engine_chooses_free_host_ports() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

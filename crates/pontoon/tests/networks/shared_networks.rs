@@ -86,7 +86,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("--subnet 10.9.0.0/24", "10.9.0.0/24 10.9.0.1; 1 VNI"),
 ];
 
-#[test]
+#[lab::test(full)]
 fn all_control_planes_plan_networks_alike() {
     if skip_on_docker("Docker has no mesh and no --exclude-subnet") {
         return;

@@ -45,7 +45,7 @@ fn transfer(from: &Host, to: &Host, address: IpAddr) {
     assert!(received == sent);
 }
 
-#[test]
+#[lab::test(full)]
 fn plain_packets_reach_the_host_of_their_subnet() {
     let lab = TestLab::without_daemons(&[2]);
     let hosts @ [h1, h2] = &lab.hosts();
@@ -127,7 +127,7 @@ fn mesh(own: usize, hosts: &[Host], secret: u8) -> Config {
     config(4500, Framing::Mesh(mesh))
 }
 
-#[test]
+#[lab::test(full)]
 fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
     let mut lab = TestLab::without_daemons(&[2, 1]);
     let hosts = lab.all_hosts();
@@ -273,7 +273,7 @@ fn swarm(own: usize, hosts: &[Host]) -> Config {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade() {
     let mut lab = TestLab::without_daemons(&[1, 1, 1]);
     for host in ["h2", "h3"] {
@@ -337,7 +337,7 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
 }
 
 /// h2 uses its device as on a kernel before 6.17. In `make vm`, both hosts have such a kernel.
-#[test]
+#[lab::test(full)]
 fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
     let lab = TestLab::without_daemons(&[2]);
     let hosts @ [h1, h2] = &lab.hosts();
@@ -384,7 +384,7 @@ fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
 
 /// The newest key is only accepted at first, then it encrypts, and at last it is gone. First with ESP in UDP, then as with hosts
 /// that run Docker.
-#[test]
+#[lab::test(full)]
 fn a_change_of_the_swarm_s_keys_loses_no_packet() {
     let lab = TestLab::without_daemons(&[2]);
     let hosts = lab.all_hosts();
@@ -472,7 +472,7 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
 }
 
 /// A process takes the place of the kernel on Docker's hosts, which may have no ESP here.
-#[test]
+#[lab::test(full)]
 fn hosts_tell_how_they_compute_spis() {
     let lab = TestLab::without_daemons(&[4]);
     let [h1, h2, h3, without_keys] = &lab.hosts();

@@ -57,7 +57,7 @@ fn program(guest: &Host) -> PathBuf {
     guest.dir().join("pontoon")
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_images_and_bridges_work() {
     let Some(lab) = lab_with_guest(1) else { return };
     let [h1] = lab.hosts();
@@ -100,7 +100,7 @@ fn containers_images_and_bridges_work() {
     lab.assert_clean_except(|error| error.contains("need eBPF") || error.contains("does not map"));
 }
 
-#[test]
+#[lab::test(full)]
 fn services_work_in_a_swarm_with_an_ordinary_host() {
     let Some(lab) = lab_with_guest(2) else { return };
     let [h1, h2] = lab.hosts();

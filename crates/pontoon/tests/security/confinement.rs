@@ -60,7 +60,7 @@ fn build_probe(host: &Host) -> String {
     dir
 }
 
-#[test]
+#[lab::test(full)]
 fn the_default_filter_is_an_allow_list_and_profiles_are_read_in_any_case() {
     if skip_on_docker("Docker 20.10 has an older seccomp profile") {
         return;
@@ -95,7 +95,7 @@ fn the_default_filter_is_an_allow_list_and_profiles_are_read_in_any_case() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn build_steps_are_confined_like_containers() {
     if skip_on_docker("Docker 20.10 has an older seccomp profile") {
         return;

@@ -33,7 +33,7 @@ fn peak_memory(host: &Host) -> u64 {
     host.ok(&line).parse::<u64>().unwrap() >> 10
 }
 
-#[test]
+#[lab::test(full)]
 fn cp_changes_no_file_of_the_host_if_the_container_replaces_its_target_by_a_link() {
     if skip_on_docker("dockerd locks a container during cp") {
         return;
@@ -63,7 +63,7 @@ fn cp_changes_no_file_of_the_host_if_the_container_replaces_its_target_by_a_link
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn deep_folders_are_refused_or_removed_and_the_daemon_lives_on() {
     if skip_on_docker("the limits are Pontoon's") {
         return;
@@ -105,7 +105,7 @@ fn deep_folders_are_refused_or_removed_and_the_daemon_lives_on() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn special_and_huge_files_and_floods_of_output_cost_little_memory() {
     if skip_on_docker("the limits are Pontoon's") {
         return;

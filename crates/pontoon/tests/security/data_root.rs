@@ -3,7 +3,7 @@
 use crate::common::container::run;
 use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_pontoon};
 
-#[test]
+#[lab::test(full)]
 fn other_users_reach_no_volume_and_no_image() {
     if skip_on_docker("it reads Pontoon's data root") {
         return;
@@ -46,7 +46,7 @@ fn other_users_reach_no_volume_and_no_image() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn dockers_data_root_is_refused_and_left_unchanged() {
     let lab = TestLab::without_daemons(&[1, 1]);
     let [host, other] = lab.hosts();

@@ -17,7 +17,7 @@ const STACK: &str = r#"services:
     deploy: {placement: {constraints: [node.role == worker]}}
 "#;
 
-#[test]
+#[lab::test(full)]
 fn suggestion_leaves_out_probes_and_closed_ports_and_fits_the_stack_file() {
     if skip_on_docker("Docker has no flows") {
         return;
@@ -96,7 +96,7 @@ fn suggestion_leaves_out_probes_and_closed_ports_and_fits_the_stack_file() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn flow_log_is_rotated_and_outlasts_the_daemon() {
     if skip_on_docker("Docker has no flows") {
         return;

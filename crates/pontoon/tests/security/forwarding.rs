@@ -59,7 +59,7 @@ fn open_ways(neighbour: &Host) -> String {
     )
 }
 
-#[test]
+#[lab::test(full)]
 fn enabling_forwarding_does_not_make_the_host_a_router() {
     if skip_on_docker("the forwarding rules are Pontoon's") {
         return;
@@ -105,7 +105,7 @@ fn enabling_forwarding_does_not_make_the_host_a_router() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_router_stays_one_and_the_plugin_makes_none() {
     if skip_on_docker("the forwarding rules are Pontoon's") {
         return;
@@ -150,7 +150,7 @@ for source, to in (own, "127.0.0.1"), ("127.0.0.2", gateway), (own, gateway):
         link.send(macs + bytes.fromhex(tags + "0800") + packet)
 "#;
 
-#[test]
+#[lab::test(full)]
 fn containers_never_reach_the_hosts_loopback() {
     if skip_on_docker("the forwarding rules are Pontoon's") {
         return;

@@ -34,7 +34,7 @@ fn fill(from: &Host, prefix: &str, to: impl ToString, port: u16, limit: usize) -
     silent
 }
 
-#[test]
+#[lab::test(full)]
 fn silent_connections_are_limited_and_others_are_served() {
     if skip_on_docker("the limits are Pontoon's") {
         return;
@@ -78,7 +78,7 @@ fn silent_connections_are_limited_and_others_are_served() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn silent_connections_do_not_keep_a_host_out_of_a_mesh() {
     if skip_on_docker("dockerd has no --mesh") {
         return;

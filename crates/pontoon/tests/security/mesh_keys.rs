@@ -65,7 +65,7 @@ impl Pings {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
     if skip_on_docker("Docker has no mesh") {
         return;
@@ -128,7 +128,7 @@ fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn password_is_exposed_only_until_the_last_old_host_is_upgraded() {
     if skip_on_docker("Docker has no mesh") {
         return;

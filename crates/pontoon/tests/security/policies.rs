@@ -8,7 +8,8 @@ use crate::common::container::{address, pid, resolve, run};
 use crate::common::mixed_swarm::{self, Engine};
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, binary, connect, skip_on_docker, swarm_init, swarm_join, wait_until,
+    Shell as _, TestLab, answer_limit, binary, connect, skip_on_docker, swarm_init, swarm_join,
+    wait_until,
 };
 
 const NO_POLICIES: &str = "Docker has no policies";
@@ -58,7 +59,7 @@ fn wait_for_flow(host: &Host, start: &str) {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn policies_hold_from_the_first_packet_and_without_daemon_and_firewall() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -96,20 +97,25 @@ fn policies_hold_from_the_first_packet_and_without_daemon_and_firewall() {
     let first = host.ok("docker run --rm --network net -l pontoon.allow.to=none busybox sh -c 'ping -c1 -W1 10.77.0.2 | grep received'");
     assert!(first.contains(" 0 packets received"), "{first}");
 
-    let verdicts = || {
-        [(&app, 80), (&app, 81), (&other, 80)]
-            .map(|(from, port)| reaches(&host, from, &format!("10.77.0.9 {port}")))
+    let assert_verdicts = || {
+        let greeting = format!(
+            "nsenter -t {app} -n busybox nc -w {} 10.77.0.9 80",
+            answer_limit(1)
+        );
+        assert_eq!(host.ok(&greeting), "hello");
+        assert!(!reaches(&host, &app, "10.77.0.9 81"));
+        assert!(!reaches(&host, &other, "10.77.0.9 80"));
     };
     host.kill_daemon().unwrap();
     host.ok("nft flush ruleset");
-    assert_eq!(verdicts(), [true, false, false]);
+    assert_verdicts();
     host.start_daemon().unwrap();
-    assert_eq!(verdicts(), [true, false, false]);
+    assert_verdicts();
     wait_for_flow(&host, "app db 81 dropped");
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn no_container_gets_the_rights_of_another() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -150,7 +156,7 @@ fn no_container_gets_the_rights_of_another() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn policies_of_services_change_without_new_tasks() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -264,7 +270,7 @@ fn policies_of_services_change_without_new_tasks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn tasks_on_docker_nodes_are_known_by_their_service() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -299,7 +305,7 @@ fn tasks_on_docker_nodes_are_known_by_their_service() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn live_map_wants_its_token_and_a_loopback_name() {
     if skip_on_docker("Docker has no live map") {
         return;

@@ -38,7 +38,7 @@ fn set_label(manager: &Host, service: &str, label: &str) -> String {
     ))
 }
 
-#[test]
+#[lab::test(full)]
 fn labels_that_only_look_like_a_policy_are_refused() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -106,7 +106,7 @@ fn labels_that_only_look_like_a_policy_are_refused() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn networks_audit_mode_covers_all_interfaces_of_its_containers() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -131,7 +131,7 @@ fn networks_audit_mode_covers_all_interfaces_of_its_containers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn each_name_of_a_peer_means_that_peer_on_every_path() {
     if skip_on_docker(NO_POLICIES) {
         return;

@@ -118,7 +118,7 @@ fn prints(host: &Host, arguments: &str, parts: &[&str]) {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn a_name_allows_only_the_outside_addresses_that_the_container_has_looked_up() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -230,7 +230,7 @@ fn a_name_allows_only_the_outside_addresses_that_the_container_has_looked_up() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn names_work_without_the_daemon_and_with_thousands_of_addresses() {
     if skip_on_docker(NO_POLICIES) {
         return;
@@ -307,7 +307,7 @@ fn apt_get(host: &Host, container: &str, mirror: &str) -> bool {
     output.status == 0
 }
 
-#[test]
+#[lab::test(full)]
 fn apt_get_follows_a_moving_mirror_under_the_suggested_policy() {
     if skip_on_docker(NO_POLICIES) {
         return;

@@ -3,7 +3,7 @@
 use crate::common::swarm::{node_id, swarm_join_as};
 use crate::common::{Shell as _, TestLab, start_daemon, swarm_init, wait_until};
 
-#[test]
+#[lab::test(full)]
 fn removed_manager_is_refused_also_for_calls_that_it_forwards() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();

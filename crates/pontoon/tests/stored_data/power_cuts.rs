@@ -27,7 +27,7 @@ fn assert_containers_reach_each_other(h1: &Host, h2: &Host) {
     wait_until(20, "c1 reaches c2", || can_ping(h1, "c1", "c2"));
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_and_worker_stay_in_their_swarm() {
     let (lab, [h1, h2]) = hosts_with_disks();
     for host in [&h1, &h2] {
@@ -64,7 +64,7 @@ fn manager_and_worker_stay_in_their_swarm() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn mesh_hosts_keep_their_ids_and_networks() {
     let (lab, hosts) = hosts_with_disks();
     start_mesh(&hosts);
@@ -86,7 +86,7 @@ fn mesh_hosts_keep_their_ids_and_networks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn engine_keeps_its_id_and_each_new_object() {
     let (lab, [host, _]) = hosts_with_disks();
     start_pontoon(&host, &[]);

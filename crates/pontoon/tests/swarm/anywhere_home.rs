@@ -13,7 +13,7 @@ use crate::common::http_service::{CLIENT_ADDRESS_SERVER, client_address_seen};
 use crate::common::swarm::{CREATE_SERVICE, create_overlay, task_on, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full, busy)]
 fn workers_at_home_have_everything_and_outlast_addresses_and_relays() {
     if skip_on_docker("Docker's nodes must reach each other") {
         return;

@@ -10,7 +10,7 @@ use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, 
 /// An address that the worker's router translates to the first manager's.
 const ALIAS: &str = "198.18.250.1";
 
-#[test]
+#[lab::test(full)]
 fn a_worker_needs_only_the_join_address_and_the_switch_is_not_lost() {
     if skip_on_docker("Docker's nodes must reach each other") {
         return;

@@ -227,7 +227,7 @@ fn check(nodes: &[Node], pairs: &[Pair]) {
     });
 }
 
-#[test]
+#[lab::test(full, busy)]
 fn every_pair_of_routers_has_traffic_on_the_expected_path() {
     // Each kind has two homes, so that it also meets itself. The first two have a second host.
     let mut routers = vec![None, Some(PortKeeping), Some(PortKeeping)];

@@ -84,7 +84,8 @@ fn under_traffic(h1: &Host, h2: &Host, switch: impl FnOnce()) {
     for ping in pings {
         let before = ping.answers();
         wait_until(60, "pings are answered again", || ping.answers() > before);
-        println!("pings lost, of ten a second: {}", ping.lost().len());
+        let lost = ping.lost();
+        assert!(lost.len() <= 20, "a pause of over two seconds: {lost:?}");
     }
     wait_until(30, "gossip has both nodes", || {
         h1.ok("docker network inspect plain -f '{{len .Peers}}'") == "2"
@@ -94,7 +95,7 @@ fn under_traffic(h1: &Host, h2: &Host, switch: impl FnOnce()) {
     assert!(!lookups.output().contains('0'), "{}", lookups.output());
 }
 
-#[test]
+#[lab::test(full)]
 fn switching_keeps_tasks_and_names_and_leaves_nothing_in_the_clear() {
     if skip_on_docker("Docker has no tunnel between all nodes") {
         return;
@@ -219,7 +220,7 @@ fn switching_keeps_tasks_and_names_and_leaves_nothing_in_the_clear() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn nodes_on_ipv6_catch_up_with_the_switch_reboot_without_managers_and_leave() {
     if skip_on_docker("Docker has no tunnel between all nodes") {
         return;

@@ -45,7 +45,7 @@ fn reencrypt(host: &Host, command: &str) -> String {
     output
 }
 
-#[test]
+#[lab::test(full)]
 fn locked_managers_wait_for_their_key() {
     let lab = TestLab::new(&[2]);
     let [manager, worker] = lab.hosts();
@@ -129,7 +129,7 @@ fn locked_managers_wait_for_their_key() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn swarm_that_starts_with_autolock_never_stores_a_readable_key() {
     let lab = TestLab::new(&[1]);
     let [manager] = lab.hosts();

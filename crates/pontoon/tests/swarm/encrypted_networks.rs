@@ -4,7 +4,7 @@ use lab::Host;
 
 use crate::common::background::{Background, PingMonitor, whole_capture};
 use crate::common::container::{address, can_ping, inspect, pid, run};
-use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
+use crate::common::{Shell as _, TestLab, answer_limit, skip_on_docker, wait_until};
 
 /// The process that encrypts the host's packets.
 pub fn tunnel_process(host: &Host) -> Option<String> {
@@ -16,12 +16,15 @@ pub fn tunnel_process(host: &Host) -> Option<String> {
 /// A ping from inside a container with the host's own program, which has more options.
 fn ping(host: &Host, container: &str, options: &str) -> bool {
     let pid = pid(host, container);
-    host.sh(&format!("nsenter -t {pid} -n ping -c 1 -W 1 {options}"))
-        .status
+    let seconds = answer_limit(1);
+    host.sh(&format!(
+        "nsenter -t {pid} -n ping -c 1 -W {seconds} {options}"
+    ))
+    .status
         == 0
 }
 
-#[test]
+#[lab::test(quick, other_paths)]
 fn encrypted_networks_send_and_accept_nothing_in_the_clear() {
     if skip_on_docker("it tests Pontoon's tunnel process") {
         return;
@@ -76,7 +79,7 @@ fn encrypted_networks_send_and_accept_nothing_in_the_clear() {
     wait_until(10, "the packets have been sent", || {
         capture.output().contains(&in_the_clear)
     });
-    assert!(can_ping(h1, "c1", &c2));
+    assert!(ping(h1, "c1", &c2));
     wait_until(5, "tcpdump prints the ping", || {
         inside.output().contains("ICMP echo")
     });

@@ -8,7 +8,7 @@ use crate::common::swarm::{
 };
 use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
 
-#[test]
+#[lab::test(full, other_paths)]
 fn services_and_the_routing_mesh_work_on_encrypted_networks() {
     if skip_on_docker("it tests Pontoon's tunnel process") {
         return;

@@ -30,7 +30,7 @@ pub fn packets(capture: &Background) -> Vec<String> {
 }
 
 /// CVE-2023-28841: Moby sent packets in the clear when something was missing that encrypts them.
-#[test]
+#[lab::test(full, other_paths)]
 fn cve_2023_28841_nothing_is_sent_in_the_clear_whatever_fails() {
     if skip_on_docker("it tests Pontoon's tunnel process") {
         return;
@@ -184,7 +184,7 @@ pub fn vxlan_packet(host: &Host, container: &str, network: &str) -> Vec<u8> {
 
 /// CVE-2023-28840: Moby accepted VXLAN packets in the clear for encrypted networks. CVE-2023-28842: also for those that had
 /// endpoints on one host only.
-#[test]
+#[lab::test(full, other_paths)]
 fn cve_2023_28840_and_28842_nobody_injects_packets_in_the_clear() {
     if skip_on_docker("it tests Pontoon's tunnel process") {
         return;

@@ -24,7 +24,7 @@ pub fn encryption(host: &Host, from: &str, to: &str) -> Encryption {
     explanation.encryption.clone().unwrap_or_else(missing)
 }
 
-#[test]
+#[lab::test(full)]
 fn keys_are_replaced_without_losing_a_packet_and_nodes_that_slept_catch_up() {
     if skip_on_docker("it tests Pontoon's tunnel process") {
         return;

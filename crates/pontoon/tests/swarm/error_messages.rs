@@ -15,7 +15,7 @@ const WORKER: &str = "This node is not a swarm manager. Worker nodes can't be us
 const MEMBER: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 const ADVERTISE: &str = "advertise address must be a non-zero IP address or network interface (with optional port number)";
 
-#[test]
+#[lab::test(full)]
 fn swarm_commands_fail_outside_a_swarm_and_on_workers() {
     let lab = TestLab::new(&[3]);
     let [h1, h2, h3] = lab.hosts();
@@ -101,7 +101,7 @@ fn swarm_commands_fail_outside_a_swarm_and_on_workers() {
 }
 
 /// Docker tries for ten seconds in each of these cases.
-#[test]
+#[lab::test(full, idle)]
 fn join_fails_with_a_wrong_token_or_address() {
     let lab = TestLab::new(&[6]);
     let hosts = lab.all_hosts();
@@ -165,7 +165,7 @@ fn join_fails_with_a_wrong_token_or_address() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn commands_on_a_manager_fail_like_dockers() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -298,7 +298,7 @@ fn commands_on_a_manager_fail_like_dockers() {
 const CREATE: &str = "docker service create --no-resolve-image --detach";
 
 /// Docker's texts for wrong service, node and swarm settings, and for names that are taken. Names are compared in lower case.
-#[test]
+#[lab::test(full)]
 fn wrong_settings_are_refused_like_dockers() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();

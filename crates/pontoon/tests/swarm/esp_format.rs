@@ -14,7 +14,7 @@ const TIMEOUT: u64 = 90;
 /// After a longer restart, gossip may take the node for failed, and the others stop sending to it.
 const QUICK_RESTART: Duration = Duration::from_secs(3);
 
-#[test]
+#[lab::test(full)]
 fn a_node_changes_to_dockers_esp_format_and_back() {
     if skip_on_docker("Docker has only its own ESP format") {
         return;

@@ -26,7 +26,7 @@ fn swarm_error(host: &Host) -> String {
     host.ok("docker info -f '{{.Swarm.Error}}'")
 }
 
-#[test]
+#[lab::test(full)]
 fn node_with_an_expired_certificate_comes_back_once_it_is_approved() {
     if skip_on_docker("Docker cannot renew an expired certificate") {
         return;

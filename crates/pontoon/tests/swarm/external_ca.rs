@@ -46,7 +46,7 @@ fn start_cfssl(host: &Host, dir: &str, swarm_root: &str) -> Background {
     server
 }
 
-#[test]
+#[lab::test(full)]
 fn external_ca_issues_the_certificates_of_nodes() {
     let lab = TestLab::new(&[2]);
     let [manager, worker] = lab.hosts();

@@ -72,7 +72,7 @@ fn names_gone(host: &Host, from: &str, name: &str) {
 }
 
 /// Hosts come, fail and return, and so does the store.
-#[test]
+#[lab::test(full, busy)]
 fn etcd() {
     if skip_on_docker("Pontoon's layout of the store is not Docker's") {
         return;
@@ -180,7 +180,7 @@ fn remove_all(hosts: &[&Host]) {
 }
 
 /// The same daemons move from one store to the other.
-#[test]
+#[lab::test(full)]
 fn consul_and_zookeeper() {
     if skip_on_docker("Pontoon's layout of the store is not Docker's") {
         return;
@@ -219,7 +219,7 @@ fn consul_and_zookeeper() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_keep_names_and_addresses_while_their_daemon_is_away() {
     if skip_on_docker("nobody stands in for Docker's daemon") {
         return;
@@ -270,7 +270,7 @@ fn containers_keep_names_and_addresses_while_their_daemon_is_away() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn a_host_follows_the_address_of_its_interface() {
     if skip_on_docker("Docker keeps the address that it started with") {
         return;
@@ -324,7 +324,7 @@ fn a_host_follows_the_address_of_its_interface() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn no_packet_is_lost_when_the_store_is_restored_from_a_backup() {
     if skip_on_docker("Docker does not write its records back") {
         return;

@@ -40,7 +40,7 @@ fn why(host: &Host, to: &str) -> String {
     line.unwrap_or_default().to_owned()
 }
 
-#[test]
+#[lab::test(full)]
 fn fast_path_needs_no_daemon_and_says_why_it_is_not_used() {
     if skip_on_docker("Docker has no fast path") {
         return;
@@ -143,7 +143,7 @@ fn exchange_batches(from: &Host, to: &Host, address: &str) {
     }
 }
 
-#[test]
+#[lab::test(full, other_paths)]
 fn batches_of_datagrams_arrive_whole() {
     if skip_on_docker("Docker has no fast path") {
         return;
@@ -169,7 +169,7 @@ fn batches_of_datagrams_arrive_whole() {
 }
 
 /// Also runs with TUN devices as before Linux 6.17, where other programs of ours see the same packets.
-#[test]
+#[lab::test(full, other_paths)]
 fn encrypted_networks_take_the_fast_path_up_to_the_tunnel() {
     if skip_on_docker("Docker has no fast path") {
         return;

@@ -9,7 +9,7 @@ use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_unt
 /// The range is outside `--ip-range`, from which all others get their addresses.
 const CREATE_NETWORK: &str = "docker network create -d overlay --attachable --subnet 10.99.7.0/24 --ip-range 10.99.7.128/25 att";
 
-#[test]
+#[lab::test(full)]
 fn task_keeps_its_address_when_its_node_is_cut_off_and_when_it_returns() {
     if skip_on_docker("Docker has no fixed addresses for tasks") {
         return;
@@ -59,7 +59,7 @@ fn task_keeps_its_address_when_its_node_is_cut_off_and_when_it_returns() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn each_replica_of_a_stack_has_its_own_address_through_updates() {
     if skip_on_docker("Docker has no fixed addresses for tasks") {
         return;

@@ -40,7 +40,7 @@ fn wait_for_pings(h1: &Host, h2: &Host) {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn gossip_starts_once_its_port_is_free() {
     if skip_on_docker("the test reads Pontoon's log") {
         return;
@@ -65,7 +65,7 @@ fn gossip_starts_once_its_port_is_free() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn nodes_wait_for_their_vpn_and_send_nothing_beside_it() {
     if skip_on_docker("Docker's nodes send by any route") {
         return;
@@ -112,7 +112,7 @@ fn nodes_wait_for_their_vpn_and_send_nothing_beside_it() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn hosts_of_a_store_wait_for_their_vpn_and_avoid_their_own_networks() {
     if skip_on_docker("Docker does not start without the interface") {
         return;
@@ -152,7 +152,7 @@ fn hosts_of_a_store_wait_for_their_vpn_and_avoid_their_own_networks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn default_subnets_avoid_the_nodes_networks_and_later_overlaps_are_shown() {
     if skip_on_docker("Docker does not look at the nodes' networks") {
         return;
@@ -181,7 +181,7 @@ fn default_subnets_avoid_the_nodes_networks_and_later_overlaps_are_shown() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn worker_behind_nat_is_told_the_address_that_the_manager_sees() {
     if skip_on_docker("Docker says nothing") {
         return;

@@ -6,7 +6,7 @@ use crate::common::{
     Shell as _, TestLab, binary, eventually_eq, skip_on_docker, swarm_init, swarm_join,
 };
 
-#[test]
+#[lab::test(full)]
 fn nodes_pull_a_services_image_with_its_credentials() {
     if skip_on_docker("the lab's dockerd pulls no images for tasks") {
         return;
@@ -47,7 +47,7 @@ fn nodes_pull_a_services_image_with_its_credentials() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn each_task_pulls_its_tag_or_runs_the_nodes_copy() {
     if skip_on_docker("the lab's dockerd pulls no images for tasks") {
         return;

@@ -75,7 +75,7 @@ fn refusal(node: &Host, manager: &Host, path: &str) -> String {
     status.unwrap_or("none").to_owned()
 }
 
-#[test]
+#[lab::test(full)]
 fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     if skip_on_docker("Docker's nodes need a registry") {
         return;
@@ -159,7 +159,7 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn transfers_and_rollbacks_outlast_the_manager_that_built_the_image() {
     if skip_on_docker("Docker's nodes need a registry") {
         return;

@@ -20,7 +20,7 @@ fn manager_states(host: &lab::Host) -> String {
     states.join(" ")
 }
 
-#[test]
+#[lab::test(quick, slow_links)]
 fn managers_share_the_work_and_survive_their_leader() {
     let lab = TestLab::new(&[3]);
     let [h1, h2, h3] = lab.hosts();
@@ -63,7 +63,7 @@ fn managers_share_the_work_and_survive_their_leader() {
 }
 
 /// A dying process closes its sockets one by one, so the first probe of its port may not be refused.
-#[test]
+#[lab::test(full, slow_links)]
 fn the_only_manager_that_can_win_learns_late_that_the_leader_has_died() {
     if skip_on_docker("Docker's managers wait for Raft's election timeout") {
         return;
@@ -111,7 +111,7 @@ fn the_only_manager_that_can_win_learns_late_that_the_leader_has_died() {
     });
 }
 
-#[test]
+#[lab::test(full, slow_links)]
 fn a_far_manager_keeps_up_with_a_busy_leader() {
     let mut lab = TestLab::new(&[3]);
     let [h1, h2, far] = lab.hosts();
@@ -139,7 +139,7 @@ fn a_far_manager_keeps_up_with_a_busy_leader() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, slow_links)]
 fn nodes_are_promoted_and_demoted() {
     let lab = TestLab::new(&[3]);
     let [h1, h2, h3] = lab.hosts();
@@ -175,7 +175,7 @@ fn nodes_are_promoted_and_demoted() {
 }
 
 /// The other managers are lost for good: the last one goes on alone, and its tasks keep running.
-#[test]
+#[lab::test(full, slow_links)]
 fn last_manager_forces_a_new_cluster() {
     let lab = TestLab::new(&[3]);
     let [h1, h2, h3] = lab.hosts();
@@ -209,7 +209,7 @@ fn last_manager_forces_a_new_cluster() {
     }
 }
 
-#[test]
+#[lab::test(full, slow_links)]
 fn a_restored_manager_leaves_running_containers_their_addresses() {
     if skip_on_docker("Docker's managers give these addresses out again") {
         return;

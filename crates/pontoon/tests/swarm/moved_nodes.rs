@@ -10,7 +10,7 @@ use crate::common::swarm::{
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn containers_reach_each_other_again_soon_after_a_node_s_address_has_changed() {
     if skip_on_docker("Docker's nodes do not follow a change of their address") {
         return;
@@ -49,7 +49,7 @@ fn containers_reach_each_other_again_soon_after_a_node_s_address_has_changed() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn managers_are_found_at_their_new_addresses() {
     if skip_on_docker("Docker's nodes do not follow a change of their address") {
         return;

@@ -83,7 +83,7 @@ fn lab_with_offload(offload: &str) -> (TestLab, [Host; 2], String) {
     (lab, [h1, h2], peer)
 }
 
-#[test]
+#[lab::test(quick, idle)]
 fn broken_checksum_offload_is_detected_and_switched_off() {
     if skip_on_docker("Docker does not detect broken NIC offload") {
         return;
@@ -132,7 +132,7 @@ fn broken_checksum_offload_is_detected_and_switched_off() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, idle)]
 fn node_that_drops_udp_does_not_change_checksum_offload() {
     if skip_on_docker("Docker does not detect broken NIC offload") {
         return;
@@ -154,7 +154,7 @@ fn node_that_drops_udp_does_not_change_checksum_offload() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, idle)]
 fn broken_segmentation_offload_is_detected_and_switched_off() {
     if skip_on_docker("Docker does not detect broken NIC offload") {
         return;

@@ -22,28 +22,28 @@ fn create_config_network(host: &Host) {
     ));
 }
 
-#[test]
+#[lab::test(full)]
 fn macvlan_connects_services_of_all_nodes() {
     let lab = TestLab::swarm(&[2]);
     assert_services_share_segment("macvlan", &lab.hosts());
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn macvlan_includes_a_docker_worker() {
     let (lab, nodes) = swarm([Pontoon, Docker]);
     assert_services_share_segment("macvlan", &nodes);
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn macvlan_of_a_docker_manager_includes_a_pontoon_worker() {
     let (lab, nodes) = swarm([Docker, Pontoon]);
     assert_services_share_segment("macvlan", &nodes);
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn ipvlan_connects_services_of_all_nodes_or_reports_why_not() {
     let lab = TestLab::swarm(&[2]);
     let nodes = lab.hosts();
@@ -146,7 +146,7 @@ fn assert_services_share_segment(driver: &str, nodes: &[Host; 2]) {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn swarm_scoped_bridge_exists_on_each_node() {
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = lab.hosts();
@@ -202,7 +202,7 @@ fn swarm_scoped_bridge_exists_on_each_node() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn invalid_node_local_networks_are_refused() {
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = lab.hosts();

@@ -8,7 +8,7 @@ use crate::common::{
     Differences, Shell as _, TestLab, eventually_eq, skip_part_on_docker, swarm_init, wait_until,
 };
 
-#[test]
+#[lab::test(full)]
 fn nodes_join_are_listed_are_updated_and_leave() {
     let lab = TestLab::new(&[2, 1]);
     let [h1, h2, h3] = lab.hosts();
@@ -153,7 +153,7 @@ fn nodes_join_are_listed_are_updated_and_leave() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_behind_nat_is_reached_by_its_public_address() {
     let lab = TestLab::new(&[1, 1]);
     let [h1, h2] = lab.hosts();
@@ -192,7 +192,7 @@ fn manager_behind_nat_is_reached_by_its_public_address() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_reports_events_of_services_networks_and_nodes() {
     let lab = TestLab::swarm(&[1, 1]);
     let [h1, h2] = lab.hosts();

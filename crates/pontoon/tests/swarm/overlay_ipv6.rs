@@ -41,7 +41,7 @@ fn neighbour_solicitations(host: &Host, pid: &str) -> String {
     ))
 }
 
-#[test]
+#[lab::test(quick)]
 fn containers_on_all_hosts_reach_each_other_by_ipv6() {
     if skip_on_docker("Docker assigns IPv6 addresses, but does not announce them to other nodes") {
         return;
@@ -122,7 +122,7 @@ fn containers_on_all_hosts_reach_each_other_by_ipv6() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn service_has_a_virtual_ip_for_ipv4_and_ipv6() {
     if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
@@ -177,7 +177,7 @@ fn service_has_a_virtual_ip_for_ipv4_and_ipv6() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn swarm_works_between_hosts_with_ipv6_addresses() {
     if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
@@ -231,7 +231,7 @@ fn swarm_works_between_hosts_with_ipv6_addresses() {
 }
 
 /// `--advertise-addr` and `--data-path-addr` are of different address families.
-#[test]
+#[lab::test(full)]
 fn data_path_can_use_another_address_family_than_the_managers() {
     if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;

@@ -15,7 +15,7 @@ use crate::overlay_ipv6::wait_for_ipv6_connectivity;
 use crate::service_vip::wait_for_tasks;
 use lab::Host;
 
-#[test]
+#[lab::test(full)]
 fn ipv6_only_overlay_connects_containers_and_services() {
     if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;
@@ -142,7 +142,7 @@ fn ipv6_only_overlay_connects_containers_and_services() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn overlay_with_several_subnets_of_each_family() {
     if skip_on_docker("Docker 20.10 has no IPv6 between the nodes of a swarm") {
         return;

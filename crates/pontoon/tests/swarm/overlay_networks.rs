@@ -10,7 +10,7 @@ use crate::common::{
 };
 use lab::Host;
 
-#[test]
+#[lab::test(full, slow_links)]
 fn containers_on_an_attachable_overlay_reach_each_other_across_hosts() {
     let lab = TestLab::swarm(&[2, 1]);
     let hosts: [Host; 3] = lab.hosts();
@@ -157,7 +157,7 @@ fn containers_on_an_attachable_overlay_reach_each_other_across_hosts() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn network_name_takes_precedence_over_an_id_prefix() {
     if skip_on_docker("Docker attaches the container to the local network instead") {
         return;
@@ -195,7 +195,7 @@ fn network_name_takes_precedence_over_an_id_prefix() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn whole_name_wins_over_the_beginning_of_an_id() {
     if skip_on_docker("it takes the beginning of an id that the node knows") {
         return;

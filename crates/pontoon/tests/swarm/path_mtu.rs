@@ -29,7 +29,7 @@ fn echo(from: &Host, pid: &str, to: &str, size: u32) -> String {
     }
 }
 
-#[test]
+#[lab::test(quick, other_paths)]
 fn large_packets_between_containers_are_not_lost() {
     if skip_on_docker("Docker does not probe the path MTU") {
         return;
@@ -88,8 +88,9 @@ fn large_packets_between_containers_are_not_lost() {
         let send = format!("head -c 3000000 /dev/zero | nc -w 5 {a3} 80");
         h1.ok(&format!("docker exec c1 sh -c '{send}'"));
         eventually_eq(5, "3000000".to_string(), || {
-            h3.ok("docker exec c3 sh -c 'wc -c </tmp/got; rm /tmp/got'")
+            h3.ok("docker exec c3 sh -c 'wc -c </tmp/got'")
         });
+        h3.ok("docker exec c3 rm /tmp/got");
         // Other nodes, and a network with a smaller MTU, are not affected.
         assert_eq!(echo(&h1, &p1, &a2, full), "answered");
         assert_eq!(echo(&h1, &pid(&h1, "lc1"), &low3, 1250), "answered");
@@ -113,8 +114,9 @@ fn large_packets_between_containers_are_not_lost() {
     assert_path_mtu(1500, true);
     lab.network().swallow("h3", 1361).unwrap();
     assert_path_mtu(1361, false);
-    assert!(reported(&format!("wide 1361 {node}")), "{}", events());
-    assert!(reported(&format!("wide 1500 {node}")), "{}", events());
+    wait_until(5, "the events show both changes", || {
+        reported(&format!("wide 1361 {node}")) && reported(&format!("wide 1500 {node}"))
+    });
     assert!(!events().contains("low 1"), "{}", events());
     // The kernel remembers the MTU while the daemon is down.
     h1.kill_daemon().unwrap();
@@ -125,7 +127,7 @@ fn large_packets_between_containers_are_not_lost() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, other_paths)]
 fn senders_on_encrypted_networks_learn_the_path_mtu() {
     if skip_on_docker("Docker does not probe the path MTU") {
         return;
@@ -161,7 +163,7 @@ fn senders_on_encrypted_networks_learn_the_path_mtu() {
 }
 
 /// The paths from the client to the node and from the node to the task have a small MTU.
-#[test]
+#[lab::test(full, other_paths)]
 fn large_packets_through_the_routing_mesh_are_not_lost() {
     if skip_on_docker("Docker does not probe the path MTU") {
         return;

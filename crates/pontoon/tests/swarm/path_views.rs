@@ -28,7 +28,7 @@ fn shows(host: &Host, line: &str, texts: &[&str]) -> String {
     output
 }
 
-#[test]
+#[lab::test(full)]
 fn every_view_shows_the_path_and_why_it_is_not_direct() {
     if skip_on_docker("Docker has no tunnel") {
         return;

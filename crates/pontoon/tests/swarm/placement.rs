@@ -83,7 +83,7 @@ impl Client {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn containers_go_where_they_fit() {
     if skip_on_docker("Docker has no endpoint for the whole swarm") {
         return;
@@ -286,7 +286,7 @@ volumes:
     name: h3/shop_cache
 "#;
 
-#[test]
+#[lab::test(full)]
 fn compose_spreads_a_project() {
     if skip_on_docker("Docker has no endpoint for the whole swarm") {
         return;

@@ -47,7 +47,7 @@ fn ends_with_a_failure(mut stream: Background) {
     assert_ne!(stream.status(), Some(0), "{}", stream.output());
 }
 
-#[test]
+#[lab::test(full)]
 fn a_manager_reaches_a_task_on_another_node_and_its_streams_end_cleanly() {
     if skip_on_docker(ONLY_PONTOON) {
         return;
@@ -213,7 +213,7 @@ fn a_manager_reaches_a_task_on_another_node_and_its_streams_end_cleanly() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn only_current_managers_reach_a_node_and_the_node_decides() {
     if skip_on_docker(ONLY_PONTOON) {
         return;

@@ -64,7 +64,7 @@ fn send_messages(
     answers
 }
 
-#[test]
+#[lab::test(full)]
 fn sctp_published_port_of_a_container() {
     if !kernel_has_sctp() || skip_on_docker("Docker hides the client's address") {
         return;
@@ -111,7 +111,7 @@ fn lab_with_service(options: &str) -> (TestLab, Vec<Background>) {
     (lab, servers)
 }
 
-#[test]
+#[lab::test(full)]
 fn sctp_to_a_services_virtual_ip() {
     if !kernel_has_sctp() || skip_on_docker("the test expects Pontoon's load balancer") {
         return;
@@ -141,7 +141,7 @@ fn sctp_to_a_services_virtual_ip() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn sctp_through_the_routing_mesh() {
     if !kernel_has_sctp() || skip_on_docker("the test expects Pontoon's load balancer") {
         return;

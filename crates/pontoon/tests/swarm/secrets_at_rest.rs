@@ -3,7 +3,7 @@
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, skip_on_docker};
 
-#[test]
+#[lab::test(full)]
 fn secrets_are_on_no_disk_in_the_clear() {
     if skip_on_docker("Docker keeps its managers' log in another place") {
         return;

@@ -6,7 +6,7 @@ use crate::common::{
     skip_part_on_docker, swarm_init,
 };
 
-#[test]
+#[lab::test(full)]
 fn options_reach_the_container() {
     let flags = [
         "--node-generic-resource=gpu=a",
@@ -110,7 +110,7 @@ fn options_reach_the_container() {
 }
 
 /// Managers accept what only Windows has, as Docker's do. On Linux the tasks then say why they cannot run.
-#[test]
+#[lab::test(full)]
 fn windows_options_are_refused_by_the_task() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
@@ -139,7 +139,7 @@ fn windows_options_are_refused_by_the_task() {
 }
 
 /// The CLI only reserves a number of a kind. With Docker's managers, a resource reserved by name never finds a node.
-#[test]
+#[lab::test(full)]
 fn resources_are_reserved_by_name() {
     if skip_on_docker("with Docker's managers, a resource reserved by name never finds a node") {
         return;

@@ -51,7 +51,7 @@ fn lab_with_service() -> TestLab {
     lab
 }
 
-#[test]
+#[lab::test(quick)]
 fn virtual_ip_reaches_all_tasks_from_every_host() {
     if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;
@@ -67,11 +67,12 @@ fn virtual_ip_reaches_all_tasks_from_every_host() {
         wait_for_tasks(host, &client, resolve);
         assert!(!resolve(host, &client, "tasks.web").contains(&own));
         let seen = tasks_reached(host, &client, "web", 40);
-        assert_eq!(seen.len(), 3, "{seen:?}");
+        assert!(seen.len() == 3 && !seen.contains("FAILED"), "{seen:?}");
         assert!(can_ping(host, &client, "web"), "ping from {}", host.name);
         // A task reaches its own service, too.
         let task = task_on(host, "web");
-        assert_eq!(tasks_reached(host, &task, "web", 40).len(), 3);
+        let seen = tasks_reached(host, &task, "web", 40);
+        assert!(seen.len() == 3 && !seen.contains("FAILED"), "{seen:?}");
     }
     // A service in endpoint mode dnsrr has no virtual IP.
     hosts[0].ok(&format!(
@@ -92,7 +93,7 @@ fn virtual_ip_reaches_all_tasks_from_every_host() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, timed)]
 fn no_connection_fails_during_scaling_and_updates() {
     if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;
@@ -146,7 +147,7 @@ fn no_connection_fails_during_scaling_and_updates() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn balance_labels_choose_tasks() {
     if skip_on_docker("Docker has no labels for load balancing") {
         return;
@@ -201,7 +202,7 @@ fn balance_labels_choose_tasks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn virtual_ip_works_while_the_daemon_is_down() {
     if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;
@@ -263,7 +264,7 @@ fn start_python(host: &Host, container: &str, script: &str, arguments: &str) -> 
     process
 }
 
-#[test]
+#[lab::test(full)]
 fn sockets_and_gateways_reach_a_service_at_an_address_that_no_task_has() {
     if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;

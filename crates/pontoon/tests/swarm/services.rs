@@ -11,7 +11,7 @@ use crate::common::{
 };
 use lab::Host;
 
-#[test]
+#[lab::test(full, slow_links)]
 fn service_tasks_run_on_all_hosts_and_reach_each_other() {
     let lab = TestLab::swarm(&[2, 1]);
     let hosts: [Host; 3] = lab.hosts();
@@ -92,7 +92,7 @@ fn service_tasks_run_on_all_hosts_and_reach_each_other() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full, slow_links)]
 fn services_scale_update_and_replace_failed_tasks() {
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = lab.hosts();
@@ -164,7 +164,7 @@ fn services_scale_update_and_replace_failed_tasks() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn placement_constraints_container_options_and_logs() {
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = lab.hosts();

@@ -22,7 +22,7 @@ fn wait_for_services(manager: &Host, stack: &str, expected: &[&str]) {
     eventually_eq(40, expected.join("\n"), || manager.ok(&ls));
 }
 
-#[test]
+#[lab::test(full, slow_links)]
 fn stacks_deploy_update_and_remove() {
     let lab = TestLab::with_flags(&[2], &["--node-generic-resource=gpu=2"]);
     let [h1, h2] = lab.hosts();
@@ -122,7 +122,7 @@ fn stacks_deploy_update_and_remove() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn stack_uses_the_nodes_own_network_and_runs_jobs() {
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = lab.hosts();

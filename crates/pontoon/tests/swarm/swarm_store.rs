@@ -2,10 +2,12 @@
 
 use lab::{Host, StoreServer};
 
+use crate::common::container::{can_ping, run};
 use crate::common::etcd::Etcd;
 use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join_as, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, swarm_init, wait_until,
+    Shell as _, TestLab, eventually_eq, share_busybox, skip_on_docker, start_daemon, swarm_init,
+    wait_until,
 };
 use crate::external_store::Store;
 
@@ -34,7 +36,7 @@ fn refusal(host: &Host, line: &str) -> String {
     output.stderr
 }
 
-#[test]
+#[lab::test(full)]
 fn managers_need_nothing_but_etcd() {
     if skip_on_docker("Docker's managers have no external store") {
         return;
@@ -133,7 +135,7 @@ fn managers_need_nothing_but_etcd() {
     assert_eq!(etcd.ctl("get --prefix --keys-only /lab"), "");
 }
 
-#[test]
+#[lab::test(full)]
 fn consul_and_zookeeper() {
     if skip_on_docker("Docker's managers have no external store") {
         return;
@@ -163,5 +165,40 @@ fn consul_and_zookeeper() {
             host.stop_daemon().unwrap();
         }
     }
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_swarm_in_consul_is_one_engine() {
+    if skip_on_docker("Docker's managers have no external store") {
+        return;
+    }
+    if let Some(reason) = lab::missing_client("consul", "consul") {
+        return lab::skip(&reason);
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let store = Store::new(StoreServer::Consul, &h1);
+    let socket = h1.dir().join("swarm.sock");
+    let store_flag = format!("--swarm-store={}", store.location());
+    let endpoint_flag = format!("--swarm-endpoint=unix://{}", socket.display());
+    start_daemon(&h1, &[&store_flag, &endpoint_flag]);
+    start_daemon(&h2, &[]);
+    share_busybox(&lab.all_hosts());
+    wait_until(60, "Consul elects a leader", || {
+        h1.sh("docker swarm init").status == 0
+    });
+    swarm_join_as("worker", &h2, &h1);
+    let swarm = h1.with_socket(socket);
+    eventually_eq(60, 2, || {
+        swarm.ok("docker info").matches("ready, active").count()
+    });
+    swarm.ok("docker network create app");
+    run(&swarm, "web", "--network app");
+    run(&swarm, "db", "--network app");
+    assert_eq!(h2.ok("docker ps -q").lines().count(), 1);
+    wait_until(60, "the containers reach each other", || {
+        can_ping(&swarm, "web", "db") && can_ping(&swarm, "db", "web")
+    });
     lab.assert_clean();
 }

@@ -20,7 +20,7 @@ fn with(packet: &[u8], field: Range<usize>, value: &[u8]) -> Vec<u8> {
     packet
 }
 
-#[test]
+#[lab::test(full)]
 fn strangers_and_spoofed_macs_do_not_reach_containers() {
     if skip_on_docker("Docker does not check who sends VXLAN packets") {
         return;
@@ -81,7 +81,7 @@ fn strangers_and_spoofed_macs_do_not_reach_containers() {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn container_cannot_send_with_the_mac_of_another() {
     if skip_on_docker("Docker does not check who sends VXLAN packets") {
         return;

@@ -14,7 +14,7 @@ use crate::common::{
 const RUN: &str = "docker run -d --pull never --stop-timeout 0";
 const EVENT: &str = r#"--format '{{.Type}} {{.Actor.Attributes.name}} on {{index .Actor.Attributes "node.name"}}.'"#;
 
-#[test]
+#[lab::test(full)]
 fn three_nodes_are_one_engine() {
     if skip_on_docker("Docker has no endpoint for a whole swarm") {
         return;

@@ -179,7 +179,7 @@ mod tests {
         connections.iter().filter(|c| !c.is_finished()).count()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn source_exceeds_its_limit_only_for_a_second() {
         let strangers = strangers(3, 20);
         let burst: Vec<_> = (0..10).map(|_| silent(&strangers, "10.0.0.1")).collect();
@@ -198,7 +198,7 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn flood_from_one_address_or_prefix_evicts_only_its_own() {
         for address in [|_| "10.0.0.1".to_owned(), |n: u32| format!("fd00::{n}")] {
             let strangers = strangers(4, 8);
@@ -211,7 +211,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn newcomer_is_served_when_full_and_time_is_limited() {
         let strangers = strangers(1, 4);
         let full: Vec<_> = (0..4)

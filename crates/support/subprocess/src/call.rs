@@ -204,7 +204,7 @@ mod tests {
         }
     }
 
-    #[test]
+    #[lab::test(full)]
     fn a_program_is_killed_and_reaped_at_the_deadline() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let script = format!("echo $$ > {}; exec sleep 60", file.path().display());

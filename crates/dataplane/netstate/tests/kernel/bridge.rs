@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::common::*;
 use netstate::{Ns, Row};
 
-#[test]
+#[lab::test(quick)]
 fn two_containers_reach_each_other_and_the_gateway() {
     isolated(|| async {
         let state = start().await;
@@ -55,7 +55,7 @@ fn kernel() -> String {
     )
 }
 
-#[test]
+#[lab::test(quick)]
 fn each_of_many_namespaces_has_its_own_sysctl_compared() {
     isolated(|| async {
         let state = start().await;
@@ -83,7 +83,7 @@ fn each_of_many_namespaces_has_its_own_sysctl_compared() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_full_bridge_says_so() {
     isolated(|| async {
         let state = start().await;
@@ -107,7 +107,7 @@ fn a_full_bridge_says_so() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_failure_leaves_nothing_and_names_the_row() {
     isolated(|| async {
         let state = start().await;
@@ -149,7 +149,7 @@ fn a_failure_leaves_nothing_and_names_the_row() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn links_of_others_are_left_alone_but_bridges_are_used() {
     isolated(|| async {
         run("ip link add br0 type bridge && ip link add v-c1 type veth peer name theirs");
@@ -180,7 +180,7 @@ fn links_of_others_are_left_alone_but_bridges_are_used() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_changed_row_changes_the_link_in_place() {
     isolated(|| async {
         let state = start().await;
@@ -214,7 +214,7 @@ fn a_changed_row_changes_the_link_in_place() {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn joining_is_quick_and_does_not_slow_down_with_numbers() {
     isolated(|| async {
         let state = start().await;
@@ -258,7 +258,7 @@ fn joining_is_quick_and_does_not_slow_down_with_numbers() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn two_hundred_at_once() {
     isolated(|| async {
         let state = start().await;
@@ -287,7 +287,7 @@ fn two_hundred_at_once() {
 }
 
 /// A container that ends just after something changed in its namespace is nothing that could not be compared.
-#[test]
+#[lab::test(quick)]
 fn a_namespace_that_goes_while_it_is_dirty_is_no_failure() {
     isolated(|| async {
         let state = start().await;
@@ -304,7 +304,7 @@ fn a_namespace_that_goes_while_it_is_dirty_is_no_failure() {
 }
 
 /// A daemon that dies between making a link and marking it.
-#[test]
+#[lab::test(quick)]
 fn a_link_that_was_not_marked_in_time_is_known_again() {
     isolated(|| async {
         // The group that links of the mark `pontoon` are made in.
@@ -340,7 +340,7 @@ fn a_link_that_was_not_marked_in_time_is_known_again() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn leftovers_go_from_every_container_of_a_dense_host() {
     isolated(|| async {
         let state = start().await;
@@ -358,7 +358,10 @@ fn leftovers_go_from_every_container_of_a_dense_host() {
         assert_eq!(run_in("c10", "nft list tables"), "");
         let began = Instant::now();
         while !run_in("c59", "nft list tables").is_empty() {
-            assert!(began.elapsed() < Duration::from_secs(20), "a table is left");
+            assert!(
+                began.elapsed() < lab::time_limit(Duration::from_secs(20)),
+                "a table is left"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });

@@ -59,7 +59,7 @@ async fn differences(state: &NetState) -> Vec<String> {
     found.into_iter().map(|d| d.text).collect()
 }
 
-#[test]
+#[lab::test(quick)]
 fn differences_are_named_and_healed_when_the_hold_ends() {
     isolated(|| async {
         let state = start().await;
@@ -124,7 +124,7 @@ fn differences_are_named_and_healed_when_the_hold_ends() {
 
         state.pause_healing(Duration::ZERO).await.unwrap();
         within_a_second("healed", || state.stats().healed >= all.len() as u64).await;
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        until_healed(&state).await;
         let comparison = state.compare().await.unwrap();
         assert_eq!(comparison.differences, []);
         assert_eq!(

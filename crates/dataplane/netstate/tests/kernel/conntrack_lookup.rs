@@ -76,7 +76,7 @@ fn spread(asked: SocketAddr, to: &[SocketAddr]) -> Vec<Row> {
     rows
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_translated_connection_has_an_origin() {
     isolated(|| async {
         let state = start().await;

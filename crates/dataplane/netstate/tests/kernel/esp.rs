@@ -75,7 +75,7 @@ fn reaches() -> bool {
     try_in("inner1", "ping -c1 -W1 192.0.2.2")
 }
 
-#[test]
+#[lab::test(quick)]
 fn packets_pass_only_with_keys() {
     if !netstate::has_esp() {
         return lab::skip("this kernel has no ESP");

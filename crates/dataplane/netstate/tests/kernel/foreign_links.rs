@@ -25,7 +25,7 @@ fn plugin_makes(host: &str, peer: &str) {
     ));
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_link_of_others_is_taken_healed_adopted_and_given_back() {
     isolated(|| async {
         let state = start().await;
@@ -63,7 +63,7 @@ fn a_link_of_others_is_taken_healed_adopted_and_given_back() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn what_is_not_there_or_is_in_use_is_not_taken() {
     isolated(|| async {
         let state = start().await;
@@ -98,7 +98,7 @@ fn what_is_not_there_or_is_in_use_is_not_taken() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_failure_behind_it_gives_the_link_back() {
     isolated(|| async {
         let state = start().await;
@@ -116,7 +116,7 @@ fn a_failure_behind_it_gives_the_link_back() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn the_other_end_of_a_handout_is_nobodys_here() {
     isolated(|| async {
         let state = start().await;
@@ -145,7 +145,7 @@ fn the_other_end_of_a_handout_is_nobodys_here() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_route_that_went_with_another_programs_address_comes_back() {
     isolated(|| async {
         let state = start().await;

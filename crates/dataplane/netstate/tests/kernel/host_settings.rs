@@ -4,7 +4,7 @@ use crate::common::*;
 use netstate::nft::{Family, Table};
 use netstate::{Ns, Row};
 
-#[test]
+#[lab::test(quick)]
 fn repairing_forwarding_counts_as_enabling_it() {
     isolated(|| async {
         let restriction = Row::NftTable(Table {
@@ -33,7 +33,7 @@ fn repairing_forwarding_counts_as_enabling_it() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn route_localnet_comes_and_goes_with_its_filter() {
     isolated(|| async {
         run("ip link add theirs up type bridge");

@@ -54,7 +54,7 @@ fn kernel_has(kind: &str) -> bool {
         .contains("Unknown device type")
 }
 
-#[test]
+#[lab::test(quick)]
 fn stations_of_a_macvlan_reach_each_other_and_are_adopted() {
     isolated(|| async {
         wire();
@@ -105,7 +105,7 @@ fn stations_of_a_macvlan_reach_each_other_and_are_adopted() {
 }
 
 /// Up to Linux 6.13 a name that is taken in the parent's namespace cannot be had at once.
-#[test]
+#[lab::test(quick)]
 fn a_station_may_have_its_parents_name() {
     isolated(|| async {
         run(
@@ -128,7 +128,7 @@ fn a_station_may_have_its_parents_name() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_parent_that_comes_back_gets_its_stations_again() {
     isolated(|| async {
         wire();
@@ -156,7 +156,7 @@ fn a_parent_that_comes_back_gets_its_stations_again() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn passthru_takes_the_parent_for_itself() {
     isolated(|| async {
         wire();
@@ -179,7 +179,7 @@ fn passthru_takes_the_parent_for_itself() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_parent_is_looked_for() {
     isolated(|| async {
         wire();
@@ -209,7 +209,7 @@ fn a_parent_is_looked_for() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn ipvlan_where_the_kernel_has_it() {
     isolated(|| async {
         wire();
@@ -276,7 +276,7 @@ fn ipvlan_where_the_kernel_has_it() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_vlan_where_the_kernel_has_it() {
     isolated(|| async {
         wire();

@@ -50,7 +50,7 @@ async fn world() -> netstate::NetState {
     state
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_group_follows_its_members_and_goes() {
     isolated(|| async {
         let state = world().await;
@@ -74,7 +74,7 @@ fn a_group_follows_its_members_and_goes() {
 }
 
 /// The kernel reports the group after each member that it loses. A comparison would take seconds in a large network.
-#[test]
+#[lab::test(quick)]
 fn replacing_a_member_causes_no_comparison() {
     isolated(|| async {
         let state = world().await;
@@ -93,7 +93,7 @@ fn replacing_a_member_causes_no_comparison() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn what_others_take_away_is_put_back() {
     isolated(|| async {
         let state = world().await;
@@ -114,7 +114,7 @@ fn what_others_take_away_is_put_back() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_restart_adopts_and_sweeps() {
     isolated(|| async {
         let state = world().await;

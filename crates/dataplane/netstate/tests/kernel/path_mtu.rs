@@ -13,7 +13,7 @@ fn veth(ns: Ns, name: &str, peer: (&str, &str)) -> Link {
 }
 
 /// Through a router to another host, by a link that carries less; what the kernel says it takes the way for.
-#[test]
+#[lab::test(quick)]
 fn a_path_that_was_narrow_is_tried_anew() {
     isolated(|| async {
         let netstate = start().await;

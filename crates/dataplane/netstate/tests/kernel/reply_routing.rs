@@ -134,7 +134,7 @@ fn ip_nobody() -> std::net::IpAddr {
     [10, 1, 0, 99].into()
 }
 
-#[test]
+#[lab::test(quick)]
 fn answers_go_back_through_whom_they_came_from() {
     isolated(|| async {
         let state = start().await;
@@ -178,7 +178,7 @@ fn answers_go_back_through_whom_they_came_from() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn connections_are_spread_over_a_map() {
     isolated(|| async {
         let state = start().await;

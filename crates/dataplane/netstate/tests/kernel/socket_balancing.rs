@@ -81,7 +81,7 @@ fn spread(port: u16, connections: usize) -> BTreeMap<String, usize> {
     seen
 }
 
-#[test]
+#[lab::test(quick)]
 fn connections_spread_and_outlive_their_service() {
     isolated(|| async {
         let group = Cgroup::new("spread");
@@ -119,7 +119,7 @@ fn connections_spread_and_outlive_their_service() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_sticky_service_gives_a_namespace_one_backend() {
     isolated(|| async {
         let group = Cgroup::new("sticky");
@@ -156,7 +156,7 @@ fn a_sticky_service_gives_a_namespace_one_backend() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn the_backend_with_the_fewest_connections_is_next() {
     isolated(|| async {
         let group = Cgroup::new("fewest");
@@ -224,7 +224,7 @@ fn the_backend_with_the_fewest_connections_is_next() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn datagrams_find_a_backend_and_answers_come_from_the_service() {
     isolated(|| async {
         let group = Cgroup::new("udp");
@@ -268,7 +268,7 @@ fn datagrams_find_a_backend_and_answers_come_from_the_service() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn datagrams_find_another_backend_when_that_of_their_socket_is_gone() {
     isolated(|| async {
         let group = Cgroup::new("moved");
@@ -325,7 +325,7 @@ fn datagrams_find_another_backend_when_that_of_their_socket_is_gone() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn services_of_ipv6_are_balanced_as_well() {
     isolated(|| async {
         let group = Cgroup::new("six");
@@ -373,7 +373,7 @@ fn services_of_ipv6_are_balanced_as_well() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn only_who_is_on_the_network_is_balanced() {
     isolated(|| async {
         let group = Cgroup::new("other");
@@ -395,7 +395,7 @@ fn only_who_is_on_the_network_is_balanced() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_restart_finds_its_programs_and_sweeps() {
     isolated(|| async {
         let group = Cgroup::new("restart");

@@ -3,7 +3,7 @@
 use crate::common::{address, isolated, link, run, start, try_run, within_a_second};
 use netstate::{Link, LinkKind, Ns, Row};
 
-#[test]
+#[lab::test(quick)]
 fn tun_device_exists_until_its_row_is_removed() {
     isolated(async || {
         let state = start().await;

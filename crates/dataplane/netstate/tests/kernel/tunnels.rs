@@ -187,23 +187,23 @@ fn check(kind: &'static str, rows: fn(Station, Station) -> Vec<Row>) {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn vxlan_routes_subnets() {
     check("vxlan", vxlan);
 }
 
-#[test]
+#[lab::test(quick)]
 fn ipip_where_the_kernel_has_it() {
     check("ipip", ipip);
 }
 
-#[test]
+#[lab::test(quick)]
 fn wireguard_where_the_kernel_has_it() {
     check("wireguard", wireguard);
 }
 
 /// Routes on a link that is not ours are leftovers if they lead to a network that is ours.
-#[test]
+#[lab::test(quick)]
 fn routes_of_a_previous_run_are_removed() {
     isolated(|| async {
         run(
@@ -238,7 +238,7 @@ fn routes_of_a_previous_run_are_removed() {
 }
 
 /// flannel leaves its VXLAN device behind, which would keep ours from its name and VNI.
-#[test]
+#[lab::test(quick)]
 fn a_link_of_another_program_is_taken_over() {
     isolated(|| async {
         run(

@@ -8,7 +8,7 @@ fn subnets() -> [IpNet; 2] {
     ["10.9.7.0/24", "fd99:7::/64"].map(|subnet| subnet.parse().unwrap())
 }
 
-#[test]
+#[lab::test(quick)]
 fn packets_are_refused_while_no_other_route_leads_there() {
     isolated(|| async {
         let state = start().await;

@@ -2,7 +2,7 @@
 
 use lab::{Host, Lab};
 
-#[test]
+#[lab::test(full)]
 fn two_docker_hosts_form_a_swarm_and_ping_across() {
     let lab = Lab::in_memory(&[1, 1]).unwrap();
     let (h1, h2) = (lab.host("h1").unwrap(), lab.host("h2").unwrap());
@@ -54,7 +54,7 @@ fn two_docker_hosts_form_a_swarm_and_ping_across() {
     assert_eq!(lab.down(), Vec::<String>::new());
 }
 
-#[test]
+#[lab::test(full)]
 fn a_daemon_that_cannot_start_says_why() {
     let lab = Lab::new(&[1]).unwrap();
     let error = lab

@@ -38,7 +38,7 @@ while select([s], [], [], 1)[0]:
     if s.recv(99) == b'!': print('hairpin')
 ";
 
-#[test]
+#[lab::test(quick)]
 fn routers_translate_and_filter_as_their_kinds_say() {
     let table = [
         (Router::OneToOne, "198.18.1.11 kept open"),

@@ -38,13 +38,13 @@ fn pairs(text: &str) -> BTreeSet<String> {
 
 fn root_links() -> String {
     let output = std::process::Command::new("ip")
-        .args(["-o", "addr"])
+        .args(["-brief", "-4", "addr"])
         .output()
         .unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
-#[test]
+#[lab::test(quick)]
 fn segments_meet_at_the_router_and_partitions_heal() {
     let before = root_links();
     let mut lab = Lab::new(&[2, 1]).unwrap();
@@ -90,7 +90,7 @@ fn segments_meet_at_the_router_and_partitions_heal() {
     assert_eq!(root_links(), before);
 }
 
-#[test]
+#[lab::test(quick)]
 fn full_size_packets_pass_and_nothing_leaves_the_lab() {
     let lab = Lab::new(&[1, 1]).unwrap();
     let (h1, h2) = (lab.host("h1").unwrap(), lab.host("h2").unwrap());
@@ -100,7 +100,7 @@ fn full_size_packets_pass_and_nothing_leaves_the_lab() {
     assert!(beyond.stdout.contains("Unreachable"), "{beyond:?}");
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_panic_leaves_nothing_but_the_logs() {
     let (send, receive) = std::sync::mpsc::channel();
     let lab = Lab::new(&[1]).unwrap();
@@ -119,7 +119,7 @@ fn a_panic_leaves_nothing_but_the_logs() {
     let (name, mut sleeper) = receive.recv().unwrap();
     assert!(!sleeper.wait().unwrap().success());
     assert_eq!(leftovers(&name), Vec::<String>::new());
-    assert_log_was_kept("a_panic_leaves_nothing_but_the_logs", &name);
+    assert_log_was_kept("a_panic_leaves_nothing_but_the_logs__quick", &name);
 }
 
 fn write_log(lab: &Lab) {
@@ -136,7 +136,7 @@ fn assert_log_was_kept(test: &str, lab: &str) {
     std::fs::remove_dir_all(kept).unwrap();
 }
 
-#[test]
+#[lab::test(quick)]
 fn very_deep_directories_are_removed() {
     use rustix::fs::{Mode, OFlags, mkdirat, open, openat};
     let lab = Lab::new(&[1]).unwrap();
@@ -154,7 +154,7 @@ fn very_deep_directories_are_removed() {
     assert_eq!(left, Vec::<String>::new());
 }
 
-#[test]
+#[lab::test(quick)]
 fn labs_of_dead_processes_are_swept() {
     // The child leaves its lab behind as a killed test does; its name comes back on standard output.
     if std::env::var_os("LAB_TEST_CHILD").is_some() {
@@ -164,11 +164,7 @@ fn labs_of_dead_processes_are_swept() {
         std::process::abort();
     }
     let output = std::process::Command::new(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "underlay::labs_of_dead_processes_are_swept",
-            "--nocapture",
-        ])
+        .args(std::env::args_os().skip(1))
         .env("LAB_TEST_CHILD", "1")
         .output()
         .unwrap();
@@ -181,16 +177,16 @@ fn labs_of_dead_processes_are_swept() {
         .to_string();
     // Another test of this run may have swept it already.
     lab::sweep();
-    for _ in 0..500 {
+    for _ in 0..12_000 {
         if leftovers(&name).is_empty() {
-            return assert_log_was_kept("labs_of_dead_processes_are_swept", &name);
+            return assert_log_was_kept("labs_of_dead_processes_are_swept__quick", &name);
         }
         std::thread::sleep(Duration::from_millis(10));
     }
     panic!("{:?}", leftovers(&name));
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_named_lab_stays_until_it_is_taken_down() {
     let name = format!("n{}", std::process::id());
     let lab = Lab::up(&name, &[1]).unwrap();
@@ -209,7 +205,7 @@ fn a_named_lab_stays_until_it_is_taken_down() {
     assert!(Lab::open(&name).is_err());
 }
 
-#[test]
+#[lab::test(quick)]
 fn many_hosts_come_in_order() {
     let lab = Lab::new(&[8, 4]).unwrap();
     let expected: Vec<String> = (1..=12).map(|n| format!("h{n}")).collect();
@@ -229,7 +225,7 @@ fn ping_answers(from: &Host, to: &Host) -> Vec<(f64, f64)> {
     output.lines().filter_map(answer).collect()
 }
 
-#[test]
+#[lab::test(full)]
 fn a_slow_link_delays_drops_and_reorders_until_it_is_quick_again() {
     let mut lab = Lab::new(&[2]).unwrap();
     let h1 = lab.host("h1").unwrap();

@@ -153,7 +153,7 @@ impl<W: Write> Archive<W> {
 mod tests {
     use super::*;
 
-    #[test]
+    #[lab::test(quick)]
     fn a_file_that_is_replaced_by_a_device_is_archived_as_it_was_found() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");

@@ -214,7 +214,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    #[test]
+    #[lab::test(quick)]
     fn trees_of_all_packers_unpack_to_the_same_tree(mut items in prop::collection::vec(item(), 10..20), is_ascii: bool) {
         items.iter_mut().for_each(|item| item.name.retain(|byte| !is_ascii || byte.is_ascii()));
         // bsdtar 3.6 cuts the long name of a sparse file if it is not UTF-8.

@@ -203,7 +203,7 @@ mod tests {
         (file.uid(), file.mode() & 0o7777, file.mtime())
     }
 
-    #[test]
+    #[lab::test(quick)]
     fn attributes_go_to_the_opened_file_of_each_type_after_its_name_was_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);

@@ -115,7 +115,7 @@ mod tests {
         remove_tree(fs::CWD, tree.as_os_str()).unwrap();
     }
 
-    #[test]
+    #[lab::test(quick)]
     fn a_mounted_folder_is_not_emptied_and_the_rest_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);

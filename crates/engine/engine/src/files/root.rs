@@ -230,7 +230,7 @@ mod tests {
         );
     }
 
-    #[test]
+    #[lab::test(quick)]
     fn only_regular_files_within_the_limit_are_read() {
         let dir = tempfile::tempdir().unwrap();
         let root = Root::open(dir.path()).unwrap();

@@ -91,7 +91,7 @@ fn unpack_beside_victim(entries: &[Entry]) -> bool {
     result.is_ok()
 }
 
-#[test]
+#[lab::test(quick)]
 fn no_path_or_link_leads_out() {
     assert!(!unpack_beside_victim(&[file("../victim", "evil")]));
     assert!(!unpack_beside_victim(&[file("a/../../victim", "evil")]));
@@ -129,7 +129,7 @@ fn no_path_or_link_leads_out() {
     ]));
 }
 
-#[test]
+#[lab::test(quick)]
 fn whiteouts_are_converted_for_the_overlay_file_system() {
     let dir = tempfile::tempdir().unwrap();
     let tar = archive(&[
@@ -154,7 +154,7 @@ fn whiteouts_are_converted_for_the_overlay_file_system() {
     assert_eq!(&value[..length], b"y");
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_layers_tar_is_restored_byte_for_byte() {
     let dir = tempfile::tempdir().unwrap();
     let layers = Layers::open(dir.path().join("layers")).unwrap();
@@ -190,7 +190,7 @@ fn a_layers_tar_is_restored_byte_for_byte() {
 }
 
 /// Regression: the restored tar had the second content in place of the first one, and so another digest.
-#[test]
+#[lab::test(quick)]
 fn a_layer_with_a_duplicate_path_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let layers = Layers::open(dir.path().join("layers")).unwrap();
@@ -204,14 +204,14 @@ fn a_layer_with_a_duplicate_path_is_refused() {
     add(&[dir(), file("d/.wh.f", ""), file("d/f", "kept"), dir()]).unwrap();
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_entry_whose_name_ends_with_a_slash_is_a_folder() {
     let dir = tempfile::tempdir().unwrap();
     extract(&archive(&[file("d/", ""), file("d/f", "x")]), dir.path()).unwrap();
     assert_eq!(std::fs::read(dir.path().join("d/f")).unwrap(), b"x");
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_layer_may_end_early_after_an_entry_but_not_inside_one() {
     let dir = tempfile::tempdir().unwrap();
     let layers = Layers::open(dir.path().to_owned()).unwrap();
@@ -270,7 +270,7 @@ fn a_file_that_cannot_fit_is_refused_before_it_is_written() {
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_refused_layer_with_deep_folders_is_removed_with_a_small_stack() {
     // Each link is a short name for the deepest folder so far.
     let mut entries = vec![link("0", ".")];
@@ -295,7 +295,7 @@ fn load_error(entries: &[Entry]) -> String {
     loaded.err().unwrap().message
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_archive_cannot_name_one_large_configuration_without_end() {
     let manifest = format!("[{}]", [r#"{"Config":"c"}"#; 20].join(","));
     let config = format!(r#"{{"comment":"{}"}}"#, "x".repeat(8 << 20));
@@ -326,7 +326,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    #[test]
+    #[lab::test(quick)]
     fn no_generated_archive_leads_out(entries in prop::collection::vec(any_entry(), 1..12)) {
         unpack_beside_victim(&entries);
     }

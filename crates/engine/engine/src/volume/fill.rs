@@ -97,7 +97,7 @@ mod tests {
     use super::*;
     use crate::files::testing::{folder_in_memory, nest, with_small_stack};
 
-    #[test]
+    #[lab::test(quick)]
     fn a_deep_tree_is_copied_with_a_small_stack_and_keeps_its_hard_links() {
         let dir = folder_in_memory();
         let path = |name: &str| dir.path().join(name);

@@ -4,7 +4,7 @@ use engine_types::ErrorKind;
 
 use crate::world::{chunks, collect, in_world, no_network, request};
 
-#[test]
+#[lab::test(quick)]
 fn files_are_copied_in_and_out_of_running_and_stopped_containers() {
     in_world(async |world| {
         let mut tar = tar::Builder::new(Vec::new());
@@ -51,7 +51,7 @@ fn files_are_copied_in_and_out_of_running_and_stopped_containers() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_exported_file_system_can_be_imported() {
     in_world(async |world| {
         let command = "echo kept > /greeting; echo apart > /volume/file; exec sleep 100";

@@ -13,7 +13,7 @@ fn go_file(world: &World, id: &str) -> PathBuf {
     dir.join("rootfs/tmp/go")
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_new_daemon_takes_over_running_containers() {
     in_world(async |world| {
         let command = "echo before; until test -e /tmp/go; do sleep 0.02; done; echo after; exit 4";
@@ -37,7 +37,7 @@ fn a_new_daemon_takes_over_running_containers() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_exit_without_a_daemon_is_recorded_with_its_time() {
     in_world(async |world| {
         let command = "until test -e /tmp/go; do sleep 0.02; done; sleep 0.1; exit 6";
@@ -68,7 +68,7 @@ fn an_exit_without_a_daemon_is_recorded_with_its_time() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn restart_policies_apply_when_the_daemon_starts() {
     in_world(async |world| {
         let policy = |name: &str| HostConfig {
@@ -91,7 +91,7 @@ fn restart_policies_apply_when_the_daemon_starts() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn remains_of_a_crash_are_removed() {
     in_world(async |world| {
         let lost = "f".repeat(64);
@@ -119,7 +119,7 @@ fn remains_of_a_crash_are_removed() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn nothing_is_removed_when_the_store_cannot_be_read() {
     in_world(async |world| {
         let id = world.run(&["sleep", "100"], no_network()).await;
@@ -175,7 +175,7 @@ fn nothing_is_removed_when_the_store_cannot_be_read() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_container_is_killed_when_its_conmon_dies() {
     in_world(async |world| {
         let id = world.run(&["sleep", "100"], no_network()).await;
@@ -191,7 +191,7 @@ fn a_container_is_killed_when_its_conmon_dies() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn auto_remove_applies_to_exits_without_a_daemon() {
     in_world(async |world| {
         let host = HostConfig {
@@ -218,7 +218,7 @@ fn auto_remove_applies_to_exits_without_a_daemon() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn remains_of_a_killed_runtime_are_removed() {
     in_world(async |world| {
         let id = world.create(&["sleep", "100"], no_network()).await;
@@ -249,7 +249,7 @@ fn remains_of_a_killed_runtime_are_removed() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_container_can_be_removed_while_it_starts() {
     in_world(async |world| {
         let id = world.create(&["sleep", "100"], no_network()).await;

@@ -15,7 +15,7 @@ fn joining(name: &str) -> HostConfig {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn errors_name_objects_as_the_request_did() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -57,7 +57,7 @@ fn errors_name_objects_as_the_request_did() {
 }
 
 /// The kind matters: on "not found", the docker CLI pulls the image.
-#[test]
+#[lab::test(quick)]
 fn errors_when_a_network_namespace_cannot_be_joined() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -104,7 +104,7 @@ fn at(address: &str) -> EndpointSettings {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn addresses_are_checked_when_a_container_is_created() {
     in_world(async |world| {
         let engine = &world.engine;

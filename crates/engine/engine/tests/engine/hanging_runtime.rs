@@ -11,7 +11,7 @@ use crate::world::{TIMEOUT, in_world, no_network};
 
 const POLL: Duration = Duration::from_millis(20);
 
-#[test]
+#[lab::test(quick)]
 fn a_runtime_that_hangs_in_create_is_killed() {
     // runc writes `state.json` only after it has started the container's first process.
     let half_created = r#"runc "$@"; rm "$exec_root/runtime/$id/state.json""#;
@@ -22,7 +22,7 @@ fn a_runtime_that_hangs_in_create_is_killed() {
     );
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_runtime_that_hangs_in_start_is_killed() {
     check("start", "", "did not end within 60 s");
 }

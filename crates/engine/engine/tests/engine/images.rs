@@ -4,7 +4,7 @@ use engine_types::ErrorKind;
 
 use crate::world::{busybox, chunks, collect, in_world, no_network};
 
-#[test]
+#[lab::test(quick)]
 fn a_saved_image_is_the_same_after_loading() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -52,7 +52,7 @@ async fn load(engine: &engine::Engine, archive: Vec<u8>) -> Vec<String> {
     lines
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_image_may_have_no_layers() {
     in_world(async |world| {
         let mut tar = tar::Builder::new(Vec::new());
@@ -90,7 +90,7 @@ fn an_image_may_have_no_layers() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn images_in_use_are_kept() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -121,7 +121,7 @@ fn images_in_use_are_kept() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_import_with_the_name_of_another_image_leaves_that_dangling() {
     in_world(async |world| {
         let engine = &world.engine;

@@ -6,7 +6,7 @@ use engine_types::container::{HealthConfig, HostConfig, RestartPolicy};
 
 use crate::world::{in_world, no_network, request, strings};
 
-#[test]
+#[lab::test(quick)]
 fn output_and_exit_code_remain_after_a_run() {
     in_world(async |world| {
         let id = world
@@ -56,7 +56,7 @@ partial"
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn names_are_unique_and_errors_are_those_of_docker() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -108,7 +108,7 @@ fn names_are_unique_and_errors_are_those_of_docker() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_missing_command_exits_with_127_and_leaves_nothing() {
     in_world(async |world| {
         let id = world.create(&["/no/such/program"], no_network()).await;
@@ -134,7 +134,7 @@ fn a_missing_command_exits_with_127_and_leaves_nothing() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn stop_kills_a_container_that_ignores_sigterm() {
     in_world(async |world| {
         let kind = world
@@ -169,7 +169,7 @@ fn stop_kills_a_container_that_ignores_sigterm() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_running_container_is_removed_only_by_force() {
     in_world(async |world| {
         let id = world.run(&["sleep", "100"], no_network()).await;
@@ -192,7 +192,7 @@ fn a_running_container_is_removed_only_by_force() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn auto_remove_removes_after_the_exit() {
     in_world(async |world| {
         let host = HostConfig {
@@ -211,7 +211,7 @@ fn auto_remove_removes_after_the_exit() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn restart_policies_apply_until_a_stop() {
     in_world(async |world| {
         let policy = |name: &str, maximum_retry_count| HostConfig {
@@ -245,7 +245,7 @@ fn restart_policies_apply_until_a_stop() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn pause_update_and_top() {
     in_world(async |world| {
         let id = world.run(&["sleep", "100"], no_network()).await;
@@ -292,7 +292,7 @@ fn pause_update_and_top() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn health_follows_from_checks() {
     in_world(async |world| {
         let check = "until test -e /tmp/go; do sleep 0.02; done; echo looked; test -e /tmp/ok";

@@ -5,7 +5,7 @@ use engine_types::container::{HostConfig, Ulimit};
 
 use crate::world::{in_world, no_network, request, strings};
 
-#[test]
+#[lab::test(quick)]
 fn limits_users_and_system_mounts_follow_the_request() {
     in_world(async |world| {
         let mut request = request(

@@ -5,7 +5,7 @@ use engine_types::network::{ConnectOptions, DisconnectOptions};
 
 use crate::world::in_world;
 
-#[test]
+#[lab::test(quick)]
 fn networks_are_connected_at_the_start_and_disconnected_later() {
     in_world(async |world| {
         let host = HostConfig {

@@ -161,7 +161,7 @@ async fn pull(engine: &Engine, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-#[test]
+#[lab::test(full)]
 fn bad_registries_cause_clear_errors_and_leave_nothing() {
     in_world(async |world| {
         let up = std::process::Command::new("ip")

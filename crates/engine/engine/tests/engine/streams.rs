@@ -5,7 +5,7 @@ use engine_types::container::ExecOptions;
 
 use crate::world::{in_world, no_network, read_until, request, strings, text};
 
-#[test]
+#[lab::test(quick)]
 fn a_client_attached_before_the_start_gets_all_output_and_feeds_stdin() {
     in_world(async |world| {
         let mut request = request(&["sh", "-c", "echo hello; cat; echo end >&2"], no_network());
@@ -37,7 +37,7 @@ fn a_client_attached_before_the_start_gets_all_output_and_feeds_stdin() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_second_client_without_stdin_does_not_close_it() {
     in_world(async |world| {
         let mut request = request(&["cat"], no_network());
@@ -75,7 +75,7 @@ fn a_second_client_without_stdin_does_not_close_it() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_terminal_can_be_resized() {
     in_world(async |world| {
         let mut request = request(&["sh"], no_network());
@@ -92,7 +92,7 @@ fn a_terminal_can_be_resized() {
         world.engine.resize(&id, 41, 123).await.unwrap();
         let stdin = attached.stdin.take().unwrap();
         stdin
-            .send("sleep 0.2; stty size; exit\n".into())
+            .send("until stty size | grep 123; do sleep 0.1; done; exit\n".into())
             .await
             .unwrap();
         let output = text(attached).await;
@@ -106,7 +106,7 @@ fn a_terminal_can_be_resized() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn exec_returns_output_and_exit_code() {
     in_world(async |world| {
         let id = world.run(&["sleep", "100"], no_network()).await;
@@ -151,7 +151,7 @@ fn exec_returns_output_and_exit_code() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn logs_follow_until_the_container_exits() {
     in_world(async |world| {
         let id = world

@@ -18,7 +18,7 @@ fn filter(key: &str, value: &str) -> Filters {
     Filters([(key.to_owned(), strings(&[value]))].into())
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_named_volume_outlives_its_containers() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -78,7 +78,7 @@ fn a_named_volume_outlives_its_containers() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_anonymous_volume_is_removed_with_its_last_container() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -101,7 +101,7 @@ fn an_anonymous_volume_is_removed_with_its_last_container() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn invalid_volumes_are_refused() {
     in_world(async |world| {
         let create = async |name: &str, driver: &str, option: Option<&str>| {
@@ -144,7 +144,7 @@ fn invalid_volumes_are_refused() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_read_only_bind_applies_to_mounts_below_it() {
     in_world(async |world| {
         let dir = tempfile::tempdir().unwrap();
@@ -189,7 +189,7 @@ fn a_read_only_bind_applies_to_mounts_below_it() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn files_can_be_copied_into_volumes_of_a_stopped_container() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -243,7 +243,7 @@ fn files_can_be_copied_into_volumes_of_a_stopped_container() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_volume_may_have_a_file_system_of_its_own() {
     in_world(async |world| {
         let engine = &world.engine;
@@ -292,7 +292,7 @@ fn a_volume_may_have_a_file_system_of_its_own() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn volumes_keep_data_and_are_filled_from_the_image() {
     in_world(async |world| {
         let dir = tempfile::tempdir_in(&world.config.data_root).unwrap();

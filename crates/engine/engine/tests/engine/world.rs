@@ -41,7 +41,7 @@ pub fn in_world(test: impl AsyncFnOnce(&mut World) + Send + 'static) {
             .unwrap();
         runtime.block_on(async {
             let mut world = World::new().await;
-            tokio::time::timeout(TIMEOUT, test(&mut world))
+            tokio::time::timeout(lab::time_limit(TIMEOUT), test(&mut world))
                 .await
                 .expect("the test took too long");
             world.check_clean().await;

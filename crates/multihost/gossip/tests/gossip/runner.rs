@@ -69,7 +69,7 @@ impl Node {
 
     /// Waits for an event that `wanted` accepts.
     async fn wait_for(&mut self, what: &str, wanted: impl Fn(&Event) -> bool) {
-        let result = timeout(Duration::from_secs(10), async {
+        let result = timeout(lab::time_limit(Duration::from_secs(10)), async {
             while let Some(event) = self.events.recv().await {
                 if wanted(&event) {
                     return;
@@ -100,14 +100,14 @@ async fn eventually(what: &str, mut check: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !check().await {
         assert!(
-            start.elapsed() < Duration::from_secs(10),
-            "{what}: not within 10 s"
+            start.elapsed() < lab::time_limit(Duration::from_secs(10)),
+            "{what}: not in time"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn three_agents_share_entries() {
     in_fresh_netns(|| async {
         let keys = [key(1), key(2)];
@@ -150,7 +150,7 @@ fn three_agents_share_entries() {
         a.wait_for_set("ep4", "new").await;
         c.wait_for_set("long", &long).await;
         assert!(
-            start.elapsed() < Duration::from_secs(3),
+            start.elapsed() < lab::time_limit(Duration::from_secs(3)),
             "took {:?}",
             start.elapsed()
         );
@@ -164,7 +164,7 @@ fn three_agents_share_entries() {
         })
         .await;
         assert!(
-            start.elapsed() < Duration::from_secs(2),
+            start.elapsed() < lab::time_limit(Duration::from_secs(2)),
             "took {:?}",
             start.elapsed()
         );
@@ -209,7 +209,7 @@ async fn rotate_under_traffic(a: &mut Node, b: &mut Node, c: &mut Node) {
     assert_eq!(b.gossip.cluster_peers().await.len(), 3);
 }
 
-#[test]
+#[lab::test(quick)]
 fn peers_confirm_an_entry_to_its_owner() {
     in_fresh_netns(|| async {
         let a = Node::start(1, "aaaaaaaaaaaa", &[key(1)]).await;
@@ -245,7 +245,7 @@ fn peers_confirm_an_entry_to_its_owner() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn nodes_with_other_keys_cannot_join() {
     in_fresh_netns(|| async {
         let a = Node::start(1, "aaaaaaaaaaaa", &[key(1)]).await;

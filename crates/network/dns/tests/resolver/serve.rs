@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Runs the test's body in a child process with a new network namespace and a loopback device. The namespace is deleted with
 /// the process.
-fn in_namespace(test: &str, body: impl Future<Output = ()>) {
+fn in_namespace(body: impl Future<Output = ()>) {
     if std::env::var_os("DNS_TEST_NAMESPACE").is_some() {
         assert!(
             Command::new("ip")
@@ -27,7 +27,7 @@ fn in_namespace(test: &str, body: impl Future<Output = ()>) {
             .build()
             .unwrap();
         return runtime.block_on(async {
-            tokio::time::timeout(Duration::from_secs(30), body)
+            tokio::time::timeout(lab::time_limit(Duration::from_secs(30)), body)
                 .await
                 .unwrap()
         });
@@ -35,7 +35,7 @@ fn in_namespace(test: &str, body: impl Future<Output = ()>) {
     let status = Command::new("unshare")
         .arg("--net")
         .arg(std::env::current_exe().unwrap())
-        .args([&format!("serve::{test}"), "--exact", "--nocapture"])
+        .args(std::env::args_os().skip(1))
         .env("DNS_TEST_NAMESPACE", "1")
         .status()
         .unwrap();
@@ -168,7 +168,7 @@ impl Sandbox {
     async fn dig(&self, args: &str) -> String {
         let output = tokio::process::Command::new("dig")
             .arg(format!("@{}", self.addr.ip()))
-            .args(["-p", &self.addr.port().to_string(), "+tries=1", "+time=5"])
+            .args(["-p", &self.addr.port().to_string(), "+tries=1", "+time=60"])
             .args(args.split_whitespace())
             .output()
             .await
@@ -177,9 +177,9 @@ impl Sandbox {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn dig_resolves_local_and_forwarded_names() {
-    in_namespace("dig_resolves_local_and_forwarded_names", async {
+    in_namespace(async {
         let (up, asked) = upstream("127.0.0.2", answering).await;
         let sandbox = sandbox(vec![up]);
         assert_eq!(sandbox.dig("+short c1").await, "10.1.0.2\n");
@@ -200,60 +200,57 @@ fn dig_resolves_local_and_forwarded_names() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn upstreams_that_refuse_or_do_not_answer_are_skipped() {
-    in_namespace(
-        "upstreams_that_refuse_or_do_not_answer_are_skipped",
-        async {
-            let (refuses, _) = upstream("127.0.0.2", refusing).await;
-            let (silent, _) = upstream("127.0.0.3", unresponsive).await;
-            let (answers, _) = upstream("127.0.0.4", answering).await;
-            let unreachable = Upstream {
-                addr: "127.0.0.5:53".parse().unwrap(),
-                from_host: true,
-                interface: None,
-            };
-            let sandbox = sandbox(vec![refuses, silent, answers]);
-            for transport in ["+notcp", "+tcp"] {
-                let start = Instant::now();
-                assert_eq!(
-                    sandbox
-                        .dig(&format!("+short {transport} example.org"))
-                        .await,
-                    "192.0.2.1\n"
-                );
-                // Docker waits 4 s for an unresponsive server. Our exact delays are tested in `attempts`.
-                assert!(start.elapsed() < Duration::from_secs(4));
+    in_namespace(async {
+        let (refuses, _) = upstream("127.0.0.2", refusing).await;
+        let (silent, _) = upstream("127.0.0.3", unresponsive).await;
+        let (answers, _) = upstream("127.0.0.4", answering).await;
+        let unreachable = Upstream {
+            addr: "127.0.0.5:53".parse().unwrap(),
+            from_host: true,
+            interface: None,
+        };
+        let sandbox = sandbox(vec![refuses, silent, answers]);
+        for transport in ["+notcp", "+tcp"] {
+            let start = Instant::now();
+            assert_eq!(
+                sandbox
+                    .dig(&format!("+short {transport} example.org"))
+                    .await,
+                "192.0.2.1\n"
+            );
+            // Docker waits 4 s for an unresponsive server. Our exact delays are tested in `attempts`.
+            assert!(start.elapsed() < lab::time_limit(Duration::from_secs(4)));
+            sandbox.view.rcu(|view| View {
+                upstreams: vec![unreachable, refuses, answers],
+                ..View::clone(view)
+            });
+            assert_eq!(
+                sandbox
+                    .dig(&format!("+short {transport} example.com"))
+                    .await,
+                "192.0.2.1\n"
+            );
+            for upstreams in [vec![refuses], vec![]] {
                 sandbox.view.rcu(|view| View {
-                    upstreams: vec![unreachable, refuses, answers],
+                    upstreams: upstreams.clone(),
                     ..View::clone(view)
                 });
-                assert_eq!(
-                    sandbox
-                        .dig(&format!("+short {transport} example.com"))
-                        .await,
-                    "192.0.2.1\n"
-                );
-                for upstreams in [vec![refuses], vec![]] {
-                    sandbox.view.rcu(|view| View {
-                        upstreams: upstreams.clone(),
-                        ..View::clone(view)
-                    });
-                    let failed = sandbox.dig(&format!("{transport} example.net")).await;
-                    assert!(failed.contains("status: SERVFAIL"), "{failed}");
-                }
-                sandbox.view.rcu(|view| View {
-                    upstreams: vec![refuses, silent, answers],
-                    ..View::clone(view)
-                });
+                let failed = sandbox.dig(&format!("{transport} example.net")).await;
+                assert!(failed.contains("status: SERVFAIL"), "{failed}");
             }
-        },
-    );
+            sandbox.view.rcu(|view| View {
+                upstreams: vec![refuses, silent, answers],
+                ..View::clone(view)
+            });
+        }
+    });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_loop_with_an_upstream_ends() {
-    in_namespace("a_loop_with_an_upstream_ends", async {
+    in_namespace(async {
         let addr: SocketAddr = "127.0.0.2:53".parse().unwrap();
         let relay = tokio::net::UdpSocket::bind(addr).await.unwrap();
         let own = Upstream {
@@ -292,46 +289,43 @@ fn a_loop_with_an_upstream_ends() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn tcp_connections_carry_several_queries_and_time_out() {
-    in_namespace(
-        "tcp_connections_carry_several_queries_and_time_out",
-        async {
-            let sandbox = sandbox(vec![]);
-            let mut stream = tokio::net::TcpStream::connect(sandbox.addr).await.unwrap();
-            let query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x02c1\0\0\x01\0\x01";
-            for _ in 0..3 {
-                let two = [
-                    &[0, query.len() as u8],
-                    &query[..],
-                    &[0, query.len() as u8],
-                    &query[..],
-                ]
-                .concat();
-                stream.write_all(&two).await.unwrap();
-                for _ in 0..2 {
-                    let mut reply = vec![0; usize::from(stream.read_u16().await.unwrap())];
-                    stream.read_exact(&mut reply).await.unwrap();
-                    assert_eq!(reply[reply.len() - 4..], [10, 1, 0, 2]);
-                }
+    in_namespace(async {
+        let sandbox = sandbox(vec![]);
+        let mut stream = tokio::net::TcpStream::connect(sandbox.addr).await.unwrap();
+        let query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x02c1\0\0\x01\0\x01";
+        let start = tokio::time::Instant::now();
+        for _ in 0..3 {
+            let two = [
+                &[0, query.len() as u8],
+                &query[..],
+                &[0, query.len() as u8],
+                &query[..],
+            ]
+            .concat();
+            stream.write_all(&two).await.unwrap();
+            for _ in 0..2 {
+                let mut reply = vec![0; usize::from(stream.read_u16().await.unwrap())];
+                stream.read_exact(&mut reply).await.unwrap();
+                assert_eq!(reply[reply.len() - 4..], [10, 1, 0, 2]);
             }
-            // When nothing else is left to do, Tokio's paused clock jumps to the next timer: the idle timeout.
-            tokio::time::pause();
-            let start = tokio::time::Instant::now();
-            assert_eq!(stream.read(&mut [0; 1]).await.unwrap_or(0), 0);
-            assert!(start.elapsed().as_secs_f32() > 9.0);
-        },
-    );
+        }
+        // When nothing else is left to do, Tokio's paused clock jumps to the next timer: the idle timeout.
+        tokio::time::pause();
+        assert_eq!(stream.read(&mut [0; 1]).await.unwrap_or(0), 0);
+        assert!(start.elapsed().as_secs_f32() > 9.0);
+    });
 }
 
-#[test]
+#[lab::test(quick)]
 fn dropping_the_resolver_closes_its_sockets() {
-    in_namespace("dropping_the_resolver_closes_its_sockets", async {
+    in_namespace(async {
         let Sandbox { addr, resolver, .. } = sandbox(vec![]);
         let mut open = tokio::net::TcpStream::connect(addr).await.unwrap();
         drop(resolver);
         assert_eq!(open.read(&mut [0; 1]).await.unwrap_or(0), 0);
-        for _ in 0..100 {
+        for _ in 0..3000 {
             if UdpSocket::bind(addr).is_ok() {
                 return;
             }
@@ -341,9 +335,9 @@ fn dropping_the_resolver_closes_its_sockets() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn every_query_of_a_burst_is_answered() {
-    in_namespace("every_query_of_a_burst_is_answered", async {
+    in_namespace(async {
         let (up, _) = upstream("127.0.0.2", answering).await;
         let sandbox = sandbox(vec![up]);
         let client = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();

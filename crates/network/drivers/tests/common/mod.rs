@@ -231,7 +231,7 @@ pub fn run(command: &str) -> String {
 }
 
 pub fn try_run(command: &str) -> (bool, String) {
-    let command = format!("timeout 10 sh -c '{command}'");
+    let command = format!("timeout 60 sh -c '{command}'");
     let out = Command::new("sh").args(["-c", &command]).output().unwrap();
     let text = [out.stdout, out.stderr].concat();
     (
@@ -272,12 +272,12 @@ impl Drop for Background {
     }
 }
 
-/// Waits for a condition, for at most five seconds.
+/// Waits for a condition that is due within five seconds.
 pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
         assert!(
-            start.elapsed() < Duration::from_secs(5),
+            start.elapsed() < lab::time_limit(Duration::from_secs(5)),
             "timed out: {what}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;

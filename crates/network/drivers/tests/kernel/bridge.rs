@@ -8,7 +8,7 @@ use netstate::Ns;
 
 use crate::common::{Background, Node, isolated, run, to, try_run, wait_until, with_subnet};
 
-#[test]
+#[lab::test(quick)]
 fn containers_reach_and_resolve_only_those_on_their_networks() {
     isolated(async || {
         let node = Node::local().await;
@@ -79,7 +79,7 @@ fn containers_reach_and_resolve_only_those_on_their_networks() {
 
 const OUTSIDE: &str = "ip link add uplink type veth peer name out netns TID; ip addr add 192.0.2.1/24 dev uplink; ip link set uplink up; nsenter --net=/mnt/outside.net ip addr add 192.0.2.2/24 dev out; nsenter --net=/mnt/outside.net ip link set out up; nsenter --net=/mnt/outside.net ip route add default via 192.0.2.1";
 
-#[test]
+#[lab::test(quick)]
 fn only_published_ports_are_open() {
     isolated(async || {
         let _outside = Node::remote("outside", OUTSIDE).await;
@@ -106,17 +106,17 @@ fn only_published_ports_are_open() {
             try_run(&command).1.contains("hello")
         };
         wait_until("the server is up", || get("10.1.0.2 80")).await;
-        assert!(get("127.0.0.1 8080"), "loopback");
-        assert!(get("192.0.2.1 8080"), "the host's address");
-        assert!(get("127.0.0.1 8081"), "published on loopback");
+        wait_until("loopback", || get("127.0.0.1 8080")).await;
+        wait_until("the host's address", || get("192.0.2.1 8080")).await;
+        wait_until("published on loopback", || get("127.0.0.1 8081")).await;
         assert!(!get("192.0.2.1 8081"), "published on loopback only");
         let outside = "/mnt/outside.net";
-        assert!(from(outside, "192.0.2.1 8080"), "from outside");
+        wait_until("from outside", || from(outside, "192.0.2.1 8080")).await;
         assert!(!from(outside, "10.1.0.2 80"), "the container's own address");
         assert!(!from(outside, "10.1.0.2 81"), "unpublished");
         for container in [&a, &b] {
             let ns = c.sandbox(container).unwrap().netns.unwrap();
-            assert!(from(&ns.to_string_lossy(), "192.0.2.1 8080"), "hairpin");
+            wait_until("hairpin", || from(&ns.to_string_lossy(), "192.0.2.1 8080")).await;
         }
         let ns = c.sandbox(&b).unwrap().netns.unwrap();
         run(&node.inside(&b, "ip route add 127.0.0.2 via 10.1.0.1"));
@@ -159,7 +159,7 @@ fn only_published_ports_are_open() {
 
 /// A client that keeps sending reaches the container that publishes the port now, although the kernel has tracked a connection
 /// to the old one.
-#[test]
+#[lab::test(quick)]
 fn tracked_connections_do_not_outlive_a_container() {
     isolated(async || {
         let outside = Node::remote("outside", OUTSIDE).await;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::common::{Node, host_state, isolated, run, to, with_subnet};
 
-#[test]
+#[lab::test(quick)]
 fn failed_changes_leave_nothing_on_the_host() {
     isolated(async || {
         let node = Node::local().await;
@@ -30,7 +30,7 @@ fn failed_changes_leave_nothing_on_the_host() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn two_hundred_containers_connect_concurrently() {
     isolated(async || {
         let node = Node::local().await;

@@ -69,7 +69,7 @@ async fn two_hosts() -> (Node, Node) {
     (here, there)
 }
 
-#[test]
+#[lab::test(quick)]
 fn containers_on_two_hosts_reach_each_other() {
     isolated(async || {
         let (here, there) = two_hosts().await;
@@ -113,7 +113,7 @@ fn containers_on_two_hosts_reach_each_other() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_restart_loses_no_packet() {
     isolated(async || {
         let (here, there) = two_hosts().await;

@@ -157,6 +157,7 @@ async fn errors_name_the_plugin_the_method_and_the_reason() {
     }
 }
 
+#[lab::test(full)]
 #[tokio::test]
 async fn a_hanging_plugin_times_out_and_does_not_delay_others() {
     let dir = tempfile::tempdir().unwrap();
@@ -176,6 +177,7 @@ async fn a_hanging_plugin_times_out_and_does_not_delay_others() {
     assert!(start.elapsed() < Duration::from_secs(2));
 }
 
+#[lab::test(full)]
 #[tokio::test]
 async fn connections_are_retried_until_the_timeout() {
     let dir = tempfile::tempdir().unwrap();

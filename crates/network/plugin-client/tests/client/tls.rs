@@ -75,6 +75,7 @@ async fn serve(ca: &Ca) -> u16 {
     port
 }
 
+#[lab::test(full)]
 #[tokio::test]
 async fn both_sides_verify_certificates() {
     let dir = tempfile::tempdir().unwrap();

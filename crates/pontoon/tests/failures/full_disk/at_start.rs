@@ -48,7 +48,7 @@ fn check(lab: &TestLab, flags: &[&str], is_manager: bool, faults: &[Fault]) {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_starts() {
     if skip_on_docker(NOT_DOCKER) {
         return;
@@ -63,7 +63,7 @@ fn manager_starts() {
     assert_clean(lab);
 }
 
-#[test]
+#[lab::test(full)]
 fn mesh_host_starts() {
     if skip_on_docker(NOT_DOCKER) {
         return;
@@ -75,7 +75,7 @@ fn mesh_host_starts() {
     assert_clean(lab);
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_with_an_external_store_and_a_leased_subnet_starts() {
     if skip_on_docker(NOT_DOCKER) {
         return;
@@ -90,7 +90,7 @@ fn manager_with_an_external_store_and_a_leased_subnet_starts() {
     assert_clean(lab);
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_that_is_unlocked_on_a_read_only_disk_starts_later() {
     if skip_on_docker(NOT_DOCKER) {
         return;

@@ -3,7 +3,7 @@
 use crate::common::container::run;
 use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon};
 
-#[test]
+#[lab::test(full)]
 fn commands_fail_clearly_on_a_full_disk_and_work_afterwards() {
     if skip_on_docker("the errors on a full disk are Pontoon's") {
         return;

@@ -141,32 +141,32 @@ fn check_manager(fault: Fault) {
     assert_clean(lab);
 }
 
-#[test]
+#[lab::test(full)]
 fn engine_goes_on_after_a_full_disk() {
     check_engine(Fault::NoSpace);
 }
 
-#[test]
+#[lab::test(full)]
 fn engine_goes_on_after_a_disk_without_inodes() {
     check_engine(Fault::NoInodes);
 }
 
-#[test]
+#[lab::test(full)]
 fn engine_goes_on_after_a_read_only_disk() {
     check_engine(Fault::ReadOnly);
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_goes_on_after_a_full_disk() {
     check_manager(Fault::NoSpace);
 }
 
-#[test]
+#[lab::test(full)]
 fn manager_goes_on_after_a_read_only_disk() {
     check_manager(Fault::ReadOnly);
 }
 
-#[test]
+#[lab::test(full)]
 fn worker_catches_up_with_its_tasks_and_its_promotion() {
     if skip_on_docker(NOT_DOCKER) {
         return;
@@ -210,7 +210,7 @@ fn worker_catches_up_with_its_tasks_and_its_promotion() {
 }
 
 /// Each attempt has a little more room, so that it fails at a later step.
-#[test]
+#[lab::test(full)]
 fn command_that_fails_half_way_can_be_repeated() {
     if skip_on_docker(NOT_DOCKER) {
         return;
@@ -275,7 +275,7 @@ fn command_that_fails_half_way_can_be_repeated() {
     assert_clean(lab);
 }
 
-#[test]
+#[lab::test(full)]
 fn mesh_host_learns_what_it_could_not_store() {
     if skip_on_docker(NOT_DOCKER) {
         return;
@@ -298,7 +298,7 @@ fn mesh_host_learns_what_it_could_not_store() {
 }
 
 /// Its own log is on a full disk throughout. The daemon and its processes log in the same way.
-#[test]
+#[lab::test(full)]
 fn plugin_gives_out_the_pool_that_it_could_not_store() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();

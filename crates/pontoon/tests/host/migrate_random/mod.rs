@@ -149,22 +149,22 @@ fn run_seeds(first: u64, count: u64, jobs: u64) {
 
 // These three seeds have Docker's root on a second disk, and a fault in each direction.
 
-#[test]
+#[lab::test(full, busy)]
 fn installed_dockerd() {
     run_seeds(858, 1, 1);
 }
 
-#[test]
+#[lab::test(full, busy)]
 fn a_link_survives_a_kill_before_its_target_has_moved() {
     run_seeds(34, 1, 1);
 }
 
-#[test]
+#[lab::test(full, busy)]
 fn current_dockerd_with_overlay2() {
     run_seeds(415, 1, 1);
 }
 
-#[test]
+#[lab::test(full, busy)]
 fn current_dockerd_with_containerds_store() {
     run_seeds(815, 1, 1);
 }

@@ -45,7 +45,7 @@ fn as_in_a_pod(node: &mut Node, cluster: &Cluster) {
     node.flags.clear();
 }
 
-#[test]
+#[lab::test(full)]
 fn pods_reach_each_other_while_the_cluster_changes() {
     let lab = TestLab::without_daemons(&[3]);
     let hosts: [_; 3] = lab.hosts();

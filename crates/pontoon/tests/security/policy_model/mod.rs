@@ -215,7 +215,7 @@ fn compare(hosts: &[Host]) {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn verdicts_on_a_bridge_match_the_model() {
     if skip_on_docker("Docker has no policies") {
         return;
@@ -239,21 +239,21 @@ fn compare_on_overlay(lab: TestLab, options: &str) {
     lab.assert_clean();
 }
 
-#[test]
+#[lab::test(full)]
 fn verdicts_in_a_swarm_match_the_model() {
     if !skip_on_docker("Docker has no policies") {
         compare_on_overlay(TestLab::swarm(&[1, 1]), "");
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn verdicts_in_an_encrypted_mesh_match_the_model() {
     if !skip_on_docker("Docker has no policies") {
         compare_on_overlay(mesh(&[2]), "-o encrypted");
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn verdicts_over_etcd_without_the_fast_path_match_the_model() {
     if skip_on_docker("Docker has no policies") {
         return;

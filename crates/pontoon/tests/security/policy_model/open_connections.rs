@@ -155,7 +155,7 @@ fn start_services(h1: &Host) {
     wait_for_replicas(60, h1, "server", "1/1");
 }
 
-#[test]
+#[lab::test(full)]
 fn connections_from_before_the_policy_keep_their_direction() {
     if skip_on_docker("Docker has no policies") {
         return;
@@ -265,7 +265,7 @@ fn flood(sides: [(&Path, IpAddr); 2], segments: &[(usize, u16)]) {
     }
 }
 
-#[test]
+#[lab::test(full)]
 fn a_full_table_refuses_new_connections_and_evicts_none() {
     if skip_on_docker("Docker has no policies") {
         return;

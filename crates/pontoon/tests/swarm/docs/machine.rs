@@ -24,20 +24,14 @@ pub fn with_own_paths(host: &Host, command: &str) -> String {
         .replace("/var/lib/pontoon", &own("pontoon"))
 }
 
-/// Makes the Compose that `scripts/setup test` has installed a plugin of the host's `docker`.
+/// Makes Debian's Compose, which `scripts/setup test` has unpacked, a plugin of the host's `docker`.
 pub fn install_compose(host: &Host) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let compose = root.join("../../target/clients/compose/bin/docker-compose");
+    let compose =
+        root.join("../../target/clients/debian/usr/libexec/docker/cli-plugins/docker-compose");
     let plugins = host.dir().join("cli/cli-plugins");
     std::fs::create_dir_all(&plugins).unwrap();
     std::os::unix::fs::symlink(compose, plugins.join("docker-compose")).unwrap();
-}
-
-/// Puts the Consul that `scripts/setup test` has installed on the host's path.
-pub fn install_consul(host: &Host) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let consul = root.join("../../target/clients/consul/bin/consul");
-    std::os::unix::fs::symlink(consul, host.dir().join("bin/consul")).unwrap();
 }
 
 /// Makes images from the machine's nginx and Redis, with busybox, that start like the official ones.

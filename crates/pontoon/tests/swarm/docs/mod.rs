@@ -26,12 +26,12 @@ mod markdown;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 macro_rules! pages {
-    ($($test:ident: $($page:literal)+;)*) => {
+    ($($test:ident $tier:tt: $($page:literal)+;)*) => {
         const PAGES: &[&str] = &[$($($page,)+)*];
         $(
-            #[test]
+            #[lab::test $tier]
             fn $test() {
-                run_pages(stringify!($test), &[$($page),+]);
+                run_pages(&[$($page),+]);
             }
         )*
     };
@@ -40,23 +40,23 @@ macro_rules! pages {
 // The pages of one test share a lab. A page that changes the hosts' settings or firewall, or forms
 // a swarm, comes after those that would notice.
 pages! {
-    one_host: "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
-    local_networks: "docs/local-networks.md" "docs/attach.md" "docs/firewall.md";
-    readme: "README.md" "docs/troubleshooting.md";
-    anywhere: "docs/anywhere.md";
-    daemon: "docs/daemon.md" "docs/build.md";
-    external_store: "docs/external-store.md";
-    flannel: "docs/flannel-etcd.md";
-    ipv6: "docs/ipv6.md";
-    mesh: "docs/mesh.md";
-    migrate: "docs/migrate.md";
-    one_engine: "docs/one-engine.md";
-    policies: "docs/policies.md";
-    remote: "docs/remote.md";
-    services: "docs/services.md";
-    swarm: "docs/swarm.md";
-    swarm_security: "docs/swarm-security.md";
-    tutorial: "docs/tutorial.md";
+    one_host(full): "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
+    local_networks(full): "docs/local-networks.md" "docs/attach.md" "docs/firewall.md";
+    readme(quick): "README.md" "docs/troubleshooting.md";
+    anywhere(quick): "docs/anywhere.md";
+    daemon(full): "docs/daemon.md" "docs/build.md";
+    external_store(quick): "docs/external-store.md";
+    flannel(quick): "docs/flannel-etcd.md";
+    ipv6(full): "docs/ipv6.md";
+    mesh(quick): "docs/mesh.md";
+    migrate(full): "docs/migrate.md";
+    one_engine(quick): "docs/one-engine.md";
+    policies(full, busy): "docs/policies.md";
+    remote(full): "docs/remote.md";
+    services(full): "docs/services.md";
+    swarm(full): "docs/swarm.md";
+    swarm_security(full): "docs/swarm-security.md";
+    tutorial(quick): "docs/tutorial.md";
 }
 
 fn repository() -> PathBuf {
@@ -139,19 +139,11 @@ fn anchor(heading: &str) -> String {
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-fn run_pages(test: &str, paths: &[&'static str]) {
+fn run_pages(paths: &[&'static str]) {
     if is_docker() {
         return lab::skip("the pages are about Pontoon");
     }
-    for (client, program) in [("compose", "docker-compose"), ("consul", "consul")] {
-        let mut parts = paths.iter().flat_map(|path| parse(path));
-        if parts.any(|part| matches!(part, Part::Lab(hosts) if hosts.contains(client)))
-            && let Some(reason) = lab::missing_client(client, program)
-        {
-            return lab::skip(&reason);
-        }
-    }
-    if !enter_mount_namespace(test) {
+    if !enter_mount_namespace() {
         return;
     }
     let mut reader = Reader::default();
@@ -163,7 +155,7 @@ fn run_pages(test: &str, paths: &[&'static str]) {
 
 /// Commands and daemons use files at fixed places, which belong to the machine. So the test runs itself again in a mount namespace
 /// where these are empty. Returns whether this is the second run.
-fn enter_mount_namespace(test: &str) -> bool {
+fn enter_mount_namespace() -> bool {
     const MARK: &str = "PONTOON_DOCS";
     if std::env::var_os(MARK).is_some() {
         return true;
@@ -172,7 +164,7 @@ fn enter_mount_namespace(test: &str) -> bool {
     let status = std::process::Command::new("unshare")
         .args(["--mount", "sh", "-ec", prepare])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", &format!("docs::{test}"), "--nocapture"])
+        .args(std::env::args_os().skip(1))
         .env(MARK, "1")
         .status();
     assert!(status.unwrap().success(), "see above");
@@ -210,7 +202,6 @@ impl Reader {
     /// * `ipv6`: the hosts have the addresses `fd99::1`, `fd99::2` …
     /// * `homes`: h2 is behind a NAT that keeps ports, and h3 behind a symmetric one
     /// * `compose`: they have `docker compose`
-    /// * `consul`: they have `consul`
     /// * `servers`: they have the images `nginx:alpine` and `redis:alpine`
     /// * `docker`: they run Docker's own daemon
     /// * `stopped`: they run no daemon
@@ -255,9 +246,6 @@ impl Reader {
                     write_programs(host);
                     if is("compose") {
                         install_compose(host);
-                    }
-                    if is("consul") {
-                        machine::install_consul(host);
                     }
                     if is("docker") {
                         systemctl(host, "start docker");
@@ -358,7 +346,7 @@ impl Reader {
             }
             let first = first.get_or_insert_with(|| shown.clone());
             assert!(
-                command.waits() && start.elapsed() < WAIT_TIMEOUT,
+                command.waits() && start.elapsed() < lab::time_limit(WAIT_TIMEOUT),
                 "{place}: {text}\n--- the page shows\n{}\n--- first output\n{first}\n--- last output\n{shown}",
                 command.output.join("\n")
             );
@@ -381,7 +369,7 @@ impl Reader {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn only_commands_that_are_marked_as_waiting_are_repeated() {
     let mut reader = Reader::default();
     reader.start_lab("1 stopped");

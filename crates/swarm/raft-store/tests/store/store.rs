@@ -354,6 +354,7 @@ async fn unreadable_entries_and_newer_formats_are_refused_and_kept() {
     store.close().await;
 }
 
+#[lab::test(full)]
 #[tokio::test]
 async fn single_update_is_fast() {
     let dir = tempfile::tempdir().unwrap();

@@ -95,7 +95,7 @@ impl Swarm {
     /// Waits until the stored state meets a condition.
     pub async fn until(&self, what: &str, wanted: impl Fn(&State) -> bool) -> State {
         let mut commits = self.manager.store().watch();
-        let waited = tokio::time::timeout(TIMEOUT, async {
+        let waited = tokio::time::timeout(lab::time_limit(TIMEOUT), async {
             loop {
                 let state = self.view();
                 if wanted(&state) {
@@ -205,7 +205,10 @@ impl Node {
 
     pub async fn until_status(&self, wanted: impl Fn(&agent::Status) -> bool) -> agent::Status {
         let mut status = self.agent.status();
-        let waited = tokio::time::timeout(TIMEOUT, status.wait_for(|status| wanted(status)));
+        let waited = tokio::time::timeout(
+            lab::time_limit(TIMEOUT),
+            status.wait_for(|status| wanted(status)),
+        );
         waited.await.unwrap().unwrap().clone()
     }
 }
@@ -241,7 +244,7 @@ impl FakeExecutor {
 
     /// Waits until the last calls of the task's controller are `last`.
     pub async fn until_call(&self, task: &str, last: &str) {
-        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        let deadline = tokio::time::Instant::now() + lab::time_limit(TIMEOUT);
         while !self.calls(task).ends_with(last) {
             assert!(
                 tokio::time::Instant::now() < deadline,

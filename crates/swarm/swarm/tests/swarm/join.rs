@@ -146,10 +146,10 @@ async fn limited_token_lets_in_as_many_nodes_as_it_says() {
 /// As in Docker there are five attempts, two seconds apart.
 #[tokio::test]
 async fn join_fails_with_docker_s_error_if_no_manager_answers() {
-    let addr = {
-        let listener = std::net::TcpListener::bind(LOOPBACK).unwrap();
-        listener.local_addr().unwrap().to_string()
-    };
+    // It keeps the port from other tests, and does not listen.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let addr = socket.local_addr().unwrap().to_string();
     let token = swarm::ca::token::generate(b"some root");
     let dir = tempfile::tempdir().unwrap();
     let begun = tokio::time::Instant::now();
@@ -212,6 +212,7 @@ async fn restarted_manager_keeps_its_state_and_nodes_reconnect() {
     node.until_status(|status| status.connected).await;
 }
 
+#[lab::test(full)]
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_heartbeats_is_down_until_it_reconnects() {
     let swarm = Swarm::with(SHORT_HEARTBEAT).await;
@@ -229,6 +230,7 @@ async fn node_without_heartbeats_is_down_until_it_reconnects() {
     swarm.until_node(node.id(), NodeState::Ready).await;
 }
 
+#[lab::test(full)]
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_a_removed_node_knows_are_replaced_one_by_one() {
     let swarm = Swarm::with(SHORT_HEARTBEAT).await;
@@ -241,7 +243,7 @@ async fn keys_that_a_removed_node_knows_are_replaced_one_by_one() {
     control.remove_node(removed.id(), true).await.unwrap();
     // One for gossip and one for encrypted networks at a time, so that no node is left behind.
     for new in [2, 4, 6] {
-        let changed = tokio::time::timeout(Duration::from_secs(5), keys.changed());
+        let changed = tokio::time::timeout(lab::time_limit(Duration::from_secs(5)), keys.changed());
         changed.await.unwrap().unwrap();
         let keys = keys.borrow_and_update().clone();
         assert_eq!(keys.len(), 6);
@@ -347,7 +349,7 @@ async fn root_rotation_finishes_when_every_node_has_a_new_certificate() {
         let begun = std::time::Instant::now();
         while !trusted() {
             assert!(
-                begun.elapsed() < Duration::from_secs(10),
+                begun.elapsed() < lab::time_limit(Duration::from_secs(10)),
                 "a node does not trust the new root"
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -394,7 +396,7 @@ async fn removed_node_is_refused() {
     node.until_status(|status| !status.connected && status.error.contains(&reason))
         .await;
     let refused = tokio::time::timeout(
-        Duration::from_secs(5),
+        lab::time_limit(Duration::from_secs(5)),
         node.agent.attach_network(Default::default(), "c"),
     );
     assert!(refused.await.unwrap().is_err());
@@ -414,8 +416,10 @@ async fn garbage_on_the_port_is_ignored() {
             let _ = stream.write_all(garbage).await;
             let _ = stream.shutdown().await;
             let mut answer = Vec::new();
-            let read =
-                tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut answer));
+            let read = tokio::time::timeout(
+                lab::time_limit(Duration::from_secs(10)),
+                stream.read_to_end(&mut answer),
+            );
             let _ = read.await.expect("the connection is closed");
             assert!(answer.len() < 100);
         }

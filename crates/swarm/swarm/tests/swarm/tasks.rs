@@ -258,7 +258,7 @@ async fn logs_of_tasks_on_several_nodes_are_combined() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), read)
+    tokio::time::timeout(lab::time_limit(Duration::from_secs(5)), read)
         .await
         .unwrap();
     found.sort();
@@ -272,6 +272,7 @@ async fn logs_of_tasks_on_several_nodes_are_combined() {
     );
 }
 
+#[lab::test(full)]
 #[tokio::test(flavor = "multi_thread")]
 async fn assigned_tasks_start_quickly() {
     let (swarm, node) = swarm_with_node().await;

@@ -95,7 +95,7 @@ impl Host {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn neighbours_are_reached_directly_and_borrowed_macs_are_dropped() {
     let host = Host::new(Slot::Usual);
     let [own, neighbour, remote] = parties(false);
@@ -111,7 +111,7 @@ fn neighbours_are_reached_directly_and_borrowed_macs_are_dropped() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_flow_is_encapsulated_like_the_kernels_packet_for_a_moment() {
     for (uplink, start) in [(Slot::Usual, 0), (Slot::First, ETHERNET)] {
         let host = Host::new(uplink);
@@ -135,7 +135,7 @@ fn a_flow_is_encapsulated_like_the_kernels_packet_for_a_moment() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn other_flows_longer_packets_and_a_suspension_are_left_to_the_kernel() {
     let mut host = Host::new(Slot::Usual);
     let [own, _, remote] = parties(false);
@@ -154,7 +154,7 @@ fn other_flows_longer_packets_and_a_suspension_are_left_to_the_kernel() {
     assert_eq!(host.send_after(&first, &frame), outcome(NEXT, 0, &frame));
 }
 
-#[test]
+#[lab::test(quick)]
 fn the_crossing_takes_only_marked_packets_and_teaches_no_route() {
     let host = Host::new(Slot::Usual);
     let [own, _, remote] = parties(false);
@@ -180,7 +180,7 @@ fn decapsulates_ipv6() -> bool {
     version >= vec![6, 3]
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_flow_is_decapsulated_once_the_kernel_has_accepted_it() {
     for v6 in [false, true] {
         let host = Host::new(Slot::Usual);
@@ -203,7 +203,7 @@ fn a_flow_is_decapsulated_once_the_kernel_has_accepted_it() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn unusual_vxlan_packets_are_left_to_the_kernel() {
     let host = Host::new(Slot::Usual);
     let [own, _, remote] = parties(false);
@@ -227,7 +227,7 @@ fn unusual_vxlan_packets_are_left_to_the_kernel() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn fragments_and_the_packet_behind_them_are_left_to_the_kernel() {
     let head = datagram(40000, 53, &[0; 16]);
     for v6 in [false, true] {
@@ -251,7 +251,7 @@ fn fragments_and_the_packet_behind_them_are_left_to_the_kernel() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn macs_from_the_wrong_host_are_marked_for_the_firewall() {
     let host = Host::new(Slot::Usual);
     let [own, neighbour, remote] = parties(false);

@@ -43,7 +43,7 @@ impl Filter {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_segment_without_syn_opens_nothing() {
     let mut filter = Filter::new(FilteredEndpoint {
         outgoing: None,
@@ -64,7 +64,7 @@ fn a_segment_without_syn_opens_nothing() {
     assert_eq!(filter.count(), 0);
 }
 
-#[test]
+#[lab::test(quick)]
 fn neither_icmp_nor_a_syn_in_the_other_direction_turns_a_flow_round() {
     let mut filter = Filter::new(FilteredEndpoint {
         outgoing: None,
@@ -81,7 +81,7 @@ fn neither_icmp_nor_a_syn_in_the_other_direction_turns_a_flow_round() {
     assert!(filter.maps.take_flows().unwrap().flows[0].is_incoming);
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_connection_frees_its_entry_when_both_sides_have_closed_it() {
     let filter = Filter::new(endpoint());
     assert!(filter.connect(1) && filter.request(1, FIN | ACK) && filter.reply(1, ACK));
@@ -99,7 +99,7 @@ fn a_connection_frees_its_entry_when_both_sides_have_closed_it() {
     assert_eq!(filter.count(), 1);
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_full_table_refuses_new_connections_and_keeps_the_open_ones() {
     let mut filter = Filter::new(endpoint());
     filter.set_count(OWN, ENDPOINT_QUOTA - 1);
@@ -127,7 +127,7 @@ fn a_full_table_refuses_new_connections_and_keeps_the_open_ones() {
     assert!(audited.connect(1));
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_sweep_keeps_only_tcp_connections_with_a_socket() {
     let mut filter = Filter::new(endpoint());
     let [own, friend, ..] = parties(false);
@@ -160,7 +160,7 @@ fn a_sweep_keeps_only_tcp_connections_with_a_socket() {
     assert_eq!(filter.maps.connections.count(HOST).unwrap(), 0);
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_older_connection_is_judged_in_the_direction_of_its_socket() {
     let filter = Filter::new(endpoint());
     for [own, friend, server, _] in [false, true].map(parties) {
@@ -188,7 +188,7 @@ fn an_older_connection_is_judged_in_the_direction_of_its_socket() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn flows_tell_answers_refusals_and_probes() {
     let mut filter = Filter::new(endpoint());
     let [own, friend, ..] = parties(false);

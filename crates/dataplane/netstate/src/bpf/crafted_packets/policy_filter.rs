@@ -157,7 +157,7 @@ fn passes(program: &OwnedFd, frame: &[u8]) -> bool {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_connection_needs_a_rule_for_its_peer_protocol_and_port() {
     let mut filter = Filter::new(endpoint());
     for [own, friend, server, stranger] in [false, true].map(parties) {
@@ -172,7 +172,7 @@ fn a_connection_needs_a_rule_for_its_peer_protocol_and_port() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_connection_outlives_the_record_of_its_name_but_not_the_rule() {
     let filter = Filter::new(endpoint());
     let resolved = ResolvedAddresses::open(filter.maps.resolved_map().unwrap()).unwrap();
@@ -206,7 +206,7 @@ fn a_connection_outlives_the_record_of_its_name_but_not_the_rule() {
     assert!(!sends(CLIENT_PORT, ACK));
 }
 
-#[test]
+#[lab::test(quick)]
 fn replies_pass_only_after_their_request() {
     let filter = Filter::new(endpoint());
     for (v6, echo, echo_reply) in [(false, 8, 0), (true, 128, 129)] {
@@ -240,7 +240,7 @@ fn replies_pass_only_after_their_request() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_connection_is_counted_and_ends_with_its_rule() {
     let mut filter = Filter::new(endpoint());
     let [own, friend, server, _] = parties(false);
@@ -276,7 +276,7 @@ fn a_connection_is_counted_and_ends_with_its_rule() {
     assert!(!filter.lets_out(&udp(own, CLIENT_PORT, server, SERVER_PORT)));
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_forbidden_flow_of_datagrams_gives_way_to_an_allowed_one() {
     let filter = Filter::new(FilteredEndpoint {
         incoming: None,
@@ -292,7 +292,7 @@ fn a_forbidden_flow_of_datagrams_gives_way_to_an_allowed_one() {
     assert!(filter.lets_in(&reply));
 }
 
-#[test]
+#[lab::test(quick)]
 fn an_audit_reports_packets_and_lets_them_pass() {
     let mut filter = Filter::new(FilteredEndpoint {
         mode: FilterMode::Audit,
@@ -307,7 +307,7 @@ fn an_audit_reports_packets_and_lets_them_pass() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn later_fragments_follow_the_verdict_of_the_first() {
     let mut filter = Filter::new(endpoint());
     let allowed = datagram(CLIENT_PORT, 53, &[0; 24]);
@@ -333,7 +333,7 @@ fn later_fragments_follow_the_verdict_of_the_first() {
     assert_eq!(filter.faults(), [Fault::Malformed]);
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_later_fragment_may_come_first_if_its_sender_has_a_rule_or_a_connection() {
     let mut filter = Filter::new(endpoint());
     for [own, friend, server, stranger] in [false, true].map(parties) {
@@ -348,7 +348,7 @@ fn a_later_fragment_may_come_first_if_its_sender_has_a_rule_or_a_connection() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn icmp_errors_pass_only_if_they_quote_an_allowed_connection() {
     let filter = Filter::new(endpoint());
     for (v6, ip_len, errors, echo) in [
@@ -376,7 +376,7 @@ fn icmp_errors_pass_only_if_they_quote_an_allowed_connection() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn ports_are_found_behind_extension_headers_and_options() {
     let mut filter = Filter::new(endpoint());
     let with_options = |port| {
@@ -411,7 +411,7 @@ fn ports_are_found_behind_extension_headers_and_options() {
     assert_eq!(filter.faults(), [Fault::Malformed]);
 }
 
-#[test]
+#[lab::test(quick)]
 fn truncated_packets_are_dropped() {
     let mut filter = Filter::new(endpoint());
     for (v6, ip_len, echo) in [(false, 20, 8), (true, 40, 128)] {
@@ -434,7 +434,7 @@ fn truncated_packets_are_dropped() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn malformed_packets_are_dropped() {
     let mut filter = Filter::new(endpoint());
     let [own, friend, ..] = parties(false);
@@ -458,7 +458,7 @@ fn malformed_packets_are_dropped() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_container_sends_only_from_its_own_addresses() {
     let mut filter = Filter::new(endpoint());
     for [own, friend, server, spare] in [false, true].map(parties) {
@@ -475,7 +475,7 @@ fn a_container_sends_only_from_its_own_addresses() {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_container_announces_no_borrowed_address_and_no_route() {
     let mut filter = Filter::new(endpoint());
     let [own, friend, server, _] = parties(false);
@@ -499,7 +499,7 @@ fn a_container_announces_no_borrowed_address_and_no_route() {
     assert_eq!(filter.faults(), [Fault::Spoofed]);
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_members_address_has_rights_only_with_its_mac_or_stamp() {
     let filter = Filter::new(FilteredEndpoint {
         stamp: Some(0x1234),

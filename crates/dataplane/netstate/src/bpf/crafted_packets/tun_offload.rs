@@ -8,7 +8,7 @@ use super::run::{NEXT, REDIRECT, STOLEN, outcome, run};
 use crate::bpf::object::Source;
 use crate::bpf::tun_offload::{OBJECT, TUN_OFFLOAD_MARK};
 
-#[test]
+#[lab::test(quick)]
 fn only_tcp_in_vxlan_goes_to_the_packet_socket() {
     let loaded = Source::read(OBJECT).unwrap().load(BTreeMap::new()).unwrap();
     let send = &loaded.programs["tun_send"].fd;

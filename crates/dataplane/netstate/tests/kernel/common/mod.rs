@@ -74,19 +74,25 @@ fn inside(ns: &str, command: &str) -> String {
 }
 
 /// Waits until the condition holds, and returns how long that took. Fails if it is false in a poll
-/// that began after a second.
+/// that began after a second, or in `make test` after [`lab::time_limit`].
 pub async fn within_a_second(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
     let start = Instant::now();
+    let limit = lab::time_limit(Duration::from_secs(1));
     let mut asked = Duration::ZERO;
     while !holds() {
-        assert!(
-            asked < Duration::from_secs(1),
-            "not within a second: {what}"
-        );
+        assert!(asked < limit, "not within {limit:?}: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
         asked = start.elapsed();
     }
     start.elapsed()
+}
+
+/// Waits until the repair loop has left no difference. Comparing repairs nothing.
+pub async fn until_healed(state: &NetState) {
+    let deadline = Instant::now() + lab::time_limit(Duration::from_millis(300));
+    while !state.compare().await.unwrap().differences.is_empty() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 pub fn named(name: &str) -> Ns {

@@ -17,7 +17,7 @@ fn sorted() -> Vec<String> {
     tables
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_flushed_ruleset_heals_itself() {
     isolated(|| async {
         let state = start().await;
@@ -49,7 +49,7 @@ fn a_flushed_ruleset_heals_itself() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_bad_row_changes_nothing_and_is_named() {
     isolated(|| async {
         let state = start().await;
@@ -119,7 +119,7 @@ fn a_bad_row_changes_nothing_and_is_named() {
     });
 }
 
-#[test]
+#[lab::test(full)]
 fn one_change_costs_the_same_among_ten_thousand() {
     isolated(|| async {
         let state = start().await;
@@ -170,7 +170,7 @@ fn one_change_costs_the_same_among_ten_thousand() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn neighbouring_intervals_come_and_go_one_by_one() {
     isolated(|| async {
         let state = start().await;

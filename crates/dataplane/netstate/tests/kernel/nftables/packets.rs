@@ -55,7 +55,7 @@ async fn ask(state: &NetState, server: &str, port: u16, client: &str, to: &str) 
     listener.accept().unwrap().1.ip().to_string()
 }
 
-#[test]
+#[lab::test(quick)]
 fn published_ports_are_translated_and_outgoing_packets_masqueraded() {
     isolated(|| async {
         let state = world().await;
@@ -127,7 +127,7 @@ fn published_ports_are_translated_and_outgoing_packets_masqueraded() {
 }
 
 /// One element sends a whole range on, the port staying what it is, or moved by the same number for each.
-#[test]
+#[lab::test(quick)]
 fn a_range_of_ports_is_one_element() {
     isolated(|| async {
         let state = world().await;
@@ -211,7 +211,7 @@ fn a_range_of_ports_is_one_element() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn sets_maps_and_prefixes_decide_over_packets() {
     isolated(|| async {
         let state = world().await;
@@ -358,7 +358,7 @@ fn sets_maps_and_prefixes_decide_over_packets() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn fixed_nat_works_both_ways() {
     isolated(|| async {
         let state = world().await;

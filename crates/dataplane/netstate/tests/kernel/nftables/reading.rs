@@ -22,7 +22,7 @@ fn elements_sorted(text: &str) -> String {
     out
 }
 
-#[test]
+#[lab::test(quick)]
 fn nft_reads_what_was_meant() {
     isolated(|| async {
         let state = start().await;
@@ -50,7 +50,7 @@ fn nft_reads_what_was_meant() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn rows_read_as_text() {
     let text: Vec<String> = everything().iter().map(ToString::to_string).collect();
     insta::assert_snapshot!("rows", text.join("\n"));

@@ -64,7 +64,7 @@ enum Way {
 /// Sends 20 packets, which at least one VXLAN device counts if they are slow. The kernel gets some in any case.
 fn way_of(command: &str) -> Way {
     let before = through_device(0) + through_device(1);
-    let answered = on_try(0, "c", &format!("{command} -W0.2 -c20 -i0.002"));
+    let answered = on_try(0, "c", &format!("{command} -W0.2 -c20 -i0"));
     let slow = through_device(0) + through_device(1) - before;
     match (answered, slow) {
         (false, _) => Way::Lost,
@@ -77,7 +77,7 @@ fn way() -> Way {
     way_of(&format!("ping {}", INNER[1]))
 }
 
-#[test]
+#[lab::test(quick)]
 fn the_fast_path_passes_by_the_vxlan_device() {
     isolated(|| async {
         let states = fast_cluster().await;
@@ -136,7 +136,7 @@ fn the_fast_path_passes_by_the_vxlan_device() {
 }
 
 /// The kernel's own route has no effect on the programs, but on the packets that it gets.
-#[test]
+#[lab::test(quick)]
 fn packets_that_are_too_long_for_the_fast_path_are_answered() {
     isolated(|| async {
         let _states = fast_cluster().await;
@@ -153,7 +153,7 @@ fn packets_that_are_too_long_for_the_fast_path_are_answered() {
 }
 
 /// RFC 6040: the outer header says that the sender understands congestion marks, and a mark there reaches the receiver.
-#[test]
+#[lab::test(quick)]
 fn congestion_marks_pass_the_fast_path() {
     isolated(|| async {
         let states = fast_cluster().await;
@@ -173,7 +173,7 @@ fn congestion_marks_pass_the_fast_path() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn the_hosts_firewall_and_ipsec_apply_to_the_fast_path() {
     isolated(|| async {
         let states = fast_cluster().await;
@@ -219,7 +219,7 @@ fn the_hosts_firewall_and_ipsec_apply_to_the_fast_path() {
 }
 
 /// Packets that the firewall accepts must not open the fast path for others between the same containers.
-#[test]
+#[lab::test(full)]
 fn rules_for_single_flows_apply_to_the_fast_path() {
     isolated(|| async {
         let states = fast_cluster().await;
@@ -256,7 +256,7 @@ fn rules_for_single_flows_apply_to_the_fast_path() {
 }
 
 /// Ten packets in a second would stay below a limit, or miss a rule for the data.
-#[test]
+#[lab::test(quick)]
 fn rules_that_have_to_see_every_packet_suspend_the_fast_path() {
     isolated(|| async {
         let states = fast_cluster().await;
@@ -318,7 +318,7 @@ fn through_one_device() -> u64 {
     through_device(0) - before
 }
 
-#[test]
+#[lab::test(full)]
 fn the_fast_path_counts_its_frames() {
     isolated(|| async {
         let states = fast_cluster().await;
@@ -362,7 +362,7 @@ fn tunnelled(vni: u32, from: &str) -> Vec<u8> {
     packet
 }
 
-#[test]
+#[lab::test(full)]
 fn the_fast_path_only_takes_packets_of_known_senders() {
     isolated(|| async {
         let states = fast_cluster().await;
@@ -403,7 +403,7 @@ fn the_fast_path_only_takes_packets_of_known_senders() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn the_fast_path_survives_a_restart_and_ends_with_its_rows() {
     isolated(|| async {
         let [state, other] = fast_cluster().await;

@@ -127,7 +127,7 @@ async fn cluster() -> [NetState; 2] {
     states
 }
 
-#[test]
+#[lab::test(quick)]
 fn packets_cross_through_the_hosts_socket() {
     isolated(|| async {
         let states = cluster().await;
@@ -172,7 +172,7 @@ fn packets_cross_through_the_hosts_socket() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_moved_address_is_moved_in_one_step() {
     isolated(|| async {
         let states = cluster().await;
@@ -196,7 +196,7 @@ fn a_moved_address_is_moved_in_one_step() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn what_others_break_is_healed_within_a_second() {
     isolated(|| async {
         let states = cluster().await;
@@ -232,6 +232,7 @@ fn what_others_break_is_healed_within_a_second() {
             .await;
             // The namespace rests a while after each healing.
             tokio::time::sleep(Duration::from_millis(250)).await;
+            until_healed(state).await;
             assert_eq!(
                 state.audit().await.unwrap(),
                 Vec::<String>::new(),
@@ -243,7 +244,7 @@ fn what_others_break_is_healed_within_a_second() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_name_of_a_namespace_that_was_taken_away_comes_back() {
     isolated(|| async {
         let states = cluster().await;
@@ -256,7 +257,7 @@ fn a_name_of_a_namespace_that_was_taken_away_comes_back() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_restart_adopts_and_collects_the_rest() {
     isolated(|| async {
         let [state, _other] = cluster().await;
@@ -317,7 +318,7 @@ fn a_restart_adopts_and_collects_the_rest() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_leftover_device_with_the_vni_makes_room() {
     isolated(|| async {
         hosts();
@@ -353,7 +354,7 @@ fn a_leftover_device_with_the_vni_makes_room() {
     });
 }
 
-#[test]
+#[lab::test(quick)]
 fn ten_thousand_peers() {
     isolated(|| async {
         hosts();

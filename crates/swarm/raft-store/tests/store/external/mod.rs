@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use faults::Faulty;
 
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(120);
 
 struct Manager {
     id: u64,

@@ -130,10 +130,18 @@ async fn removal_ends_open_streams_and_connections() {
     remove(&swarm, "gone", &swarm.manager).await;
     // The change of the cluster object has the new network keys: it must not be sent any more.
     for mut stream in ending {
-        let next = timeout(SOON, stream.message()).await.unwrap();
+        let next = timeout(lab::time_limit(SOON), stream.message())
+            .await
+            .unwrap();
         assert_denied(next, "gone was removed");
     }
-    assert_denied(timeout(SOON, upload).await.unwrap().unwrap(), "removed");
+    assert_denied(
+        timeout(lab::time_limit(SOON), upload)
+            .await
+            .unwrap()
+            .unwrap(),
+        "removed",
+    );
     assert!(lasting.message().await.unwrap().is_some());
     let closed = async {
         loop {
@@ -144,9 +152,10 @@ async fn removal_ends_open_streams_and_connections() {
             }
         }
     };
-    timeout(SOON, closed).await.unwrap();
+    timeout(lab::time_limit(SOON), closed).await.unwrap();
 }
 
+#[lab::test(full)]
 #[tokio::test(flavor = "multi_thread")]
 async fn guests_send_only_few_and_small_requests() {
     let swarm = Swarm::new().await;
@@ -163,7 +172,10 @@ async fn guests_send_only_few_and_small_requests() {
             .clone()
             .oneshot(request.body(Body::new(body)).unwrap())
     };
-    let answer = timeout(SOON, unfinished(30_000)).await.unwrap().unwrap();
+    let answer = timeout(lab::time_limit(SOON), unfinished(30_000))
+        .await
+        .unwrap()
+        .unwrap();
     let status = Status::from_header_map(answer.headers()).unwrap();
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
 

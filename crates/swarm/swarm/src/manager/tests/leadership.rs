@@ -156,7 +156,7 @@ async fn service_converges_while_the_managers_lead_by_turns() {
         leader.store().transfer(next);
         let mut status = other.store().status();
         let leads = status.wait_for(|status| status.leads);
-        let leads = tokio::time::timeout(Duration::from_secs(10), leads).await;
+        let leads = tokio::time::timeout(lab::time_limit(Duration::from_secs(10)), leads).await;
         leads.unwrap().unwrap();
     }
 
@@ -172,7 +172,7 @@ async fn service_converges_while_the_managers_lead_by_turns() {
             watcher.next().await.unwrap();
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), converged)
+    tokio::time::timeout(lab::time_limit(Duration::from_secs(30)), converged)
         .await
         .unwrap();
     let state = managers[1].read().await.unwrap();

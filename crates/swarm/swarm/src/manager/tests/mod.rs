@@ -361,7 +361,7 @@ async fn nodes_report_only_their_own_tasks_and_no_earlier_states() {
     }
     let mut seen = Vec::new();
     let mut watcher = swarm.manager.0.cluster.watch();
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
+    let deadline = tokio::time::Instant::now() + lab::time_limit(Duration::from_secs(5));
     while seen.last() != Some(&pb::TaskState::Complete) {
         let state = store.view().tasks["mine"]
             .status
@@ -444,7 +444,7 @@ async fn stopping_manager_tells_its_nodes_to_disconnect() {
         (Code::Aborted, "node must disconnect")
     );
     drop((stream, worker));
-    tokio::time::timeout(Duration::from_secs(5), stopped)
+    tokio::time::timeout(lab::time_limit(Duration::from_secs(5)), stopped)
         .await
         .unwrap()
         .unwrap();

@@ -34,7 +34,9 @@ async fn managers_get_another_key_with_another_unlock_key_and_when_one_is_remove
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(Duration::from_secs(20), all).await.unwrap();
+        timeout(lab::time_limit(Duration::from_secs(20)), all)
+            .await
+            .unwrap();
     };
     wait(&|| keys()[0] == keys()[1] && keys()[0] != first[0]).await;
     // Both keep working, and the new key is on both disks.
