@@ -70,7 +70,7 @@ pub fn describe(hosts: &[Host]) -> BTreeSet<String> {
     lines
 }
 
-fn flatten(path: &str, value: &Value, line: &mut impl FnMut(String)) {
+pub fn flatten(path: &str, value: &Value, line: &mut impl FnMut(String)) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::common::{Shell as _, binary};
-use crate::description::{assert_nothing_lost, describe};
+use crate::description::{assert_nothing_lost, describe, flatten};
 use crate::site::{Sharing, Site, earlier_release};
 
 const TAR: &str = "tar --xattrs --xattrs-include=* --numeric-owner --sparse";
@@ -40,49 +40,92 @@ fn opens(release: &str, sharing: Sharing) {
     site.lab.assert_clean();
 }
 
-#[test]
+#[lab::test(quick)]
 fn swarm_of_a3e5faf_opens() {
     opens("a3e5faf", Sharing::Swarm);
 }
 
-#[test]
+#[lab::test(quick)]
 fn swarm_of_16a60e5_opens() {
     opens("16a60e5", Sharing::Swarm);
 }
 
-#[test]
+#[lab::test(quick)]
 fn swarm_store_of_16a60e5_opens() {
     opens("16a60e5", Sharing::SwarmStore);
 }
 
-#[test]
+#[lab::test(quick)]
 fn mesh_of_16a60e5_opens() {
     opens("16a60e5", Sharing::Mesh);
 }
 
-#[test]
+#[lab::test(quick)]
 fn cluster_store_of_16a60e5_opens() {
     opens("16a60e5", Sharing::ClusterStore);
 }
 
-#[test]
+#[lab::test(quick)]
 fn swarm_of_0f95895_opens() {
     opens("0f95895", Sharing::Swarm);
 }
 
-#[test]
+#[lab::test(quick)]
 fn swarm_store_of_0f95895_opens() {
     opens("0f95895", Sharing::SwarmStore);
 }
 
-#[test]
+#[lab::test(quick)]
 fn mesh_of_0f95895_opens() {
     opens("0f95895", Sharing::Mesh);
 }
 
-#[test]
+#[lab::test(quick)]
 fn cluster_store_of_0f95895_opens() {
     opens("0f95895", Sharing::ClusterStore);
+}
+
+#[lab::test(quick)]
+fn swarm_of_e4f13a2_opens() {
+    opens("e4f13a2", Sharing::Swarm);
+}
+
+#[lab::test(quick)]
+fn anywhere_of_e4f13a2_opens() {
+    opens("e4f13a2", Sharing::Anywhere);
+}
+
+#[lab::test(quick)]
+fn swarm_store_of_e4f13a2_opens() {
+    opens("e4f13a2", Sharing::SwarmStore);
+}
+
+#[lab::test(quick)]
+fn mesh_of_e4f13a2_opens() {
+    opens("e4f13a2", Sharing::Mesh);
+}
+
+#[lab::test(quick)]
+fn cluster_store_of_e4f13a2_opens() {
+    opens("e4f13a2", Sharing::ClusterStore);
+}
+
+/// The release wrote this journal in the last step of `pontoon migrate --apply`.
+#[test]
+fn migration_journal_of_e4f13a2_opens() {
+    let file = archive("e4f13a2", Sharing::Swarm).with_file_name("migration.json");
+    let journal = migrate::Journal::load(file.parent().unwrap())
+        .unwrap()
+        .unwrap();
+    assert!(journal.is_interrupted());
+    let mut loaded = vec![".pontoon_format = 2".to_owned()];
+    flatten("", &serde_json::json!(journal), &mut |line| {
+        loaded.push(line)
+    });
+    let stored = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    flatten("", &stored, &mut |line| {
+        assert!(loaded.contains(&line), "{line}")
+    });
 }
 
 fn write(sharing: Sharing) {
@@ -126,4 +169,10 @@ fn write_other_clusters() {
     for sharing in [Sharing::SwarmStore, Sharing::Mesh, Sharing::ClusterStore] {
         write(sharing);
     }
+}
+
+#[test]
+#[ignore = "`make fixtures` runs it"]
+fn write_anywhere() {
+    write(Sharing::Anywhere);
 }

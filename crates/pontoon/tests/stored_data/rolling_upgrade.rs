@@ -124,6 +124,12 @@ fn swarm_worker_first() {
 
 #[test]
 #[ignore = "`make upgrade-test` runs it"]
+fn anywhere() {
+    upgrade(Sharing::Anywhere, [0, 1]).lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
 fn two_managers() {
     upgrade(Sharing::Managers, [1, 0]).lab.assert_clean();
 }

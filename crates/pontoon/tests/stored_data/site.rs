@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use lab::Host;
 
+use crate::common::anywhere::{path, switch_on};
 use crate::common::etcd::Etcd;
 use crate::common::swarm::{CREATE_SERVICE, swarm_join_as, task_on, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, eventually_eq};
@@ -16,6 +17,8 @@ use crate::common::{Shell as _, TestLab, eventually_eq};
 pub enum Sharing {
     /// A manager and a worker.
     Swarm,
+    /// A manager and a worker, after `pontoon swarm anywhere on`.
+    Anywhere,
     /// Two managers.
     Managers,
     /// Two managers with `--swarm-store`.
@@ -71,7 +74,9 @@ impl Site {
         let outside = self.lab.outside().addr;
         move |host| {
             let flags = match sharing {
-                Sharing::Swarm | Sharing::Managers => format!("--insecure-registry={outside}:5000"),
+                Sharing::Swarm | Sharing::Anywhere | Sharing::Managers => {
+                    format!("--insecure-registry={outside}:5000")
+                }
                 Sharing::SwarmStore => format!("--swarm-store=etcd://{outside}:2379/lab"),
                 Sharing::ClusterStore => format!(
                     "--cluster-store=etcd://{outside}:2379/lab --cluster-advertise={}:2376",
@@ -122,7 +127,10 @@ impl Site {
             "docker swarm init --advertise-addr {} --cert-expiry 175000h --snapshot-interval 100",
             h1.addr
         ));
-        let is_worker = self.sharing == Sharing::Swarm;
+        if self.sharing == Sharing::Anywhere {
+            switch_on(h1, "");
+        }
+        let is_worker = matches!(self.sharing, Sharing::Swarm | Sharing::Anywhere);
         swarm_join_as(if is_worker { "worker" } else { "manager" }, h2, h1);
         h1.ok(
             "docker network create -d overlay --attachable --label tier=app app && \
@@ -131,7 +139,12 @@ impl Site {
         );
         // Some objects are then in a snapshot, and the others in the log.
         // Release a3e5faf takes one after 2,000 changes.
-        for _ in 0..if is_worker { 21 } else { 2 } {
+        let rounds = if self.sharing == Sharing::Swarm {
+            21
+        } else {
+            2
+        };
+        for _ in 0..rounds {
             churn(h1);
         }
         h1.ok(&format!(
@@ -154,13 +167,16 @@ impl Site {
         fetches(h1, "on-h1", "on-h2");
         fetches(h2, "on-h2", "on-h1");
         h2.ok(&format!(
-            "docker run --rm --network app {BUSYBOX} pages busybox ping -c1 -w10 on-h1"
+            "docker run --rm --network app {BUSYBOX} pages busybox ping -c1 -w60 on-h1"
         ));
         if self.sharing == Sharing::Swarm {
             assert_host_works(h1);
         }
         if !self.is_swarm() {
             return;
+        }
+        if self.sharing == Sharing::Anywhere {
+            eventually_eq(60, "direct".to_owned(), || path(h2, h1));
         }
         fetches(h2, "on-h2", "site");
         for host in &self.hosts {
