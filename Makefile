@@ -6,6 +6,9 @@
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
+# A failed snapshot test writes nothing to the tree.
+export INSTA_UPDATE ?= no
+
 # Without a network, rustup cannot install the pinned compiler, even if it has the same one as "stable".
 ifneq ($(findstring "$(word 2,$(shell rustup run stable rustc --version 2>/dev/null))",$(file < rust-toolchain.toml)),)
 export RUSTUP_TOOLCHAIN ?= stable

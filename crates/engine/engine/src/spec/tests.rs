@@ -48,7 +48,7 @@ fn record(host_config: HostConfig) -> Record {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn a_plain_container() {
     let mut spec = generate(&record(HostConfig::default()), &facts("c")).unwrap();
     // The filter has its own tests.
@@ -153,7 +153,7 @@ fn unknown_fields(path: &str, ours: &Value, theirs: &Value) -> Vec<String> {
     }
 }
 
-#[test]
+#[lab::test(quick)]
 fn capabilities_lift_parts_of_the_seccomp_filter() {
     let names = |host: HostConfig| {
         let spec = generate(&record(host), &facts("c")).unwrap();
