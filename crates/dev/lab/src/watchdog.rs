@@ -46,7 +46,15 @@ fn report_lab(state: &State) {
     let pids: Vec<String> = scope.processes().map(|id| id.pid.to_string()).collect();
     if !pids.is_empty() {
         let columns = "pid,stat,etime,time,wchan:24,args";
-        let ps = ["ps", "--forest", "-ww", "-o", columns, &pids.join(",")];
+        let ps = [
+            "ps",
+            "--forest",
+            "-ww",
+            "-o",
+            columns,
+            "-p",
+            &pids.join(","),
+        ];
         print_output(&format!("processes of lab {}", state.name), &ps);
     }
     for (name, place) in &state.hosts {
@@ -70,7 +78,7 @@ fn print_stacks(owner: &str, pid: u32) {
 
 fn print_output(title: &str, argv: &[&str]) {
     let mut command = Command::new("timeout");
-    command.args(["--signal=KILL", "20"]).args(argv);
+    command.args(["--signal=KILL", "60"]).args(argv);
     command.env_remove("DEBUGINFOD_URLS");
     match run::collect(&mut command, b"") {
         Ok(output) => eprintln!("--- {title}\n{}{}", output.stdout, output.stderr),
