@@ -110,7 +110,7 @@ fn port_ranges_take_one_firewall_element_each() {
     assert_errors(
         &h1,
         &[row(
-            "docker run --rm -p 30000:80 busybox true 2>&1 | grep -o 'Bind for .*' >&2",
+            "docker run --rm -p 30000:80 busybox true 2>&1 | grep -o 'Bind for .*[^.]' >&2",
             0,
             "Bind for 0.0.0.0:30000 failed: port is already allocated",
         )],
