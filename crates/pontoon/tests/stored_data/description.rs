@@ -53,7 +53,9 @@ pub fn describe(hosts: &[Host]) -> BTreeSet<String> {
             add("swarm", &info["Swarm"]["Cluster"]);
         }
         for kind in kinds {
-            let all = if kind == "container" { "-a" } else { "" };
+            // Docker 29's CLI lists images without a name only with `-a`.
+            let hides_some = matches!(kind, "container" | "image");
+            let all = if hides_some { "-a" } else { "" };
             let line = format!("docker {kind} inspect $(docker {kind} ls -q {all} | sort -u)");
             let objects = serde_json::from_str::<Vec<Value>>(&host.sh(&line).stdout);
             for mut object in objects.unwrap_or_default() {
