@@ -1,6 +1,7 @@
 //! Takes a lab down, whatever state it is in, and checks that nothing is left.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -112,10 +113,21 @@ impl Scope {
             process::cgroups(process.pid)
                 .iter()
                 .any(|path| is_below(path, &self.cgroup))
-                || process::netns(process.pid).is_some_and(|ns| self.namespaces.contains_key(&ns))
+                || process::netns(process.pid).is_some_and(|ns| self.has_namespace(&ns))
                 || process::environment(process.pid, MARK)
                     .is_some_and(|mark| is_below(&mark, &self.mark))
         })
+    }
+
+    /// Whether the namespace is still mounted. A daemon may have removed it meanwhile, and the
+    /// kernel then gives its number to the next one, which may belong to another lab.
+    fn has_namespace(&self, number: &str) -> bool {
+        let Some(mount) = self.namespaces.get(number) else {
+            return false;
+        };
+        mount
+            .metadata()
+            .is_ok_and(|file| number == format!("net:[{}]", file.ino()))
     }
 
     pub fn stop(&self) {
@@ -164,4 +176,29 @@ fn foreign_sockets(netns: &Path) -> Vec<PathBuf> {
     let paths = lines.filter_map(|line| line.split_whitespace().nth(7));
     let shims = paths.filter(|path| path.starts_with("/run/containerd/s/"));
     shims.map(PathBuf::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_with_the_number_of_a_removed_namespace_is_left_alone() {
+        let mut child = std::process::Command::new("sleep")
+            .arg("120")
+            .spawn()
+            .unwrap();
+        let is_found = |mount: &str| {
+            let scope = Scope {
+                mark: "no-lab".into(),
+                cgroup: "/no-lab".into(),
+                namespaces: [(process::netns(child.id()).unwrap(), mount.into())].into(),
+            };
+            scope.processes().any(|process| process.pid == child.id())
+        };
+        let found = ["/proc/self/ns/net", "/dev/null", "/no/such/file"].map(is_found);
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(found, [true, false, false]);
+    }
 }
