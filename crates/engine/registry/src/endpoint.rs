@@ -160,7 +160,11 @@ impl Settings {
     /// A client for one endpoint. As in Docker, the endpoint's certificates and insecurity also count for the servers that
     /// it sends us to.
     pub(crate) fn client(&self, endpoint: &Endpoint) -> Result<Client> {
-        let files = Certificates::find(&self.certificates.join(endpoint.host()))?;
+        let files = match Certificates::find(&self.certificates.join(endpoint.host())) {
+            // Docker does not read these files for an insecure registry.
+            Err(_) if endpoint.trust != Trust::Certificate => Certificates::default(),
+            files => files?,
+        };
         let servers = if endpoint.trust == Trust::Certificate {
             Servers::InFilesOrSystem(files.authorities)
         } else {

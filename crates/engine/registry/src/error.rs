@@ -44,9 +44,12 @@ impl From<Error> for engine_types::Error {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Body {
     errors: Vec<Item>,
+    /// Token servers give their reason here.
+    details: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -68,16 +71,19 @@ impl Error {
         if status.is_server_error() {
             return Self::Temporary(unexpected);
         }
-        let first = engine_types::from_json::<Body>(body)
-            .ok()
-            .and_then(|body| body.errors.into_iter().next());
-        match first {
-            Some(Item { code, message }) => Self::Refused { code, message },
-            None if status.as_u16() == 401 => Self::Refused {
-                code: "UNAUTHORIZED".into(),
-                message: "authentication required".into(),
-            },
-            None => Self::Fatal(unexpected),
+        let body = engine_types::from_json::<Body>(body).unwrap_or_default();
+        if let Some(Item { code, message }) = body.errors.into_iter().next() {
+            return Self::Refused { code, message };
+        }
+        let (code, message) = match status.as_u16() {
+            401 => ("UNAUTHORIZED", "authentication required".into()),
+            403 => ("DENIED", unexpected),
+            429 => ("TOOMANYREQUESTS", unexpected),
+            _ => return Self::Fatal(unexpected),
+        };
+        Self::Refused {
+            code: code.into(),
+            message: body.details.unwrap_or(message),
         }
     }
 
@@ -103,6 +109,9 @@ impl Error {
             .as_ref()
             .and_then(|url| url.port_or_known_default());
         let address = format!("{host}:{}", port.unwrap_or_default());
+        let x509 =
+            |problem: &str| format!("tls: failed to verify certificate: x509: {problem}: {text}");
+        let is_address = host.starts_with('[') || host.parse::<std::net::IpAddr>().is_ok();
         let text = match text.split(" (os error").next().unwrap_or_default() {
             "Connection refused" => format!("dial tcp {address}: connect: connection refused"),
             "No route to host" => format!("dial tcp {address}: connect: no route to host"),
@@ -115,6 +124,27 @@ impl Error {
             }
             text if text.contains("InvalidContentType") => {
                 "http: server gave HTTP response to HTTPS client".to_owned()
+            }
+            text if text.contains("not valid for name") => {
+                if is_address && !text.contains("IpAddress") {
+                    x509(&format!(
+                        "cannot validate certificate for {host} because it doesn't contain any IP SANs"
+                    ))
+                } else if text.contains("not valid for any names") {
+                    x509("certificate relies on legacy Common Name field, use SANs instead")
+                } else {
+                    x509(&format!("certificate is valid for other names, not {host}"))
+                }
+            }
+            text if text.contains("certificate expired") || text.contains("not valid yet") => {
+                x509("certificate has expired or is not yet valid")
+            }
+            text if text.contains("CertificateRequired") => {
+                "remote error: tls: certificate required".to_owned()
+            }
+            "Connection reset by peer" => "read: connection reset by peer".to_owned(),
+            "operation timed out" => {
+                format!("dial tcp {address}: i/o timeout or TLS handshake timeout: {text}")
             }
             text => text.to_owned(),
         };
@@ -167,6 +197,17 @@ mod tests {
             answer(401, "").to_string(),
             "unauthorized: authentication required"
         );
+        assert_eq!(
+            answer(401, r#"{"details":"incorrect password"}"#).to_string(),
+            "unauthorized: incorrect password"
+        );
+        assert!(
+            answer(403, "<html>")
+                .for_image("app", "app:x")
+                .message
+                .starts_with("pull access denied")
+        );
+        assert!(answer(429, "").to_string().starts_with("toomanyrequests"));
         let limit =
             r#"{"errors":[{"code":"TOOMANYREQUESTS","message":"You have reached your limit"}]}"#;
         assert_eq!(

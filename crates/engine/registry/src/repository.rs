@@ -13,6 +13,8 @@ use crate::http::{ANSWER_LIMIT, Http};
 use crate::manifest::{ACCEPTED, Descriptor, Fetched, Manifest, digest, is_digest};
 use crate::{Error, Result};
 
+const SMALL_BLOB_ATTEMPTS: usize = 3;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Pull,
@@ -264,11 +266,21 @@ impl Repository {
     /// Downloads a blob from its byte `offset` on. It is the caller who tries again.
     pub async fn blob(&self, digest: &str, offset: u64) -> Result<Blob<'_>> {
         let path = format!("/v2/{}/blobs/{digest}", self.path);
-        let mut request = self.http.at(Method::GET, &path)?;
-        if offset > 0 {
-            request = request.header(RANGE, format!("bytes={offset}-"));
-        }
-        let answer = self.http.send_once(request, None).await?;
+        let request = || -> Result<_> {
+            let whole = self.http.at(Method::GET, &path)?;
+            Ok(if offset > 0 {
+                whole.header(RANGE, format!("bytes={offset}-"))
+            } else {
+                whole
+            })
+        };
+        let answer = match self.http.send_once(request()?, None).await {
+            // A CDN refuses a signed address now and then, and the registry signs another one.
+            Err(Error::Refused { code, .. }) if code == "DENIED" => {
+                self.http.send_once(request()?, None).await?
+            }
+            answer => answer?,
+        };
         let partial = answer.status() == StatusCode::PARTIAL_CONTENT;
         Ok(Blob {
             repository: self,
@@ -280,8 +292,14 @@ impl Repository {
     /// Gets a small blob into memory, and checks its digest.
     pub async fn small_blob(&self, descriptor: &Descriptor, limit: usize) -> Result<Vec<u8>> {
         let path = format!("/v2/{}/blobs/{}", self.path, descriptor.digest);
-        let answer = self.http.send(self.http.at(Method::GET, &path)?).await?;
-        let bytes = self.http.body(answer, limit).await?;
+        let mut attempt = 1;
+        let bytes = loop {
+            let answer = self.http.send(self.http.at(Method::GET, &path)?).await?;
+            match self.http.body(answer, limit).await {
+                Err(Error::Temporary(_)) if attempt < SMALL_BLOB_ATTEMPTS => attempt += 1,
+                bytes => break bytes?,
+            }
+        };
         match digest(&bytes) == descriptor.digest {
             true => Ok(bytes),
             false => Err(Error::Fatal(format!(

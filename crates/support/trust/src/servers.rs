@@ -55,13 +55,18 @@ impl Verifier {
         })
     }
 
+    fn system_certificates(&self) -> Vec<CertificateDer<'static>> {
+        match self.servers {
+            Servers::InFilesOrSystem(_) => rustls_native_certs::load_native_certs().certs,
+            _ => Vec::new(),
+        }
+    }
+
     fn roots(&self) -> &RootCertStore {
         self.roots.get_or_init(|| {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(self.listed.iter().cloned());
-            if let Servers::InFilesOrSystem(_) = self.servers {
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            }
+            roots.add_parsable_certificates(self.system_certificates());
             roots
         })
     }
@@ -87,7 +92,20 @@ impl ServerCertVerifier for Verifier {
             let parsed = ParsedCertificate::try_from(server)?;
             let roots = self.roots();
             let all = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
+            let verified =
+                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all);
+            // rustls refuses a CA's own certificate for a server, which `openssl req -x509` makes.
+            if verified.is_err() && self.system_certificates().contains(server) {
+                chain::verify(
+                    server,
+                    &[],
+                    &[server.clone().into_owned()],
+                    Purpose::Server,
+                    now,
+                )?;
+            } else {
+                verified?;
+            }
         }
         verify_server_name(&ParsedCertificate::try_from(server)?, name)?;
         Ok(ServerCertVerified::assertion())

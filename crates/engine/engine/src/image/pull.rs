@@ -63,7 +63,7 @@ impl Engine {
             return Ok(());
         }
         let image = reference.name();
-        let Err(error) = self.pull_quietly(&image, auth).await else {
+        let Err(error) = self.pull_quietly(&image, auth, has_copy()).await else {
             return Ok(());
         };
         if !has_copy() {
@@ -73,8 +73,16 @@ impl Engine {
         Ok(())
     }
 
-    async fn pull_quietly(&self, image: &str, auth: &str) -> Result<()> {
+    async fn pull_quietly(&self, image: &str, auth: &str, has_copy: bool) -> Result<()> {
         let mut lines = self.image_pull(image, "", auth).await?;
+        if has_copy {
+            // The first line follows the manifest. A mirror that is down takes half of this time.
+            let limit = 2 * self.inner.config.registries.idle_timeout;
+            let first = tokio::time::timeout(limit, lines.recv()).await;
+            first
+                .map_err(|_| Error::unavailable("the registry has sent no manifest"))?
+                .transpose()?;
+        }
         while let Some(line) = lines.recv().await {
             line?;
         }

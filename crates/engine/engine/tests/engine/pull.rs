@@ -106,6 +106,13 @@ impl Registry {
             match fault {
                 "huge" => text.replace(&size, &(1u64 << 60).to_string()).into_bytes(),
                 "short" => text.replace(&size, "1000").into_bytes(),
+                "forged" => {
+                    let forged = format!(
+                        r#"{}","mediaType":"application/vnd.oci.image.layer.v1.tar+gzip"#,
+                        digest(b"forged")
+                    );
+                    text.replace(&self.layer_digest, &forged).into_bytes()
+                }
                 "long-manifest" => vec![b' '; 5 << 20],
                 _ => text.into_bytes(),
             }
@@ -119,6 +126,9 @@ impl Registry {
         let head = |status: &str, length: usize| {
             format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n")
         };
+        if fault == "silent" {
+            return std::future::pending().await;
+        }
         if fault == "late" {
             tokio::time::sleep(Duration::from_millis(1200)).await;
         }
@@ -173,6 +183,7 @@ fn bad_registries_cause_clear_errors_and_leave_nothing() {
         assert!(up.unwrap().success());
         world.config.registries.idle_timeout = Duration::from_secs(1);
         world.config.transfers.download_attempts = 2;
+        world.config.transfers.downloads = 1;
         world.restart_daemon(async || ()).await;
         let (registry, address) = Registry::start().await;
         let check = async |fault: &str, expected: &str| {
@@ -209,6 +220,34 @@ fn bad_registries_cause_clear_errors_and_leave_nothing() {
         world.engine.image_remove(&name, false, true).await.unwrap();
         assert_eq!(left("layers"), 1);
         check("breaks-without-ranges", "").await;
-        check("late", "").await;
+        let name = format!("{address}/breaks-without-ranges:1");
+        world.engine.image_remove(&name, false, true).await.unwrap();
+
+        // One pull stores a layer while another one, which names a wrong blob for it, waits for its turn.
+        let forged = async {
+            while !registry.offsets.lock().unwrap().contains_key("late") {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            check("forged", "").await;
+        };
+        tokio::join!(check("late", ""), forged);
+        let search = std::process::Command::new("grep")
+            .args(["-r", &digest(b"forged")])
+            .arg(world.config.data_root.join("layers"))
+            .status();
+        assert_eq!(
+            search.unwrap().code(),
+            Some(1),
+            "a push would use that blob"
+        );
+
+        // A task does not wait long for a registry if its node has the image.
+        let name = format!("{address}/silent:1");
+        world.engine.image_tag("busybox", &name).await.unwrap();
+        let pulled = world.engine.pull_for_task(&name, "");
+        tokio::time::timeout(Duration::from_secs(15), pulled)
+            .await
+            .unwrap()
+            .unwrap();
     });
 }
