@@ -20,7 +20,7 @@ use super::header::{self, Header, Kind};
 use super::tar_split;
 use crate::files::node::Node;
 use crate::files::overlay::{is_whiteout, opaque_attribute};
-use crate::files::remove::remove_tree;
+use crate::files::remove::{is_mount_point, remove_tree};
 use crate::files::root::{Place, Root, clean};
 use crate::user_namespace::in_user_namespace;
 
@@ -315,6 +315,10 @@ impl Unpacker<'_> {
             Ok(stat) if self.distinct && !is_whiteout(&stat) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "duplicates of file paths not supported",
+            )),
+            // The kernel protects only the mounts of the caller's own namespace, and would detach this one.
+            Ok(_) if is_mount_point(place.dir.as_fd(), name) => Err(io::Error::other(
+                "device or resource busy: it is a mount point",
             )),
             Ok(_) => remove_tree(place.dir.as_fd(), name),
         }

@@ -45,6 +45,11 @@ pub(crate) fn remove_tree(dir: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
     Ok(fs::unlinkat(dir, name, AtFlags::REMOVEDIR)?)
 }
 
+pub(crate) fn is_mount_point(dir: BorrowedFd<'_>, name: &OsStr) -> bool {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    fs::openat2(dir, name, flags, Mode::empty(), ResolveFlags::NO_XDEV).err() == Some(Errno::XDEV)
+}
+
 /// Removes anything but a folder. Returns whether the name is gone.
 fn unlink(dir: BorrowedFd<'_>, name: &OsStr) -> io::Result<bool> {
     match fs::unlinkat(dir, name, AtFlags::empty()) {
