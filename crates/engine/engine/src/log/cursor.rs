@@ -68,6 +68,10 @@ impl Cursor {
     /// Opens the files that are still to be read, so that neither a rotation nor the container's
     /// removal takes their lines away.
     pub fn hold_later_files(&mut self) -> Result<()> {
+        // The position's own file has yet to appear, and must not be passed over.
+        if self.open.is_none() {
+            return Ok(());
+        }
         let last = self
             .held
             .back()
