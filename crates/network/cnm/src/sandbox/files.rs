@@ -184,8 +184,12 @@ fn write_hosts(sandbox: &Sandbox, ours: &str) -> io::Result<()> {
         let added = ours.lines().filter(|line| !old.contains(line));
         text = kept.chain(added).flat_map(|line| [line, "\n"]).collect();
     }
-    put(&path, &text)?;
-    put(&last_path, &(head + ours))
+    let written = put(&path, &text).and_then(|()| put(&last_path, &(head + ours)));
+    if written.is_err() {
+        // Otherwise our new lines would count as the user's.
+        let _ = std::fs::remove_file(&last_path);
+    }
+    written
 }
 
 fn is_edited(path: &Path, hash_path: &Path) -> bool {
