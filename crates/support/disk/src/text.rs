@@ -21,6 +21,10 @@ pub fn parse_json(text: &str) -> serde_json::Result<serde_json::Value> {
             Some('\'') => "a single quote: write \" instead",
             Some('\u{a0}' | '\u{202f}') => "a no-break space: write an ordinary space instead",
             Some('\u{200b}' | '\u{feff}') => "a zero-width space: type the line again",
+            Some('\u{ff00}'..='\u{ff5e}') => "a full-width character: type it again in ASCII",
+            Some('`') => "a backtick: remove Markdown's fence",
+            Some('<') => "markup: this is no JSON file",
+            Some('A'..='Z') => "a word without quotes: only true, false and null need none",
             _ => return error,
         };
         serde::de::Error::custom(format!("line {} has {found}", error.line()))
@@ -59,6 +63,9 @@ fn errors_in_json_name_the_character() {
     for (text, found) in [
         ("{\n // debug\n}", "line 2 has a comment"),
         ("{\"ä\": 1 # one\n}", "line 1 has a comment"),
+        ("```json\n{}", "a backtick"),
+        ("{\"debug\"：true}", "full-width"),
+        ("{\"debug\": True}", "a word without quotes"),
         ("{“debug”: true}", "a curly quote"),
         ("{\"debug\":\u{a0}true}", "a no-break space"),
         ("{\"debug\": true,}", "trailing comma"),
