@@ -23,8 +23,10 @@ pub fn check(site: &Site, faults: &mut Vec<String>) -> Result<()> {
         check_neighbours(site, server, faults)?;
         check_ports(site, server, faults)?;
     }
-    for service in site.services.iter().filter(|_| site.is_whole) {
-        check_service(site, service, faults)?;
+    for service in &site.services {
+        if site.is_whole {
+            check_service(site, service, faults)?;
+        }
     }
     for node in site.pontoon_nodes() {
         check_closed_ports(site, node, faults);
@@ -47,12 +49,12 @@ fn check_neighbours(site: &Site, server: Sandbox, faults: &mut Vec<String>) -> R
             .probed()
             .filter(|client| client.container.id != server.container.id)
         {
-            let Some(own) = client
-                .endpoint_beside(&server, network)
-                .filter(|_| hosts.insert(&client.node.host.name))
-            else {
+            let Some(own) = client.endpoint_beside(&server, network) else {
                 continue;
             };
+            if !hosts.insert(&client.node.host.name) {
+                continue;
+            }
             for address in endpoint.addresses() {
                 let to = SocketAddr::new(address, *port);
                 if server.namespace.listens(*port, to.is_ipv6())

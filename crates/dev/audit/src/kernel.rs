@@ -79,6 +79,11 @@ impl Namespace {
         })
     }
 
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let links = self.links.iter().filter(|link| link.ifname != "lo");
+        links.flat_map(Link::addresses)
+    }
+
     pub fn listens(&self, port: u16, is_ipv6: bool) -> bool {
         self.listeners.contains(&(port, true)) || self.listeners.contains(&(port, is_ipv6))
     }

@@ -83,12 +83,7 @@ pub fn check_owners(site: &Site, faults: &mut Vec<String>) {
     for sandbox in site.sandboxes() {
         let host = &sandbox.node.host.name;
         let endpoints = sandbox.endpoints();
-        let links = sandbox
-            .namespace
-            .links
-            .iter()
-            .filter(|link| link.ifname != "lo");
-        for address in links.flat_map(|link| link.addresses()) {
+        for address in sandbox.namespace.addresses() {
             let place = match endpoints
                 .iter()
                 .find(|(_, network)| network.contains(address))

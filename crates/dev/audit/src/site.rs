@@ -210,10 +210,10 @@ impl<'a> Sandbox<'a> {
 
     /// Returns the endpoint on a network of `other`. A swarm's bridge is another one on each host.
     pub fn endpoint_beside(&self, other: &Self, network: &Network) -> Option<&'a Endpoint> {
-        let is_joined = network.driver != "bridge" || self.node.host.name == other.node.host.name;
-        self.container
-            .endpoint_on(&network.id)
-            .filter(|_| is_joined)
+        if network.driver == "bridge" && self.node.host.name != other.node.host.name {
+            return None;
+        }
+        self.container.endpoint_on(&network.id)
     }
 }
 

@@ -46,12 +46,7 @@ impl Site<'_> {
     fn describe(&self, sandbox: Sandbox) -> Result<Vec<String>> {
         let node = sandbox.node;
         let mut facts = Vec::new();
-        let links = sandbox
-            .namespace
-            .links
-            .iter()
-            .filter(|link| link.ifname != "lo");
-        for address in links.flat_map(|link| link.addresses()) {
+        for address in sandbox.namespace.addresses() {
             facts.push(format!("has an address on {}", network_of(node, address)));
         }
         for gateway in &sandbox.namespace.gateways {

@@ -184,3 +184,22 @@ fn health_checks_keep_their_start_interval_and_buildkits_features_are_named() {
     }
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_link_at_dev_leads_no_step_into_the_host() {
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    let outside = context(&host, "outside", &[]);
+    let folder = context(&host, "app", &[("Dockerfile", "FROM linked\nRUN true")]);
+    let root = context(&host, "root", &[]);
+    host.ok(&format!(
+        "cd {root} && docker export $(docker create busybox true) | tar x --exclude dev && mkdir -p .{outside} \
+         && ln -s {outside} dev && tar c . | docker import - linked"
+    ));
+    let output = host.sh(&format!("docker build {folder} 2>&1"));
+    assert!(
+        output.status == 0 || output.stdout.contains("/dev is a link"),
+        "{output:?}"
+    );
+    assert_eq!(host.ok(&format!("ls -A {outside}")), "");
+}

@@ -27,9 +27,10 @@ fn summary(lab: &mut TestLab) -> anyhow::Result<Vec<String>> {
 fn differences(ours: Vec<String>, mut theirs: Vec<String>) -> Vec<String> {
     let mut found = Vec::new();
     for line in ours {
-        match theirs.iter().position(|other| *other == line) {
-            Some(index) => drop(theirs.remove(index)),
-            None => found.push(format!("only Pontoon: {line}")),
+        if let Some(index) = theirs.iter().position(|other| *other == line) {
+            theirs.remove(index);
+        } else {
+            found.push(format!("only Pontoon: {line}"));
         }
     }
     found.extend(theirs.iter().map(|line| format!("only Docker: {line}")));

@@ -162,6 +162,8 @@ impl Writer {
             return self.new_container(name);
         };
         let line = match self.random.below(18) {
+            // It may share another container's network.
+            0..=8 if self.is_for_twin && networks.is_empty() => return None,
             0..=8 => {
                 let network = self.usable_network(Some(host))?;
                 let joined = &mut self.containers.get_mut(name)?.1;
@@ -203,9 +205,10 @@ impl Writer {
     }
 
     fn endpoint(&mut self, network: &str, alias_flag: &str) -> String {
-        let Some(number) = network.strip_prefix('n').filter(|_| network != "none") else {
+        if matches!(network, "bridge" | "none") {
             return String::new();
-        };
+        }
+        let number = &network[1..];
         let alias = format!("{alias_flag} {}", self.random.pick(&ALIASES));
         let address = format!("--ip 10.61.{number}.{}", 100 + self.random.below(3));
         self.some(2, &[&alias]) + &self.some(5, &[&address])

@@ -29,10 +29,12 @@ fn a_task_on_the_node_gets_its_share_directly() {
     );
     let direct = h1.ok(&direct).lines().count();
     assert!((65..135).contains(&direct), "{direct} of 300");
+    // The task may count more than the host, whose entry is replaced when a source port is used again.
     let inside = format!("{enter} conntrack -L -s {}", outside.addr);
+    let from_host = format!("{inside} -d {}", route[0]["prefsrc"]);
     assert_eq!(
         h1.ok(&inside).lines().count(),
-        direct,
+        h1.ok(&from_host).lines().count(),
         "the sandbox adds none"
     );
 

@@ -22,6 +22,6 @@ pub struct ObservedEntry {
     pub row: Row,
     /// It carries our protocol number. Forwarding entries cannot; they are ours if their device is.
     pub ours: bool,
-    /// False for neighbours and forwarding entries that the kernel learned.
+    /// False for neighbours and forwarding entries that the kernel learned, and for an address that has lost a route.
     pub permanent: bool,
 }
