@@ -27,6 +27,20 @@ fn whatever_ends_a_task_stops_its_container() {
 }
 
 #[lab::test(full)]
+fn a_restarted_container_stays_its_task() {
+    passes(1, "h1 docker network create -d overlay n1
+         h1 docker service create $SERVICE --name s1 --network n1 --restart-condition none -p 8011:80 $SERVER
+         h1 docker restart $(task s1)");
+}
+
+#[lab::test(full)]
+fn a_daemon_is_killed_while_it_stops_an_unhealthy_task() {
+    passes(1, "h1 docker service create $SERVICE --name s1 --restart-condition on-failure --stop-grace-period 30s \
+            --health-cmd 'test ! -e /sick' --health-interval 1s --health-retries 1 busybox sh -c 'trap \"touch /told\" TERM; sleep 1d & wait; sleep 3'
+         h1 t=$(task s1); sicken $t; until test -e /proc/$(pid $t)/root/told; do sleep 0.1; done; kill-daemon");
+}
+
+#[lab::test(full)]
 fn a_daemon_is_killed_while_it_removes_a_task() {
     passes(2, "h1 docker service create $SERVICE --name s1 --stop-grace-period 15s --constraint node.role==worker $SERVER
          h2 docker inspect -f '{{.Config.StopTimeout}}' $(task s1) | grep -x 15
@@ -39,6 +53,7 @@ fn a_paused_task_outlasts_its_daemon() {
         1,
         "h1 docker service create $SERVICE --name s1 $SERVER
          h1 docker pause $(task s1); restart-daemon
+         h1 sleep 3; docker service ps s1 --format '{{.CurrentState}}' | cut -d' ' -f1 | xargs | grep -x Running
          h1 docker unpause $(task s1)",
     );
 }

@@ -168,6 +168,7 @@ impl Engine {
         timeout: Option<i64>,
     ) -> Result<()> {
         let container = self.inner.containers.find(id)?;
+        let _restarting = container.restarting.read().await;
         if container.process().is_some() {
             let auto_remove =
                 container.change(|record| std::mem::take(&mut record.host_config.auto_remove));
@@ -175,10 +176,6 @@ impl Engine {
             container.change(|record| record.host_config.auto_remove = auto_remove);
             stopped?;
             self.inner.event(&container, "stop", &[]);
-            // The swarm replaces the task. Its old container would run beside the new one.
-            if container.with(|record| record.managed) {
-                return Ok(());
-            }
         }
         match self.start_container(&container.id).await {
             Err(error) if error.kind == ErrorKind::NotModified => {}
@@ -186,6 +183,16 @@ impl Engine {
         }
         self.inner.event(&container, "restart", &[]);
         Ok(())
+    }
+
+    /// Inspects a container, but not between the stop and the start of a restart.
+    pub async fn inspect_after_restart(
+        &self,
+        id: &str,
+    ) -> Result<engine_types::container::InspectResponse> {
+        let container = self.inner.containers.find(id)?;
+        let _settled = container.restarting.write().await;
+        self.inspect(id, false).await
     }
 
     pub async fn kill(&self, id: &str, signal: &str) -> Result<()> {

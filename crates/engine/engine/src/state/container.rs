@@ -18,6 +18,8 @@ pub(crate) struct Container {
     record: Mutex<Record>,
     /// Held by operations that change the container's life (start, exit, pause, update, remove): they run one at a time.
     pub lifecycle: Arc<tokio::sync::Mutex<()>>,
+    /// Shared by each `docker restart`, from its stop to its start.
+    pub restarting: tokio::sync::RwLock<()>,
     /// The running process, if there is one.
     pub process: Mutex<Option<Arc<Process>>>,
     pub phase: watch::Sender<Phase>,
@@ -80,6 +82,7 @@ impl Container {
             id,
             record: Mutex::new(record),
             lifecycle: Arc::default(),
+            restarting: tokio::sync::RwLock::default(),
             process: Mutex::new(None),
             phase: watch::Sender::new(phase),
             waiting_clients: Mutex::new(Vec::new()),

@@ -29,6 +29,8 @@ pub struct ContainerTask {
     name: String,
     /// Locked while the engine starts the container.
     starting: Arc<tokio::sync::Mutex<()>>,
+    /// The start time of the process whose names were published.
+    started_at: String,
 }
 
 impl ContainerTask {
@@ -46,6 +48,7 @@ impl ContainerTask {
             secrets: SecretFiles::new(secrets),
             image: PinnedImage::default(),
             starting: Arc::default(),
+            started_at: String::new(),
         }
     }
 
@@ -111,21 +114,25 @@ impl ContainerTask {
     }
 
     async fn inspect(&self) -> Result<InspectResponse> {
-        self.context.engine.inspect(&self.name, false).await
+        self.context.engine.inspect_after_restart(&self.name).await
     }
 
     async fn state(&self) -> Result<State> {
         Ok(self.inspect().await?.base.state.unwrap_or_default())
     }
 
-    /// Waits until the container is healthy or has exited. One without a health check is healthy as soon as it runs.
-    async fn wait_until_healthy(&self) -> Result<(), TaskError> {
+    /// Waits until the container is healthy, and returns its start time. One without a health check is healthy as soon as it runs.
+    async fn wait_until_healthy(&self) -> Result<String, TaskError> {
         let (_, mut events) = self.context.engine.events().subscribe();
         loop {
             let state = self.state().await.map_err(fatal)?;
             check(&state)?;
-            if !state.running || state.health.is_none_or(|h| h.status != "starting") {
-                return Ok(());
+            // If it were reported as running, an update would stop its predecessor.
+            if !state.running && state.health.is_some() {
+                return Err(exited(&state));
+            }
+            if state.health.is_none_or(|h| h.status != "starting") {
+                return Ok(state.started_at);
             }
             self.next_event(&mut events).await;
         }
@@ -204,7 +211,7 @@ impl TaskController for ContainerTask {
         } else if state.status == "created" && !self.has_run() {
             self.start_container().await.map_err(fatal)?;
         }
-        self.wait_until_healthy().await?;
+        self.started_at = self.wait_until_healthy().await?;
         let id = self.context.engine.resolve(&self.name).map_err(fatal)?;
         match self.context.networks.activate(&id).await {
             // The container has exited, which `wait` reports.
@@ -220,6 +227,9 @@ impl TaskController for ContainerTask {
             check(&state)?;
             if !state.running {
                 return Ok(());
+            }
+            if state.started_at != self.started_at {
+                return Err(TaskError::Restarted);
             }
             self.next_event(&mut events).await;
         }

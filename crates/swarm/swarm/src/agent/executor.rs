@@ -82,8 +82,12 @@ pub trait TaskController: Send {
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TaskError {
+    /// With the code 0, the task is complete.
     #[error("task: non-zero exit ({code})")]
     Exit { code: i32, message: String },
+    /// A user has restarted the container. The agent adopts it, as after a restart of the engine.
+    #[error("task: container was restarted")]
+    Restarted,
     /// The work goes on. The agent reports this progress, and calls again at once.
     #[error("{0}")]
     Pending(String),

@@ -54,7 +54,9 @@ impl Runner {
         database: Database,
     ) -> Self {
         let status = task.status.clone().unwrap_or_default();
-        reporter.set(&task.id, status.clone());
+        if status.state() != TaskState::Failed {
+            reporter.set(&task.id, status.clone());
+        }
         Self {
             task,
             status,
@@ -124,8 +126,12 @@ impl Runner {
     async fn adopt(&mut self) {
         let state = self.status.state();
         if state == TaskState::Failed {
-            // Up to release 0.4.0, the container of an unhealthy task kept running.
-            return self.stop().await;
+            // The former daemon may not have stopped the container.
+            self.stop().await;
+            if !self.desired.borrow().remove {
+                self.reporter.set(&self.task.id, self.status.clone());
+            }
+            return;
         }
         loop {
             let desired = *self.desired.borrow_and_update();
@@ -157,6 +163,13 @@ impl Runner {
 
     async fn fail(&mut self, error: TaskError) {
         let (text, code) = match &error {
+            TaskError::Restarted => {
+                Box::pin(self.adopt()).await;
+                return self.report(None).await;
+            }
+            TaskError::Exit { code: 0, .. } => {
+                return self.set_state(TaskState::Complete, "finished").await;
+            }
             TaskError::Exit { code, message } if !message.is_empty() => {
                 (message.clone(), Some(*code))
             }
@@ -186,10 +199,17 @@ impl Runner {
             "task failed"
         );
         // The report starts a successor, which may need the same volumes and ports.
+        let mut failed = self.status.clone();
+        failed.set_state(failed_state(self.status.state()));
         if self.status.state() >= TaskState::Starting {
+            if code.is_none() {
+                // The next daemon must not take an exit with 0 for the task's own.
+                let write = Write::State(self.task.id.clone(), failed.clone());
+                Box::pin(self.database.write(write)).await;
+            }
             self.stop().await;
         }
-        self.status.state = failed_state(self.status.state()).into();
+        self.status = failed;
         self.report(code).await;
     }
 
@@ -200,8 +220,12 @@ impl Runner {
             if !matches!(error, TaskError::Temporary(_)) || self.desired.borrow().remove {
                 return;
             }
-            self.status.err = format!("cannot stop the task: {error}");
-            self.report(None).await;
+            // The report of a failure would start the successor.
+            if self.status.state() != TaskState::Failed {
+                let mut status = self.status.clone();
+                status.err = format!("cannot stop the task: {error}");
+                self.reporter.set(&self.task.id, status);
+            }
             sleep(RETRY).await;
         }
     }

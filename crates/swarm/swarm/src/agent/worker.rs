@@ -131,7 +131,7 @@ impl Worker {
             removed = all.remove(id);
             false
         });
-        // The record stays until the container is gone, so that the next daemon can finish the removal.
+        // The record stays until the runner has ended, so that the next daemon can finish the removal.
         if let Some(task) = removed {
             let mut task = Arc::unwrap_or_clone(task);
             task.set_desired_state(pb::TaskState::Remove);

@@ -75,6 +75,11 @@ async fn failed_tasks_report_error_and_exit_code() {
     node.executor.end("t2", 0);
     let complete = swarm.until_task("t2", TaskState::Complete).await;
     assert_eq!(complete.status.clone().unwrap().message, "finished");
+
+    // The agent before may have been that of 0.4.0, which left unhealthy tasks running.
+    node.agent.stop(false).await;
+    let node = Node::start(&swarm, node.dir, node.identity, node.executor).await;
+    node.executor.until_call("t1", "shutdown shutdown").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
