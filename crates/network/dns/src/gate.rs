@@ -1,4 +1,4 @@
-//! The two points at which a policy takes part in the lookup of an outside name.
+//! The points at which a policy takes part in the lookup of an outside name.
 
 use std::fmt::Debug;
 use std::io;
@@ -15,6 +15,10 @@ pub trait Gate: Debug + Send + Sync {
     fn is_enforced(&self) -> bool;
     /// Called before the client gets an answer. After an error, it gets SERVFAIL instead.
     fn admit(&self, resolution: &Resolution) -> io::Result<()>;
+    /// Returns the names that the resolver is to look up by itself, each with whether for IPv6. It is asked every ten seconds.
+    fn take_expiring(&self) -> Vec<(String, bool)>;
+    /// Gets the answer to such a lookup.
+    fn renew(&self, resolution: &Resolution);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::answer::{Decision, Transport, admit, answer_or_parse};
 use crate::batch;
@@ -24,6 +24,7 @@ use crate::tcp;
 use crate::upstream::{Dial, Upstream};
 use crate::upstream_socket::{Received, UpstreamSocket};
 use crate::view::View;
+use crate::wire::{Query, Resolution, new_query, qtype};
 
 /// The TCP connections of all resolvers. Each sandbox is one source, whichever addresses it uses.
 static CONNECTIONS: LazyLock<Strangers> = LazyLock::new(|| {
@@ -38,6 +39,9 @@ static RESOLVERS: AtomicU64 = AtomicU64::new(0);
 const RECEIVE_BUFFER: usize = 1 << 20;
 /// Longer than any query takes.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// All resolvers renew at the same moments, so that an idle process wakes up rarely.
+static FIRST_RENEWAL: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// The resolver of one sandbox. Dropping it closes its sockets.
 pub struct Resolver {
@@ -103,7 +107,8 @@ struct Server {
     view: Arc<ArcSwap<View>>,
     dial: Arc<dyn Dial>,
     rng: StdRng,
-    forwarder: Forwarder<SocketAddr>,
+    /// The gate's own queries have no client.
+    forwarder: Forwarder<Option<SocketAddr>>,
     upstream_sockets: BTreeMap<Upstream, UpstreamSocket>,
     received: mpsc::Sender<Received>,
     replies: mpsc::Receiver<Received>,
@@ -114,6 +119,8 @@ struct Server {
 impl Server {
     async fn run(mut self, mut finished: oneshot::Receiver<()>) {
         let mut serving = true;
+        let mut renewals = tokio::time::interval_at(*FIRST_RENEWAL, RENEWAL_INTERVAL);
+        renewals.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let timeout = self.forwarder.poll_timeout();
             if !serving && timeout.is_none() && self.connections.is_empty() {
@@ -132,6 +139,7 @@ impl Server {
                 },
                 () = sleep_until(timeout), if timeout.is_some() => self.forwarder.handle_timeout(now()),
                 (stream, _) = admission::accept(|| self.tcp.accept()), if serving => self.serve_tcp(stream),
+                _ = renewals.tick(), if serving => self.renew(),
                 Some(_) = self.connections.join_next() => {}
                 Some(_) = self.socket_tasks.join_next() => self.upstream_sockets.retain(|_, socket| !socket.is_stale()),
             }
@@ -167,12 +175,26 @@ impl Server {
                     replies.push(client, response);
                 } else if let Ok(client) = client.try_into() {
                     let question = (&question[..], shared);
-                    forwarder.handle_query(now, client, &query, question, &view);
+                    forwarder.handle_query(now, Some(client), &query, question, &view);
                 }
             });
             replies.send(udp, &view.sandbox);
             received
         })
+    }
+
+    fn renew(&mut self) {
+        let view = self.view.load_full();
+        let mut question = Vec::new();
+        for (name, v6) in view.gate.iter().flat_map(|gate| gate.take_expiring()) {
+            if let Some(bytes) = new_query(&name, if v6 { qtype::AAAA } else { qtype::A })
+                && let Ok(query) = Query::parse(&bytes)
+            {
+                let shared = query.write_forwarded(&mut question);
+                self.forwarder
+                    .handle_query(now(), None, &query, (&question, shared), &view);
+            }
+        }
     }
 
     fn serve_tcp(&mut self, stream: tokio::net::TcpStream) {
@@ -195,8 +217,14 @@ impl Server {
         with_scratch(|scratch| {
             let view = self.view.load();
             while let Some(mut reply) = self.forwarder.poll_event() {
-                admit(&view, &mut reply.bytes);
-                scratch.replies.push(reply.client.into(), &reply.bytes);
+                if let Some(client) = reply.client {
+                    admit(&view, &mut reply.bytes);
+                    scratch.replies.push(client.into(), &reply.bytes);
+                } else if let Some(gate) = &view.gate
+                    && let Some(resolution) = Resolution::of(&reply.bytes)
+                {
+                    gate.renew(&resolution);
+                }
             }
             scratch.replies.send(&self.udp, &view.sandbox);
         });

@@ -233,6 +233,26 @@ impl dns::Gate for Gate {
         self.lock().is_enforced()
     }
 
+    fn take_expiring(&self) -> Vec<(String, bool)> {
+        let state = &mut *self.lock();
+        let Some(policy) = &state.policy else {
+            return Vec::new();
+        };
+        state
+            .lookups
+            .take_expiring(ResolvedAddresses::now(), policy)
+    }
+
+    fn renew(&self, resolution: &Resolution) {
+        let state = &mut *self.lock();
+        if let Some(policy) = &state.policy {
+            state
+                .lookups
+                .renew(ResolvedAddresses::now(), resolution, policy);
+            report(state.write(&resolution.addresses));
+        }
+    }
+
     fn admit(&self, resolution: &Resolution) -> io::Result<()> {
         let state = &mut *self.lock();
         state

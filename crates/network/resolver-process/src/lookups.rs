@@ -4,7 +4,7 @@
 //! connections are named by them, and a rule that is added later applies to these connections.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +21,9 @@ const TOGETHER: Duration = Duration::from_secs(2);
 /// The most names of one address.
 const MAX_NAMES: usize = 8;
 const MAX_ALIASES: usize = 128;
+/// A name is looked up again from this time before its grant ends. nginx, for one, never does so itself.
+const RENEW_BEFORE: Duration = Duration::from_secs(40);
+const RENEWALS_AT_ONCE: usize = 64;
 
 #[derive(Default)]
 pub struct Lookups {
@@ -34,6 +37,8 @@ pub struct Lookups {
 struct Entry {
     lookups: Vec<Lookup>,
     grants: Vec<NameGrant>,
+    /// When its names were last looked up for a renewal.
+    asked: Duration,
 }
 
 #[derive(Clone)]
@@ -54,6 +59,26 @@ impl Entry {
         }
         self.grants.truncate(ResolvedAddresses::MAX_GRANTS - 1);
         self.grants.insert(0, new);
+    }
+
+    /// Lists the names whose grants need a renewal. The longer a grant has been over, the more rarely it is tried.
+    fn expiring<'a>(&'a self, now: Duration, policy: &'a NamePolicy) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        for grant in &self.grants {
+            let pause = now.saturating_sub(grant.expires) / 8;
+            if now + RENEW_BEFORE < grant.expires || now < self.asked + pause {
+                continue;
+            }
+            // An adopted grant has no lookup, but its pattern may be a name.
+            let patterns = policy
+                .patterns
+                .iter()
+                .filter(|(text, id)| **id == grant.pattern && !text.contains('*'));
+            names.extend(patterns.map(|(text, _)| text.as_str()));
+            let known = self.lookups.iter().map(|lookup| &*lookup.name);
+            names.extend(known.filter(|name| policy.matching(name).any(|id| id == grant.pattern)));
+        }
+        names
     }
 
     fn latest_name(&self) -> Option<&str> {
@@ -112,6 +137,43 @@ impl Lookups {
                 entry.lookups.truncate(MAX_NAMES - 1);
                 entry.lookups.insert(0, lookup.clone());
                 grants.iter().for_each(|grant| entry.grant(*grant));
+            }
+        }
+    }
+
+    /// Returns the names to look up again, each with whether for IPv6. Those that have waited longest come first.
+    pub fn take_expiring(&mut self, now: Duration, policy: &NamePolicy) -> Vec<(String, bool)> {
+        let mut entries = Vec::from_iter(&mut self.addresses);
+        entries.sort_by_key(|(_, entry)| entry.asked);
+        let mut names = BTreeSet::new();
+        for (address, entry) in entries {
+            if names.len() >= RENEWALS_AT_ONCE {
+                break;
+            }
+            let expiring = entry.expiring(now, policy);
+            if !expiring.is_empty() {
+                names.extend(
+                    expiring
+                        .iter()
+                        .map(|name| (name.to_string(), address.is_ipv6())),
+                );
+                entry.asked = now;
+            }
+        }
+        names.into_iter().collect()
+    }
+
+    /// Extends the grants of those addresses that the name still has. The sandbox does not know its new ones.
+    pub fn renew(&mut self, now: Duration, answer: &Resolution, policy: &NamePolicy) {
+        let expires = now + Duration::from_secs(u64::from(answer.ttl) + GRACE);
+        for address in &answer.addresses {
+            let Some(entry) = self.addresses.get_mut(address) else {
+                continue;
+            };
+            for grant in &mut entry.grants {
+                if policy.matching(&answer.name).any(|id| id == grant.pattern) {
+                    grant.expires = grant.expires.max(expires);
+                }
             }
         }
     }
@@ -240,6 +302,25 @@ mod tests {
         assert!(lookups.describe(at(160), address(1)).patterns.is_empty());
         assert_eq!(lookups.describe(at(999), address(1)).names, ["y.a.test"]);
         assert!(lookups.grants(address(2)).is_empty());
+    }
+
+    #[test]
+    fn a_grant_lasts_while_the_name_has_its_address() {
+        let mut lookups = Lookups::default();
+        lookups.add(at(0), &answer("x.a.test", 1, 100), Some(&policy()));
+        lookups.add(at(0), &answer("b.test", 3, 0), Some(&policy()));
+        assert_eq!(lookups.take_expiring(at(110), &policy()), []);
+        assert_eq!(
+            lookups.take_expiring(at(120), &policy()),
+            [("x.a.test".into(), false)]
+        );
+        lookups.renew(at(120), &answer("x.a.test", 1, 100), &policy());
+        lookups.renew(at(240), &answer("x.a.test", 2, 100), &policy());
+        assert_eq!(lookups.describe(at(279), address(1)).patterns, [7]);
+        assert!(lookups.describe(at(280), address(1)).patterns.is_empty());
+        assert!(lookups.grants(address(2)).is_empty());
+        let a_day = (28..8640).flat_map(|tick| lookups.take_expiring(at(tick * 10), &policy()));
+        assert!((10..100).contains(&a_day.count()));
     }
 
     #[test]

@@ -390,3 +390,35 @@ fn apt_get_follows_a_moving_mirror_under_the_suggested_policy() {
     drop((stream, upstream, mirror, servers));
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn an_address_stays_allowed_while_its_name_has_it() {
+    if skip_on_docker(NO_POLICIES) {
+        return;
+    }
+    let (lab, servers) = lab_with_internet(true);
+    let [host, internet] = lab.hosts();
+    let serve = |moving: &str| {
+        name_server(
+            &internet,
+            &format!("192.0.2.1 stays.test\n{moving} moves.test\n"),
+            "--local-ttl=0",
+        )
+    };
+    let upstream = serve("192.0.2.2");
+    host.ok("docker run -d --name proxy --label 'pontoon.allow.to=stays.test, moves.test' busybox sleep 1d");
+    let proxy = Client::of(&host, "proxy");
+    proxy.resolves("stays.test", "192.0.2.1");
+    proxy.resolves("moves.test", "192.0.2.2");
+    proxy.reaches("192.0.2.2 443");
+    drop(upstream);
+    let upstream = serve("192.0.2.3");
+    std::thread::sleep(std::time::Duration::from_secs(60));
+    wait_until(60, "the former address is closed", || {
+        proxy.hello(3, "192.0.2.2 443").is_empty()
+    });
+    proxy.reaches("192.0.2.1 443");
+    proxy.misses("192.0.2.3 443");
+    drop((upstream, servers));
+    lab.assert_clean();
+}

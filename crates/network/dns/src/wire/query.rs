@@ -134,3 +134,20 @@ impl<'a> Query<'a> {
 
 /// "DNSSEC OK", in the upper byte of the OPT record's flags.
 const DO: u8 = 0x80;
+
+/// Writes a query with recursion, and with room for an answer of 1,232 bytes. Returns `None` for an invalid name.
+pub(crate) fn new_query(name: &str, qtype: u16) -> Option<Vec<u8>> {
+    let header = [0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
+    let class_in = [0, 1];
+    let edns = [0, 0, 41, 0x04, 0xd0, 0, 0, 0, 0, 0, 0];
+    Some(
+        [
+            &header[..],
+            &super::name::encode_name(name)?,
+            &qtype.to_be_bytes(),
+            &class_in,
+            &edns,
+        ]
+        .concat(),
+    )
+}
