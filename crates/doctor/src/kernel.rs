@@ -86,6 +86,17 @@ fn report_missing(report: &mut Report, feature: Feature) {
                         with br_netfilter, ports of IPv6 containers do not answer at ::1";
             report.warning(CHECK, text, VIRTUAL_MACHINE);
         }
+        Feature::Dup => {
+            let text = "the module nft_dup_ipv4 is missing: connections that a container forwards \
+                        to a service may break when its tasks change";
+            report.warning(CHECK, text, MODULES);
+        }
+        Feature::ConntrackZones => {
+            let text = "conntrack zones are missing: behind a load balancer, some connections to \
+                        tasks here hang";
+            let advice = "give these services the label pontoon.publish.PORT.source=nat";
+            report.warning(CHECK, text, advice);
+        }
         Feature::EgressChains => {
             let text = "netfilter's egress hook is missing: tasks here do not see the address of a \
                         client that asked another node, and addresses do not float between hosts";

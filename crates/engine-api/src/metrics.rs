@@ -321,6 +321,11 @@ fn flows(page: &mut Page, metrics: &cnm::Metrics) {
 fn networks(page: &mut Page, metrics: cnm::Metrics) {
     page.kernel(&[(&[], metrics.kernel)]);
     page.counter(
+        "pontoon_service_table_overflows_total",
+        "Times that a table of load balancing had no room for a flow",
+        metrics.kernel.overflows,
+    );
+    page.counter(
         "pontoon_resolver_queries_total",
         "DNS queries that were answered",
         metrics.resolver.replies,

@@ -4,9 +4,9 @@
 //   hook on the containers' cgroup     program          what it does
 //   connect, sendmsg                   forward_*        network of the address, service, backend: the new destination
 //   recvmsg, getpeername               back_*           the service that this socket uses the backend for
-//   the socket is closed               release          its connection no longer counts for the backend, and its flow is forgotten
+//   the socket is closed               release          its connection no longer counts for the backend, and its flows are forgotten
 //
-// The daemon fills `subnets`, `services` and `backends`; the programs fill the other maps. A lookup that finds nothing ends a
+// The daemon fills `subnets`, `services`, `backends` and `members`; the programs fill the other maps. A lookup that finds nothing ends a
 // program without any effect. Programs and maps stay on the cgroup while the daemon restarts, also into another version: a map
 // whose layout changes starts empty.
 #include <linux/bpf.h>
@@ -24,6 +24,8 @@
 #define LEAST_CONNECTIONS (1u << 30)
 // The number of backends that are compared for the policy "least connections".
 #define COMPARED_BACKENDS 16
+// The number of services for which an unconnected UDP socket keeps its backend.
+#define SESSIONS 8
 // The golden ratio, for multiplicative hashing of sockets and namespaces.
 #define HASH_MULTIPLIER 0x61c88647
 
@@ -120,6 +122,112 @@ struct {
 	__type(value, struct flow);
 } flows SEC(".maps");
 
+// The service of each backend.
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1 << 17);
+	__type(key, struct backend);
+	__type(value, struct address);
+} members SEC(".maps");
+
+struct sessions {
+	struct backend backends[SESSIONS];
+};
+
+// The backends to which an unconnected UDP socket has sent datagrams.
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1 << 16);
+	__type(key, __u64); // socket
+	__type(value, struct sessions);
+} sessions SEC(".maps");
+
+struct caller {
+	__u64 netns;
+	struct backend backend;
+} COMPACT;
+
+// The namespaces that have opened a TCP connection to a backend. When that is gone, the daemon resets their connections to it,
+// and deletes the entries.
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1 << 18);
+	__type(key, struct caller);
+	__type(value, __u8); // unused
+} callers SEC(".maps");
+
+// How often `flows`, `sessions` or `callers` had no room.
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u64);
+} full SEC(".maps");
+
+static __always_inline void count_overflow(void)
+{
+	__u32 first = 0;
+	__u64 *count = bpf_map_lookup_elem(&full, &first);
+
+	if (count)
+		__sync_fetch_and_add(count, 1);
+}
+
+static __always_inline void insert(void *map, const void *key, const void *value)
+{
+	if (bpf_map_update_elem(map, key, value, BPF_ANY))
+		count_overflow();
+}
+
+static __always_inline bool is_same(const struct address *a, const struct address *b)
+{
+	return a->words[3] == b->words[3] && a->words[2] == b->words[2] && a->words[1] == b->words[1] && a->words[0] == b->words[0];
+}
+
+// Replaces `chosen` by the socket's former backend if that still serves the service. Otherwise the socket keeps `chosen`.
+static __always_inline void keep_session(__u64 socket, const struct address *service, struct backend *chosen)
+{
+	struct sessions *known = bpf_map_lookup_elem(&sessions, &socket);
+	struct backend *unused = NULL;
+
+	if (!known) {
+		struct sessions first = { { *chosen } };
+		insert(&sessions, &socket, &first);
+		return;
+	}
+#pragma unroll
+	for (int i = 0; i < SESSIONS; i++) {
+		struct backend *former = &known->backends[i];
+		struct address *serves = bpf_map_lookup_elem(&members, former);
+		if (serves && former->network == chosen->network && is_same(serves, service)) {
+			*chosen = *former;
+			return;
+		}
+		if (serves)
+			continue;
+		// A later task may get the same address.
+		former->network = 0;
+		if (!unused)
+			unused = former;
+	}
+	if (unused)
+		*unused = *chosen;
+	else
+		count_overflow();
+}
+
+static __always_inline void note_caller(__u64 netns, const struct backend *backend)
+{
+	struct caller caller = { netns, *backend };
+	__u8 unused = 0;
+
+	if (!bpf_map_lookup_elem(&callers, &caller))
+		insert(&callers, &caller, &unused);
+}
+
 // Returns the index of the backend with the fewest connections, of those that follow `first`.
 static __always_inline __u32 least_loaded(struct service service, __u32 first, __u32 count)
 {
@@ -197,6 +305,10 @@ static __always_inline bool choose(struct bpf_sock_addr *ctx, __u32 network, str
 		return false;
 
 	struct backend backend = { service.network, *found };
+	if (!connects)
+		keep_session(socket, address, &backend);
+	else if (ctx->protocol != IPPROTO_UDP)
+		note_caller(bpf_get_netns_cookie(ctx), &backend);
 	if (counted)
 		count_connection(socket, &backend);
 	struct peer peer = { socket, backend.address };
@@ -225,7 +337,7 @@ static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *a
 		forget_flow(socket);
 		if (network) {
 			struct flow flow = { cgroup, *network, subnet.address, *address };
-			bpf_map_update_elem(&flows, &socket, &flow, BPF_ANY);
+			insert(&flows, &socket, &flow);
 		}
 	}
 	return replaced;
@@ -277,8 +389,10 @@ SEC("cgroup/sock_release") int release(struct bpf_sock *ctx)
 	__u64 socket = bpf_get_socket_cookie(ctx);
 
 	uncount_connection(socket);
-	if (ctx->protocol == IPPROTO_UDP)
+	if (ctx->protocol == IPPROTO_UDP) {
 		forget_flow(socket);
+		bpf_map_delete_elem(&sessions, &socket);
+	}
 	return 1;
 }
 

@@ -44,12 +44,16 @@ fn advertisement(mac: Mac, ip: Ipv6Addr) -> Vec<u8> {
     let addresses = [ip.octets(), ALL_NODES.octets()].concat();
     let length = message.len() as u8;
     let summed = [&addresses[..], &[0, length, 0, ICMPV6], &message].concat();
-    let words = summed
+    message[2..4].copy_from_slice(&checksum(&summed));
+    let header = [0x60, 0, 0, 0, 0, length, ICMPV6, u8::MAX];
+    [&header[..], &addresses, &message].concat()
+}
+
+/// Computes the internet checksum of an even number of bytes.
+pub fn checksum(bytes: &[u8]) -> [u8; 2] {
+    let words = bytes
         .chunks_exact(2)
         .map(|w| u32::from(w[0]) << 8 | u32::from(w[1]));
     let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
-    let checksum = !(fold(fold(words.sum())) as u16);
-    message[2..4].copy_from_slice(&checksum.to_be_bytes());
-    let header = [0x60, 0, 0, 0, 0, length, ICMPV6, u8::MAX];
-    [&header[..], &addresses, &message].concat()
+    (!(fold(fold(words.sum())) as u16)).to_be_bytes()
 }

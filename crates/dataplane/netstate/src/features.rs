@@ -30,6 +30,9 @@ pub enum Feature {
     /// `jhash` in nftables.
     Hash,
     PayloadWrites,
+    /// `dup` in nftables.
+    Dup,
+    ConntrackZones,
     EgressChains,
     BridgeChains,
     ResilientNexthops,
@@ -80,6 +83,8 @@ fn try_nftables(socket: &mut Socket) -> Vec<(Feature, bool)> {
         (Feature::Numgen, probe.has_distribution(random)),
         (Feature::Hash, probe.has_distribution(hash)),
         (Feature::PayloadWrites, !unsupported.payload_writes),
+        (Feature::Dup, !unsupported.dup[0]),
+        (Feature::ConntrackZones, !unsupported.zones),
         (Feature::EgressChains, probe.has_egress_chains()),
         (Feature::BridgeChains, probe.has_bridge_chains()),
     ];

@@ -21,6 +21,7 @@ use crate::reconciler::{Counters, Job, Reconciler};
 use crate::report::{Comparison, FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::nft::Unsupported;
 use crate::row::{Ns, Route, Row};
+use crate::service_flows::GoneAddresses;
 
 /// Where this daemon keeps its network namespaces, and how it marks what it creates.
 #[derive(Clone, Debug)]
@@ -85,7 +86,11 @@ impl NetState {
         let has_egress_chains = probe.has_egress_chains();
         let has_bridge_chains = probe.has_bridge_chains();
         let unsupported = probe.unsupported();
-        if !has_egress_chains || !has_bridge_chains || unsupported != Unsupported::default() {
+        let harmless = Unsupported {
+            demux_after_nat: unsupported.demux_after_nat,
+            ..Unsupported::default()
+        };
+        if !has_egress_chains || !has_bridge_chains || unsupported != harmless {
             tracing::info!(
                 has_egress_chains,
                 has_bridge_chains,
@@ -154,13 +159,20 @@ impl NetState {
         self.call(Reconciler::remove_leftovers).await
     }
 
-    /// Deletes connection tracking entries of a namespace. Returns how many there were.
+    /// Deletes connection tracking entries of a namespace. Returns how many there were. Connections that were translated to a
+    /// selected address are reset.
     pub async fn delete_conntrack(
         &self,
         ns: Ns,
         filters: Vec<ConntrackFilter>,
     ) -> Result<usize, Error> {
         self.call(move |reconciler| reconciler.delete_conntrack(&ns, &filters))
+            .await?
+    }
+
+    /// Resets the connections that were led from a service's address to these tasks. Rows must no longer lead there.
+    pub async fn reset_service_flows(&self, gone: GoneAddresses) -> Result<(), Error> {
+        self.call(move |reconciler| reconciler.reset_service_flows(&gone))
             .await?
     }
 

@@ -16,6 +16,7 @@ use crate::handle::NetState;
 use crate::report::{Comparison, FastPathUse, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::Ns;
 use crate::row::nft::Unsupported;
+use crate::service_flows::GoneAddresses;
 
 /// The methods of [`NetState`] that the network controller uses; see there for what they do.
 #[async_trait]
@@ -24,6 +25,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     async fn remove_leftovers(&self) -> Result<usize, Error>;
     async fn delete_conntrack(&self, ns: Ns, filters: Vec<ConntrackFilter>)
     -> Result<usize, Error>;
+    async fn reset_service_flows(&self, gone: GoneAddresses) -> Result<(), Error>;
     async fn has_parent(&self, kind: &'static str, links: Vec<String>) -> Result<bool, Error>;
     async fn link_kind(&self, name: String) -> Result<Option<String>, Error>;
     fn has_socket_balancing(&self) -> bool;
@@ -61,6 +63,9 @@ impl KernelNetwork for NetState {
         filters: Vec<ConntrackFilter>,
     ) -> Result<usize, Error> {
         Self::delete_conntrack(self, ns, filters).await
+    }
+    async fn reset_service_flows(&self, gone: GoneAddresses) -> Result<(), Error> {
+        Self::reset_service_flows(self, gone).await
     }
     async fn has_parent(&self, kind: &'static str, links: Vec<String>) -> Result<bool, Error> {
         Self::has_parent(self, kind, links).await

@@ -67,6 +67,7 @@ mod announcement;
 mod apply;
 mod bpf;
 mod bridge_subnets;
+mod challenge;
 mod conntrack;
 mod desired;
 mod docker_leftovers;
@@ -97,6 +98,7 @@ mod report;
 mod route_lookup;
 mod row;
 mod rtnetlink;
+mod service_flows;
 mod sock_diag;
 mod sysctl;
 mod tun;
@@ -137,4 +139,5 @@ pub use row::{
     IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, PolicyFilter,
     Ports, Proof, Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
+pub use service_flows::{GoneAddresses, routed_flows};
 pub use xfrm::{EspCounters, esp_counters, has_esp};

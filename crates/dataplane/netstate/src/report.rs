@@ -30,6 +30,8 @@ pub struct Stats {
     pub healed: u64,
     /// Changes and repairs that failed.
     pub failed: u64,
+    /// Times that a table of load balancing had no room for a flow.
+    pub overflows: u64,
 }
 
 /// A difference between the kernel and the desired rows.

@@ -1,7 +1,8 @@
-//! Lists the connected sockets of a namespace, and which side opened each (linux/inet_diag.h).
+//! Lists the connected sockets of a namespace with the side that opened each, and aborts some (linux/inet_diag.h).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use rustix::io::Errno;
 
@@ -12,11 +13,14 @@ pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const SOCK_DESTROY: u16 = 21;
 /// The size of `struct inet_diag_msg`.
 const HEADER: usize = 72;
 /// The attribute with `struct tcp_info`.
 const INFO: u16 = 2;
 const MARK: u16 = 15;
+/// The `struct inet_diag_sockid` of a dump.
+const ANY: [u8; 48] = [0; 48];
 
 // Offsets in `struct tcp_info`.
 const OPTIONS: usize = 5;
@@ -29,6 +33,7 @@ const BYTES_RETRANS: usize = 208;
 const ESTABLISHED: u8 = 1;
 const SYN_SENT: u8 = 2;
 const SYN_RECV: u8 = 3;
+const FIN_WAIT1: u8 = 4;
 const FIN_WAIT2: u8 = 5;
 const TIME_WAIT: u8 = 6;
 const CLOSE: u8 = 7;
@@ -69,16 +74,12 @@ pub fn connections(socket: &mut Socket) -> Result<OpenConnections, Nack> {
     for protocol in [TCP, UDP] {
         for family in [libc::AF_INET, libc::AF_INET6] {
             let states: u32 = ((2 << CLOSING) - 1) & !(1 << TIME_WAIT);
-            let request = [
-                &[family as u8, protocol, 1 << (INFO - 1), 0][..],
-                &states.to_ne_bytes(),
-                &[0; 48],
-            ];
-            let replies = match socket.dump(Msg::new(SOCK_DIAG_BY_FAMILY, 0, &request.concat())) {
-                // Some kernels lack `udp_diag`.
-                Err(nack) if nack.errno == Errno::NOENT && protocol == UDP => continue,
-                replies => replies?,
-            };
+            let replies =
+                match socket.dump(request(SOCK_DIAG_BY_FAMILY, family, protocol, states, &ANY)) {
+                    // Some kernels lack `udp_diag`.
+                    Err(nack) if nack.errno == Errno::NOENT && protocol == UDP => continue,
+                    replies => replies?,
+                };
             entries.extend(replies.iter().filter_map(|(_, body)| parse(protocol, body)));
         }
     }
@@ -107,6 +108,39 @@ pub fn connections(socket: &mut Socket) -> Result<OpenConnections, Nack> {
         .iter()
         .map(|entry| (entry.ends, role(entry)))
         .collect())
+}
+
+/// Aborts the TCP connections that still expect data from these peers. Their owners get `ECONNABORTED`.
+pub fn abort(socket: &mut Socket, peers: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let states = 1 << ESTABLISHED | 1 << SYN_SENT | 1 << FIN_WAIT1 | 1 << FIN_WAIT2;
+    let mut aborts = Vec::new();
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let listed = socket.dump(request(SOCK_DIAG_BY_FAMILY, family, TCP, states, &ANY));
+        for (_, body) in listed.map_err(|nack| nack.errno)? {
+            if parse(TCP, &body).is_some_and(|entry| peers.contains(&entry.ends.peer.ip())) {
+                aborts.push(request(
+                    SOCK_DESTROY,
+                    family,
+                    TCP,
+                    states,
+                    &body[4..][..ANY.len()],
+                ));
+            }
+        }
+    }
+    // The other errors mean that a connection has ended meanwhile.
+    let mut errors = socket.batch(aborts).into_iter().filter_map(Result::err);
+    if errors.any(|nack| nack.errno == Errno::OPNOTSUPP) {
+        return Err(io::Error::other(
+            "this kernel lacks CONFIG_INET_DIAG_DESTROY",
+        ));
+    }
+    Ok(())
+}
+
+fn request(kind: u16, family: i32, protocol: u8, states: u32, id: &[u8]) -> Msg {
+    let head = [family as u8, protocol, 1 << (INFO - 1), 0];
+    Msg::new(kind, 0, &[&head, &states.to_ne_bytes(), id].concat())
 }
 
 fn parse(protocol: u8, body: &[u8]) -> Option<Entry> {

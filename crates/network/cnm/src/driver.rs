@@ -148,7 +148,7 @@ pub trait SpansHosts {
         host: &Host,
     ) -> Vec<Row>;
 
-    /// Rows that lead this host's endpoints to a service's own address.
+    /// Rows that lead this host's endpoints to a service's own address. Without backends, they refuse connections.
     fn service_rows(&self, network: &Network, service: &Service, host: &Host) -> Vec<Row>;
 
     /// Rows that let a task take the packets that are routed to its service's address.
@@ -179,8 +179,19 @@ pub trait SpansHosts {
     /// `own` of its endpoint on `docker_gwbridge`.
     fn direct_task_rows(
         &self,
+        bridge: &Network,
         gateway: &Endpoint,
         own: IpAddr,
+        ports: &[Mapping],
+        sandbox: &Ns,
+        host: &Host,
+    ) -> Vec<Row>;
+
+    /// Rows of a task for the clients on `link` whose addresses are in the subnet of `other`, its address on another link.
+    fn overlapping_client_rows(
+        &self,
+        link: &str,
+        other: IpNet,
         ports: &[Mapping],
         sandbox: &Ns,
     ) -> Vec<Row>;

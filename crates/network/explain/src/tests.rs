@@ -43,6 +43,9 @@ impl KernelNetwork for FakeKernel {
     async fn remove_leftovers(&self) -> Result<usize, Error> {
         unreachable!()
     }
+    async fn reset_service_flows(&self, _: netstate::GoneAddresses) -> Result<(), Error> {
+        Ok(())
+    }
     async fn delete_conntrack(&self, _: Ns, _: Vec<ConntrackFilter>) -> Result<usize, Error> {
         unreachable!()
     }

@@ -124,6 +124,7 @@ pub fn endpoint(request: &CreateEndpoint, network: &Network) -> Result<(Endpoint
         service: None,
         names: Vec::new(),
         is_gateway: false,
+        has_conntrack_zones: false,
         attached: false,
         joined: None,
         id,

@@ -92,6 +92,7 @@ fn endpoint(id: char, last: u8) -> Endpoint {
         service: None,
         names: Vec::new(),
         is_gateway: false,
+        has_conntrack_zones: false,
         attached: false,
         joined: None,
     }

@@ -7,6 +7,7 @@ mod common;
 mod connection_draining;
 mod custom_ingress_network;
 mod ipv6;
+mod kept_flows;
 mod load_balancing;
 mod local_tasks;
 mod own_host;

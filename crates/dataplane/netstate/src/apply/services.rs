@@ -36,23 +36,21 @@ impl Batch<'_> {
 impl Kernel {
     fn set_service_row(&mut self, row: &Row, wanted: bool) -> io::Result<()> {
         let cookie = match row {
-            Row::ServiceClients { ns, .. } => match self.netns_cookie(ns) {
-                // The namespace is gone. Its cookie is never used again, so the entry does no harm until the next cleanup.
-                Err(_) if !wanted => return Ok(()),
-                cookie => cookie?,
-            },
+            Row::ServiceClients { ns, .. } if wanted => self.netns_cookie(ns)?,
             _ => 0,
         };
-        let Some(balancer) = &self.balancer else {
+        let Some(balancer) = &mut self.balancer else {
             return Err(io::Error::other(
                 "this host does not support load balancing in sockets",
             ));
         };
         match row {
             Row::ServiceClients {
-                subnet, network, ..
-            } if wanted => balancer.set_subnet(cookie, *subnet, *network),
-            Row::ServiceClients { subnet, .. } => balancer.remove_subnet(cookie, *subnet),
+                ns,
+                subnet,
+                network,
+            } if wanted => balancer.set_subnet(ns, cookie, *subnet, *network),
+            Row::ServiceClients { ns, subnet, .. } => balancer.remove_subnet(ns, *subnet),
             Row::Service {
                 network,
                 address,

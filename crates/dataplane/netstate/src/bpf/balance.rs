@@ -23,11 +23,11 @@ use ipnet::IpNet;
 use super::connected_udp;
 use super::object::{File, Hook, Loaded, Program, Source, attached};
 use super::service_maps::{
-    FLAGS, LEAST_CONNECTIONS, STICKY, Services, parse_service_key, service_key, sixteen_bytes,
+    FLAGS, LEAST_CONNECTIONS, STICKY, Services, parse_service_key, service_key, sixteen_bytes, word,
 };
 use super::sys::{self, Map, Target};
 use crate::rendezvous::assign_slots;
-use crate::row::BalancePolicy;
+use crate::row::{BalancePolicy, Ns};
 
 pub(super) static BALANCE: &File = &File(*include_bytes!(concat!(env!("OUT_DIR"), "/balance.o")));
 
@@ -38,6 +38,11 @@ pub struct Balancer {
     subnets: Map,
     services: Arc<Services>,
     load: Map,
+    members: Map,
+    callers: Map,
+    full: Map,
+    /// The namespaces in `subnets`.
+    clients: BTreeMap<(Ns, IpNet), NetnsCookie>,
     /// Wakes the thread that moves connected UDP sockets.
     changed: SyncSender<()>,
 }
@@ -70,6 +75,10 @@ impl Balancer {
             programs,
             subnets: map("subnets")?,
             load: map("load")?,
+            members: map("members")?,
+            callers: map("callers")?,
+            full: map("full")?,
+            clients: BTreeMap::new(),
             changed: connected_udp::start(path.into(), map("flows")?, services.clone())?,
             services,
         };
@@ -99,13 +108,56 @@ impl Balancer {
         self.attach(&self.attached()?)
     }
 
-    pub fn set_subnet(&self, netns: NetnsCookie, subnet: IpNet, network: u32) -> io::Result<()> {
+    pub fn set_subnet(
+        &mut self,
+        ns: &Ns,
+        netns: NetnsCookie,
+        subnet: IpNet,
+        network: u32,
+    ) -> io::Result<()> {
         self.subnets
-            .set(&subnet_key(netns, subnet), &network.to_ne_bytes())
+            .set(&subnet_key(netns, subnet), &network.to_ne_bytes())?;
+        self.clients.insert((ns.clone(), subnet), netns);
+        Ok(())
     }
 
-    pub fn remove_subnet(&self, netns: NetnsCookie, subnet: IpNet) -> io::Result<()> {
-        self.subnets.remove(&subnet_key(netns, subnet))
+    pub fn remove_subnet(&mut self, ns: &Ns, subnet: IpNet) -> io::Result<()> {
+        let netns = self.clients.remove(&(ns.clone(), subnet));
+        netns.map_or(Ok(()), |netns| {
+            self.subnets.remove(&subnet_key(netns, subnet))
+        })
+    }
+
+    /// Returns the namespaces that have connected to backends which are gone, with these backends.
+    /// Forgets them, and the namespaces that are gone themselves.
+    pub fn take_callers(
+        &self,
+        networks: &[u32],
+        gone: &BTreeSet<IpAddr>,
+    ) -> io::Result<BTreeMap<Ns, BTreeSet<IpAddr>>> {
+        let names = BTreeMap::from_iter(self.clients.iter().map(|((ns, _), netns)| (*netns, ns)));
+        let mut callers = BTreeMap::<Ns, BTreeSet<IpAddr>>::new();
+        let mut stale = Vec::new();
+        self.callers.for_each(|key, _| {
+            if let Some((netns, network, backend)) = parse_caller(key)
+                && let Some(&ns) = names.get(&netns)
+            {
+                if !networks.contains(&network) || !gone.contains(&backend) {
+                    return;
+                }
+                callers.entry(ns.clone()).or_default().insert(backend);
+            }
+            stale.push(key.to_vec());
+        })?;
+        for key in stale {
+            self.callers.remove(&key)?;
+        }
+        Ok(callers)
+    }
+
+    /// Returns how often the programs have found a map full.
+    pub fn overflows(&self) -> Option<u64> {
+        word(&self.full.get(&[0; 4]).ok()??, 0)
     }
 
     /// Sets the backends of a service; none removes the service. A socket that connects during the update gets an old or a
@@ -118,18 +170,19 @@ impl Balancer {
         policy: BalancePolicy,
     ) -> io::Result<()> {
         let service = service_key(network, address, 0);
-        let old_value = self.services.value(network, address)?;
-        let old_count = old_value & !FLAGS;
+        let old_count = self.services.value(network, address)? & !FLAGS;
         let all = || backends.iter().copied().collect();
         let (slots, flag) = match policy {
             BalancePolicy::Random => (all(), 0),
             BalancePolicy::Sticky => (assign_slots(backends, STICKY_SLOTS), STICKY),
             BalancePolicy::LeastConnections => (all(), LEAST_CONNECTIONS),
         };
-        let counted = match old_value & LEAST_CONNECTIONS {
-            0 => BTreeSet::new(),
-            _ => self.services.backends(network, address)?,
-        };
+        let former = self.services.backends(network, address)?;
+        let members = BTreeSet::from_iter(slots.iter().copied());
+        let own = sixteen_bytes(address);
+        for member in &members {
+            self.members.set(&backend_key(network, *member), &own)?;
+        }
         let maps = &self.services;
         for (i, backend) in (0..).zip(&slots) {
             let key = service_key(network, address, i);
@@ -145,8 +198,13 @@ impl Balancer {
         }
         // A full channel means that the thread has yet to look.
         let _ = self.changed.try_send(());
-        for backend in counted.difference(backends) {
-            self.load.remove(&load_key(network, *backend))?;
+        for backend in former.difference(&members) {
+            let key = backend_key(network, *backend);
+            // A task of another service may have the address already.
+            if self.members.get(&key)?.is_none_or(|service| service == own) {
+                self.members.remove(&key)?;
+                self.load.remove(&key)?;
+            }
         }
         Ok(())
     }
@@ -203,7 +261,12 @@ pub(super) fn subnet_key(netns: NetnsCookie, subnet: IpNet) -> [u8; 28] {
     key
 }
 
-pub(super) fn load_key(network: u32, backend: IpAddr) -> Vec<u8> {
+pub(super) fn parse_caller(key: &[u8]) -> Option<(NetnsCookie, u32, IpAddr)> {
+    let (network, backend) = parse_service_key(key.get(8..)?)?;
+    Some((word(key, 0)?, network, backend))
+}
+
+pub(super) fn backend_key(network: u32, backend: IpAddr) -> Vec<u8> {
     [&network.to_ne_bytes()[..], &sixteen_bytes(backend)].concat()
 }
 
@@ -225,11 +288,15 @@ mod tests {
         });
         let expected = [
             "pontoon_backend 1 24 16 131072 1",
+            "pontoon_callers 1 28 1 262144 1",
             "pontoon_flows 1 8 44 65536 1",
+            "pontoon_full 2 4 8 1 0",
             "pontoon_load 1 20 4 65536 1",
+            "pontoon_members 1 20 16 131072 1",
             "pontoon_open 1 8 20 131072 1",
             "pontoon_peers 9 24 16 16384 0",
             "pontoon_service 1 24 4 16384 1",
+            "pontoon_session 1 8 160 65536 1",
             "pontoon_subnets 11 28 4 65536 1",
         ];
         assert_eq!(shapes.collect::<Vec<_>>(), expected);

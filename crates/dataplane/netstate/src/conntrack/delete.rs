@@ -10,7 +10,7 @@ use rustix::io::Errno;
 
 use super::attributes::{
     DELETE, DESTINATION_PORT, FILTER, GET, GET_STATS, ID, NFGENMSG, ORIGINAL, PROTOCOL, REPLY,
-    STATS_ENTRIES, TUPLE_IP, TUPLE_PROTOCOL, family, source_address,
+    STATS_ENTRIES, STATUS, TUPLE_IP, TUPLE_PROTOCOL, family, source_address,
 };
 use crate::netlink::wire::{self, Msg, attr};
 use crate::netlink::{Nack, Socket};
@@ -23,6 +23,8 @@ pub enum ConntrackFilter {
     /// UDP packets sent to this address and a port from the first to the last. An unspecified address stands for all
     /// addresses of its family.
     UdpPorts(IpAddr, u16, u16),
+    /// The same, without the flows whose destination is translated.
+    UntranslatedUdpPorts(IpAddr, u16, u16),
 }
 
 // Bits that say which fields of a tuple to compare (net/netfilter/nf_conntrack_netlink.c).
@@ -32,6 +34,8 @@ const BY_PROTOCOL: u32 = 1 << 3;
 const BY_DESTINATION_PORT: u32 = 1 << 5;
 
 const UDP: u8 = 17;
+/// A bit of an entry's status.
+const DST_NAT: u32 = 1 << 5;
 
 /// Up to this size the whole table is dumped once and filtered here.
 ///
@@ -51,7 +55,7 @@ struct Tuple {
 impl ConntrackFilter {
     fn address(&self) -> IpAddr {
         match self {
-            Self::Address(ip) | Self::UdpPorts(ip, ..) => *ip,
+            Self::Address(ip) | Self::UdpPorts(ip, ..) | Self::UntranslatedUdpPorts(ip, ..) => *ip,
         }
     }
 
@@ -65,7 +69,7 @@ impl ConntrackFilter {
                 };
                 vec![(ORIGINAL, from), (REPLY, from)]
             }
-            Self::UdpPorts(ip, first, last) => {
+            Self::UdpPorts(ip, first, last) | Self::UntranslatedUdpPorts(ip, first, last) => {
                 let to = Tuple {
                     destination: Some(ip).filter(|ip| !ip.is_unspecified()),
                     udp_ports: Some((first, last)),
@@ -133,20 +137,23 @@ fn message(kind: u16, family: u8) -> Msg {
     Msg::new(kind, 0, &[family, 0, 0, 0])
 }
 
-/// Deletes the selected connections in the socket's namespace and returns how many there were.
-pub fn delete(socket: &mut Socket, filters: &[ConntrackFilter]) -> Result<usize, Nack> {
+/// Deletes the selected connections in the socket's namespace and returns how many there were. `each` gets their attributes.
+pub fn delete(
+    socket: &mut Socket,
+    filters: &[ConntrackFilter],
+    mut each: impl FnMut(&[u8]),
+) -> Result<usize, Nack> {
     let selected = filters.iter().flat_map(|filter| {
-        let address = filter.address();
         let tuples = filter.tuples().into_iter();
-        tuples.map(move |(direction, tuple)| (address, direction, tuple))
+        tuples.map(move |(direction, tuple)| (filter, direction, tuple))
     });
-    let selected: Vec<(IpAddr, u16, Tuple)> = selected.collect();
+    let selected: Vec<(&ConntrackFilter, u16, Tuple)> = selected.collect();
     let mut found = Vec::new();
     if selected.len() > 1 && count(socket)? <= SMALL_TABLE {
         found = socket.dump(Msg::new(GET, 0, &[0; NFGENMSG]))?;
     } else {
-        for (address, direction, tuple) in &selected {
-            let mut request = message(GET, family(*address));
+        for (filter, direction, tuple) in &selected {
+            let mut request = message(GET, family(filter.address()));
             tuple.put(&mut request, *direction);
             found.extend(socket.dump(request)?);
         }
@@ -156,8 +163,12 @@ pub fn delete(socket: &mut Socket, filters: &[ConntrackFilter]) -> Result<usize,
         let Some((&[kind, ..], body)) = body.split_first_chunk::<NFGENMSG>() else {
             continue;
         };
-        let matches = selected.iter().any(|(address, direction, tuple)| {
-            family(*address) == kind
+        let status = attr(body, STATUS).and_then(wire::be32).unwrap_or(0);
+        let matches = selected.iter().any(|(filter, direction, tuple)| {
+            let is_spared = status & DST_NAT != 0
+                && matches!(filter, ConntrackFilter::UntranslatedUdpPorts(..));
+            !is_spared
+                && family(filter.address()) == kind
                 && attr(body, *direction).is_some_and(|found| tuple.matches(found))
         });
         // Tuple and id together identify this very connection, not a later one with the same tuple.
@@ -168,6 +179,7 @@ pub fn delete(socket: &mut Socket, filters: &[ConntrackFilter]) -> Result<usize,
             });
             delete.put(ID, id);
             deletions.push(delete);
+            each(body);
         }
     }
     let mut deleted = 0;

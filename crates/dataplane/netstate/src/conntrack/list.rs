@@ -13,6 +13,7 @@ use crate::netlink::{Nack, Socket};
 const SEEN_REPLY: u32 = 2;
 const INFO_TCP: u16 = 1;
 const TCP_STATE: u16 = 1;
+const ESTABLISHED: u8 = 3;
 const TIME_WAIT: u8 = 7;
 const CLOSE: u8 = 8;
 
@@ -23,6 +24,8 @@ pub struct Entry {
     /// Source and destination of a reply, before any translation.
     pub reply: (SocketAddr, SocketAddr),
     pub is_answered: bool,
+    /// It is TCP, and neither side has closed it.
+    pub is_established: bool,
 }
 
 pub fn list(socket: &mut Socket) -> Result<Vec<Entry>, Nack> {
@@ -37,7 +40,7 @@ pub fn list(socket: &mut Socket) -> Result<Vec<Entry>, Nack> {
         .collect())
 }
 
-fn parse(body: &[u8]) -> Option<Entry> {
+pub fn parse(body: &[u8]) -> Option<Entry> {
     let state = attr(body, PROTOCOL_INFO).and_then(|info| attr(attr(info, INFO_TCP)?, TCP_STATE));
     if matches!(state, Some([TIME_WAIT | CLOSE])) {
         return None;
@@ -48,5 +51,6 @@ fn parse(body: &[u8]) -> Option<Entry> {
         original: parse_tuple(original)?,
         reply: parse_tuple(attr(body, REPLY)?)?,
         is_answered: wire::be32(attr(body, STATUS)?)? & SEEN_REPLY != 0,
+        is_established: state == Some(&[ESTABLISHED]),
     })
 }

@@ -34,6 +34,8 @@ const META_OIFKIND: u32 = 27;
 const CT_STATE: u32 = 0;
 const CT_STATUS: u32 = 2;
 const CT_MARK: u32 = 3;
+const CT_ZONE: u32 = 17;
+const CT_ORIGINAL: u8 = 0;
 /// The bits for established and related in `ct state`.
 const ESTABLISHED_RELATED: u32 = 2 | 4;
 /// The bit in `ct status` for a translated destination.
@@ -67,6 +69,10 @@ pub(super) const TRANSPORT: u32 = 2;
 /// Offset from the start of the UDP header.
 pub(super) const VXLAN_VNI: u32 = 12;
 
+const RT_NEXTHOP4: u32 = 1;
+const RT_NEXTHOP6: u32 = 2;
+
+const FIB_RESULT_OIFNAME: u32 = 2;
 const FIB_RESULT_ADDRTYPE: u32 = 3;
 const FIB_SADDR: u32 = 1;
 const FIB_DADDR: u32 = 2;
@@ -86,6 +92,8 @@ enum Location {
     Payload { base: u32, offset: u32 },
     Meta(u32),
     Ct(u32),
+    Route(u32),
+    ReturnLink,
 }
 
 /// Size of a [`Word`].
@@ -121,7 +129,11 @@ impl Field {
             Field::EtherType | Field::ArpOperation => Type::Port,
             Field::ArpTarget => Type::Ipv4,
             Field::Icmp6Type => Type::Protocol,
-            Field::NdpTarget => Type::Ipv6,
+            Field::NdpTarget | Field::Nexthop { v6: true } => Type::Ipv6,
+            Field::Nexthop { v6: false } => Type::Ipv4,
+            Field::QuotedProtocol { .. } => Type::Protocol,
+            Field::QuotedSport { .. } | Field::QuotedDport { .. } => Type::Port,
+            Field::ReturnLink => Type::Ifname,
         }
     }
 
@@ -153,6 +165,11 @@ impl Field {
             Field::OifKind => Location::Meta(META_OIFKIND),
             Field::MetaMark => Location::Meta(META_MARK),
             Field::CtMark => Location::Ct(CT_MARK),
+            Field::QuotedProtocol { v6 } => payload(TRANSPORT, if v6 { 14 } else { 17 }),
+            Field::QuotedSport { v6 } => payload(TRANSPORT, if v6 { 48 } else { 28 }),
+            Field::QuotedDport { v6 } => payload(TRANSPORT, if v6 { 50 } else { 30 }),
+            Field::Nexthop { v6 } => Location::Route(if v6 { RT_NEXTHOP6 } else { RT_NEXTHOP4 }),
+            Field::ReturnLink => Location::ReturnLink,
         }
     }
 }
@@ -262,6 +279,14 @@ impl Writer<'_> {
             Location::Ct(key) => self.expr("ct", |m| {
                 m.be32(1, reg).be32(2, key);
             }),
+            Location::Route(key) => self.expr("rt", |m| {
+                m.be32(1, reg).be32(2, key);
+            }),
+            Location::ReturnLink => self.expr("fib", |m| {
+                m.be32(1, reg)
+                    .be32(2, FIB_RESULT_OIFNAME)
+                    .be32(3, FIB_SADDR);
+            }),
         }
     }
 
@@ -286,6 +311,8 @@ impl Writer<'_> {
             Location::Ct(key) => self.expr("ct", |m| {
                 m.be32(2, key).be32(4, REG32);
             }),
+            // No statement writes to these.
+            Location::Route(_) | Location::ReturnLink => {}
         }
     }
 
@@ -335,6 +362,17 @@ impl Writer<'_> {
         });
         self.mask(REG32, &bits.to_ne_bytes());
         self.cmp(CMP_NEQ, REG32, &[0; 4]);
+    }
+
+    fn load_tcp_flags(&mut self, bits: u8) {
+        self.load(Field::L4Proto, REG32);
+        self.cmp(CMP_EQ, REG32, &[TCP]);
+        let flags = Location::Payload {
+            base: TRANSPORT,
+            offset: TCP_FLAGS,
+        };
+        self.load_from(flags, 1, REG32);
+        self.mask(REG32, &[bits]);
     }
 
     /// Translates to a fixed address.
@@ -534,14 +572,7 @@ impl Writer<'_> {
                 self.store(to.location(), WORD, None);
             }
             Statement::ClampMss(size) => {
-                self.load(Field::L4Proto, REG32);
-                self.cmp(CMP_EQ, REG32, &[TCP]);
-                let flags = Location::Payload {
-                    base: TRANSPORT,
-                    offset: TCP_FLAGS,
-                };
-                self.load_from(flags, 1, REG32);
-                self.mask(REG32, &[SYN]);
+                self.load_tcp_flags(SYN);
                 self.cmp(CMP_EQ, REG32, &[SYN]);
                 self.immediate(REG32, &size.to_be_bytes());
                 self.expr("exthdr", |m| {
@@ -598,6 +629,44 @@ impl Writer<'_> {
                     m.str(1, name).be32(3, operation).be32(4, REG32);
                 });
             }
+            Statement::RememberEntry { key, data, map, .. }
+            | Statement::ForgetEntry { key, data, map } => {
+                find_set(key, map, &set)?;
+                let data_reg = self.load_key(key);
+                self.load(*data, data_reg);
+                self.expr("dynset", |m| {
+                    m.str(1, map).be32(4, REG32).be32(5, data_reg);
+                    if let Statement::RememberEntry { seconds, .. } = statement {
+                        let milliseconds = u64::from(*seconds) * 1000;
+                        m.be32(3, NFT_DYNSET_OP_UPDATE)
+                            .put(6, &milliseconds.to_be_bytes());
+                    } else {
+                        m.be32(3, NFT_DYNSET_OP_DELETE);
+                    }
+                });
+            }
+            Statement::DupMap { key, map } => {
+                find_set(key, map, &set)?;
+                self.load_key(key);
+                self.lookup(map, Some(REG32), false);
+                self.expr("dup", |m| {
+                    m.be32(1, REG32);
+                });
+            }
+            Statement::AnyTcpFlag(bits) => {
+                self.load_tcp_flags(*bits);
+                self.cmp(CMP_NEQ, REG32, &[0]);
+            }
+            Statement::ZoneBySender => {
+                let sender = Location::Payload {
+                    base: LINK_LAYER,
+                    offset: 10,
+                };
+                self.load_from(sender, 2, REG32);
+                self.expr("ct", |m| {
+                    m.be32(2, CT_ZONE).u8(3, CT_ORIGINAL).be32(4, REG32);
+                });
+            }
         }
         Ok(())
     }
@@ -643,6 +712,14 @@ pub fn has_lost_port_offset(expressions: &[u8]) -> bool {
             && number(5) != number(6)
             && number(7) & NF_NAT_RANGE_PROTO_OFFSET == 0
     })
+}
+
+/// Returns the packets that the counter among a rule's expressions has counted.
+pub fn counted_packets(expressions: &[u8]) -> Option<u64> {
+    let (_, counter) = wire::attrs(expressions).find(|(_, item)| {
+        wire::attr(item, NFTA_EXPR_NAME).map(wire::text).as_deref() == Some("counter")
+    })?;
+    wire::be64(wire::attr(wire::attr(counter, NFTA_EXPR_DATA)?, 2)?)
 }
 
 fn netmask(prefix: &IpNet) -> Vec<u8> {

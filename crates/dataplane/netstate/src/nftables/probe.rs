@@ -1,7 +1,7 @@
 //! Asks which chains and statements the kernel supports. Each probe adds a table and deletes it in
 //! one transaction, so no packet sees it.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::messages;
 use crate::netlink::Socket;
@@ -57,6 +57,12 @@ impl Probe<'_> {
         Unsupported {
             fib: [Family::Ip, Family::Ip6].map(|family| !self.has_statement(family, fib.clone())),
             payload_writes: !self.has_statement(Family::Ip, write),
+            dup: [
+                !self.has_statement(Family::Ip, Statement::Dup(Ipv4Addr::LOCALHOST.into())),
+                !self.has_statement(Family::Ip6, Statement::Dup(Ipv6Addr::LOCALHOST.into())),
+            ],
+            zones: !self.has_statement(Family::Ip, Statement::ZoneBySender),
+            demux_after_nat: kernel_version() < vec![6, 7],
         }
     }
 
@@ -101,4 +107,13 @@ impl Probe<'_> {
         steps.extend([add_rule, messages::delete_table(&table)]);
         self.socket.transact(&messages::transaction(steps)).is_ok()
     }
+}
+
+fn kernel_version() -> Vec<u32> {
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    release
+        .split(['.', '-'])
+        .map_while(|part| part.parse().ok())
+        .collect()
 }

@@ -71,6 +71,22 @@ pub fn table(socket: &mut Socket, table: &Table) -> Result<Option<ObservedTable>
     Ok(Some(seen))
 }
 
+/// Reads the elements that rules have added to a set.
+pub fn dynamic_elements(socket: &mut Socket, set: &Set) -> Result<Vec<Element>, Nack> {
+    Ok(elements(set, &set_elements(socket, &set.table, &set.name)?))
+}
+
+/// Adds up the counters in a table's rules.
+pub fn counted_packets(socket: &mut Socket, table: &Table) -> Result<u64, Nack> {
+    let rules = dump(socket, request(table, m::GETRULE))?;
+    let expressions = rules
+        .iter()
+        .filter_map(|(_, body)| field(body, m::RULE_EXPRESSIONS));
+    Ok(expressions
+        .filter_map(super::expressions::counted_packets)
+        .sum())
+}
+
 /// Lists all tables of a namespace.
 pub fn tables(socket: &mut Socket, ns: &Ns) -> Result<Vec<Table>, Nack> {
     let replies = dump(socket, m::message(m::GETTABLE, 0, 0))?;

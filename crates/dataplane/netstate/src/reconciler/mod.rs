@@ -25,6 +25,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Mode, Outcome};
 use crate::bpf::Balancer;
+use crate::challenge::challenge;
 use crate::conntrack::delete::{self, ConntrackFilter};
 use crate::desired::{Change, Desired, OwnerRows};
 use crate::error::{Error, missing_link_kind};
@@ -37,6 +38,7 @@ use crate::nftables::probe::Probe;
 use crate::report::{FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
+use crate::service_flows::GoneAddresses;
 
 /// The most jobs to run before looking at notifications.
 const JOBS_AT_ONCE: usize = 64;
@@ -69,6 +71,7 @@ pub struct Counters {
     pub applied: AtomicU64,
     pub healed: AtomicU64,
     pub failed: AtomicU64,
+    pub overflows: AtomicU64,
 }
 
 impl Counters {
@@ -78,6 +81,7 @@ impl Counters {
             applied: self.applied.load(Ordering::Relaxed),
             healed: self.healed.load(Ordering::Relaxed),
             failed: self.failed.load(Ordering::Relaxed),
+            overflows: self.overflows.load(Ordering::Relaxed),
         }
     }
 }
@@ -121,6 +125,8 @@ pub struct Reconciler {
     kernel: Kernel,
     desired: Desired,
     counters: Arc<Counters>,
+    /// The counts of full tables that have been reported.
+    overflows: BTreeMap<String, u64>,
     /// Whether to remove objects that are ours but that nobody has declared. False after a start, until all owners have
     /// declared their rows again.
     remove_undeclared: bool,
@@ -185,6 +191,7 @@ impl Reconciler {
             },
             desired: Desired::default(),
             counters,
+            overflows: BTreeMap::new(),
             remove_undeclared: false,
             forwarding_restrictions: Default::default(),
             host_firewall: None,
@@ -255,6 +262,7 @@ impl Reconciler {
             if now >= next_audit.max(self.paused_until) {
                 self.host_firewall.iter().for_each(Keeper::audit);
                 self.reattach_programs();
+                self.report_overflows();
                 // Elements of sets may have changed.
                 self.kernel.follow_firewall(&self.desired);
                 self.start_audit_if_due(now);
@@ -405,7 +413,41 @@ impl Reconciler {
         let what = "cannot delete conntrack entries";
         let namespace = self.kernel.namespaces.get(ns)?;
         let socket = namespace.netfilter().map_err(|e| Error::new(what, e))?;
-        delete::delete(socket, filters).map_err(|nack| Error::new(what, nack.errno))
+        let mut lost = Vec::new();
+        let note = |attributes: &[u8]| {
+            if let Some(entry) = crate::conntrack::list::parse(attributes)
+                && entry.is_established
+                && entry.original.1 != entry.reply.0
+                && filters.contains(&ConntrackFilter::Address(entry.reply.0.ip()))
+            {
+                lost.push(entry.original);
+            }
+        };
+        let count =
+            delete::delete(socket, filters, note).map_err(|nack| Error::new(what, nack.errno))?;
+        challenge(namespace, &lost).map_err(|e| Error::new("cannot reset connections", e))?;
+        Ok(count)
+    }
+
+    pub fn reset_service_flows(&mut self, gone: &GoneAddresses) -> Result<(), Error> {
+        let reset = self.kernel.reset_service_flows(&self.desired, gone);
+        reset.map_err(|e| Error::new("cannot reset connections", e))
+    }
+
+    fn report_overflows(&mut self) {
+        let counts = self.kernel.service_overflows(&self.desired);
+        for (table, total) in &counts {
+            let times = total.saturating_sub(self.overflows.get(table).copied().unwrap_or(0));
+            if times > 0 {
+                tracing::warn!(
+                    table,
+                    times,
+                    "a table of load balancing was full: some flows may move or hang when their service's tasks change"
+                );
+                self.counters.overflows.fetch_add(times, Ordering::Relaxed);
+            }
+        }
+        self.overflows = counts;
     }
 
     /// Replaces the rows of these owners. If that fails, everything is undone.

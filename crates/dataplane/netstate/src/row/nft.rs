@@ -7,11 +7,17 @@ use super::ns::Ns;
 /// Statements that a kernel refuses, and for which rules have a fallback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unsupported {
-    /// [`Statement::FibLocal`], for IPv4 and for IPv6. Some kernels of WSL 2 lack its modules.
+    /// [`Statement::FibLocal`] and [`Field::ReturnLink`], for IPv4 and for IPv6. Some kernels of WSL 2 lack its modules.
     pub fib: [bool; 2],
     /// [`Statement::SetPort`], [`Statement::Rewrite`], and [`Statement::Copy`] to a MAC. Recent
     /// kernels forbid them in a user namespace.
     pub payload_writes: bool,
+    /// [`Statement::DupMap`], for IPv4 and for IPv6.
+    pub dup: [bool; 2],
+    /// [`Statement::ZoneBySender`]
+    pub zones: bool,
+    /// Before Linux 6.7, early demux gives a packet to the socket of its former source port if NAT changes that at the input hook.
+    pub demux_after_nat: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -172,6 +178,22 @@ pub enum Field {
     Icmp6Type,
     /// The address that a neighbour solicitation asks for.
     NdpTarget,
+    /// The protocol and ports of the packet that an ICMP error quotes, if that has no options or extension headers.
+    QuotedProtocol {
+        v6: bool,
+    },
+    QuotedSport {
+        v6: bool,
+    },
+    QuotedDport {
+        v6: bool,
+    },
+    /// `rt nexthop`, which a packet has once it is routed.
+    Nexthop {
+        v6: bool,
+    },
+    /// `fib saddr oifname`: the link by which a reply would leave.
+    ReturnLink,
 }
 
 /// Four bytes of a packet or of its metadata, for [`Statement::Copy`].
@@ -324,4 +346,27 @@ pub enum Statement {
         key: Vec<Field>,
         set: String,
     },
+    /// `update @map { a . b timeout seconds : data }`. An existing entry keeps its data.
+    RememberEntry {
+        key: Vec<Field>,
+        data: Field,
+        map: String,
+        seconds: u32,
+    },
+    /// `delete @map { a . b : data }`. The kernel demands data, and ignores it.
+    ForgetEntry {
+        key: Vec<Field>,
+        data: Field,
+        map: String,
+    },
+    /// `dup to a . b map @map`
+    DupMap {
+        key: Vec<Field>,
+        map: String,
+    },
+    /// `tcp flags & bits != 0`
+    AnyTcpFlag(u8),
+    /// `ct original zone set @ll,80,16`: tracks requests apart by the last two bytes of their source MAC. The chain must have the
+    /// priority raw.
+    ZoneBySender,
 }

@@ -233,6 +233,14 @@ impl Display for Field {
             Field::ArpTarget => "arp daddr ip",
             Field::Icmp6Type => "@nh,320,8",
             Field::NdpTarget => "@nh,384,128",
+            Field::QuotedProtocol { v6: false } => "@th,136,8",
+            Field::QuotedProtocol { v6: true } => "@th,112,8",
+            Field::QuotedSport { v6: false } => "@th,224,16",
+            Field::QuotedSport { v6: true } => "@th,384,16",
+            Field::QuotedDport { v6: false } => "@th,240,16",
+            Field::QuotedDport { v6: true } => "@th,400,16",
+            Field::Nexthop { .. } => "rt nexthop",
+            Field::ReturnLink => "fib saddr oifname",
         })
     }
 }
@@ -339,16 +347,40 @@ impl Display for Statement {
                 write!(f, "{} {port} set {to}", Value::Protocol(*protocol))
             }
             Statement::Rewrite { field, to } => write!(f, "{field} set {to}"),
-            Statement::Remember { key, set } => change_set(f, "update", key, set),
-            Statement::Forget { key, set } => change_set(f, "delete", key, set),
+            Statement::Remember { key, set } => change_set(f, "update", key, set, ""),
+            Statement::Forget { key, set } => change_set(f, "delete", key, set, ""),
+            Statement::RememberEntry {
+                key,
+                data,
+                map,
+                seconds,
+            } => change_set(
+                f,
+                "update",
+                key,
+                map,
+                &format!(" timeout {seconds}s : {data}"),
+            ),
+            Statement::ForgetEntry { key, data, map } => {
+                change_set(f, "delete", key, map, &format!(" : {data}"))
+            }
+            Statement::DupMap { key, map } => nat_from_map(f, "dup", key, map),
+            Statement::AnyTcpFlag(bits) => write!(f, "tcp flags & {bits:#x} != 0"),
+            Statement::ZoneBySender => f.write_str("ct original zone set @ll,80,16"),
         }
     }
 }
 
-fn change_set(f: &mut Formatter<'_>, verb: &str, key: &[Field], set: &str) -> fmt::Result {
+fn change_set(
+    f: &mut Formatter<'_>,
+    verb: &str,
+    key: &[Field],
+    set: &str,
+    rest: &str,
+) -> fmt::Result {
     write!(f, "{verb} @{set} {{ ")?;
     concatenation(f, key)?;
-    f.write_str(" }")
+    write!(f, "{rest} }}")
 }
 
 fn nat_from_map(f: &mut Formatter<'_>, verb: &str, key: &[Field], map: &str) -> fmt::Result {

@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
-use super::names::update_names_soon;
+use super::names::{update_names, update_names_soon};
 use super::policy_filter::keep_filters;
 use crate::context::Context;
 use crate::desired::peer_rows;
@@ -33,7 +33,7 @@ impl Controller {
 
     pub(super) async fn set_peers(&self, network: &str, mut peers: Changes<RemoteEndpoint>) {
         let context = &self.0;
-        let _locks = context.lock_network_rows(&[network.to_owned()]).await;
+        let locks = context.lock_network_rows(&[network.to_owned()]).await;
         let (changed, gone) = {
             let mut state = context.state();
             let remote = state.remote.entry(network.to_owned()).or_default();
@@ -71,6 +71,17 @@ impl Controller {
         let changed = Vec::from_iter(changed.into_iter().flatten());
         let stored = async { store(context, PEERS, network, &peers) };
         tokio::join!(biased; apply_peers(context, network, &changed), stored);
+        let addresses = changed.iter().map(IpNet::addr);
+        let was_refusing = context
+            .state()
+            .networks
+            .services_mut(network)
+            .is_some_and(|services| services.mark_refusing(addresses));
+        drop(locks);
+        // Otherwise a client that is reset could be sent to the same task again.
+        if was_refusing || !gone.is_empty() {
+            update_names(context, &[network.to_owned()]).await;
+        }
         if !gone.is_empty() {
             end_connections_to(context, network, &gone).await;
         }
@@ -117,9 +128,9 @@ impl Controller {
             stale.map(ToString::to_string).collect()
         };
         self.note_identities(network, stale.iter().map(|id| (id.clone(), None)).collect());
-        self.set_peers(network, stale.iter().map(|id| (id.clone(), None)).collect())
+        self.note_names(network, stale.iter().map(|id| (id.clone(), None)).collect());
+        self.set_peers(network, stale.into_iter().map(|id| (id, None)).collect())
             .await;
-        self.note_names(network, stale.into_iter().map(|id| (id, None)).collect());
         // Also without a change: an exchange that was dropped may have noted names and not applied them.
         update_names_soon(&self.0, network);
     }

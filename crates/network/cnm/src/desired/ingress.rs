@@ -93,6 +93,17 @@ pub(super) fn ingress_task_rows(
     let (Some(ports), Some(driver)) = (ports, state.tunnel_driver(network)) else {
         return Vec::new();
     };
+    let overlapping = |at: &Endpoint, v6: bool, ports: &[Mapping]| {
+        let others = sandbox
+            .endpoints
+            .iter()
+            .filter(|e| e.id != at.id && !e.is_gateway);
+        let addresses = others.filter_map(|other| other.address(v6));
+        Vec::from_iter(
+            addresses
+                .flat_map(|other| driver.overlapping_client_rows(&at.ifname, other, ports, ns)),
+        )
+    };
     let rows_at = |own: IpNet| {
         let v6 = own.addr().is_ipv6();
         let gateway = state.gateway_of(sandbox, v6);
@@ -100,14 +111,28 @@ pub(super) fn ingress_task_rows(
         let reply_from = gateway.unwrap_or(own).addr();
         let reply_from = state.host.egress_chains.then_some(reply_from);
         let ports = ingress_mappings(ports, own.addr());
-        driver.ingress_task_rows(network, endpoint, own, &ports, reply_from, ns)
+        let mut rows = driver.ingress_task_rows(network, endpoint, own, &ports, reply_from, ns);
+        rows.extend(overlapping(endpoint, v6, &ports));
+        rows
     };
     let mut rows: Vec<Row> = endpoint.addresses().flat_map(rows_at).collect();
-    if let Some(gateway) = sandbox.endpoints.iter().find(|e| e.is_gateway) {
+    if let Some(gateway) = sandbox.endpoints.iter().find(|e| e.is_gateway)
+        && let Ok(bridge) = state.network(&gateway.network)
+    {
         let direct = Vec::from_iter(direct_ports(sandbox).cloned());
         for own in gateway.ips() {
-            rows.extend(driver.direct_task_rows(gateway, own, &ingress_mappings(&direct, own), ns));
+            let ports = ingress_mappings(&direct, own);
+            rows.extend(driver.direct_task_rows(bridge, gateway, own, &ports, ns, &state.host));
+            rows.extend(overlapping(gateway, own.is_ipv6(), &ports));
         }
+    }
+    if state.host.unsupported.demux_after_nat {
+        // It applies to IPv6 too.
+        rows.push(Row::Sysctl {
+            ns: ns.clone(),
+            key: "net/ipv4/ip_early_demux".into(),
+            value: "0".into(),
+        });
     }
     rows.sort();
     rows.dedup();

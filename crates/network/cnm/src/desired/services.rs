@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
-use netstate::OwnerRows;
+use netstate::{BalancePolicy, OwnerRows, Row};
 
 use super::ingress::ingress_rows;
-use crate::model::Network;
+use crate::model::{Filtering, Network, Service};
 use crate::state::{DesiredRows, OutOfDate, PortRange, ServiceChanges, ServiceKey, State};
 
 /// Rows of services that have changed, by network. They have to be committed or reverted, depending on whether the kernel
@@ -15,9 +16,7 @@ impl ChangedServices {
     pub fn find(state: &mut State, networks: &[String]) -> Self {
         let changes = networks.iter().filter_map(|id| {
             let out_of_date = state.networks.services_mut(id)?.take_out_of_date();
-            let entry = state.networks.get(id)?;
-            let desired = service_rows(state, &entry.network, &out_of_date);
-            Some((id.clone(), entry.services.changes(out_of_date, desired)))
+            Some((id.clone(), changes(state, id, out_of_date)?))
         });
         Self(changes.collect())
     }
@@ -28,9 +27,7 @@ impl ChangedServices {
             return None;
         }
         let out_of_date = state.networks.services_mut(id)?.take_batch(count)?;
-        let entry = state.networks.get(id)?;
-        let desired = service_rows(state, &entry.network, &out_of_date);
-        let changes = entry.services.changes(out_of_date, desired);
+        let changes = changes(state, id, out_of_date)?;
         Some(Self([(id.to_owned(), changes)].into()))
     }
 
@@ -58,6 +55,55 @@ impl ChangedServices {
             }
         }
     }
+}
+
+fn changes(state: &mut State, id: &str, mut out_of_date: OutOfDate) -> Option<ServiceChanges> {
+    let entry = state.networks.get(id)?;
+    let mut desired = service_rows(state, &entry.network, &out_of_date);
+    let mut refusing = Vec::new();
+    for key in &out_of_date.keys {
+        let owner = key.owner(id);
+        if let ServiceKey::Address(address) = *key
+            && desired.get(&owner).is_none_or(|new| new.rows.is_empty())
+            && entry.services.has_rows(&owner)
+            && let Some(rows) = refusal_rows(state, &entry.network, address)
+        {
+            desired.insert(owner, DesiredRows::new(rows));
+            refusing.push(address);
+        }
+    }
+    let services = state.networks.services_mut(id)?;
+    for oldest in services.set_refusing(&out_of_date, refusing) {
+        let key = ServiceKey::Address(oldest);
+        desired.insert(key.owner(id), DesiredRows::default());
+        // So it is tried again if the kernel refuses the change.
+        out_of_date.keys.insert(key);
+    }
+    Some(services.changes(out_of_date, desired))
+}
+
+/// Rows that refuse connections to a service without tasks, unless an endpoint has its address by now.
+fn refusal_rows(state: &State, network: &Network, address: IpAddr) -> Option<Vec<Row>> {
+    let id = &network.id;
+    let is_local = state
+        .endpoints_on(id)
+        .any(|(_, endpoint)| endpoint.has(&address));
+    let is_remote = state.peer_at(id, address).is_some();
+    // A policy would drop the connection, which takes longer to fail than an ARP request without an answer.
+    let is_filtered = state.filtering.get(id) == Some(&Filtering::Enforce);
+    if is_local || is_remote || is_filtered || !state.is_in_use(id) {
+        return None;
+    }
+    let service = Service {
+        address,
+        policy: BalancePolicy::Random,
+        backends: BTreeMap::new(),
+    };
+    Some(
+        state
+            .tunnel_driver(network)?
+            .service_rows(network, &service, &state.host),
+    )
 }
 
 /// Rows by owner that lead to services from this host. There are none unless this host has an endpoint on the network.

@@ -34,6 +34,10 @@ pub struct Endpoint {
     /// The answer of the plugin that drives the network; `None` until it has answered.
     #[serde(default)]
     pub joined: Option<Joined>,
+    /// Whether the routing mesh's requests are tracked apart for each node. Endpoints of release 0.4.0 go on without that, because
+    /// their open connections are in no zone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_conntrack_zones: bool,
 }
 
 impl disk::json::Record for Endpoint {

@@ -79,6 +79,7 @@ pub(crate) fn new_endpoint(
         settings,
         service: None,
         is_gateway: false,
+        has_conntrack_zones: network.ingress && !state.host.unsupported.zones,
         attached: false,
         joined: None,
     };

@@ -2,12 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use netstate::{ConntrackFilter, Ns};
+use netstate::{ConntrackFilter, GoneAddresses, Ns};
 
 use crate::context::Context;
-use crate::model::Sandbox;
+use crate::model::{Network, Sandbox, Scope};
 use crate::ports::open_all;
-use crate::state::PortRange;
+use crate::state::{PortRange, State};
 
 const ANY: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -36,10 +36,12 @@ pub(crate) async fn update_ingress(
 }
 
 /// Deletes connection tracking entries of UDP ports, so that clients that keep sending reach the routing mesh.
+/// Flows that have a task stay: after a restart of the daemon, all ports count as new.
 async fn redirect_udp(context: &Context, ports: &[PortRange]) {
     let udp = ports.iter().filter(|(protocol, ..)| protocol == "udp");
-    let filters = udp
-        .flat_map(|(_, first, last)| ANY.map(|any| ConntrackFilter::UdpPorts(any, *first, *last)));
+    let filters = udp.flat_map(|(_, first, last)| {
+        ANY.map(|any| ConntrackFilter::UntranslatedUdpPorts(any, *first, *last))
+    });
     let filters: Vec<_> = filters.collect();
     if !filters.is_empty() {
         end_ingress_connections(context, filters.clone()).await;
@@ -71,13 +73,41 @@ async fn reserve(context: &Context, port: PortRange) {
     context.state().ingress_ports.hold(&port, sockets);
 }
 
-/// Ends connections through the routing mesh to addresses that no longer exist, so that clients reach other tasks when they try again.
+/// Resets the connections that were balanced to addresses which no longer exist, so that their clients connect to other tasks.
 pub(crate) async fn end_connections_to(context: &Context, network: &str, gone: &[IpAddr]) {
-    let is_ingress = context.state().network(network).is_ok_and(|n| n.ingress);
-    if is_ingress {
+    let Ok(network) = context.state().network(network).cloned() else {
+        return;
+    };
+    if network.ingress {
         let filters = gone.iter().copied().map(ConntrackFilter::Address);
-        end_ingress_connections(context, filters.collect()).await;
+        return end_ingress_connections(context, filters.collect()).await;
     }
+    let Some(gone) = unclaimed(&context.state(), &network, gone) else {
+        return;
+    };
+    if let Err(error) = context.kernel.reset_service_flows(gone).await {
+        tracing::warn!(%error, "connections to a task that is gone may hang");
+    }
+}
+
+/// Leaves out the addresses that an endpoint has again. Returns `None` if this host balances nothing on the network.
+fn unclaimed(state: &State, network: &Network, gone: &[IpAddr]) -> Option<GoneAddresses> {
+    if network.scope != Scope::Swarm || !state.is_in_use(&network.id) {
+        return None;
+    }
+    let (router, _) = state
+        .tunnel_driver(network)?
+        .tunnel_devices(network)
+        .pop()?;
+    Some(GoneAddresses {
+        addresses: gone
+            .iter()
+            .copied()
+            .filter(|address| state.peer_at(&network.id, *address).is_none())
+            .collect(),
+        networks: network.pools.iter().filter_map(|pool| pool.vni).collect(),
+        router,
+    })
 }
 
 async fn end_ingress_connections(context: &Context, filters: Vec<ConntrackFilter>) {

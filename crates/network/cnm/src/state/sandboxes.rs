@@ -34,6 +34,7 @@ impl State {
                     }
                     let service = endpoint.service.iter();
                     services.mark(service.flat_map(ServiceKey::all));
+                    services.mark_refusing(endpoint.ips());
                 }
             }
         }

@@ -7,7 +7,7 @@
 //!                               └── revert ◄─ error ── kernel ── ok ──► commit
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::IpAddr;
 
@@ -15,6 +15,9 @@ use netstate::{OwnerRows, Row};
 use peers::ServiceBinding;
 
 use super::ingress_ports::{IngressPorts, PortRange};
+
+/// The most addresses of a network that refuse connections. A node does not learn whether a service without tasks still exists.
+const MAX_REFUSING: usize = 256;
 
 /// Something that leads to a service's tasks on one network, with rows of its own.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,12 +109,15 @@ pub(crate) struct ServiceTracker {
     /// By owner.
     applied: BTreeMap<String, AppliedRows>,
     out_of_date: OutOfDate,
+    /// The addresses of services that have lost their last task, the oldest first.
+    refusing: VecDeque<IpAddr>,
 }
 
 impl Default for ServiceTracker {
     fn default() -> Self {
         Self {
             applied: BTreeMap::new(),
+            refusing: VecDeque::new(),
             out_of_date: OutOfDate {
                 all: true,
                 ..OutOfDate::default()
@@ -127,6 +133,23 @@ impl ServiceTracker {
 
     pub fn mark_all(&mut self) {
         self.out_of_date.all = true;
+    }
+
+    /// Marks those of an endpoint's addresses that refuse connections. Returns whether there are any.
+    pub fn mark_refusing(&mut self, addresses: impl Iterator<Item = IpAddr>) -> bool {
+        let refusing = Vec::from_iter(addresses.filter(|address| self.refusing.contains(address)));
+        self.mark(refusing.iter().copied().map(ServiceKey::Address));
+        !refusing.is_empty()
+    }
+
+    /// Notes which of the changed keys refuse connections now. Returns the addresses that have to make room for them.
+    pub fn set_refusing(&mut self, changed: &OutOfDate, addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+        self.refusing.retain(|address| {
+            !changed.all && !changed.keys.contains(&ServiceKey::Address(*address))
+        });
+        self.refusing.extend(addresses);
+        let excess = self.refusing.len().saturating_sub(MAX_REFUSING);
+        self.refusing.drain(..excess).collect()
     }
 
     /// Whether the kernel has rows of this owner.

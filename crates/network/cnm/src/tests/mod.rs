@@ -115,6 +115,12 @@ impl KernelNetwork for FakeKernel {
         self.step().await;
         Ok(0)
     }
+    async fn reset_service_flows(
+        &self,
+        _: netstate::GoneAddresses,
+    ) -> std::result::Result<(), netstate::Error> {
+        Ok(())
+    }
     async fn delete_conntrack(
         &self,
         _ns: Ns,
@@ -377,7 +383,18 @@ impl SpansHosts for Noted {
             shared: [(format!("any-{of}"), vec![note(format!("of {of}"))])].into(),
         }
     }
-    fn direct_task_rows(&self, _: &Endpoint, _: IpAddr, _: &[Mapping], _: &Ns) -> Vec<Row> {
+    fn overlapping_client_rows(&self, _: &str, _: IpNet, _: &[Mapping], _: &Ns) -> Vec<Row> {
+        Vec::new()
+    }
+    fn direct_task_rows(
+        &self,
+        _: &Network,
+        _: &Endpoint,
+        _: IpAddr,
+        _: &[Mapping],
+        _: &Ns,
+        _: &Host,
+    ) -> Vec<Row> {
         Vec::new()
     }
     fn ingress_task_rows(

@@ -110,7 +110,8 @@ async fn a_change_only_updates_the_rows_of_its_service() {
         set(c, 31, 8, false).await;
         let (sent, _) = cost(&world);
         assert_eq!(sent, [owner(31)], "none any more");
-        assert!(world.kernel.rows(&owner(31)).is_empty());
+        set(c, 31, 8, true).await;
+        assert_eq!(cost(&world).0, [owner(31)], "one again");
         // Refused rows are applied with the next change, even if that is about another service.
         world.kernel.fail_in.store(1, Ordering::SeqCst);
         set(c, 32, 9, true).await;

@@ -351,7 +351,7 @@ async fn a_services_name_resolves_to_its_own_address() {
     let c = &world.controller;
     c.set_names("o", "e2", None).await;
     settle().await;
-    assert_eq!(world.kernel.rows("service/"), [""; 0]);
+    assert!(world.kernel.has("service net-o 10.0.9.2 {}"), "it refuses");
     assert_eq!(world.lookup(&a, "web"), [""; 0]);
     c.set_names("o", "e2", Some(remote(true))).await;
     settle().await;

@@ -9,7 +9,7 @@ use netstate::{BridgePort, Link, LinkKind, Mac, Ns, Route, Row};
 use peers::RemoteEndpoint;
 
 use super::segments::{self, namespace};
-use super::{encryption, fast_path, firewall, floating_addresses, mtu};
+use super::{encryption, fast_path, firewall, floating_addresses, mtu, routed_flows};
 use crate::options;
 use crate::rows::{addresses, link, skip_address_detection, sysctl, veth};
 
@@ -71,6 +71,7 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
         rows.extend(firewall::network_rows(network, vxlan_port, host));
     }
     rows.extend(floating_addresses::network_rows(network, host));
+    rows.extend(routed_flows::network_rows(network, host));
     if segments::all(network).count() > 1 {
         rows.push(sysctl(&ns, "net/ipv4/ip_forward", "1"));
     }

@@ -20,6 +20,7 @@ mod floating_addresses;
 mod ingress;
 mod links;
 mod mtu;
+mod routed_flows;
 mod segments;
 mod service_address;
 mod service_task;
@@ -163,14 +164,26 @@ impl SpansHosts for Overlay {
         ingress::port_rows(port, outside, sandbox)
     }
 
+    fn overlapping_client_rows(
+        &self,
+        link: &str,
+        other: IpNet,
+        ports: &[Mapping],
+        sandbox: &Ns,
+    ) -> Vec<Row> {
+        ingress::overlapping_client_rows(link, other, ports, sandbox)
+    }
+
     fn direct_task_rows(
         &self,
+        bridge: &Network,
         gateway: &Endpoint,
         own: IpAddr,
         ports: &[Mapping],
         sandbox: &Ns,
+        host: &Host,
     ) -> Vec<Row> {
-        ingress::direct_task_rows(gateway, own, ports, sandbox)
+        ingress::direct_task_rows(bridge, gateway, own, ports, sandbox, host)
     }
 
     fn ingress_task_rows(

@@ -14,8 +14,8 @@ use cnm::driver::Host;
 use cnm::model::{Network, Pool, Service, short_address};
 use netstate::{Nexthop, NexthopGroup, Ns, Row};
 
-use super::floating_addresses;
 use super::segments::{self, namespace};
+use super::{floating_addresses, routed_flows};
 use crate::rows::sysctl;
 
 pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
@@ -24,7 +24,16 @@ pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
         tracing::debug!(network = %network.id, %address, "ignoring service: its address is in none of the network's subnets");
         return Vec::new();
     };
-    let mut rows = Vec::new();
+    let mut rows = Vec::from_iter(routed_flows::service_row(network, address, host));
+    if service.backends.is_empty() {
+        // Nothing listens in this namespace, so its kernel refuses each connection.
+        rows.push(Row::Address {
+            ns: namespace(network),
+            link: segment.bridge(),
+            address: address.into(),
+        });
+        return rows;
+    }
     if host.socket_balancing {
         rows.push(Row::Service {
             network: segment.vni,

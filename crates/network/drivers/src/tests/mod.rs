@@ -57,6 +57,7 @@ fn endpoint(ipv4: &str, ipv6: Option<&str>) -> Endpoint {
         service: None,
         names: vec![],
         is_gateway: false,
+        has_conntrack_zones: true,
         attached: false,
         joined: None,
     }

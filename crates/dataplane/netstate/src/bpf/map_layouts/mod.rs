@@ -34,7 +34,7 @@ fn all_maps_are_known() {
     );
     assert_eq!(
         names(balance::BALANCE),
-        "backends flows load open peers services subnets"
+        "backends callers flows full load members open peers services sessions subnets"
     );
     assert_eq!(
         names(fast_path::HOST),
@@ -70,6 +70,8 @@ fn plain_numbers_have_their_sizes() {
         (&balance, "subnets", VALUE, 4),
         (&balance, "services", VALUE, 4),
         (&balance, "flows", KEY, 8),
+        (&balance, "full", VALUE, 8),
+        (&balance, "members", VALUE, 16),
     ] {
         assert_eq!(maps[name][part].size(), size, "{name}");
     }
@@ -364,9 +366,17 @@ fn balancer_subnets_and_services() {
         value.pack(&[(".words", &MAPPED)]),
         service_maps::sixteen_bytes(address)
     );
+    let [key, _] = &maps["callers"];
+    let key = key.pack(&[
+        (".netns", &12_u64.to_ne_bytes()),
+        (".backend.network", &11_u32.to_ne_bytes()),
+        (".backend.address", &MAPPED),
+    ]);
+    assert_eq!(balance::parse_caller(&key), Some((12, 11, address)));
     let [key, _] = &maps["load"];
+    assert_eq!(key, &maps["members"][0]);
     let key = key.pack(&[(".network", &11_u32.to_ne_bytes()), (".address", &MAPPED)]);
-    assert_eq!(key, balance::load_key(11, address));
+    assert_eq!(key, balance::backend_key(11, address));
 }
 
 #[test]

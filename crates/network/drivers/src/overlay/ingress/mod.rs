@@ -24,4 +24,4 @@ mod task;
 
 pub use published_port::rows as port_rows;
 pub use sandbox::rows as ingress_sandbox_rows;
-pub use task::{direct_rows as direct_task_rows, rows as task_rows};
+pub use task::{direct_rows as direct_task_rows, overlapping_client_rows, rows as task_rows};

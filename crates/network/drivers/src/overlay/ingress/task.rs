@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
+use cnm::driver::Host;
 use cnm::model::{Endpoint, Mapping, Network};
+use ipnet::IpNet;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value};
 use netstate::{Ns, Row};
 
@@ -42,27 +44,75 @@ pub fn rows(
     let from_client = [incoming.clone(), not_in_subnet(table.saddr, pool.subnet)];
 
     let from_ingress_table = IpTable::new(ns.clone(), FROM_INGRESS_TABLE, table.v6);
-    let mut rows = translation_rows(&from_ingress_table, &from_ingress, ports, own);
+    let mut rows = translation_rows(
+        &from_ingress_table,
+        &from_ingress,
+        ports,
+        own,
+        priority::DSTNAT,
+    );
     rows.extend(filter_rows(&table, &incoming, ports));
     if let Some(answers) = answers
         && let Some(return_path) = return_path::rows(network, endpoint, &table, &from_client)
     {
         // A socket that is bound to no address answers from `answers`. Requests have to arrive there, or the connection
         // table would not recognize the answer.
-        rows.extend(translation_rows(&table, &from_client, ports, answers));
+        rows.extend(translation_rows(
+            &table,
+            &from_client,
+            ports,
+            answers,
+            priority::DSTNAT,
+        ));
         rows.extend(return_path);
     }
     rows
 }
 
 /// `own`: one of the addresses of `gateway`, the task's endpoint on `docker_gwbridge`.
-pub fn direct_rows(gateway: &Endpoint, own: IpAddr, ports: &[Mapping], ns: &Ns) -> Vec<Row> {
-    if ports.iter().all(|port| port.host_port == Some(port.target)) {
+pub fn direct_rows(
+    bridge: &Network,
+    gateway: &Endpoint,
+    own: IpAddr,
+    ports: &[Mapping],
+    ns: &Ns,
+    host: &Host,
+) -> Vec<Row> {
+    let v6 = own.is_ipv6();
+    let mut rows = Vec::new();
+    if let Some(via) = bridge.pool_of(&own).and_then(|(_, pool)| pool.gateway) {
+        let has_fib = !host.unsupported.fib[usize::from(v6)];
+        rows = return_path::direct_rows(&ingress_table(ns, v6), &gateway.ifname, via, has_fib);
+    }
+    if ports.iter().any(|port| port.host_port != Some(port.target)) {
+        let table = IpTable::new(ns.clone(), DIRECT_TABLE, v6);
+        let incoming = equals(Field::IifName, Value::Ifname(gateway.ifname.clone()));
+        rows.extend(translation_rows(
+            &table,
+            &[incoming],
+            ports,
+            own,
+            priority::DSTNAT,
+        ));
+    }
+    rows
+}
+
+/// Leads datagrams from a client in the subnet of `other`, which is the task's address on another link, to that address.
+/// A socket that is bound to no address answers this client from there.
+pub fn overlapping_client_rows(link: &str, other: IpNet, ports: &[Mapping], ns: &Ns) -> Vec<Row> {
+    let udp = Vec::from_iter(ports.iter().filter(|port| port.protocol == "udp").cloned());
+    if udp.is_empty() {
         return Vec::new();
     }
-    let table = IpTable::new(ns.clone(), DIRECT_TABLE, own.is_ipv6());
-    let incoming = equals(Field::IifName, Value::Ifname(gateway.ifname.clone()));
-    translation_rows(&table, &[incoming], ports, own)
+    let to = other.addr();
+    let name = format!("pontoon-mesh-{link}-{to}").replace(':', "_");
+    let table = IpTable::new(ns.clone(), &name, to.is_ipv6());
+    let condition = [
+        equals(Field::IifName, Value::Ifname(link.into())),
+        in_subnet(table.saddr, other.trunc()),
+    ];
+    translation_rows(&table, &condition, &udp, to, priority::DSTNAT - 1)
 }
 
 /// Translates requests that match `condition` to the task's ports at the address `to`.
@@ -71,6 +121,7 @@ fn translation_rows(
     condition: &[Statement],
     ports: &[Mapping],
     to: IpAddr,
+    priority: i32,
 ) -> Vec<Row> {
     let mut maps = vec![PortMap::AtAddress];
     if ports.iter().any(|port| port.count > 1) {
@@ -82,7 +133,7 @@ fn translation_rows(
     let rules = maps
         .iter()
         .map(|map| [condition, &[map.translate(table)]].concat());
-    let before_routing = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT);
+    let before_routing = base(BaseKind::Nat, Hook::Prerouting, priority);
     rows.extend(table.base_chain("in", before_routing, rules.collect()));
     rows
 }

@@ -1,0 +1,154 @@
+"""A server that answers with its name and the client's address, and its clients.
+
+A client prints "ready" when its flows are open, and in the end one line for each fault.
+"""
+
+import os
+import resource
+import select
+import socket
+import sys
+import threading
+import time
+from pathlib import Path
+
+FLOWS = 12
+PATIENCE = 15
+TCP = socket.SOCK_STREAM
+UDP = socket.SOCK_DGRAM
+
+
+def serve():
+    def answer(peer):
+        return f"{socket.gethostname()} {peer[0].removeprefix('::ffff:')}".encode()
+
+    def datagrams():
+        while True:
+            _, peer = udp.recvfrom(65535)
+            udp.sendto(answer(peer), peer)
+
+    def requests(connection, peer):
+        with connection:
+            while connection.recv(65535):
+                connection.sendall(answer(peer))
+
+    udp = socket.socket(socket.AF_INET6, UDP)
+    udp.bind(("", 80))
+    threading.Thread(target=datagrams).start()
+    listener = socket.create_server(
+        ("", 80), family=socket.AF_INET6, dualstack_ipv6=True
+    )
+    while True:
+        threading.Thread(target=requests, args=listener.accept()).start()
+
+
+class Flow:
+    def __init__(self, kind, target, source=None):
+        host, _, port = target.rpartition(":")
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self.kind = kind
+        self.name = f"{kind} to {target}"
+        self.target = (host, int(port))
+        self.socket = socket.socket(family, TCP if "TCP" in kind else UDP)
+        self.socket.settimeout(PATIENCE)
+        if source:
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            self.socket.bind(source)
+        if kind != "unconnected UDP":
+            try:
+                self.socket.connect(self.target)
+            except OSError as error:
+                sys.exit(f"{self.name}: {error}")
+        self.task = self.ask()
+        if self.task == "reset":
+            sys.exit(f"{self.name} is refused")
+
+    def ask(self, size=1):
+        """Returns the task that answers, or "reset"."""
+        try:
+            if self.kind == "unconnected UDP":
+                self.socket.sendto(b"?" * size, self.target)
+            else:
+                self.socket.send(b"?" * size)
+            task, self.client = self.socket.recv(200).decode().split()
+            return task
+        except TimeoutError:
+            sys.exit(f"{self.name} hangs")
+        except (ConnectionError, ValueError):
+            return "reset"
+
+
+def wait_for(path):
+    print("ready")
+    while not os.path.exists(path):
+        time.sleep(0.05)
+    return Path(path).read_text().split()
+
+
+def hold(path, *targets):
+    """Holds flows until the file names the tasks that are left."""
+    kinds = ["pooled TCP", "idle TCP", "connected UDP", "unconnected UDP"]
+    flows = [Flow(kind, target) for target in targets for kind in kinds * FLOWS]
+    tasks = wait_for(path)
+    deadline = time.time() + 2
+    faults = set()
+    for flow in flows:
+        if flow.kind == "idle TCP" and flow.task not in tasks:
+            left = max(0, deadline - time.time())
+            if not select.select([flow.socket], [], [], left)[0]:
+                faults.add(f"{flow.name} is not reset in time")
+    for flow in flows:
+        is_udp = "UDP" in flow.kind
+        task = flow.ask()
+        if flow.task in tasks and task != flow.task:
+            faults.add(f"{flow.name} has lost its task: {task}")
+        if flow.task not in tasks and task not in (tasks if is_udp else ["reset"]):
+            faults.add(f"{flow.name}, whose task is gone, gets {task}")
+        if is_udp and flow.ask(3000) != task:
+            faults.add(f"the fragments of {flow.name} reach another task")
+    for target in targets:
+        reached = {Flow("short TCP", target).task for _ in range(25 * len(tasks))}
+        if reached != set(tasks):
+            faults.add(f"new connections to {target} reach {reached}, not {tasks}")
+    print(*sorted(faults), sep="\n")
+
+
+def from_one_port(address, *targets):
+    for kind in ["TCP", "connected UDP"]:
+        flows = [Flow(kind, target, (address, 20000)) for target in targets]
+        for flow in flows:
+            if flow.ask() != flow.task or flow.client != address:
+                print(f"{flow.name} is reset, or comes from {flow.client}")
+
+
+def keep_alive(path, port, count):
+    """Holds HTTP connections, and uses them before and after the file appears."""
+
+    def is_answered(connection):
+        try:
+            connection.sendall(b"HEAD / HTTP/1.1\r\nHost: web\r\n\r\n")
+            return connection.recv(1000).startswith(b"HTTP/1.1 200")
+        except ConnectionError:
+            return False
+
+    def connect():
+        connection = socket.create_connection(("127.0.0.1", int(port)), PATIENCE)
+        assert is_answered(connection)
+        return connection
+
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    connections = [connect() for _ in range(int(count))]
+    assert all(map(is_answered, connections))
+    print("ready")
+    is_last_round = False
+    while not is_last_round:
+        time.sleep(0.5)
+        is_last_round = os.path.exists(path)
+        for index, connection in enumerate(connections):
+            if not is_answered(connection):
+                connection.close()
+                connections[index] = connect()
+
+
+globals()[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,331 @@
+//! On each path to a service, a flow stays with its task, or is reset when that is gone. None hangs.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use lab::Host;
+
+use crate::common::anywhere::switch_on;
+use crate::common::background::Background;
+use crate::common::container::{pid, run};
+use crate::common::dns_server::dig_short;
+use crate::common::swarm::{CREATE_SERVICE, task_on, update_state, virtual_ips, wait_for_replicas};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_for_listener, wait_until,
+};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingress/flows.py");
+const PORTS: &str = "-p 8080:80 -p 8080:80/udp";
+
+fn flows(arguments: &str) -> String {
+    format!("/usr/bin/python3 -Su {SCRIPT} {arguments}")
+}
+
+/// Returns the options that give a container the machine's programs, and these paths.
+fn mounts(more: &[&str]) -> String {
+    // `docker service update` sorts the mounts, and another order would replace the tasks.
+    let paths = BTreeSet::from_iter(["/lib", "/lib64", "/usr", SCRIPT].iter().chain(more));
+    let present = paths.iter().filter(|path| Path::new(path).exists());
+    present
+        .map(|path| format!(" --mount type=bind,src={path},dst={path},ro"))
+        .collect()
+}
+
+fn create_server(manager: &Host, options: &str) {
+    manager.ok(&format!(
+        "{CREATE_SERVICE} --name web {PORTS} {options} {} busybox {}",
+        mounts(&[]),
+        flows("serve")
+    ));
+}
+
+fn wait_for_port(client: &Host, nodes: &[&Host]) {
+    for node in nodes {
+        let ask = format!("echo | busybox nc -w 2 {} 8080", node.addr);
+        wait_until(60, "the port answers", || {
+            !client.sh(&ask).stdout.is_empty()
+        });
+    }
+}
+
+fn wait_until_ready(client: &mut Background) {
+    wait_until(180, "the flows are open", || {
+        client.lines() > 0 || client.status().is_some()
+    });
+    assert_eq!(client.output(), "ready\n");
+}
+
+fn faults_of(mut client: Background) -> String {
+    wait_until(180, "the client ends", || client.status().is_some());
+    let faults = client.output().replacen("ready", "", 1).trim().to_owned();
+    assert!(client.status() == Some(0) || !faults.is_empty());
+    faults
+}
+
+/// Clients on all paths. They run on the manager, or ask its port.
+struct Table {
+    manager: Host,
+    outside: Host,
+    client_pid: String,
+    /// The service's addresses with their port, on the plain and on the encrypted network.
+    targets: String,
+    folder: PathBuf,
+}
+
+impl Table {
+    /// Waits until these hosts run `count` healthy tasks and the manager's names have no others. Returns their host names.
+    fn settled(&self, hosts: &[&Host], count: usize) -> String {
+        let list = "docker ps -q -f name=web | xargs -r docker inspect -f '{{.Config.Hostname}} {{.NetworkSettings.Networks.plain.IPAddress}}'";
+        let mut names = String::new();
+        wait_until(120, "the tasks have changed", || {
+            let listed = String::from_iter(hosts.iter().map(|host| host.sh(list).stdout));
+            let (tasks, addresses): (Vec<_>, BTreeSet<_>) = listed
+                .lines()
+                .filter_map(|line| line.split_once(' '))
+                .unzip();
+            names = tasks.join(" ");
+            let known = dig_short(&self.manager, &self.client_pid, "tasks.web.plain");
+            tasks.len() == count && addresses == known.split_whitespace().collect()
+        });
+        names
+    }
+
+    /// Holds flows on all paths through an event, which returns the tasks that are left.
+    fn row(&self, name: &str, event: impl FnOnce() -> String) {
+        let file = self.folder.join(name);
+        let hold = |targets: &str| flows(&format!("hold {} {targets}", file.display()));
+        let inside = hold(&self.targets);
+        let pid = &self.client_pid;
+        // Only in the container's cgroup are sockets balanced. Otherwise packets are routed, like those that it forwards.
+        let join = format!(
+            "echo $$ >$(findmnt -nft cgroup2 -o TARGET)$(sed -n s/^0:://p /proc/{pid}/cgroup)/cgroup.procs"
+        );
+        let paths = [
+            (
+                "socket",
+                &self.manager,
+                format!("sh -c '{join} && exec nsenter -t {pid} -n {inside}'"),
+            ),
+            (
+                "routed",
+                &self.manager,
+                format!("nsenter -t {pid} -n {inside}"),
+            ),
+            (
+                "published",
+                &self.outside,
+                hold(&format!("{}:8080", self.manager.addr)),
+            ),
+        ];
+        let clients = paths.map(|(path, host, line)| {
+            let mut client = Background::start_for(400, host, &line);
+            wait_until_ready(&mut client);
+            (path, client)
+        });
+        let tasks = event();
+        self.manager.ok(&format!(
+            "cd {} && echo {tasks} >new && mv new {name}",
+            self.folder.display()
+        ));
+        let faults = clients.map(|(path, client)| (path, faults_of(client)));
+        assert!(
+            faults.iter().all(|(_, text)| text.is_empty()),
+            "{name}: {faults:#?}"
+        );
+    }
+}
+
+fn flows_are_kept_or_reset(is_anywhere: bool) {
+    if skip_on_docker("Docker has no IPv6 for services, and resets no idle connection") {
+        return;
+    }
+    let mut lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    if is_anywhere {
+        switch_on(&h1, "");
+    }
+    h1.ok("docker network create -d overlay --attachable --ipv6 --subnet 10.64.0.0/24 --subnet fd64::/64 plain");
+    h1.ok("docker network create -d overlay --attachable -o encrypted secret");
+    run(&h1, "client", "--network plain --network secret");
+    create_server(
+        &h1,
+        "--replicas 2 --network plain --network secret --restart-delay 100ms \
+        --health-cmd 'test ! -e /sick && nc 127.0.0.1 80 </dev/null' --health-interval 2s --health-retries 1 --health-start-period 60s",
+    );
+    let mut table = Table {
+        client_pid: pid(&h1, "client"),
+        targets: String::new(),
+        folder: h1.dir(),
+        manager: h1.clone(),
+        outside: lab.outside(),
+    };
+    let both = [&h1, &h2];
+    table.settled(&both, 2);
+    for query in ["web.plain", "web.plain AAAA", "web.secret"] {
+        table.targets += &format!(" {}:80", dig_short(&h1, &table.client_pid, query));
+    }
+
+    for (name, count) in [("scale-up", 4), ("scale-down", 2)] {
+        table.row(name, || {
+            h1.ok(&format!("docker service scale -d web={count}"));
+            table.settled(&both, count)
+        });
+    }
+    table.row("unhealthy", || {
+        let task = task_on(&h2, "web");
+        h2.ok(&format!(
+            "docker exec {task} touch /sick && docker wait {task}"
+        ));
+        table.settled(&both, 2)
+    });
+    table.row("update", || {
+        h1.ok("docker service update -d --no-resolve-image --force --update-parallelism 0 web");
+        eventually_eq(120, "completed".to_owned(), || update_state(&h1, "web"));
+        table.settled(&both, 2)
+    });
+    let tasks = table.settled(&both, 2);
+    table.row("short-partition", || {
+        lab.network().partition(&["h2"]).unwrap();
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        lab.network().heal().unwrap();
+        table.settled(&both, 2)
+    });
+    table.row("daemon-away", || {
+        h1.kill_daemon().unwrap();
+        tasks.clone()
+    });
+    table.row("daemon-back", || {
+        start_daemon(&h1, &[]);
+        table.settled(&both, 2)
+    });
+    // Without a successor, the names settle as soon as the swarm notices.
+    h1.ok("docker node update --availability pause h1");
+    table.row("dead-node", || {
+        lab.network().partition(&["h2"]).unwrap();
+        table.settled(&[&h1], 1)
+    });
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn flows_are_kept_or_reset_on_each_path() {
+    flows_are_kept_or_reset(false);
+}
+
+#[lab::test(full)]
+fn flows_are_kept_or_reset_in_the_tunnel() {
+    flows_are_kept_or_reset(true);
+}
+
+#[lab::test(full)]
+fn flows_from_one_port_stay_apart_and_return_the_way_they_came() {
+    if skip_on_docker("Docker's tasks do not see their clients") {
+        return;
+    }
+    let lab = TestLab::swarm(&[3]);
+    let [h1, h2, h3] = lab.hosts();
+    let client = lab.outside();
+    let mut targets = String::new();
+    for node in [&h1, &h2, &h3] {
+        let [a, b, c, d] = node.addr.octets();
+        let second = format!("{a}.{b}.{c}.{}", d + 100);
+        node.ok(&format!("ip address add {second}/32 dev eth0"));
+        targets += &format!(" {0}:8080 {0}:8081 {second}:8080", node.addr);
+    }
+    // The task has another route to the client's address.
+    let [a, b, c, _] = client.addr.octets();
+    h1.ok(&format!("docker network create -d overlay --subnet {a}.{b}.{c}.0/24 --ip-range {a}.{b}.{c}.128/25 same"));
+    create_server(&h1, "--network same -p 8081:80 -p 8081:80/udp");
+    wait_for_port(&client, &[&h1, &h2, &h3]);
+    assert_eq!(
+        client.ok(&flows(&format!("from_one_port {} {targets}", client.addr))),
+        ""
+    );
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_service_without_tasks_refuses_connections() {
+    if skip_on_docker("Docker forgets the address of such a service") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [host] = lab.hosts();
+    host.ok("docker network create -d overlay --attachable app");
+    run(&host, "client", "--network app");
+    let server = "--network app busybox nc -ll -p 80 -e echo";
+    host.ok(&format!("{CREATE_SERVICE} --name web {server} task"));
+    wait_for_replicas(60, &host, "web", "1/1");
+    let address = virtual_ips(&host, "web")[0].replace("/24", "");
+    let gets = |expected: &str| {
+        let ask = format!("docker exec client nc -w 2 {address} 80 2>&1");
+        wait_until(30, expected, || host.sh(&ask).stdout.contains(expected));
+    };
+    for (replicas, expected) in [(0, "refused"), (1, "task"), (0, "refused")] {
+        host.ok(&format!("docker service scale -d web={replicas}"));
+        gets(expected);
+    }
+    assert_ne!(
+        host.sh(&format!("docker exec client ping -c1 -W1 {address}"))
+            .status,
+        0
+    );
+    host.ok("docker service rm web");
+    host.ok(&format!("docker run -d --ip {address} {server} successor"));
+    gets("successor");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn haproxy_holds_ten_thousand_connections_through_an_update() {
+    let lab = TestLab::swarm(&[3]);
+    let [h1, h2, h3] = lab.hosts();
+    let client = lab.outside();
+    let write = |name: &str, text: &str| {
+        let path = h1.dir().join(name);
+        std::fs::write(&path, text).unwrap();
+        path.display().to_string()
+    };
+    let nginx = write("nginx.conf", "daemon off; master_process off; user root root; pid /tmp/pid; events { worker_connections 16000; }
+        http { access_log off; keepalive_timeout 1h; server { listen 80; return 200; } }");
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name web -p 8080:80 --replicas 3 --ulimit nofile=16384 {} \
+         --health-cmd 'wget -qO- 127.0.0.1' --health-interval 2s busybox sh -c 'mkdir -p /var/lib/nginx; exec /usr/sbin/nginx -e stderr -c {nginx}'",
+        mounts(&[&nginx])
+    ));
+    wait_for_replicas(60, &h1, "web", "3/3");
+    let mut config =
+        "global\n maxconn 5500\nlisten web\n bind 127.0.0.1:\"$PORT\"\n balance roundrobin\n"
+            .to_owned();
+    for node in [&h1, &h2, &h3] {
+        wait_until(60, "the port answers", || {
+            client.sh(&format!("curl -fm 2 {}:8080", node.addr)).status == 0
+        });
+        config += &format!(" server {} {}:8080\n", node.name, node.addr);
+    }
+    let config = write("haproxy.cfg", &config);
+    // Two processes, because one would need over 20,000 descriptors.
+    let mut halves = [9001, 9002].map(|port| {
+        let haproxy = Background::start_for(
+            600,
+            &client,
+            &format!("env PORT={port} haproxy -db -f {config}"),
+        );
+        wait_for_listener(&client, port);
+        let line = flows(&format!(
+            "keep_alive {}/updated {port} 5000",
+            h1.dir().display()
+        ));
+        (haproxy, Background::start_for(600, &client, &line))
+    });
+    for (_, half) in &mut halves {
+        wait_until_ready(half);
+    }
+    h1.ok("docker service update -d --no-resolve-image --force web");
+    eventually_eq(180, "completed".to_owned(), || update_state(&h1, "web"));
+    write("updated", "");
+    for (_haproxy, half) in halves {
+        assert_eq!(faults_of(half), "");
+    }
+    lab.assert_clean();
+}
