@@ -129,6 +129,7 @@ impl<'a> Site<'a> {
         let is_known = |network: &Network| {
             network.is_modelled()
                 && !steers_traffic(&network.labels)
+                && !steers_traffic(&network.options)
                 && (self.is_whole || network.scope == "local")
         };
         container.state.status == "running"

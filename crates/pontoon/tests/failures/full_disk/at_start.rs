@@ -87,7 +87,7 @@ fn manager_with_an_external_store_and_a_leased_subnet_starts() {
     let lease = format!("--subnet-lease=etcd://{}:2379/lease", etcd.host.addr);
     check(&lab, &[&store, &lease], true, &[Fault::NoInodes]);
     drop(etcd);
-    assert_clean(lab);
+    assert_clean(lab.without_audit("the managers' store has stopped"));
 }
 
 #[lab::test(full)]

@@ -127,7 +127,7 @@ fn check_engine(fault: Fault) {
     let (lab, disk) = lab_with_disk(1);
     let _syslog = UnixDatagram::bind(disk.ok("echo $D.syslog")).unwrap();
     check(&disk, fault, ENGINE);
-    assert_clean(lab);
+    assert_clean_after(lab, fault);
 }
 
 fn check_manager(fault: Fault) {
@@ -138,6 +138,13 @@ fn check_manager(fault: Fault) {
     swarm_init(&lab.all_hosts()[0]);
     check(&disk, fault, MANAGER);
     disk.ok("grep 'store has failed' $D/../daemon.log");
+    assert_clean_after(lab, fault);
+}
+
+fn assert_clean_after(mut lab: TestLab, fault: Fault) {
+    if fault == Fault::ReadOnly {
+        lab = lab.without_audit("the test's mount has hidden the containers' own, so these stay");
+    }
     assert_clean(lab);
 }
 
