@@ -93,3 +93,11 @@ fn a_bridge_keeps_its_mtu_without_containers() {
          h1 docker kill c1; sleep 1",
     );
 }
+
+#[lab::test(full)]
+fn a_pause_that_was_not_stored_is_found() {
+    passes(1, "h1 docker run -d --name c1 $SERVER
+         h1 cd /sys/fs/cgroup; own=/proc/$(pid c1)/cgroup; \
+            echo FROZEN >freezer$(sed -n s/.*:freezer://p $own)/freezer.state || echo 1 >.$(cut -d: -f3 $own)/cgroup.freeze; kill-daemon
+         h1 docker unpause c1");
+}

@@ -11,6 +11,7 @@ use engine_types::reference::is_exact;
 use engine_types::{ErrorKind, Result};
 use retry::Backoff;
 
+use super::start::record_start;
 use crate::container::exit::record_exit;
 use crate::container::health;
 use crate::engine::{Engine, Inner};
@@ -155,13 +156,14 @@ impl Engine {
                 pid = process.pid,
                 "took over running container"
             );
+            // The former daemon may have ended before it stored a pause or a start.
+            let paused = cgroup::is_frozen(process.pid).unwrap_or(stored.paused);
             container.change(|record| {
-                record.state.running = true;
-                record.state.pid = process.pid;
                 if record.state.started_at.is_zero() || !was_running {
-                    record.state.started_at = engine_types::Time::now();
-                    record.state.health = health::initial(&record.config);
+                    record_start(record, process.pid, engine_types::Time::now());
                 }
+                record.state.pid = process.pid;
+                record.state.paused = paused;
             });
             *lock(&container.process) = Some(Arc::new(process));
             container.phase.send_modify(|phase| phase.running = true);

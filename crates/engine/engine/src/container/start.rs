@@ -235,21 +235,7 @@ impl Engine {
 
     /// Records that the container runs, publishes the event and its names, and watches for its exit.
     async fn handle_start(&self, container: &Arc<Container>, process: Process, started_at: Time) {
-        container.change(|record| {
-            let state = &mut record.state;
-            state.running = true;
-            state.paused = false;
-            state.restarting = false;
-            state.oom_killed = false;
-            state.pid = process.pid;
-            state.exit_code = 0;
-            state.error.clear();
-            state.started_at = started_at;
-            state.finished_at = Time::default();
-            state.manually_stopped = false;
-            state.held = false;
-            state.health = health::initial(&record.config);
-        });
+        container.change(|record| record_start(record, process.pid, started_at));
         let process = Arc::new(process);
         *lock(&container.process) = Some(process.clone());
         // These clients attached during `runc start`. They get the output from now on, unless the
@@ -317,4 +303,20 @@ impl Engine {
             ipc: join(&record.host_config.ipc_mode, "IPC")?,
         })
     }
+}
+
+pub(super) fn record_start(record: &mut Record, pid: i32, started_at: Time) {
+    let state = &mut record.state;
+    state.running = true;
+    state.paused = false;
+    state.restarting = false;
+    state.oom_killed = false;
+    state.pid = pid;
+    state.exit_code = 0;
+    state.error.clear();
+    state.started_at = started_at;
+    state.finished_at = Time::default();
+    state.manually_stopped = false;
+    state.held = false;
+    state.health = health::initial(&record.config);
 }

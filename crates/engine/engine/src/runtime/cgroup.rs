@@ -176,3 +176,17 @@ pub(crate) fn path(host: &HostConfig, default_parent: &str, id: &str) -> String 
     }
     plain
 }
+
+/// Reads whether the cgroup of a process is frozen.
+pub(crate) fn is_frozen(pid: i32) -> Option<bool> {
+    let read = |path: String| std::fs::read_to_string(path).ok();
+    let cgroups = read(format!("/proc/{pid}/cgroup"))?;
+    if let Some((_, path)) = cgroups
+        .lines()
+        .find_map(|line| line.split_once(":freezer:"))
+    {
+        return Some(read(format!("{ROOT}/freezer{path}/freezer.state"))?.trim() != "THAWED");
+    }
+    let path = cgroups.lines().find_map(|line| line.strip_prefix("0::"))?;
+    Some(read(format!("{ROOT}{path}/cgroup.events"))?.contains("frozen 1"))
+}
