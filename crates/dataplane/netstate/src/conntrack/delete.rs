@@ -35,7 +35,7 @@ const BY_DESTINATION_PORT: u32 = 1 << 5;
 
 const UDP: u8 = 17;
 /// A bit of an entry's status.
-const DST_NAT: u32 = 1 << 5;
+pub const DST_NAT: u32 = 1 << 5;
 
 /// Up to this size the whole table is dumped once and filtered here.
 ///

@@ -4,9 +4,14 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
+use super::fields::{
+    CT_MARK, CT_ORIGINAL, CT_STATE, CT_STATUS, CT_ZONE, LINK_LAYER, Location, META_MARK,
+    META_NFPROTO, META_NFTRACE, META_PROTOCOL, NETWORK, TRANSPORT, VXLAN_VNI, WORD,
+};
 use super::values;
+use crate::conntrack::delete::DST_NAT;
 use crate::netlink::wire::{self, Msg};
-use crate::row::nft::{Distribution, Family, Field, Rule, Set, Statement, Type, Value, Word};
+use crate::row::nft::{Distribution, Family, Field, Rule, Set, Statement, Type, Value};
 
 const NFTA_LIST_ELEM: u16 = 1;
 pub(super) const NFTA_EXPR_NAME: u16 = 1;
@@ -21,25 +26,8 @@ const REG32_HIGH: u32 = REG32 + 8;
 pub(super) const CMP_EQ: u32 = 0;
 const CMP_NEQ: u32 = 1;
 
-const META_PROTOCOL: u32 = 1;
-const META_MARK: u32 = 3;
-const META_IIFNAME: u32 = 6;
-const META_OIFNAME: u32 = 7;
-const META_NFPROTO: u32 = 15;
-const META_NFTRACE: u32 = 12;
-const META_L4PROTO: u32 = 16;
-const META_IIFKIND: u32 = 26;
-const META_OIFKIND: u32 = 27;
-
-const CT_STATE: u32 = 0;
-const CT_STATUS: u32 = 2;
-const CT_MARK: u32 = 3;
-const CT_ZONE: u32 = 17;
-const CT_ORIGINAL: u8 = 0;
 /// The bits for established and related in `ct state`.
 const ESTABLISHED_RELATED: u32 = 2 | 4;
-/// The bit in `ct status` for a translated destination.
-const IPS_DST_NAT: u32 = 1 << 5;
 
 const NFT_NG_RANDOM: u32 = 1;
 
@@ -62,16 +50,6 @@ const ICMP_CHECKSUM: u32 = 2;
 const NFT_DYNSET_OP_UPDATE: u32 = 1;
 const NFT_DYNSET_OP_DELETE: u32 = 2;
 
-pub(super) const LINK_LAYER: u32 = 0;
-pub(super) const NETWORK: u32 = 1;
-pub(super) const TRANSPORT: u32 = 2;
-
-/// Offset from the start of the UDP header.
-pub(super) const VXLAN_VNI: u32 = 12;
-
-const RT_NEXTHOP4: u32 = 1;
-const RT_NEXTHOP6: u32 = 2;
-
 const FIB_RESULT_OIFNAME: u32 = 2;
 const FIB_RESULT_ADDRTYPE: u32 = 3;
 const FIB_SADDR: u32 = 1;
@@ -86,93 +64,6 @@ const NF_NAT_RANGE_PROTO_OFFSET: u32 = 1 << 5;
 
 const NFPROTO_IPV4: u8 = 2;
 const NFPROTO_IPV6: u8 = 10;
-
-/// Where a field is stored.
-enum Location {
-    Payload { base: u32, offset: u32 },
-    Meta(u32),
-    Ct(u32),
-    Route(u32),
-    ReturnLink,
-}
-
-/// Size of a [`Word`].
-const WORD: u32 = 4;
-
-impl Word {
-    fn location(self) -> Location {
-        let ether = |offset| Location::Payload {
-            base: LINK_LAYER,
-            offset,
-        };
-        match self {
-            Word::MetaMark => Location::Meta(META_MARK),
-            Word::CtMark => Location::Ct(CT_MARK),
-            Word::EtherDaddr => ether(2),
-            Word::EtherSaddr => ether(8),
-        }
-    }
-}
-
-impl Field {
-    fn kind(self) -> Type {
-        match self {
-            Field::IpSaddr | Field::IpDaddr | Field::QuotedSaddr | Field::QuotedDaddr => Type::Ipv4,
-            Field::Ip6Saddr | Field::Ip6Daddr | Field::Quoted6Saddr | Field::Quoted6Daddr => {
-                Type::Ipv6
-            }
-            Field::L4Proto | Field::IpProtocol | Field::Ip6NextHeader => Type::Protocol,
-            Field::ThSport | Field::ThDport => Type::Port,
-            Field::IifName | Field::OifName | Field::IifKind | Field::OifKind => Type::Ifname,
-            Field::MetaMark | Field::CtMark => Type::Mark,
-            Field::EtherSaddr => Type::Mac,
-            Field::EtherType | Field::ArpOperation => Type::Port,
-            Field::ArpTarget => Type::Ipv4,
-            Field::Icmp6Type => Type::Protocol,
-            Field::NdpTarget | Field::Nexthop { v6: true } => Type::Ipv6,
-            Field::Nexthop { v6: false } => Type::Ipv4,
-            Field::QuotedProtocol { .. } => Type::Protocol,
-            Field::QuotedSport { .. } | Field::QuotedDport { .. } => Type::Port,
-            Field::ReturnLink => Type::Ifname,
-        }
-    }
-
-    fn location(self) -> Location {
-        let payload = |base, offset| Location::Payload { base, offset };
-        match self {
-            Field::IpSaddr => payload(NETWORK, 12),
-            Field::IpDaddr => payload(NETWORK, 16),
-            Field::Ip6Saddr => payload(NETWORK, 8),
-            Field::Ip6Daddr => payload(NETWORK, 24),
-            Field::QuotedSaddr => payload(TRANSPORT, 20),
-            Field::QuotedDaddr => payload(TRANSPORT, 24),
-            Field::Quoted6Saddr => payload(TRANSPORT, 16),
-            Field::Quoted6Daddr => payload(TRANSPORT, 32),
-            Field::IpProtocol => payload(NETWORK, 9),
-            Field::Ip6NextHeader => payload(NETWORK, 6),
-            Field::ThSport => payload(TRANSPORT, 0),
-            Field::ThDport => payload(TRANSPORT, 2),
-            Field::EtherSaddr => payload(LINK_LAYER, 6),
-            Field::EtherType => payload(LINK_LAYER, 12),
-            Field::ArpOperation => payload(NETWORK, 6),
-            Field::ArpTarget => payload(NETWORK, 24),
-            Field::Icmp6Type => payload(NETWORK, 40),
-            Field::NdpTarget => payload(NETWORK, 48),
-            Field::L4Proto => Location::Meta(META_L4PROTO),
-            Field::IifName => Location::Meta(META_IIFNAME),
-            Field::OifName => Location::Meta(META_OIFNAME),
-            Field::IifKind => Location::Meta(META_IIFKIND),
-            Field::OifKind => Location::Meta(META_OIFKIND),
-            Field::MetaMark => Location::Meta(META_MARK),
-            Field::CtMark => Location::Ct(CT_MARK),
-            Field::QuotedProtocol { v6 } => payload(TRANSPORT, if v6 { 14 } else { 17 }),
-            Field::QuotedSport { v6 } => payload(TRANSPORT, if v6 { 48 } else { 28 }),
-            Field::QuotedDport { v6 } => payload(TRANSPORT, if v6 { 50 } else { 30 }),
-            Field::Nexthop { v6 } => Location::Route(if v6 { RT_NEXTHOP6 } else { RT_NEXTHOP4 }),
-            Field::ReturnLink => Location::ReturnLink,
-        }
-    }
-}
 
 /// Adds an attribute with the expressions of a rule. `set` finds a set in the rule's table.
 pub fn put<'a>(
@@ -456,7 +347,7 @@ impl Writer<'_> {
                 m.str(1, "addrtype").be32(2, 1).put(3, info.as_flattened());
             }),
             Statement::CtEstablishedRelated => self.match_ct_bits(CT_STATE, ESTABLISHED_RELATED),
-            Statement::CtStatusDnat => self.match_ct_bits(CT_STATUS, IPS_DST_NAT),
+            Statement::CtStatusDnat => self.match_ct_bits(CT_STATUS, DST_NAT),
             Statement::MatchMark { value, mask } => {
                 self.load(Field::MetaMark, REG32);
                 self.mask(REG32, &mask.to_ne_bytes());

@@ -5,9 +5,8 @@
 //!
 //! A rule is only found if it names the port, alone or in a set. Rules of `iptables-legacy` are not in nftables.
 
-use super::expressions::{
-    CMP_EQ, LINK_LAYER, NETWORK, NFTA_EXPR_DATA, NFTA_EXPR_NAME, TRANSPORT, VXLAN_VNI,
-};
+use super::expressions::{CMP_EQ, NFTA_EXPR_DATA, NFTA_EXPR_NAME};
+use super::fields::{LINK_LAYER, NETWORK, TRANSPORT, VXLAN_VNI};
 use super::read::{self, dump, field};
 use super::{messages as m, values};
 use crate::netlink::wire::{self, attr, attrs};

@@ -9,6 +9,7 @@
 pub mod cache;
 pub mod diff;
 mod expressions;
+mod fields;
 pub mod inspection;
 pub mod messages;
 pub mod plan;
