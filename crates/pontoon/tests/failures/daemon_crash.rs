@@ -118,3 +118,30 @@ fn daemon_killed_during_a_change_leaves_consistent_state() {
     }
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_start_that_was_not_stored_keeps_the_restart_policy() {
+    if skip_on_docker("it replaces Pontoon's database") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    let database = host.dir().join("data/engine.redb");
+    host.ok(
+        "docker run -d --name c1 --restart unless-stopped busybox sleep 1d && docker stop -t 0 c1",
+    );
+    host.stop_daemon().unwrap();
+    let before = std::fs::read(&database).unwrap();
+    host.start_daemon().unwrap();
+    host.ok("docker start c1");
+    host.stop_daemon().unwrap();
+    std::fs::write(&database, before).unwrap();
+    host.start_daemon().unwrap();
+    let pid = host.ok("docker inspect -f '{{.State.Pid}}' c1");
+    assert_ne!(pid, "0");
+    host.ok(&format!("kill -9 {pid}"));
+    eventually_eq(30, "running 1".to_owned(), || {
+        host.ok("docker inspect -f '{{.State.Status}} {{.RestartCount}}' c1")
+    });
+    lab.assert_clean();
+}
