@@ -84,7 +84,15 @@ impl Engine {
                 host_stopping: Default::default(),
             }),
         };
-        tokio::task::spawn_blocking(apparmor::update_default);
+        let running = loaded
+            .containers
+            .iter()
+            .filter(|(_, record)| record.state.running);
+        let running = Vec::from_iter(
+            running.map(|(id, record)| (record.host_config.clone(), engine.inner.bundle(id))),
+        );
+        let seccomp = engine.inner.config.defaults.seccomp.clone();
+        tokio::task::spawn_blocking(move || apparmor::update_default(&running, &seccomp));
         let restart = engine.recover(loaded.containers).await?;
         engine.sweep_layers().await?;
         engine.start_at_boot(restart);

@@ -109,7 +109,10 @@ impl Engine {
             let (inner, container, record) = (inner.clone(), container.clone(), record.clone());
             let prepare = move || {
                 let user = inner.prepare_filesystem(&container.id, &record)?;
-                Ok((user, apparmor::prepare(&record.host_config)?))
+                Ok((
+                    user,
+                    apparmor::prepare(&record.host_config, &inner.config.defaults.seccomp)?,
+                ))
             };
             Ok((blocking(prepare).await?, mounts))
         };

@@ -7,12 +7,17 @@ use std::time::Duration;
 
 use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
+use serde_json::Value;
 use subprocess::Call;
 
 use super::programs::find_program;
 use crate::error::Doing;
 
 const DEFAULT: &str = "docker-default";
+/// The default for containers whose user has chosen a seccomp profile, which then decides about [`REFUSED_FAMILIES`].
+const WITH_SOCKETS: &str = "docker-default-sockets";
+const REFUSED_FAMILIES: &str =
+    "vsock appletalk atmsvc ax25 caif econet ipx irda isdn netrom rose wanpipe";
 const UNCONFINED: &str = "unconfined";
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 /// The kernel loads a profile in one write, so a parser that is killed leaves nothing behind.
@@ -29,34 +34,46 @@ pub fn parser() -> Option<PathBuf> {
     is_enabled().then(|| paths.into_iter().find_map(find_program))?
 }
 
-/// The profile of `--security-opt apparmor=`.
-fn chosen(host: &HostConfig) -> Option<&str> {
+/// The profile of `--security-opt KIND=`.
+fn chosen<'a>(host: &'a HostConfig, kind: &str) -> Option<&'a str> {
     let options = host.security_opt.iter().flatten();
-    let mut names = options.filter_map(|o| o.strip_prefix("apparmor")?.strip_prefix(['=', ':']));
+    let mut names = options.filter_map(|o| o.strip_prefix(kind)?.strip_prefix(['=', ':']));
     names.next_back().filter(|name| !name.is_empty())
 }
 
 /// The container's profile. Empty if it gets none.
-pub(crate) fn profile(host: &HostConfig) -> &str {
-    match chosen(host) {
+pub(crate) fn profile<'a>(host: &'a HostConfig, default_seccomp: &str) -> &'a str {
+    let has_own_seccomp = chosen(host, "seccomp").unwrap_or(default_seccomp) != "builtin";
+    match chosen(host, "apparmor") {
         Some(name) if is_enabled() => name,
         _ if parser().is_none() => "",
         _ if host.privileged => UNCONFINED,
+        _ if has_own_seccomp && !has_administrators_default() => WITH_SOCKETS,
         _ => DEFAULT,
     }
 }
 
+/// The profile of a running container, which an earlier release may have chosen.
+pub(crate) fn profile_in(bundle: &Path) -> Option<String> {
+    if !is_enabled() {
+        return None;
+    }
+    let spec: Value =
+        serde_json::from_slice(&std::fs::read(bundle.join("config.json")).ok()?).ok()?;
+    Some(spec["process"]["apparmorProfile"].as_str()?.to_owned())
+}
+
 /// Tells the user that the chosen profile will not apply.
 pub(crate) fn warning(host: &HostConfig) -> Option<String> {
-    let name = chosen(host).filter(|name| *name != UNCONFINED && !is_enabled())?;
+    let name = chosen(host, "apparmor").filter(|name| *name != UNCONFINED && !is_enabled())?;
     Some(format!(
         "AppArmor is not enabled on this host: the profile {name} does not apply"
     ))
 }
 
 /// Returns the profile for the runtime's configuration, once it is in the kernel.
-pub(crate) fn prepare(host: &HostConfig) -> Result<Option<String>> {
-    let name = profile(host);
+pub(crate) fn prepare(host: &HostConfig, default_seccomp: &str) -> Result<Option<String>> {
+    let name = profile(host, default_seccomp);
     if matches!(name, "" | UNCONFINED) {
         return Ok(None);
     }
@@ -65,7 +82,9 @@ pub(crate) fn prepare(host: &HostConfig) -> Result<Option<String>> {
     let mut names = loaded.lines().filter_map(|line| line.rsplit_once(" ("));
     if !names.any(|(loaded, _)| loaded == name) {
         match parser() {
-            Some(parser) if name == DEFAULT => load_default(&parser)?,
+            Some(parser) if [DEFAULT, WITH_SOCKETS].contains(&name) => {
+                load(&parser, name, name == WITH_SOCKETS)?
+            }
             _ => {
                 return Err(Error::invalid(format!(
                     "the AppArmor profile {name:?} is not loaded: load it with apparmor_parser -r FILE"
@@ -78,10 +97,23 @@ pub(crate) fn prepare(host: &HostConfig) -> Result<Option<String>> {
 
 /// Updates the default profile, also for the containers that run under it already. One that Docker
 /// or an earlier release has left in the kernel may lack rules.
-pub(crate) fn update_default() {
+///
+/// `containers` are the settings and bundles of those that run. Up to 0.4.0, they got the default profile also where they now get
+/// [`WITH_SOCKETS`], and they must not lose their sockets.
+pub(crate) fn update_default(containers: &[(HostConfig, PathBuf)], default_seccomp: &str) {
+    let needs_sockets = containers.iter().any(|(host, bundle)| {
+        profile(host, default_seccomp) == WITH_SOCKETS
+            && profile_in(bundle).is_some_and(|name| name == DEFAULT)
+    });
+    if needs_sockets {
+        tracing::warn!(
+            "AppArmor does not refuse vsock yet: restart the containers that have their own seccomp profile or none, and then the daemon"
+        );
+    }
     if let Some(parser) = parser()
         && !has_administrators_default()
-        && let Err(error) = load_default(&parser)
+        && let Err(error) =
+            load(&parser, DEFAULT, needs_sockets).and(load(&parser, WITH_SOCKETS, true))
     {
         tracing::warn!(%error, "failed to update the default AppArmor profile");
     }
@@ -99,15 +131,25 @@ fn has_administrators_default() -> bool {
     texts.any(|text| text.lines().any(defines_default))
 }
 
-fn load_default(parser: &Path) -> Result<()> {
-    let what = format!("load the AppArmor profile {DEFAULT}");
+fn load(parser: &Path, name: &str, with_sockets: bool) -> Result<()> {
+    let what = format!("load the AppArmor profile {name}");
     let mut file = tempfile::NamedTempFile::new().doing(&what)?;
     // Newer parsers deny what a profile for their own version does not name.
     if Path::new("/etc/apparmor.d/abi/3.0").exists() {
         writeln!(file, "abi <abi/3.0>,").doing(&what)?;
     }
-    file.write_all(include_bytes!("docker-default.apparmor"))
-        .doing(&what)?;
+    let mut denials = String::new();
+    if !with_sockets {
+        denials.extend(
+            REFUSED_FAMILIES
+                .split(' ')
+                .map(|family| format!("deny network {family},\n")),
+        );
+    }
+    let text = include_str!("docker-default.apparmor")
+        .replace("NAME", name)
+        .replace("#FAMILIES", &denials);
+    file.write_all(text.as_bytes()).doing(&what)?;
     let mut command = Command::new(parser);
     command.args(["--replace", "--skip-cache"]).arg(file.path());
     let call = Call::new(command, PARSER_DEADLINE);

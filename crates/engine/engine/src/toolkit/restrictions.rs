@@ -42,7 +42,7 @@ impl Restrictions {
             capabilities,
             masked_paths,
             readonly_paths,
-            apparmor: apparmor::prepare(host)?,
+            apparmor: apparmor::prepare(host, &defaults.seccomp)?,
         })
     }
 
