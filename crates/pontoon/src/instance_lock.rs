@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result, bail};
 use engine::OtherDaemon;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use stand_in::follower;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tracing::warn;
@@ -21,12 +22,17 @@ use tracing::warn;
 use crate::listen::EXIT_GRACE;
 
 /// Locks the directories until it is dropped, and the network namespace until the process ends.
-pub struct InstanceLock(Vec<File>);
+pub struct InstanceLock {
+    directories: Vec<File>,
+    networks: follower::Lock,
+}
 
 impl InstanceLock {
     /// Waits a moment for a previous daemon to exit. `mark` is the name that marks this daemon's objects in the kernel.
     pub async fn acquire(mark: &str, data_root: &Path, exec_root: &Path) -> Result<Self> {
-        with_grace(async || Self::try_acquire(mark, data_root, exec_root).await).await
+        let lock = with_grace(async || Self::try_acquire(mark, data_root, exec_root).await).await?;
+        with_grace(async || lock.networks.take_from_follower()).await?;
+        Ok(lock)
     }
 
     async fn try_acquire(mark: &str, data_root: &Path, exec_root: &Path) -> Result<Self> {
@@ -40,8 +46,13 @@ impl InstanceLock {
                 )
             })?);
         }
+        let networks = follower::Lock::open(exec_root)
+            .with_context(|| format!("cannot write to {}", exec_root.display()))?;
         lock_namespace(mark, data_root).await?;
-        Ok(Self(locked))
+        Ok(Self {
+            directories: locked,
+            networks,
+        })
     }
 
     /// Returns whether this daemon may attach load-balancing programs to the cgroup. It may not if a daemon of another network
@@ -49,7 +60,7 @@ impl InstanceLock {
     pub fn lock_cgroup(&mut self, cgroup: &Path) -> bool {
         let created = std::fs::create_dir_all(cgroup).map_err(anyhow::Error::from);
         match created.and_then(|()| lock_directory(cgroup)) {
-            Ok(Some(directory)) => self.0.push(directory),
+            Ok(Some(directory)) => self.directories.push(directory),
             Ok(None) => {
                 warn!(
                     cgroup = %cgroup.display(),
@@ -135,8 +146,11 @@ async fn check_owner(name: &SocketAddr) -> Result<()> {
 
 /// Whether a daemon has locked this network namespace.
 pub fn is_daemon_running(mark: &str) -> bool {
-    SocketAddr::from_abstract_name(mark)
-        .is_ok_and(|name| net::UnixStream::connect_addr(&name).is_ok())
+    let owner = || {
+        let stream = net::UnixStream::connect_addr(&SocketAddr::from_abstract_name(mark)?)?;
+        anyhow::Ok(rustix::net::sockopt::socket_peercred(stream)?.uid)
+    };
+    owner().is_ok_and(|uid| uid.is_root())
 }
 
 /// Fails if Docker's own daemon runs in this network namespace.

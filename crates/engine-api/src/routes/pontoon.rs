@@ -13,6 +13,7 @@
 //! * `POST /pontoon/detach?container=CONTAINER&interface=NAME`
 //! * `GET` and `POST /pontoon/join-tokens?role=ROLE&seconds=N&uses=N`: lists join tokens that end, and makes one
 //! * `POST /pontoon/join-tokens/remove?id=ID`
+//! * `GET /pontoon/ipv6-clients`, `POST /pontoon/ipv6-clients?on=`: whether IPv6 clients reach the ports of services
 //! * `POST /pontoon/rotate-keys`: replaces the keys for gossip and for encrypted networks
 //! * `POST /pontoon/approve-node?node=NODE`: lets a node come back whose certificate has expired
 //! * `GET /pontoon/mesh`: the hosts of the mesh, and how each is reached
@@ -57,6 +58,10 @@ pub fn routes() -> Router<Api> {
             get(join_tokens).merge(post(create_join_token)),
         )
         .route("/pontoon/join-tokens/remove", post(remove_join_token))
+        .route(
+            "/pontoon/ipv6-clients",
+            get(ipv6_clients).merge(post(set_ipv6_clients)),
+        )
         .route("/pontoon/rotate-keys", post(rotate_keys))
         .route("/pontoon/approve-node", post(approve_node))
         .route("/pontoon/mesh", get(mesh_hosts))
@@ -198,6 +203,19 @@ async fn create_join_token(State(api): State<Api>, params: Params) -> Reply {
 async fn remove_join_token(State(api): State<Api>, params: Params) -> Reply {
     let id = params.text("id");
     api.backend.cluster.remove_join_token(id).await?;
+    no_content()
+}
+
+async fn ipv6_clients(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.has_ipv6_clients().await?)
+}
+
+async fn set_ipv6_clients(State(api): State<Api>, params: Params) -> Reply {
+    let is_on = params
+        .text("on")
+        .parse()
+        .map_err(|_| Error::invalid("on must be true or false"))?;
+    api.backend.cluster.set_ipv6_clients(is_on).await?;
     no_content()
 }
 

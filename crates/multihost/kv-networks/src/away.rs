@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use engine_types::Result;
 use kv::Lease;
-use peers::LocalEndpoints;
+use peers::{LocalEndpoints, PeerExchange as _};
 use retry::Backoff;
-use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
 use crate::errors;
+use crate::exchange::Exchange;
 use crate::hosts::Hosts;
 use crate::publisher::Publisher;
 use crate::reservations::Reservations;
@@ -18,21 +18,20 @@ use crate::shared::Config;
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(3));
 
-/// Moves the host's records to a new lease, and renews that until `endpoints` is closed. The
+/// Moves the host's records to a new lease, and renews that until the channel of its endpoints is closed. The
 /// records then stay for the rest of its time, so that the next daemon can take them over.
-pub async fn stand_in(
-    config: Config,
-    mut endpoints: watch::Receiver<LocalEndpoints>,
-) -> kv::Result<()> {
+pub async fn stand_in(config: Config, host: stand_in::Host) -> kv::Result<()> {
     let store = kv::open(&config.location, &config.options.store)?;
-    let publisher = Publisher::new(store.clone(), config.host.clone());
     let hosts = Hosts {
         store,
         directory: config.options.path.clone(),
     };
+    let exchange = Exchange::new(hosts.clone(), config.host.clone());
+    let publisher = &exchange.publisher;
+    let mut endpoints = host.endpoints.clone();
     // Endpoints lose their names meanwhile, but keep their addresses.
     let local = endpoints.borrow_and_update().clone();
-    publisher.set_endpoints(&local);
+    exchange.announce(&local).await;
     let follow = async {
         while endpoints.changed().await.is_ok() {
             publisher.set_endpoints(&endpoints.borrow_and_update());
@@ -41,7 +40,7 @@ pub async fn stand_in(
     let keep = async {
         let mut backoff = RETRY;
         loop {
-            match session(&config, &hosts, &publisher, &local).await {
+            match session(&config, &hosts, publisher, &local).await {
                 Ok(()) => backoff.reset(),
                 Err(error) => warn!(%error, "cannot keep this host's records: trying again"),
             }
@@ -51,6 +50,7 @@ pub async fn stand_in(
     tokio::select! {
         () = follow => {}
         () = keep => {}
+        never = host.learn_from(&exchange) => match never {},
     }
     Ok(())
 }

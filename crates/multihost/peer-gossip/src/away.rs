@@ -9,13 +9,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use gossip::Gossip;
-use peers::LocalEndpoints;
+use peers::PeerExchange as _;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use stand_in::Host;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::published::{Published, publish};
+use crate::exchange::GossipExchange;
 use crate::settings::{GOSSIP_PORT, Settings};
 
 /// Number of nodes that a stand-in joins through, besides the managers.
@@ -68,23 +68,27 @@ pub fn stop_network(name: &str) -> String {
 
 /// Announces the endpoints until their channel is closed, the leader gives up this node, or a
 /// manager turns out to run Docker.
-pub async fn stand_in(
-    role: Role,
-    mut endpoints: watch::Receiver<LocalEndpoints>,
-) -> anyhow::Result<()> {
-    let settings = role.gossip;
-    let (agent, _) = settings.start(&format!(".{}", settings.node)).await?;
+pub async fn stand_in(role: Role, host: Host) -> anyhow::Result<()> {
+    let (agent, events) = role.gossip.start(&format!(".{}", role.gossip.node)).await?;
+    let exchange = GossipExchange::new(agent.clone(), events, &role.gossip);
+    tokio::select! {
+        () = announce(role, &host, agent, &exchange) => Ok(()),
+        never = host.learn_from(&exchange) => match never {},
+    }
+}
+
+async fn announce(role: Role, host: &Host, agent: Gossip, exchange: &GossipExchange) {
+    let mut endpoints = host.endpoints.clone();
     let shortest_stay = sleep(SHORTEST_STAY);
     agent.set_bootstrap(role.contacts);
     let has_to_stop = async |name: &str| !agent.network_peers(&stop_network(name)).await.is_empty();
-    let mut published = Published::new();
     let mut stopped = BTreeSet::new();
-    while !has_to_stop(&settings.node).await {
+    while !has_to_stop(&role.gossip.node).await {
         // The daemon may have ended before it knew its managers' engines.
         if agent.has_docker_at(&role.managers) {
             warn!("a manager runs Docker: no longer announcing this node's containers");
             agent.leave().await;
-            return Ok(());
+            return;
         }
         let mut local = endpoints.borrow_and_update().clone();
         for (id, endpoint) in local.networks.values_mut().flatten() {
@@ -92,19 +96,19 @@ pub async fn stand_in(
                 && (stopped.contains(id) || has_to_stop(&record.name).await)
             {
                 stopped.insert(id.clone());
+                host.withdraw(id);
                 endpoint.record = None;
             }
         }
-        publish(&agent, &mut published, &local, settings.vtep).await;
+        exchange.announce(&local).await;
         if let Ok(Err(_)) = timeout(CHECK_EVERY, endpoints.changed()).await {
             shortest_stay.await;
             agent.stop().await;
-            return Ok(());
+            return;
         }
     }
     warn!(
         "the leader has removed this node or marked it as down: no longer announcing its containers"
     );
     agent.leave().await;
-    Ok(())
 }

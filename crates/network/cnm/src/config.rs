@@ -6,17 +6,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use peers::News;
+use serde::{Deserialize, Serialize};
 
 use crate::driver::Firewall;
 use crate::resolvers::Resolvers;
 use crate::userland_proxy::{PortRelay, ProxyRelay};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Config {
     /// Directory of the stored state: `<data-root>/network`.
     pub dir: PathBuf,
     pub bridge: DefaultBridge,
     pub mtu: u32,
+    #[serde(skip)]
     pub default_address_pools: Vec<ipam::DefaultPool>,
     /// Subnets that default pools must not overlap, besides those that the host has routes to.
     pub excluded: Vec<IpNet>,
@@ -37,11 +40,19 @@ pub struct Config {
     pub network_options: BTreeMap<String, BTreeMap<String, String>>,
     pub labels: Vec<String>,
     /// Without it, tasks that expect a PROXY header get no connections.
+    #[serde(skip)]
     pub proxy_relay: Option<Arc<dyn ProxyRelay>>,
     /// Without it, ports that the kernel does not translate cannot be published.
+    #[serde(skip)]
     pub port_relay: Option<Arc<dyn PortRelay>>,
     /// Without it, containers cannot resolve names.
+    #[serde(skip)]
     pub resolvers: Option<Arc<dyn Resolvers>>,
+    /// The controller only follows other hosts while the daemon is away. It creates no network, and leaves the flows to the daemon.
+    pub is_follower: bool,
+    /// What a follower has applied to the kernel since the state was stored.
+    #[serde(skip)]
+    pub missed_news: Vec<News>,
 }
 
 impl Default for Config {
@@ -66,6 +77,8 @@ impl Default for Config {
             proxy_relay: None,
             port_relay: None,
             resolvers: None,
+            is_follower: false,
+            missed_news: Vec::new(),
         }
     }
 }
@@ -87,7 +100,7 @@ impl Config {
 }
 
 /// Settings of the network `bridge`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DefaultBridge {
     /// An existing bridge device with its addresses (`--bridge`).
     pub device: Option<String>,

@@ -166,6 +166,9 @@ pub trait SpansHosts {
         sandbox: &Ns,
     ) -> Vec<Row>;
 
+    /// Rows that let the port relay connect from [`RELAYED_CLIENTS`](crate::RELAYED_CLIENTS) in the ingress sandbox.
+    fn relayed_client_rows(&self, sandbox: &Ns) -> Vec<Row>;
+
     /// Rows that lead from the ingress sandbox to the tasks behind a published port.
     fn ingress_port_rows(
         &self,
@@ -319,7 +322,7 @@ impl Host {
 }
 
 /// Settings for the host's firewall and IP forwarding.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Firewall {
     /// Add NAT and filter rules (`--iptables`, `--ip6tables`).
     pub ipv4: bool,

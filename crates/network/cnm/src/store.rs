@@ -20,6 +20,9 @@ use serde_json::{Value, json};
 use crate::locks::NetworkLock;
 use crate::model::Network;
 
+const SAVED_FILE: &str = "networks.redb";
+const LIVE_FILE: &str = "live.redb";
+
 /// Id to network. Private, so that all writes go through [`Records::set_network`].
 const NETWORKS: Table = Table::new("networks");
 /// Container id to sandbox.
@@ -30,6 +33,8 @@ pub(crate) const PEERS: Table = Table::new("peers");
 pub(crate) const NAMES: Table = Table::new("names");
 /// `<network>/<endpoint>` to its identity.
 pub(crate) const IDENTITIES: Table = Table::new("identities");
+/// The addresses of services without tasks by network, under an empty key.
+pub(crate) const REFUSING: Table = Table::new("refusing");
 /// A random name of this host, under an empty key.
 pub(crate) const HOST_ID: Table = Table::new("host-id");
 /// The tunnel's address, under an empty key.
@@ -81,12 +86,12 @@ impl Records {
             format: SAVED,
             ..Options::default()
         };
-        let networks = Database::open(&dir.join("networks.redb"), options);
+        let networks = Database::open(&dir.join(SAVED_FILE), options);
         let networks = networks.map_err(Error::system)?;
         let boot = boot_id()?;
         let stored: Vec<(_, String)> = read(&networks, BOOT)?;
         let rebooted = !stored.iter().any(|(_, id)| *id == boot);
-        let live = open_live(&dir.join("live.redb"), rebooted)?;
+        let live = open_live(&dir.join(LIVE_FILE), rebooted)?;
         let records = Self {
             networks: RetryingDatabase::new(networks),
             live: RetryingDatabase::new(live),
@@ -171,6 +176,18 @@ impl Records {
     pub fn all<T: DeserializeOwned>(&self, table: Table) -> Result<Vec<(String, T)>> {
         read(self.database(table).stored(), table)
     }
+}
+
+/// Copies the state of a controller that has ended to another directory, unless that has a copy already.
+pub fn copy_state(from: &Path, to: &Path) -> std::io::Result<()> {
+    for name in [SAVED_FILE, LIVE_FILE] {
+        if !to.join(name).exists() {
+            let partial = to.join("partial");
+            std::fs::copy(from.join(name), &partial)?;
+            disk::rename(&partial, &to.join(name), disk::Survives::Crash)?;
+        }
+    }
+    Ok(())
 }
 
 /// Logs the failure of a write that is repeated, for callers that need not wait for the disk.

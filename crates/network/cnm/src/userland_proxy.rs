@@ -2,11 +2,12 @@
 //! alone cannot. They keep running while the daemon is stopped.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use async_trait::async_trait;
 use engine_types::Result;
+use ipnet::Ipv4Net;
 use peers::ProxyHeader;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,20 @@ pub struct RelayedPort {
     pub protocol: String,
     pub at: SocketAddr,
     pub to: SocketAddr,
+    /// For a service's port: the network namespace in which to connect.
+    pub ingress_sandbox: Option<PathBuf>,
+}
+
+/// The most ports of services that IPv6 clients reach through the relay. Each costs a socket.
+pub(crate) const MAX_SERVICE_PORTS: usize = 4096;
+
+/// The addresses at which tasks see relayed IPv6 clients. They are not private ones, which policies and applications tend to trust.
+pub const RELAYED_CLIENTS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 6, 0, 1), 16);
+
+/// Returns a client's address in [`RELAYED_CLIENTS`]. It is the same on all nodes, so that sticky services stay sticky.
+pub fn relayed_address(client: IpAddr) -> Ipv4Addr {
+    let hosts = RELAYED_CLIENTS.hostmask().to_bits() - 1;
+    Ipv4Addr::from_bits(RELAYED_CLIENTS.addr().to_bits() + fold(client) % hosts)
 }
 
 /// The bits of the proxy's packet marks that contain the version of the header.
@@ -48,14 +63,17 @@ pub fn mark(header: Option<ProxyHeader>) -> u32 {
 
 /// Adds the client to the upper bits of the mark, so that all connections of a client can reach the same task.
 pub fn mark_for(header: Option<ProxyHeader>, client: IpAddr) -> u32 {
-    let folded = match client {
+    fold(client) << 2 | mark(header)
+}
+
+fn fold(address: IpAddr) -> u32 {
+    match address {
         IpAddr::V4(ip) => ip.to_bits(),
         IpAddr::V6(ip) => {
             let bits = ip.to_bits();
             (bits ^ bits >> 32 ^ bits >> 64 ^ bits >> 96) as u32
         }
-    };
-    folded << 2 | mark(header)
+    }
 }
 
 /// Port in the ingress sandbox where the proxy accepts connections that are to get this header. Nothing else listens there.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 
 use crate::{Identity, LocalEndpoints, NameRecord, RemoteEndpoint};
 
@@ -23,7 +24,7 @@ pub trait PeerExchange: Send + Sync + 'static {
 }
 
 /// A change that another host has announced, or that follows from its leaving.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum News {
     /// An endpoint is reached through this peer; `None`: it is gone.
     RemoteEndpoint {

@@ -1,4 +1,4 @@
-//! Announces this host's endpoints while its daemon is away, so that other hosts keep them.
+//! Announces this host's endpoints while its daemon is away, so that other hosts keep them, and learns of theirs.
 //!
 //! ```text
 //!   daemon                                   pontoon-standin
@@ -10,13 +10,18 @@
 //! To other hosts, each change looks like a quick restart of the daemon. A host that fails takes
 //! the process along, so they notice that as soon as they would otherwise.
 //!
-//! This crate does not know the roles: `peer-gossip` and `kv-networks` have them. The process
-//! learns nothing of other hosts' endpoints, and changes nothing in the kernel.
+//! This crate does not know the roles: `peer-gossip` and `kv-networks` have them.
+//!
+//! What the role learns goes to whoever runs this host's networks (`feed`). That is a child process
+//! (`follower`), or a daemon that has started and cannot join its cluster yet.
 #![forbid(unsafe_code)]
 
+mod feed;
+pub mod follower;
+mod known;
 mod orders;
 mod process;
 mod supervisor;
 
-pub use process::serve;
+pub use process::{Host, serve};
 pub use supervisor::StandIn;

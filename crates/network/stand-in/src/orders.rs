@@ -15,4 +15,7 @@ pub struct Orders<R> {
     pub endpoints: LocalEndpoints,
     /// The network namespace of each endpoint, by the endpoint's id.
     pub namespaces: BTreeMap<String, PathBuf>,
+    pub exec_root: PathBuf,
+    /// The keys of encrypted networks, for the follower.
+    pub tunnel_keys: serde_json::Value,
 }

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use peers::LocalEndpoints;
+use peers::{LocalEndpoints, News};
 use serde::Serialize;
 use serde_json::Value;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use crate::feed;
 use crate::orders::Orders;
 
 const ROLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,11 +28,15 @@ pub struct StandIn {
     /// Held while a message is sent.
     wanted: Arc<Mutex<Wanted>>,
     role_changed: Arc<Notify>,
+    /// Its receiver is the task of [`Self::start_following`].
+    has_stopped_following: watch::Sender<bool>,
+    exec_root: PathBuf,
 }
 
 struct Wanted {
     role: Option<Value>,
     grace: Duration,
+    tunnel_keys: Value,
 }
 
 /// Leaves out the role, which has keys or passwords.
@@ -47,13 +52,47 @@ impl StandIn {
         let socket = exec_root.join("stand-in.sock");
         Self {
             supervisor: Arc::new(sidecar::Supervisor::start("stand-in", socket, arguments)),
-            wanted: Arc::new(Mutex::new(Wanted { role: None, grace })),
+            wanted: Arc::new(Mutex::new(Wanted {
+                role: None,
+                grace,
+                tunnel_keys: Value::Null,
+            })),
             role_changed: Arc::default(),
+            has_stopped_following: watch::Sender::new(false),
+            exec_root: exec_root.into(),
         }
+    }
+
+    /// Returns what the process has learned of other hosts, if it stands in.
+    pub async fn news(&self) -> Vec<News> {
+        feed::summary(&self.exec_root).await.unwrap_or_default()
+    }
+
+    /// Applies what the process learns until it is relieved. That takes long if the daemon is locked or finds no manager.
+    pub fn start_following(&self, networks: cnm::Controller) {
+        let exec_root = self.exec_root.clone();
+        let mut has_stopped = self.has_stopped_following.subscribe();
+        tokio::spawn(async move {
+            let is_over = async { drop(has_stopped.wait_for(|has_stopped| *has_stopped).await) };
+            feed::follow(&exec_root, &networks, is_over).await;
+        });
+    }
+
+    /// Returns when the last of the process's news have been applied.
+    pub async fn stop_following(&self) {
+        self.has_stopped_following.send_replace(true);
+        self.has_stopped_following.closed().await;
+    }
+
+    /// Sets the keys of encrypted networks. The follower needs them for hosts that join such a network.
+    pub async fn set_tunnel_keys(&self, keys: Value, networks: &cnm::Controller) {
+        self.wanted.lock().await.tunnel_keys = keys;
+        self.update(networks).await;
     }
 
     /// Returns when the process announces nothing any more. It forgets its role.
     pub async fn relieve(&self) {
+        self.stop_following().await;
         let mut wanted = self.wanted.lock().await;
         wanted.role = None;
         self.configure(None).await;
@@ -119,6 +158,8 @@ impl StandIn {
                 grace: wanted.grace,
                 endpoints: LocalEndpoints::clone(&endpoints),
                 namespaces: networks.endpoint_namespaces(),
+                exec_root: self.exec_root.clone(),
+                tunnel_keys: wanted.tunnel_keys.clone(),
             };
             self.configure(Some(orders)).await;
         }

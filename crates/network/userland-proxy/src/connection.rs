@@ -1,11 +1,13 @@
-//! Passes on one connection: unchanged to a container's port, or with a PROXY header to a task.
+//! Passes on one connection: to a container's port, or to a task, with a PROXY header if that wants one.
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cnm::mark_for;
+use cnm::{RelayedPort, mark_for, relayed_address};
 use netstate::ConntrackLookup;
 use peers::ProxyHeader;
 use rustix::net::sockopt;
@@ -18,18 +20,46 @@ use crate::splice::copy;
 /// How long to wait for a connection to a task. Only a failed node takes that long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Passes on a connection to an address until both sides have closed it.
-pub async fn forward(client: TcpStream, to: SocketAddr) -> io::Result<()> {
+/// Passes on a connection to a container or a service until both sides have closed it.
+pub async fn forward(client: TcpStream, port: RelayedPort) -> io::Result<()> {
     let forwarded = async {
-        let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(to));
+        if let Some(sandbox) = &port.ingress_sandbox {
+            let ends = (client.peer_addr()?, client.local_addr()?);
+            return to_task(&client, ends, None, port.to, || socket_in(sandbox, ends.0)).await;
+        }
+        let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(port.to));
         let server = connect.await.map_err(io::Error::from)??;
         copy_both_ways(&client, &server, &[]).await
     };
-    let forwarded = forwarded.await;
-    if forwarded.is_err() {
-        reset(&client);
+    forwarded.await.inspect_err(|_| reset(&client))
+}
+
+/// Opens a socket in the ingress sandbox, at the IPv4 address that stands for this client.
+fn socket_in(sandbox: &Path, client: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = netstate::run_in_netns(sandbox, TcpSocket::new_v4).map_err(io::Error::other)??;
+    defer_port(&socket)?;
+    socket.bind((relayed_address(client.ip()), 0).into())?;
+    Ok(socket)
+}
+
+/// Leaves the choice of a port to `connect`, which can reuse those of closed connections.
+fn defer_port(socket: &TcpSocket) -> io::Result<()> {
+    let on: libc::c_int = 1;
+    let length = size_of_val(&on) as libc::socklen_t;
+    // SAFETY: the socket is open, and the kernel reads only `length` bytes of `on`.
+    let result = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_IP,
+            libc::IP_BIND_ADDRESS_NO_PORT,
+            (&raw const on).cast(),
+            length,
+        )
+    };
+    if result < 0 {
+        return Err(io::Error::last_os_error());
     }
-    forwarded
+    Ok(())
 }
 
 /// Passes on a connection to a task, with a PROXY header, until both sides have closed it. On a failure, both connections
@@ -39,24 +69,33 @@ pub async fn forward_with_header(
     version: ProxyHeader,
     origins: &Mutex<ConntrackLookup>,
 ) -> io::Result<()> {
-    let forwarded = to_task(&client, version, origins).await;
-    if forwarded.is_err() {
-        reset(&client);
-    }
-    forwarded
+    let forwarded = async {
+        let (local, from, asked) = addresses(&client, origins)?;
+        let open = if local.is_ipv4() {
+            TcpSocket::new_v4
+        } else {
+            TcpSocket::new_v6
+        };
+        to_task(&client, (from, asked), Some(version), local, open).await
+    };
+    forwarded.await.inspect_err(|_| reset(&client))
 }
 
+/// Connects to a published port of the ingress sandbox, where the mark makes the kernel choose a task that wants the `expected`
+/// header. If there is none, as after an update, it tries the other tasks.
 async fn to_task(
     client: &TcpStream,
-    version: ProxyHeader,
-    origins: &Mutex<ConntrackLookup>,
+    (from, asked): (SocketAddr, SocketAddr),
+    expected: Option<ProxyHeader>,
+    port: SocketAddr,
+    open: impl Fn() -> io::Result<TcpSocket>,
 ) -> io::Result<()> {
-    let (local, from, asked) = addresses(client, origins)?;
-    // An update may have replaced the last task of this version since the client connected.
-    let others = ProxyHeader::ALL.into_iter().filter(|v| *v != version);
-    for version in [version].into_iter().chain(others).map(Some).chain([None]) {
-        let connect = connect(local, mark_for(version, from.ip()));
-        let task = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await? {
+    let mut versions = [Some(ProxyHeader::V1), Some(ProxyHeader::V2), None];
+    versions.sort_by_key(|version| *version != expected);
+    for version in versions {
+        let socket = open()?;
+        SockRef::from(&socket).set_mark(mark_for(version, from.ip()))?;
+        let task = match tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(port)).await? {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
             task => task?,
         };
@@ -113,16 +152,6 @@ fn addresses(
     // A connection that the host's connection tracking does not know was not translated there.
     let (client, asked) = origin.unwrap_or((peer, local));
     Ok((local, client, asked))
-}
-
-/// Connects to a task that wants this header. The mark makes the kernel choose one.
-async fn connect(local: SocketAddr, mark: u32) -> io::Result<TcpStream> {
-    let socket = match local.is_ipv4() {
-        true => TcpSocket::new_v4(),
-        false => TcpSocket::new_v6(),
-    }?;
-    SockRef::from(&socket).set_mark(mark)?;
-    socket.connect(local).await
 }
 
 pub fn reset(stream: &TcpStream) {

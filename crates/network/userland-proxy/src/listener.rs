@@ -40,6 +40,15 @@ pub fn clients(name: &'static str) -> Result<Clients> {
 /// Listens at an address. SO_REUSEPORT allows the process of a new version to listen at the same time, until it has taken
 /// over. With the sysctl `tcp_migrate_req` no connection is lost.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    open(address, true)
+}
+
+/// Fails if another program listens there, also one with SO_REUSEPORT, which would lose half of its clients.
+pub fn listen_alone(address: SocketAddr) -> io::Result<TcpListener> {
+    open(address, false)
+}
+
+fn open(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
@@ -49,7 +58,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
         socket.set_only_v6(true)?;
     }
     socket.set_reuse_address(true)?;
-    socket.set_reuse_port(true)?;
+    socket.set_reuse_port(is_shared)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;

@@ -4,23 +4,27 @@
 //! changes. The process keeps serving while the daemon is gone, and ends shortly after its last port and connection.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
 use admission::Clients;
 use anyhow::Result;
 use cnm::RelayedPort;
 use sidecar::Control;
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::connection::forward;
-use crate::listener::{accept, clients, listen};
+use crate::listener::{accept, clients, listen, listen_alone};
 
 /// How long the process waits for another port when it has none.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a second bind. The daemon has just probed the port, and that socket stays bound
 /// while one of the daemon's children is between fork and exec.
 const REBIND_PAUSE: Duration = Duration::from_millis(300);
+/// How often a service's port is tried while another program has it.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs until there are neither ports nor connections left.
 pub fn serve_ports() -> Result<()> {
@@ -34,7 +38,9 @@ async fn serve(clients: Clients) -> Result<()> {
     let mut ports = Ports {
         clients: clients.clone(),
         listeners: BTreeMap::new(),
+        waiting: BTreeSet::new(),
     };
+    let mut is_wanted = false;
     loop {
         let idle = async {
             tokio::time::sleep(IDLE_TIMEOUT).await;
@@ -42,10 +48,21 @@ async fn serve(clients: Clients) -> Result<()> {
         };
         tokio::select! {
             wanted = control.next::<BTreeSet<RelayedPort>>() => {
-                let result = ports.set(wanted?).await;
+                let wanted = wanted?;
+                let has_ports = !wanted.is_empty();
+                let result = ports.set(wanted).await;
+                if result.is_ok() {
+                    is_wanted = has_ports;
+                }
                 control.answer(result).await;
             }
-            () = idle, if ports.listeners.is_empty() => {
+            () = tokio::time::sleep(RETRY_AFTER), if !ports.waiting.is_empty() => {
+                for port in std::mem::take(&mut ports.waiting) {
+                    // The first failure has been logged.
+                    let _ = ports.serve_or_wait(port);
+                }
+            }
+            () = idle, if !is_wanted => {
                 info!("no published port needs this process any more: stopping");
                 return Ok(());
             }
@@ -57,16 +74,20 @@ async fn serve(clients: Clients) -> Result<()> {
 struct Ports {
     clients: Clients,
     listeners: BTreeMap<RelayedPort, JoinHandle<()>>,
+    /// Ports of services that are not available yet.
+    waiting: BTreeSet<RelayedPort>,
 }
 
 impl Ports {
-    /// Replaces the served ports. If one of the new ports is not available, nothing changes.
+    /// Replaces the served ports. If a new port of a container is not available, nothing changes.
     async fn set(&mut self, wanted: BTreeSet<RelayedPort>) -> Result<(), String> {
         let mut new = Vec::new();
-        for port in wanted
+        let added = wanted
             .iter()
-            .filter(|port| !self.listeners.contains_key(port))
-        {
+            .filter(|port| !self.listeners.contains_key(port));
+        let (of_services, of_containers): (Vec<_>, Vec<_>) =
+            added.partition(|port| port.ingress_sandbox.is_some());
+        for port in of_containers {
             let mut bound = listen(port.at);
             if bound.is_err() {
                 tokio::time::sleep(REBIND_PAUSE).await;
@@ -85,12 +106,37 @@ impl Ports {
             let _ = listener.await;
         }
         for (port, listener) in new {
-            let to = port.to;
-            let listening = accept(listener, self.clients.clone(), move |client| {
-                forward(client, to)
-            });
-            self.listeners.insert(port, tokio::spawn(listening));
+            self.serve(port, listener);
+        }
+        let waiting = std::mem::take(&mut self.waiting);
+        for port in of_services {
+            if let Err(error) = self.serve_or_wait(port.clone())
+                && !waiting.contains(port)
+            {
+                warn!(at = %port.at, %error, "a service's port is not available to IPv6 clients yet");
+            }
         }
         Ok(())
+    }
+
+    fn serve_or_wait(&mut self, port: RelayedPort) -> io::Result<()> {
+        match listen_alone(port.at) {
+            Ok(listener) => self.serve(port, listener),
+            // A host without IPv6 has no such clients.
+            Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {}
+            Err(error) => {
+                self.waiting.insert(port);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, port: RelayedPort, listener: TcpListener) {
+        let key = port.clone();
+        let listening = accept(listener, self.clients.clone(), move |client| {
+            forward(client, port.clone())
+        });
+        self.listeners.insert(key, tokio::spawn(listening));
     }
 }

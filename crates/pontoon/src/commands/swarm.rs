@@ -68,6 +68,12 @@ pub fn command() -> Command {
         .subcommand(anywhere::command())
         .subcommand(token)
         .subcommand(
+            Command::new("ipv6-clients")
+                .about("Show or choose whether IPv6 clients reach the TCP ports of services on an ingress network with only IPv4")
+                .arg(Arg::new("state").value_name("STATE").value_parser(["on", "off"]).help("Open or close these ports on all nodes; new swarms have them open"))
+                .arg(host_arg()),
+        )
+        .subcommand(
             Command::new("rotate-keys")
                 .about("Rotate the keys of gossip and encrypted networks now, for example after a leak")
                 .long_about(
@@ -88,6 +94,7 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
         Some(("anywhere", m)) => anywhere::run(m),
+        Some(("ipv6-clients", m)) => run_ipv6_clients(m),
         Some(("token", m)) => run_token(m),
         Some(("approve", m)) => {
             let node = m.get_one::<String>("node").map_or("", String::as_str);
@@ -97,6 +104,16 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         Some(("rotate-keys", m)) => request(m, "POST", "/pontoon/rotate-keys").map(drop),
         _ => Ok(()),
     }
+}
+
+fn run_ipv6_clients(matches: &ArgMatches) -> Result<()> {
+    let path = "/pontoon/ipv6-clients";
+    if let Some(state) = matches.get_one::<String>("state") {
+        request(matches, "POST", &format!("{path}?on={}", state == "on"))?;
+    }
+    let is_on: bool = serde_json::from_slice(&request(matches, "GET", path)?)?;
+    println!("{}", if is_on { "on" } else { "off" });
+    Ok(())
 }
 
 fn run_token(matches: &ArgMatches) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Lets the other hosts of a flannel network reach this host's containers, whichever program runs
 //! that network.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -10,8 +11,6 @@ use netstate::NetState;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::settings::Settings;
-
 /// Routes change in bursts.
 const PAUSE: Duration = Duration::from_millis(200);
 /// An agent may also start and find its routes in place.
@@ -19,10 +18,10 @@ const RECHECK: Duration = Duration::from_secs(30);
 
 /// Declares the rows once, before those of the last run count as leftovers. Then follows the host's
 /// routes in the background.
-pub async fn follow(settings: &Settings, kernel: &NetState) -> Result<()> {
+pub async fn follow(exec_root: &Path, firewall: &Firewall, kernel: &NetState) -> Result<()> {
     let mut changes = kernel.host_route_changes().await?;
-    let discovery = Discovery::new(settings.exec_root.join("flannel.env"));
-    let (kernel, firewall) = (kernel.clone(), settings.firewall.clone());
+    let discovery = Discovery::new(exec_root.join("flannel.env"));
+    let (kernel, firewall) = (kernel.clone(), firewall.clone());
     let mut result = update(&discovery, &kernel, &firewall).await;
     boxed::spawn(async move {
         loop {

@@ -17,7 +17,6 @@
 //!
 //! Each part first restores what it managed before the daemon was last stopped. Containers keep running meanwhile.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
@@ -27,6 +26,7 @@ use engine_api::{Backend, SystemInfo};
 use sd_notify::NotifyState;
 use stand_in::StandIn;
 use tokio::net::TcpListener;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tracing::{info, warn};
 
 mod api_servers;
@@ -34,13 +34,16 @@ mod cluster_store;
 pub mod docker_info;
 mod engine_config;
 mod flannel;
+pub mod follower;
 mod mesh;
+mod network_setup;
 mod reload;
 mod signals;
 mod subnet_lease;
 
 use self::api_servers::ApiServers;
 pub use self::engine_config::engine_config;
+use self::network_setup::Setup;
 use self::reload::Reload;
 use self::signals::{Request, Signals};
 use crate::files::{PidFile, create_root};
@@ -131,25 +134,41 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         // It may wait for the store for a long time.
         () = signals.stop() => return Ok(()),
     };
-    let kernel = start_kernel(settings, balanced_cgroup).await?;
-    flannel::follow(settings, &kernel).await?;
+    let setup = Setup::new(settings, balanced_cgroup);
+    let kernel = setup.start_kernel().await?;
+    flannel::follow(exec_root, &settings.firewall, &kernel).await?;
     let events = engine::Events::new();
     let plugins = Arc::new(plugin_client::Plugins::new(settings.plugin_dirs.clone()));
     let names = settings.authorization_plugins.clone();
     let authorization = plugin_client::Authorization::new(plugins.clone(), names).await;
     let authorization = authorization.context("invalid authorization plugin")?;
-    let networks = start_networks(settings, kernel.clone(), plugins.clone(), &events).await?;
+    let stand_in = StandIn::new(exec_root, setup.arguments("stand-in"), settings.away_grace);
+    let config = cnm::Config {
+        missed_news: stand_in.news().await,
+        ..setup.network_config()
+    };
+    if let Err(error) = follower::leave_setup(&setup) {
+        warn!(%error, "this host will learn nothing of the others while the daemon is away");
+    }
+    let sender = publish_network_events(&events);
+    let networks = cnm::Controller::start(
+        config,
+        kernel.clone(),
+        drivers::all(),
+        Some(plugins.clone()),
+        sender,
+    )
+    .await;
+    let networks = networks.context("cannot restore the networks")?;
     if let Some(lease) = awaited_lease {
         lease.show(networks.clone());
     }
     let system = SystemInfo::gather(docker_info::shown_settings(settings))?;
-    let arguments = logging::process_arguments("stand-in", &settings.log_level, settings.log_json);
-    let stand_in = StandIn::new(exec_root, arguments, settings.away_grace);
     // Before the containers, which may need these networks.
     let anywhere = swarm_node::Anywhere::restore(
         data_root.join("swarm"),
         kernel.clone(),
-        supervise_tunnel(settings, "anywhere.sock"),
+        setup.supervise_tunnel("anywhere.sock"),
         networks.clone(),
         stand_in.clone(),
     )
@@ -169,19 +188,20 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     };
     let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
     let engine = engine.context("cannot restore the containers")?;
+    stand_in.start_following(networks.clone());
     let builder = builder::Builder::start(&engine);
     let swarm_labels = Arc::new(ArcSwap::from_pointee(settings.labels.clone()));
     let (manager_connections, managers) = engine_api::ManagerListener::new();
-    let cluster = start_cluster(
+    let config = cluster_config(
         settings,
         manager_connections,
         swarm_labels.clone(),
-        &engine,
-        &networks,
         &stand_in,
-        anywhere,
-    )
-    .await?;
+        setup.tunnels(),
+    )?;
+    let cluster =
+        swarm_node::Cluster::start(config, engine.clone(), networks.clone(), anywhere).await;
+    let cluster = cluster.context("cannot restore this node's swarm membership")?;
     if mesh.is_none() && cluster_store.is_none() && !cluster.has_membership() {
         stand_in.relieve().await;
     }
@@ -256,90 +276,25 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     Ok(())
 }
 
-/// `balanced_cgroup`: where to attach the programs that balance connections of containers to services.
-async fn start_kernel(
-    settings: &Settings,
-    balanced_cgroup: Option<PathBuf>,
-) -> Result<netstate::NetState> {
-    let config = netstate::Config {
-        netns_dir: settings.exec_root.join("netns"),
-        mark: KERNEL_MARK.into(),
-        cgroup: balanced_cgroup,
-    };
-    let kernel = netstate::NetState::start(config).await;
-    let kernel = kernel.context("cannot manage the kernel's network state")?;
-    let restrictions =
-        drivers::forwarding_restrictions(&settings.firewall, drivers::Engine::Pontoon);
-    let restricted = kernel.restrict_forwarding(restrictions).await;
-    restricted.context("cannot restrict IP forwarding to containers")?;
-    let host_firewall = drivers::host_firewall(&settings.firewall, settings.firewall_accept);
-    kernel.keep_host_firewall(host_firewall).await?;
-    Ok(kernel)
-}
-
-async fn start_networks(
-    settings: &Settings,
-    kernel: netstate::NetState,
-    plugins: Arc<plugin_client::Plugins>,
-    events: &engine::Events,
-) -> Result<cnm::Controller> {
-    let relay_arguments =
-        logging::process_arguments("relay", &settings.log_level, settings.log_json);
-    let config = cnm::Config {
-        dir: settings.data_root.join("network"),
-        bridge: settings.bridge.clone(),
-        mtu: settings.mtu,
-        default_address_pools: settings.address_pools.clone(),
-        excluded: settings.excluded_subnets.clone(),
-        dns: settings.dns.clone(),
-        dns_options: settings.dns_options.clone(),
-        dns_search: settings.dns_search.clone(),
-        host_gateway: settings.host_gateway.clone(),
-        firewall: settings.firewall.clone(),
-        default_binding: settings.publish_address,
-        fast_path: settings.fast_path,
-        flows: settings.flows,
-        docker_esp: settings.docker_esp,
-        network_options: settings.network_options.clone(),
-        labels: settings.labels.clone(),
-        proxy_relay: Some(Arc::new(userland_proxy::ProxySupervisor::new(
-            settings.exec_root.join("proxy.sock"),
-            relay_arguments.clone(),
-        ))),
-        port_relay: settings.userland_proxy.then(|| {
-            let socket = settings.exec_root.join("ports.sock");
-            Arc::new(userland_proxy::PortSupervisor::start(
-                socket,
-                relay_arguments,
-            )) as _
-        }),
-        resolvers: Some(Arc::new(resolver_process::Supervisor::start(
-            settings.exec_root.join("dns.sock"),
-            logging::process_arguments("resolver", &settings.log_level, settings.log_json),
-        ))),
-    };
-    let (sender, mut network_events) = tokio::sync::mpsc::unbounded_channel::<cnm::NetworkEvent>();
-    let networks =
-        cnm::Controller::start(config, kernel, drivers::all(), Some(plugins), sender).await;
-    let networks = networks.context("cannot restore the networks")?;
+/// Returns a channel whose events of networks appear among the engine's.
+fn publish_network_events(events: &engine::Events) -> UnboundedSender<cnm::NetworkEvent> {
+    let (sender, mut network_events) = unbounded_channel::<cnm::NetworkEvent>();
     let events = events.clone();
     boxed::spawn(async move {
         while let Some(e) = network_events.recv().await {
             events.publish("network", e.action, &e.network_id, e.attributes, e.scope);
         }
     });
-    Ok(networks)
+    sender
 }
 
-async fn start_cluster(
+fn cluster_config(
     settings: &Settings,
     manager_connections: swarm_node::Connections,
     engine_labels: Arc<ArcSwap<Vec<String>>>,
-    engine: &engine::Engine,
-    networks: &cnm::Controller,
     stand_in: &StandIn,
-    anywhere: Arc<swarm_node::Anywhere>,
-) -> Result<swarm_node::Cluster> {
+    tunnels: swarm_node::Tunnels,
+) -> Result<swarm_node::Config> {
     let swarm_store = settings.swarm_store.as_ref().map(|store| {
         let opened = kv::open(&store.location, &store.options);
         anyhow::Ok(swarm_node::ExternalStore {
@@ -347,8 +302,7 @@ async fn start_cluster(
             store: opened.context("cannot use --swarm-store")?,
         })
     });
-    let tunnel = |socket| Arc::new(supervise_tunnel(settings, socket));
-    let config = swarm_node::Config {
+    Ok(swarm_node::Config {
         swarm_store: swarm_store.transpose()?,
         dir: settings.data_root.join("swarm"),
         exec_root: settings.exec_root.clone(),
@@ -359,19 +313,6 @@ async fn start_cluster(
         stand_in: stand_in.clone(),
         engine_api: manager_connections,
         manager_access: settings.manager_access,
-        tunnels: swarm_node::Tunnels {
-            to_pontoon: tunnel("tunnel.sock"),
-            to_docker: tunnel("docker-tunnel.sock"),
-        },
-    };
-    let cluster =
-        swarm_node::Cluster::start(config, engine.clone(), networks.clone(), anywhere).await;
-    cluster.context("cannot restore this node's swarm membership")
-}
-
-fn supervise_tunnel(settings: &Settings, socket: &str) -> tunnel::Supervisor {
-    tunnel::supervise(
-        settings.exec_root.join(socket),
-        logging::process_arguments("tunnel", &settings.log_level, settings.log_json),
-    )
+        tunnels,
+    })
 }

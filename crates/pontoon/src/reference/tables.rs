@@ -35,6 +35,8 @@ pub const OPTIONS: &[[&str; 4]] = &[
      "`audit` drops nothing, and reports what would be dropped."],
     ["pontoon.relay", "label of a node", "`true` for managers and nodes that are not behind NAT; `false`",
      "Whether the node [relays other nodes' packets](anywhere.md#paths). Behind NAT, `true` needs forwarded ports."],
+    ["pontoon.ipv6-clients", "label of the swarm, set by Pontoon", "none; `true`, `false`",
+     "See [`pontoon swarm ipv6-clients`](#pontoon-swarm-ipv6-clients). Only Docker's managers and older releases show it."],
     ["pontoon.anywhere.switch", "label of the swarm, set by Pontoon", "none; phase and ports",
      "The state of [`pontoon swarm anywhere`](#pontoon-swarm-anywhere). The API hides it."],
     ["pontoon.anywhere.number", "label of a node, set by Pontoon", "none; 1 to 65534",

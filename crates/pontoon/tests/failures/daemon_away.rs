@@ -1,10 +1,12 @@
 //! Other hosts keep the containers of a host whose daemon is away, but not for ever.
 
-use std::time::Duration;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use lab::Host;
 
 use crate::common::container::{can_ping, pid, resolve, run};
+use crate::common::dns_server::dig_short;
 use crate::common::mesh::{PASSWORD, join_mesh, mesh_flags};
 use crate::common::swarm::{CREATE_SERVICE, network_names, task_on, wait_for_replicas};
 use crate::common::{
@@ -47,6 +49,7 @@ fn a_node_keeps_the_tasks_that_run_and_gets_no_new_ones() {
     let [h1, h2] = lab.hosts();
     let task = task_on(&h2, "stays");
     let dying = pid(&h2, &task_on(&h2, "dies"));
+    let staying = pid(&h2, &task);
     h2.stop_daemon().unwrap();
     // The node is still ready, so one of these goes to it at first.
     h1.ok(&format!(
@@ -66,6 +69,9 @@ fn a_node_keeps_the_tasks_that_run_and_gets_no_new_ones() {
     h1.ok("docker service rm removed");
     for name in ["tasks.dies", "tasks.removed"] {
         wait_for_addresses(&h1, name, 0);
+        wait_until(60, "the host itself forgets the name", || {
+            dig_short(&h2, &staying, name).parse::<IpAddr>().is_err()
+        });
     }
     assert!(can_ping(&h1, "client", "tasks.stays"));
 
@@ -141,7 +147,7 @@ fn a_mesh_keeps_containers_for_the_grace_period() {
     let [h1, h2] = lab.hosts();
     join_mesh(&h1, &h1, PASSWORD);
     let [mesh, password] = mesh_flags(&h2, &h1, PASSWORD);
-    start_pontoon(&h2, &[&mesh, &password, "--away-grace=15"]);
+    start_pontoon(&h2, &[&mesh, &password, "--away-grace=30"]);
     h2.import_busybox().unwrap();
     h1.ok("docker network create -d overlay app");
     wait_until(60, "both hosts know the network", || {
@@ -153,9 +159,69 @@ fn a_mesh_keeps_containers_for_the_grace_period() {
         can_ping(&h1, "client", "server")
     });
     h2.kill_daemon().unwrap();
-    let kept = wait_until(90, "the server is dropped", || {
+    let since = Instant::now();
+    run(&h1, "new", "--network app");
+    wait_until(30, "the server answers a new container", || {
+        can_ping(&h1, "new", "server")
+    });
+    wait_until(90, "the server is dropped", || {
         resolve(&h1, "client", "server").is_empty()
     });
-    assert!(kept >= Duration::from_secs(15), "{kept:?}");
+    let kept = since.elapsed();
+    assert!(kept >= Duration::from_secs(30), "{kept:?}");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_frozen_follower_does_not_hold_up_the_next_daemon() {
+    if skip_on_docker("Docker has no stand-in") {
+        return;
+    }
+    let lab = swarm_with(&["db"]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("docker service update -d --no-resolve-image --label-add 'pontoon.allow.from=label role=app' db");
+    wait_until(60, "the policy applies", || {
+        !can_ping(&h1, "client", "tasks.db")
+    });
+    h2.stop_daemon().unwrap();
+    run(&h1, "stranger", "--network app");
+    run(&h1, "friend", "--network app --label role=app");
+    wait_until(60, "the task answers a new container", || {
+        can_ping(&h1, "friend", "tasks.db")
+    });
+    assert!(!can_ping(&h1, "stranger", "tasks.db"));
+    let follower = h2.ok("pgrep -x pontoon-follow --ns $$ --nslist net");
+    h2.ok(&format!("kill -STOP {follower}"));
+    h2.start_daemon().unwrap();
+    assert!(can_ping(&h1, "friend", "tasks.db"));
+    wait_until(60, "the follower is gone", || {
+        h2.sh(&format!("kill -0 {follower}")).status != 0
+    });
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_first_policy_and_a_reused_address_work_without_the_daemon() {
+    if skip_on_docker("Docker has no stand-in") {
+        return;
+    }
+    let lab = swarm_with(&["gone"]);
+    let [h1, h2] = lab.hosts();
+    run(&h2, "friend", "--network app --label role=app");
+    let friend = pid(&h2, "friend");
+    let address = dig_short(&h2, &friend, "gone");
+    h1.ok("docker service rm gone");
+    let ask = || {
+        h2.sh(&format!(
+            "nsenter -t {friend} -n busybox nc -w 2 {address} 80 2>&1 </dev/null"
+        ))
+        .stdout
+    };
+    eventually_eq(60, String::new(), || h2.ok("docker ps -aq -f name=gone"));
+    wait_until(60, "the address refuses", || ask().contains("refused"));
+    h2.kill_daemon().unwrap();
+    h1.ok(&format!("docker run -d --network app --ip {address} --label 'pontoon.allow.from=label role=app' busybox nc -ll -p 80 -e echo new"));
+    wait_until(60, "the new container answers", || ask().contains("new"));
+    h2.start_daemon().unwrap();
     lab.assert_clean();
 }

@@ -60,11 +60,11 @@ class Flow:
             except OSError as error:
                 sys.exit(f"{self.name}: {error}")
         self.task = self.ask()
-        if self.task == "reset":
-            sys.exit(f"{self.name} is refused")
+        if self.task in ["reset", "nothing"]:
+            sys.exit(f"{self.name} gets {self.task}")
 
     def ask(self, size=1):
-        """Returns the task that answers, or "reset"."""
+        """Returns the task that answers, "reset" or "nothing"."""
         try:
             if self.kind == "unconnected UDP":
                 self.socket.sendto(b"?" * size, self.target)
@@ -73,7 +73,7 @@ class Flow:
             task, self.client = self.socket.recv(200).decode().split()
             return task
         except TimeoutError:
-            sys.exit(f"{self.name} hangs")
+            return "nothing"
         except (ConnectionError, ValueError):
             return "reset"
 
@@ -85,9 +85,10 @@ def wait_for(path):
     return Path(path).read_text().split()
 
 
-def hold(path, *targets):
+def hold(path, protocols, *targets):
     """Holds flows until the file names the tasks that are left."""
     kinds = ["pooled TCP", "idle TCP", "connected UDP", "unconnected UDP"]
+    kinds = [kind for kind in kinds if kind.split()[1] in protocols]
     flows = [Flow(kind, target) for target in targets for kind in kinds * FLOWS]
     tasks = wait_for(path)
     deadline = time.time() + 2
@@ -98,6 +99,9 @@ def hold(path, *targets):
             if not select.select([flow.socket], [], [], left)[0]:
                 faults.add(f"{flow.name} is not reset in time")
     for flow in flows:
+        # Each flow that hangs takes long.
+        if any(fault.startswith(flow.name) for fault in faults):
+            continue
         is_udp = "UDP" in flow.kind
         task = flow.ask()
         if flow.task in tasks and task != flow.task:
@@ -106,11 +110,11 @@ def hold(path, *targets):
             faults.add(f"{flow.name}, whose task is gone, gets {task}")
         if is_udp and flow.ask(3000) != task:
             faults.add(f"the fragments of {flow.name} reach another task")
+    print(*sorted(faults), sep="\n")
     for target in targets:
         reached = {Flow("short TCP", target).task for _ in range(25 * len(tasks))}
         if reached != set(tasks):
-            faults.add(f"new connections to {target} reach {reached}, not {tasks}")
-    print(*sorted(faults), sep="\n")
+            print(f"new connections to {target} reach {reached}, not {tasks}")
 
 
 def from_one_port(address, *targets):
@@ -119,6 +123,16 @@ def from_one_port(address, *targets):
         for flow in flows:
             if flow.ask() != flow.task or flow.client != address:
                 print(f"{flow.name} is reset, or comes from {flow.client}")
+
+
+def flood(host):
+    """Opens more flows than the table of routed flows holds. Later ones still work."""
+    for _ in range(2):
+        sender = socket.socket(socket.AF_INET, UDP)
+        for port in range(1000, 41000):
+            sender.sendto(b"", (host, port))
+    for kind in ["TCP", "connected UDP"]:
+        Flow(kind, f"{host}:80")
 
 
 def keep_alive(path, port, count):

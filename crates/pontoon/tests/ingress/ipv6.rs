@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
+use crate::common::background::Background;
 use crate::common::http_service::{Answers, send_datagram, send_requests, set_of};
 use crate::common::swarm::{CREATE_SERVICE, replicas};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, skip_on_docker, start_daemon,
+    Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, skip_on_docker, start_daemon,
     swarm_init, swarm_join, wait_until,
 };
 use crate::published_ports::start_udp_service;
@@ -89,12 +90,7 @@ fn published_port_answers_by_ipv6_and_the_task_sees_the_client() {
         let all = format!("{replicas_wanted}/{replicas_wanted}");
         eventually_eq(30, all, || replicas(&h1, "web"));
     };
-    // The default ingress network has IPv4 only: connections by IPv6 are refused.
     serve("1");
-    wait_until(10, "the published port answers by IPv4", || {
-        request(&client, &h2.addr.to_string()).failed == 0
-    });
-    assert_refused(&client, &at(2));
     for (options, v4) in [
         ("--subnet 10.12.0.0/16 --subnet fd12::/64 both", true),
         ("--ipv4=false --subnet fd13::/64 six", false),
@@ -149,5 +145,82 @@ fn published_port_answers_by_ipv6_and_the_task_sees_the_client() {
         });
         assert_refused(&client, &at(i));
     }
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn ipv6_clients_are_relayed_on_the_default_ingress_network() {
+    if skip_on_docker("Docker's routing mesh has no IPv6") {
+        return;
+    }
+    let lab = TestLab::new(&[3]);
+    let [h1, h2, client] = lab.hosts();
+    add_ipv6_addresses(&[&h1, &h2, &client]);
+    swarm_init(&h1);
+    swarm_join(&h2, &h1);
+    let ask = |port: u16| {
+        client
+            .sh(&format!("sleep 1 | busybox nc -w 2 fd99::2 {port}"))
+            .stdout
+    };
+    let is_served = || eventually_eq(60, 0, || request(&client, "fd99::2").failed);
+    let switch = |state: &str| {
+        h1.ok(&format!(
+            "{} swarm ipv6-clients {state}",
+            binary().display()
+        ))
+    };
+
+    let other = Background::start_for(
+        300,
+        &h2,
+        "python3 -c 'from socket import *; s = create_server((\"\", 8081), family=AF_INET6, reuse_port=True)\nwhile True: s.accept()[0].send(b\"other\")'",
+    );
+    wait_until(30, "the other program answers", || {
+        ask(8081).contains("other")
+    });
+    h1.ok(&format!("{CREATE_SERVICE} --name header -p 8081:80 --label pontoon.publish.8081.proxy=v1 busybox nc -ll -p 80 -e head -n1"));
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name web -p 8080:80 {}",
+        dual_stack_server()
+    ));
+    is_served();
+    let seen = request(&client, "fd99::2").clients;
+    assert!(
+        seen.iter().all(|address| address.starts_with("240.6.")),
+        "{seen:?}"
+    );
+    eventually_eq(30, seen, || request(&client, "fd99::1").clients);
+
+    // Another program keeps its port for as long as it wants.
+    eventually_eq(30, "1/1".to_owned(), || replicas(&h1, "header"));
+    assert_eq!(ask(8081).trim(), "other");
+    assert_eq!(h2.ok("ss -6Hltn 'sport = :8081' | wc -l"), "1");
+    drop(other);
+    wait_until(30, "the header names the client", || {
+        ask(8081).starts_with("PROXY TCP6 fd99::3 fd99::2 ")
+    });
+
+    let allow = |from: &str| {
+        h1.ok(&format!(
+            "docker service update -d --no-resolve-image --label-add pontoon.allow.from={from} web"
+        ))
+    };
+    allow("10.0.0.0/8,172.16.0.0/12");
+    wait_until(30, "private subnets do not admit the client", || {
+        client.sh("curl -m 2 http://[fd99::2]:8080").status == 28
+    });
+    allow("outside");
+    is_served();
+
+    h1.ok("docker swarm update --task-history-limit 4");
+    assert_eq!(switch(""), "on");
+    assert_eq!(switch("off"), "off");
+    eventually_eq(30, 20, || request(&client, "fd99::2").failed);
+    assert_refused(&client, "fd99::2");
+    switch("on");
+    is_served();
+    h1.ok("docker service rm web");
+    eventually_eq(30, String::new(), || h2.ok("ss -Hltn 'sport = :8080'"));
     lab.assert_clean();
 }

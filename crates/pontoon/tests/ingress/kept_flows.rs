@@ -7,11 +7,12 @@ use lab::Host;
 
 use crate::common::anywhere::switch_on;
 use crate::common::background::Background;
-use crate::common::container::{pid, run};
+use crate::common::container::{can_ping, pid, run};
 use crate::common::dns_server::dig_short;
 use crate::common::swarm::{CREATE_SERVICE, task_on, update_state, virtual_ips, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_for_listener, wait_until,
+    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, start_daemon, wait_for_listener,
+    wait_until,
 };
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingress/flows.py");
@@ -62,9 +63,9 @@ fn faults_of(mut client: Background) -> String {
     faults
 }
 
-/// Clients on all paths. They run on the manager, or ask its port.
+/// Clients on all paths. They run on one host, or ask its port.
 struct Table {
-    manager: Host,
+    host: Host,
     outside: Host,
     client_pid: String,
     /// The service's addresses with their port, on the plain and on the encrypted network.
@@ -73,7 +74,44 @@ struct Table {
 }
 
 impl Table {
-    /// Waits until these hosts run `count` healthy tasks and the manager's names have no others. Returns their host names.
+    /// Starts the clients' container on `host`, and a service with these options whose two tasks run on `servers`.
+    fn new(lab: &TestLab, host: &Host, options: &str, servers: &[&Host]) -> Self {
+        let manager = &lab.all_hosts()[0];
+        let mut queries = vec!["web.plain", "web.secret"];
+        let mut ipv6 = "";
+        if !is_docker() {
+            queries.push("web.plain AAAA");
+            ipv6 = "--ipv6 --subnet fd64::/64";
+        }
+        manager.ok(&format!(
+            "docker network create -d overlay --attachable --subnet 10.64.0.0/24 {ipv6} plain"
+        ));
+        manager.ok("docker network create -d overlay --attachable -o encrypted secret");
+        run(host, "client", "--network plain");
+        host.ok("docker network connect secret client");
+        create_server(
+            manager,
+            &format!(
+                "--replicas 2 --network plain --network secret --restart-delay 100ms {options} \
+             --health-cmd 'test ! -e /sick && nc 127.0.0.1 80 </dev/null' --health-interval 2s --health-retries 1 --health-start-period 60s"
+            ),
+        );
+        let mut table = Table {
+            client_pid: pid(host, "client"),
+            targets: String::new(),
+            folder: host.dir(),
+            host: host.clone(),
+            outside: lab.outside(),
+        };
+        host.ok("ip address add fd99::1/64 dev eth0 nodad");
+        table.settled(servers, 2);
+        for query in queries {
+            table.targets += &format!(" {}:80", dig_short(host, &table.client_pid, query));
+        }
+        table
+    }
+
+    /// Waits until these hosts run `count` healthy tasks and the clients' names have no others. Returns their host names.
     fn settled(&self, hosts: &[&Host], count: usize) -> String {
         let list = "docker ps -q -f name=web | xargs -r docker inspect -f '{{.Config.Hostname}} {{.NetworkSettings.Networks.plain.IPAddress}}'";
         let mut names = String::new();
@@ -84,7 +122,7 @@ impl Table {
                 .filter_map(|line| line.split_once(' '))
                 .unzip();
             names = tasks.join(" ");
-            let known = dig_short(&self.manager, &self.client_pid, "tasks.web.plain");
+            let known = dig_short(&self.host, &self.client_pid, "tasks.web.plain");
             tasks.len() == count && addresses == known.split_whitespace().collect()
         });
         names
@@ -93,41 +131,55 @@ impl Table {
     /// Holds flows on all paths through an event, which returns the tasks that are left.
     fn row(&self, name: &str, event: impl FnOnce() -> String) {
         let file = self.folder.join(name);
-        let hold = |targets: &str| flows(&format!("hold {} {targets}", file.display()));
-        let inside = hold(&self.targets);
+        let hold = |protocols, targets: &str| {
+            flows(&format!("hold {} {protocols} {targets}", file.display()))
+        };
+        let inside = hold("TCP,UDP", &self.targets);
         let pid = &self.client_pid;
         // Only in the container's cgroup are sockets balanced. Otherwise packets are routed, like those that it forwards.
         let join = format!(
             "echo $$ >$(findmnt -nft cgroup2 -o TARGET)$(sed -n s/^0:://p /proc/{pid}/cgroup)/cgroup.procs"
         );
-        let paths = [
+        let mut paths = vec![
             (
                 "socket",
-                &self.manager,
+                &self.host,
                 format!("sh -c '{join} && exec nsenter -t {pid} -n {inside}'"),
             ),
             (
                 "routed",
-                &self.manager,
+                &self.host,
                 format!("nsenter -t {pid} -n {inside}"),
             ),
             (
                 "published",
                 &self.outside,
-                hold(&format!("{}:8080", self.manager.addr)),
+                hold("TCP,UDP", &format!("{}:8080", self.host.addr)),
             ),
         ];
-        let clients = paths.map(|(path, host, line)| {
+        if !is_docker() {
+            paths.push(("relayed", &self.host, hold("TCP", "fd99::1:8080")));
+        }
+        let mut clients = Vec::new();
+        for (path, host, line) in paths {
             let mut client = Background::start_for(400, host, &line);
             wait_until_ready(&mut client);
-            (path, client)
-        });
+            clients.push((path, client));
+        }
         let tasks = event();
-        self.manager.ok(&format!(
+        self.host.ok(&format!(
             "cd {} && echo {tasks} >new && mv new {name}",
             self.folder.display()
         ));
-        let faults = clients.map(|(path, client)| (path, faults_of(client)));
+        let faults = Vec::from_iter(
+            clients
+                .into_iter()
+                .map(|(path, client)| (path, faults_of(client))),
+        );
+        if is_docker() {
+            // Its values are for comparison: it resets no idle connection.
+            return eprintln!("{name}: {faults:#?}");
+        }
         assert!(
             faults.iter().all(|(_, text)| text.is_empty()),
             "{name}: {faults:#?}"
@@ -136,7 +188,7 @@ impl Table {
 }
 
 fn flows_are_kept_or_reset(is_anywhere: bool) {
-    if skip_on_docker("Docker has no IPv6 for services, and resets no idle connection") {
+    if is_anywhere && skip_on_docker("Docker has no tunnel") {
         return;
     }
     let mut lab = TestLab::swarm(&[2]);
@@ -144,26 +196,8 @@ fn flows_are_kept_or_reset(is_anywhere: bool) {
     if is_anywhere {
         switch_on(&h1, "");
     }
-    h1.ok("docker network create -d overlay --attachable --ipv6 --subnet 10.64.0.0/24 --subnet fd64::/64 plain");
-    h1.ok("docker network create -d overlay --attachable -o encrypted secret");
-    run(&h1, "client", "--network plain --network secret");
-    create_server(
-        &h1,
-        "--replicas 2 --network plain --network secret --restart-delay 100ms \
-        --health-cmd 'test ! -e /sick && nc 127.0.0.1 80 </dev/null' --health-interval 2s --health-retries 1 --health-start-period 60s",
-    );
-    let mut table = Table {
-        client_pid: pid(&h1, "client"),
-        targets: String::new(),
-        folder: h1.dir(),
-        manager: h1.clone(),
-        outside: lab.outside(),
-    };
     let both = [&h1, &h2];
-    table.settled(&both, 2);
-    for query in ["web.plain", "web.plain AAAA", "web.secret"] {
-        table.targets += &format!(" {}:80", dig_short(&h1, &table.client_pid, query));
-    }
+    let table = Table::new(&lab, &h1, "", &both);
 
     for (name, count) in [("scale-up", 4), ("scale-down", 2)] {
         table.row(name, || {
@@ -190,14 +224,16 @@ fn flows_are_kept_or_reset(is_anywhere: bool) {
         lab.network().heal().unwrap();
         table.settled(&both, 2)
     });
-    table.row("daemon-away", || {
-        h1.kill_daemon().unwrap();
-        tasks.clone()
-    });
-    table.row("daemon-back", || {
-        start_daemon(&h1, &[]);
-        table.settled(&both, 2)
-    });
+    if !is_docker() {
+        table.row("daemon-away", || {
+            h1.kill_daemon().unwrap();
+            tasks.clone()
+        });
+        table.row("daemon-back", || {
+            start_daemon(&h1, &[]);
+            table.settled(&both, 2)
+        });
+    }
     // Without a successor, the names settle as soon as the swarm notices.
     h1.ok("docker node update --availability pause h1");
     table.row("dead-node", || {
@@ -215,6 +251,81 @@ fn flows_are_kept_or_reset_on_each_path() {
 #[lab::test(full)]
 fn flows_are_kept_or_reset_in_the_tunnel() {
     flows_are_kept_or_reset(true);
+}
+
+fn a_host_without_daemon_follows(is_anywhere: bool) {
+    if skip_on_docker("Docker's tasks end with their daemon") {
+        return;
+    }
+    let lab = TestLab::swarm(&[3]);
+    let [h1, h2, away] = lab.hosts();
+    if is_anywhere {
+        switch_on(&h1, "");
+    }
+    // So it is new to the networks later.
+    h1.ok("docker node update --availability pause h2");
+    let servers = [&h1, &h2];
+    let table = Table::new(&lab, &away, "--constraint node.hostname!=h3", &servers);
+    away.kill_daemon().unwrap();
+    table.row("scale-up", || {
+        h1.ok("docker node update --availability active h2 && docker service scale -d web=3");
+        table.settled(&servers, 3)
+    });
+    assert!(can_ping(&h2, &task_on(&h2, "web"), "client.secret"));
+    table.row("update", || {
+        h1.ok("docker service update -d --no-resolve-image --force --update-parallelism 0 web");
+        eventually_eq(120, "completed".to_owned(), || update_state(&h1, "web"));
+        table.settled(&servers, 3)
+    });
+    // Without a manager, the daemon has no keys for gossip, and depends on its stand-in.
+    away.ok("nft 'add table ip wall; add chain ip wall out { type filter hook output priority 0; }; add rule ip wall out tcp dport 2377 reject'");
+    table.row("daemon-without-manager", || {
+        start_daemon(&away, &[]);
+        h1.ok("docker service scale -d web=2");
+        table.settled(&servers, 2)
+    });
+    table.row("daemon-back", || {
+        away.ok("nft delete table ip wall");
+        wait_until(60, "the follower ends", || {
+            away.sh("pgrep -x pontoon-follow --ns $$ --nslist net")
+                .status
+                == 1
+        });
+        table.settled(&servers, 2)
+    });
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_host_without_daemon_follows_the_tasks() {
+    a_host_without_daemon_follows(false);
+}
+
+#[lab::test(full)]
+fn a_host_without_daemon_follows_the_tasks_in_the_tunnel() {
+    a_host_without_daemon_follows(true);
+}
+
+#[lab::test(full)]
+fn a_full_table_is_logged_and_flows_still_pass() {
+    if skip_on_docker("IPVS has no limit") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [host] = lab.hosts();
+    let table = Table::new(&lab, &host, "", &[&host]);
+    let address = dig_short(&host, &table.client_pid, "web.plain");
+    host.ok(&format!(
+        "nsenter -t {} -n {}",
+        table.client_pid,
+        flows(&format!("flood {address}"))
+    ));
+    wait_until(90, "the log names the table", || {
+        std::fs::read_to_string(host.log())
+            .unwrap()
+            .contains("a table of load balancing was full")
+    });
+    lab.assert_clean();
 }
 
 #[lab::test(full)]
@@ -270,6 +381,9 @@ fn a_service_without_tasks_refuses_connections() {
             .status,
         0
     );
+    host.restart_daemon().unwrap();
+    gets("refused");
+    wait_for_replicas(60, &host, "web", "0/0");
     host.ok("docker service rm web");
     host.ok(&format!("docker run -d --ip {address} {server} successor"));
     gets("successor");

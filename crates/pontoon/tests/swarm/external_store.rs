@@ -262,6 +262,8 @@ fn containers_keep_names_and_addresses_while_their_daemon_is_away() {
         "docker run --rm --network app --ip {kept} busybox true"
     ));
     assert!(taken.stderr.contains("Address already in use"), "{taken:?}");
+    run(&h1, "new", "--network app");
+    wait_for_pings(&[(&h1, "new", "stays")]);
     h2.ok(&format!("kill -9 {exits}"));
     names_gone(&h1, "client", "exits");
     hand_over(&|| h2.start_daemon().unwrap());

@@ -57,7 +57,7 @@ pub(crate) enum Answer<S> {
 
 /// One end of a connection.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     stream: BufReader<UnixStream>,
     /// The part of the next line that has been read, so that a cancelled `receive` loses nothing.
     line: Vec<u8>,

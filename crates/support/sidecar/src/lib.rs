@@ -17,7 +17,7 @@ mod memory;
 mod process;
 mod supervisor;
 
-pub use control::Control;
+pub use control::{Connection, Control};
 pub use memory::return_free_memory;
 pub use process::{FileId, block_hangup, command, file_id, predecessor, program, runtime};
 pub use supervisor::Supervisor;

@@ -56,7 +56,7 @@ pub use api::placement;
 pub use api::{ListedPath, NodeEngine, PathListing, Rotate, SetAnywhere, Switched, TaskContainer};
 pub use config::Config;
 pub use convert::generic_resources;
-pub use encryption::Tunnels;
+pub use encryption::{Tunnels, encrypt_tunnels};
 pub use membership::metrics::{Metrics, Objects};
 pub use membership::state_file;
 pub use node::Cluster;

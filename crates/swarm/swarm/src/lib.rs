@@ -35,6 +35,7 @@ mod ext;
 pub mod fuzzing;
 pub mod id;
 pub mod images;
+pub mod ipv6_clients;
 mod leader;
 pub mod manager;
 pub mod network_keys;

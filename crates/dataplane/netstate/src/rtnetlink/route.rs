@@ -41,6 +41,7 @@ const RTM_F_FIB_MATCH: u32 = 0x2000;
 const RTNH_F_ONLINK: u32 = 4;
 
 const SCOPE_LINK: u8 = 253;
+const LOOPBACK_INDEX: u32 = 1;
 /// `RT_SCOPE_NOWHERE`, which stands for any scope in a deletion.
 const SCOPE_ANY: u8 = 255;
 
@@ -90,9 +91,14 @@ impl AddressRoute {
         let host_bits = address.max_prefix_len() - address.prefix_len();
         let has_subnet = host_bits > 0 && !address.network().is_unspecified();
         let is_ipv4 = address.addr().is_ipv4();
+        let subnet_type = if is_ipv4 && index == LOOPBACK_INDEX {
+            RTN_LOCAL
+        } else {
+            RTN_UNICAST
+        };
         let routes = [
             is_ipv4.then(|| (RTN_LOCAL, address.addr().into())),
-            has_subnet.then(|| (RTN_UNICAST, address.trunc())),
+            has_subnet.then(|| (subnet_type, address.trunc())),
             (is_ipv4 && has_subnet && host_bits > 1)
                 .then(|| (RTN_BROADCAST, address.broadcast().into())),
         ];

@@ -222,6 +222,7 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
         exposed: cnm::ports::exposed(exposed),
         interfaces: record.interfaces.clone(),
         labels: record.own_labels(),
+        takes_ipv6_clients: false,
         // The controller knows them.
         service_labels: BTreeMap::new(),
     })

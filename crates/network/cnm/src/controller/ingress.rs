@@ -7,15 +7,41 @@ use ipnet::IpNet;
 
 use super::Controller;
 use super::connect::ConnectRequest;
+use super::sandbox::amend;
 use crate::control_plane::SharedNetwork;
 use crate::endpoint_settings::with_addresses;
 use crate::model::{INGRESS_SANDBOX, SandboxSpec};
+use crate::service::update::update_services;
 
 impl Controller {
     /// Joins the routing mesh with the addresses that the managers gave this node on the ingress network. `None` leaves it.
     pub async fn set_ingress(&self, ingress: Option<(SharedNetwork, Vec<IpNet>)>) -> Result<()> {
         let controller = self.clone();
         let change = async move { controller.change_ingress(ingress).await };
+        self.0.ingress.change(change).await
+    }
+
+    /// Opens or closes the routing mesh's TCP ports for IPv6 clients, where its network has only IPv4.
+    pub async fn set_ipv6_clients(&self, is_open: bool) -> Result<()> {
+        let context = self.0.clone();
+        let change = async move {
+            let ingress = context.state().ingress_sandbox().cloned();
+            let Some(ingress) = ingress.filter(|s| s.spec.takes_ipv6_clients != is_open) else {
+                return Ok(());
+            };
+            amend(&context, INGRESS_SANDBOX, |s| {
+                s.spec.takes_ipv6_clients = is_open
+            })
+            .await?;
+            let networks = Vec::from_iter(ingress.endpoints.into_iter().map(|e| e.network));
+            for network in &networks {
+                if let Some(services) = context.state().networks.services_mut(network) {
+                    services.mark_all();
+                }
+            }
+            update_services(&context, &networks).await;
+            Ok(())
+        };
         self.0.ingress.change(change).await
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use engine_types::{Result, id};
 use netstate::KernelNetwork;
-use peers::{NameRecord, RemoteEndpoint};
+use peers::{NameRecord, News, RemoteEndpoint};
 
 use super::tunnels::has_bridge_netfilter;
 use crate::config::Config;
@@ -14,7 +14,9 @@ use crate::host_name::host_name;
 use crate::model::{Network, Sandbox};
 use crate::ports::Ports;
 use crate::state::{Drivers, IngressPorts, Networks, State};
-use crate::store::{HOST_ID, IDENTITIES, NAMES, PEERS, Records, SANDBOXES, VTEP, warn_if_delayed};
+use crate::store::{
+    HOST_ID, IDENTITIES, NAMES, PEERS, REFUSING, Records, SANDBOXES, VTEP, warn_if_delayed,
+};
 
 pub(super) fn load_state(
     config: &Config,
@@ -88,10 +90,69 @@ pub(super) fn load_state(
         state.sandboxes.insert(container, sandbox);
     }
     load_remote(&mut state, store)?;
+    let (_, refusing): (_, Vec<(String, _)>) = store.all(REFUSING)?.pop().unwrap_or_default();
+    for (network, addresses) in refusing {
+        if let Some(services) = state.networks.services_mut(&network) {
+            services.refusing = addresses;
+        }
+    }
     for network in Vec::from_iter(state.networks.keys().cloned()) {
         state.refresh_zone(&network);
     }
     Ok(state)
+}
+
+/// Stores the news of the time without a daemon, so that restoring does not take the kernel back. Peers that are gone stay until an
+/// exchange removes them, which also resets their connections.
+pub(super) fn store_missed(store: &Records, news: Vec<News>) -> Result<()> {
+    let mut peers = BTreeMap::new();
+    let mut names = BTreeMap::new();
+    let mut identities = BTreeMap::new();
+    let mut complete = BTreeSet::new();
+    for one in &news {
+        let key = |network, endpoint| format!("{network}/{endpoint}");
+        match one {
+            News::RemoteEndpoint {
+                network,
+                endpoint,
+                peer: Some(peer),
+            } => {
+                peers.insert(key(network, endpoint), Some(peer));
+            }
+            News::Names {
+                network,
+                endpoint,
+                record,
+            } => {
+                names.insert(key(network, endpoint), record.as_deref());
+            }
+            News::Identity {
+                network,
+                endpoint,
+                identity,
+            } => {
+                identities.insert(key(network, endpoint), identity.as_deref());
+            }
+            News::Complete { network, .. } => {
+                complete.insert(network.as_str());
+            }
+            _ => {}
+        }
+    }
+    if !complete.is_empty() {
+        for (key, _) in store.all::<NameRecord>(NAMES)? {
+            if key
+                .split_once('/')
+                .is_some_and(|(network, _)| complete.contains(network))
+            {
+                names.entry(key).or_default();
+            }
+        }
+    }
+    warn_if_delayed(store.set_many(PEERS, peers));
+    warn_if_delayed(store.set_many(NAMES, names));
+    warn_if_delayed(store.set_many(IDENTITIES, identities));
+    Ok(())
 }
 
 /// Reads endpoints on other hosts, so that running containers can reach them before those hosts announce them again. Deletes

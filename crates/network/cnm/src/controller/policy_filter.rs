@@ -212,6 +212,9 @@ fn set_filtering(context: &Context, id: &str, filtering: Option<Filtering>) {
 
 /// Takes what the filters have counted. Flows to outside servers then wait for [`name_flows`].
 pub(super) async fn collect(context: &Context, filters: &AppliedFilters) {
+    if context.config.is_follower {
+        return;
+    }
     match context.kernel.take_flows().await {
         Ok(seen) => record_or_queue(context, filters, &seen),
         Err(error) => tracing::warn!(%error, "cannot read flows"),

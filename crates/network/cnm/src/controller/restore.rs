@@ -28,27 +28,7 @@ impl Controller {
         let sandboxes: Vec<Sandbox> = context.state().sandboxes.values().cloned().collect();
         let is_alive = |s: &Sandbox| s.is_ingress() || alive.contains(s.spec.container_id.as_str());
         let (living, dead): (Vec<_>, Vec<_>) = sandboxes.into_iter().partition(is_alive);
-        let mut restored = BTreeSet::new();
-        for some in living.chunks(SANDBOXES_AT_ONCE) {
-            let networks = some
-                .iter()
-                .flat_map(|s| &s.endpoints)
-                .map(|e| e.network.as_str());
-            let first_on: Vec<_> = networks.filter(|id| restored.insert(*id)).collect();
-            restore_sandboxes(context, some, &first_on).await;
-        }
-        update_encrypted_tunnel(context);
-        update_links(context, "").await;
-        let networks: Vec<String> = context.state().networks.keys().cloned().collect();
-        // The first sandbox on a network may have failed, or come without the peers.
-        for network in &networks {
-            let _locks = context
-                .lock_network_rows(std::slice::from_ref(network))
-                .await;
-            let destinations = context.state().destinations(network);
-            apply_peers(context, network, &destinations).await;
-        }
-        update_services(context, &networks).await;
+        declare_rows(context, &living).await;
         for sandbox in dead {
             let container = &sandbox.spec.container_id;
             for error in self.sandbox_remove(container).await {
@@ -65,6 +45,38 @@ impl Controller {
         tracing::info!(sandboxes = living.len(), removed, "networks restored");
         Ok(())
     }
+
+    /// For a [follower](crate::Config::is_follower): takes over all sandboxes as the daemon has left them, and removes nothing.
+    pub async fn adopt(&self) {
+        let sandboxes = Vec::from_iter(self.0.state().sandboxes.values().cloned());
+        declare_rows(&self.0, &sandboxes).await;
+        tell_resolvers(&self.0).await;
+    }
+}
+
+/// Declares the rows of these sandboxes, and of all peers and services.
+async fn declare_rows(context: &Context, living: &[Sandbox]) {
+    let mut restored = BTreeSet::new();
+    for some in living.chunks(SANDBOXES_AT_ONCE) {
+        let networks = some
+            .iter()
+            .flat_map(|s| &s.endpoints)
+            .map(|e| e.network.as_str());
+        let first_on: Vec<_> = networks.filter(|id| restored.insert(*id)).collect();
+        restore_sandboxes(context, some, &first_on).await;
+    }
+    update_encrypted_tunnel(context);
+    update_links(context, "").await;
+    let networks: Vec<String> = context.state().networks.keys().cloned().collect();
+    // The first sandbox on a network may have failed, or come without the peers.
+    for network in &networks {
+        let _locks = context
+            .lock_network_rows(std::slice::from_ref(network))
+            .await;
+        let destinations = context.state().destinations(network);
+        apply_peers(context, network, &destinations).await;
+    }
+    update_services(context, &networks).await;
 }
 
 /// On errors a sandbox stays as it is in the kernel: its packets are still forwarded.

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use engine_types::reference::is_exact;
@@ -88,6 +89,20 @@ impl Controller {
     /// Withdraws the container's names on all hosts. Its connections continue.
     pub async fn deactivate(&self, container_id: &str) -> Result<()> {
         amend(&self.0, container_id, |sandbox| sandbox.active = false).await
+    }
+
+    /// Withdraws the names of the containers that have any of these endpoints.
+    pub async fn deactivate_endpoints(&self, ids: &BTreeSet<String>) -> Result<()> {
+        let mut containers = Vec::new();
+        for (container, sandbox) in &self.0.state().sandboxes {
+            if !sandbox.is_ingress() && sandbox.endpoints.iter().any(|e| ids.contains(&e.id)) {
+                containers.push(container.clone());
+            }
+        }
+        for container in containers {
+            self.deactivate(&container).await?;
+        }
+        Ok(())
     }
 
     pub async fn rename(&self, container_id: &str, name: &str) -> Result<()> {
@@ -241,7 +256,7 @@ async fn remove_sandbox(context: &Context, container: &str) -> Vec<Error> {
 }
 
 /// Changes names or labels of a sandbox. Its endpoints stay the same.
-async fn amend(
+pub(super) async fn amend(
     context: &Context,
     container: &str,
     change: impl FnOnce(&mut Sandbox),

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::Controller;
 use super::create_network::create_new;
-use super::load::load_state;
+use super::load::{load_state, store_missed};
 use super::names::follow_names;
 use super::policy_filter::{follow_filters, keep_filters, update_filters};
 use super::remove_network::remove_local;
@@ -44,12 +44,13 @@ impl Controller {
     }
 
     pub(crate) async fn start_with(
-        config: Config,
+        mut config: Config,
         kernel: Arc<dyn KernelNetwork>,
         drivers: Drivers,
         events: mpsc::UnboundedSender<NetworkEvent>,
     ) -> Result<Self> {
         let store = Arc::new(Records::open(&config.dir)?);
+        store_missed(&store, std::mem::take(&mut config.missed_news))?;
         let resolvers = ResolverClient::new(&config)?;
         let ports = Arc::new(Ports::new(kernel.clone()));
         let mut state = load_state(&config, &store, drivers, ports, kernel.as_ref())?;
@@ -86,7 +87,9 @@ impl Controller {
             keep_filters(&context, &networks, None).await;
         }
         add_networks_to_kernel(&context).await;
-        create_predefined(&context).await?;
+        if !context.config.is_follower {
+            create_predefined(&context).await?;
+        }
         Ok(Self(context))
     }
 

@@ -36,6 +36,12 @@ pub(super) fn ingress_rows(
     if all {
         let subnets: Vec<IpNet> = network.pools.iter().map(|p| p.subnet).collect();
         let mut rows = driver.ingress_sandbox_rows(network, sandbox.inside, outside, ns);
+        if state
+            .ingress_sandbox()
+            .is_some_and(Sandbox::relays_ipv6_clients)
+        {
+            rows.extend(driver.relayed_client_rows(ns));
+        }
         rows.extend(
             sandbox
                 .host

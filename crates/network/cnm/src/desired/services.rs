@@ -60,12 +60,18 @@ impl ChangedServices {
 fn changes(state: &mut State, id: &str, mut out_of_date: OutOfDate) -> Option<ServiceChanges> {
     let entry = state.networks.get(id)?;
     let mut desired = service_rows(state, &entry.network, &out_of_date);
+    let former = &entry.services.refusing;
+    if out_of_date.all {
+        out_of_date
+            .keys
+            .extend(former.iter().copied().map(ServiceKey::Address));
+    }
     let mut refusing = Vec::new();
     for key in &out_of_date.keys {
         let owner = key.owner(id);
         if let ServiceKey::Address(address) = *key
             && desired.get(&owner).is_none_or(|new| new.rows.is_empty())
-            && entry.services.has_rows(&owner)
+            && (entry.services.has_rows(&owner) || former.contains(&address))
             && let Some(rows) = refusal_rows(state, &entry.network, address)
         {
             desired.insert(owner, DesiredRows::new(rows));

@@ -56,6 +56,9 @@ pub struct SandboxSpec {
     /// The present labels of its service, if it is a task.
     #[serde(default)]
     pub service_labels: Labels,
+    /// For the ingress sandbox: whether the port relay leads IPv6 clients to it, if the ingress network has only IPv4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_ipv6_clients: bool,
 }
 
 impl SandboxSpec {
@@ -91,6 +94,12 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
+    /// Whether this is an ingress sandbox without IPv6, to which the port relay leads IPv6 clients.
+    pub(crate) fn relays_ipv6_clients(&self) -> bool {
+        let lacks_ipv6 = |e: &Endpoint| !e.is_gateway && e.ipv6.is_none();
+        self.spec.takes_ipv6_clients && self.endpoints.iter().any(lacks_ipv6)
+    }
+
     pub fn new(id: String, spec: SandboxSpec) -> Self {
         Self {
             id,

@@ -51,8 +51,11 @@ pub(crate) async fn update_port_relay(context: &Context, container: &str) -> Res
     let by_container = {
         let state = context.state();
         let of = |(id, sandbox): (&String, &Sandbox)| {
-            Some((id.clone(), relayed_ports(&state, sandbox)))
-                .filter(|(_, ports)| !ports.is_empty())
+            Some((
+                id.clone(),
+                relayed_ports(&state, sandbox, context.kernel.as_ref()),
+            ))
+            .filter(|(_, ports)| !ports.is_empty())
         };
         let own = state.sandboxes.get_key_value(container).and_then(of);
         match &mut *served {

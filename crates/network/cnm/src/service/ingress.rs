@@ -5,9 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use netstate::{ConntrackFilter, GoneAddresses, Ns};
 
 use crate::context::Context;
-use crate::model::{Network, Sandbox, Scope};
+use crate::model::{INGRESS_SANDBOX, Network, Sandbox, Scope};
 use crate::ports::open_all;
+use crate::sandbox::ports::update_port_relay;
 use crate::state::{PortRange, State};
+use crate::userland_proxy::MAX_SERVICE_PORTS;
 
 const ANY: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -21,6 +23,9 @@ pub(crate) async fn update_ingress(
     new_ports: Vec<PortRange>,
 ) {
     redirect_udp(context, &new_ports).await;
+    if !new_ports.is_empty() {
+        warn_of_unrelayed_ports(&context.state());
+    }
     for port in new_ports {
         reserve(context, port).await;
     }
@@ -32,6 +37,25 @@ pub(crate) async fn update_ingress(
     if is_about_ingress {
         let needed = context.state().needs_proxy();
         keep_proxy(context, needed).await;
+        if let Err(error) = update_port_relay(context, INGRESS_SANDBOX).await {
+            tracing::error!(%error, "cannot update the services' ports for IPv6 clients: trying again");
+            for network in networks {
+                context.retry_later(network, &[]);
+            }
+        }
+    }
+}
+
+fn warn_of_unrelayed_ports(state: &State) {
+    if state
+        .ingress_sandbox()
+        .is_some_and(Sandbox::relays_ipv6_clients)
+        && let Some(first_left_out) = state.ingress_ports.tcp().nth(MAX_SERVICE_PORTS)
+    {
+        tracing::warn!(
+            first_left_out,
+            "IPv6 clients reach only {MAX_SERVICE_PORTS} ports of services: give the ingress network IPv6"
+        );
     }
 }
 

@@ -4,6 +4,7 @@ use super::ingress::{keep_proxy, update_ingress};
 use crate::context::Context;
 use crate::desired::ChangedServices;
 use crate::state::PortRange;
+use crate::store::{REFUSING, warn_if_delayed};
 
 /// The most services whose rows go to the kernel at once. Thousands would need more memory for a moment than they keep.
 const SERVICES_AT_ONCE: usize = 128;
@@ -17,6 +18,7 @@ pub(crate) async fn update_services(context: &Context, networks: &[String]) -> b
         apply_batches(context, network).await;
     }
     let changes = ChangedServices::find(&mut context.state(), networks);
+    store_refusing(context, networks);
     match apply(context, changes).await {
         Ok(new_ports) => {
             update_ingress(context, networks, new_ports).await;
@@ -29,6 +31,27 @@ pub(crate) async fn update_services(context: &Context, networks: &[String]) -> b
             }
             false
         }
+    }
+}
+
+/// Stores the addresses that refuse connections, if those of these networks have changed. No other host would tell them again.
+fn store_refusing(context: &Context, networks: &[String]) {
+    let mut state = context.state();
+    let mut has_changed = false;
+    for network in networks {
+        if let Some(services) = state.networks.services_mut(network) {
+            has_changed |= std::mem::take(&mut services.is_refusing_unstored);
+        }
+    }
+    if has_changed {
+        let all = state
+            .networks
+            .values()
+            .filter(|entry| !entry.services.refusing.is_empty());
+        let all = Vec::from_iter(
+            all.map(|entry| (entry.network.id.clone(), entry.services.refusing.clone())),
+        );
+        warn_if_delayed(context.store.set(REFUSING, "", Some(&all)));
     }
 }
 

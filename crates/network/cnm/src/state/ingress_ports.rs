@@ -43,6 +43,15 @@ impl IngressPorts {
         added
     }
 
+    /// Lists the TCP ports, those of long ranges last.
+    pub fn tcp(&self) -> impl Iterator<Item = u16> {
+        let mut ranges = Vec::from_iter(self.0.keys().filter(|(protocol, ..)| protocol == "tcp"));
+        ranges.sort_by_key(|(_, first, last)| last - first);
+        ranges
+            .into_iter()
+            .flat_map(|(_, first, last)| *first..=*last)
+    }
+
     /// Keeps sockets open as long as the ports are used.
     pub fn hold(&mut self, port: &PortRange, sockets: Vec<Socket>) {
         if let Some(used) = self.0.get_mut(port) {

@@ -110,7 +110,9 @@ pub(crate) struct ServiceTracker {
     applied: BTreeMap<String, AppliedRows>,
     out_of_date: OutOfDate,
     /// The addresses of services that have lost their last task, the oldest first.
-    refusing: VecDeque<IpAddr>,
+    pub refusing: VecDeque<IpAddr>,
+    /// Whether these have changed since they were stored.
+    pub is_refusing_unstored: bool,
 }
 
 impl Default for ServiceTracker {
@@ -118,6 +120,7 @@ impl Default for ServiceTracker {
         Self {
             applied: BTreeMap::new(),
             refusing: VecDeque::new(),
+            is_refusing_unstored: false,
             out_of_date: OutOfDate {
                 all: true,
                 ..OutOfDate::default()
@@ -144,9 +147,10 @@ impl ServiceTracker {
 
     /// Notes which of the changed keys refuse connections now. Returns the addresses that have to make room for them.
     pub fn set_refusing(&mut self, changed: &OutOfDate, addresses: Vec<IpAddr>) -> Vec<IpAddr> {
-        self.refusing.retain(|address| {
-            !changed.all && !changed.keys.contains(&ServiceKey::Address(*address))
-        });
+        let count = self.refusing.len();
+        self.refusing
+            .retain(|address| !changed.keys.contains(&ServiceKey::Address(*address)));
+        self.is_refusing_unstored |= self.refusing.len() < count || !addresses.is_empty();
         self.refusing.extend(addresses);
         let excess = self.refusing.len().saturating_sub(MAX_REFUSING);
         self.refusing.drain(..excess).collect()

@@ -368,6 +368,9 @@ impl SpansHosts for Noted {
     fn ingress_sandbox_rows(&self, _: &Network, _: &Endpoint, _: &Endpoint, _: &Ns) -> Vec<Row> {
         Vec::new()
     }
+    fn relayed_client_rows(&self, _: &Ns) -> Vec<Row> {
+        Vec::new()
+    }
     fn ingress_port_rows(
         &self,
         network: &Network,

@@ -154,6 +154,10 @@ impl SpansHosts for Overlay {
         ingress::ingress_sandbox_rows(network, inside, outside, sandbox)
     }
 
+    fn relayed_client_rows(&self, sandbox: &Ns) -> Vec<Row> {
+        ingress::relayed_client_rows(sandbox)
+    }
+
     fn ingress_port_rows(
         &self,
         _network: &Network,

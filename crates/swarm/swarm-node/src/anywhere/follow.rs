@@ -313,6 +313,7 @@ impl Anywhere {
             if let Some(gossip) = self.gossip.lock().await.take() {
                 gossip.stop().await;
             }
+            self.stand_in.stop_following().await;
             let translation = vtep::translation(&state.last_members, in_tunnel.is_some());
             self.networks.translate_vteps(translation).await;
             state.is_vtep_moving = true;

@@ -55,6 +55,17 @@ impl Cluster {
         self.update_spec(&cluster, spec).await
     }
 
+    pub async fn has_ipv6_clients(&self) -> Result<bool> {
+        Ok(::swarm::ipv6_clients::of_cluster(&*self.cluster_object().await?) == Some(true))
+    }
+
+    pub async fn set_ipv6_clients(&self, is_on: bool) -> Result<()> {
+        let cluster = self.cluster_object().await?;
+        let mut spec = cluster.spec.clone().unwrap_or_default();
+        ::swarm::ipv6_clients::write(&mut spec.annotations, is_on);
+        self.update_spec(&cluster, spec).await
+    }
+
     /// Changes the spec that `cluster` had when it was read.
     pub(super) async fn update_spec(
         &self,

@@ -55,7 +55,7 @@ pub fn cluster_info(cluster: &pb::Cluster) -> swarm::ClusterInfo {
 fn without_internal_labels(mut annotations: pb::Annotations) -> pb::Annotations {
     annotations
         .labels
-        .retain(|name, _| !is_internal_label(name));
+        .retain(|name, _| !is_internal_label(name) && name != ::swarm::ipv6_clients::LABEL);
     annotations
 }
 

@@ -63,14 +63,15 @@ pub type StatusRequest = oneshot::Sender<Result<TunnelStatus, String>>;
 
 /// Runs until it is dropped. The processes and the kernel go on then.
 ///
-/// `counter` is the file of used packet numbers.
+/// `dir` is the swarm's directory.
 pub async fn encrypt_tunnels(
     networks: cnm::Controller,
     mut keys: watch::Receiver<Vec<SwarmKey>>,
     tunnels: Tunnels,
-    counter: PathBuf,
+    dir: PathBuf,
     mut requests: mpsc::Receiver<StatusRequest>,
 ) {
+    let counter = dir.join("packet-numbers");
     let mut tunnel = networks.encrypted_tunnel();
     // After a restart of the daemon, the former keys are still in use.
     while keys.borrow_and_update().is_empty() {

@@ -271,7 +271,7 @@ impl LocalNode {
             self.networks.clone(),
             context.tunnel_keys.subscribe(),
             self.config.tunnels.clone(),
-            self.config.dir.join("packet-numbers"),
+            self.config.dir.clone(),
             requests,
         )));
         let networks = self.networks.clone();

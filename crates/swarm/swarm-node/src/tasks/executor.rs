@@ -91,11 +91,25 @@ impl Executor for NodeExecutor {
         if let Err(e) = &joined {
             error!(error = %e, "cannot join the ingress network: published ports are unavailable on this node");
         }
-        joined.is_ok()
+        let annotations = node
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.annotations.as_ref());
+        let is_open = swarm::ipv6_clients::read(annotations) == Some(true);
+        let switched = self.context.networks.set_ipv6_clients(is_open).await;
+        if let Err(error) = &switched {
+            error!(%error, is_open, "cannot switch the services' ports for IPv6 clients");
+        }
+        joined.is_ok() && switched.is_ok()
     }
 
     async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) -> bool {
-        self.context.tunnel_keys.send_replace(tunnel_keys(&keys));
+        let tunnel_keys = tunnel_keys(&keys);
+        self.context.tunnel_keys.send_replace(tunnel_keys.clone());
+        self.config
+            .stand_in
+            .set_tunnel_keys(serde_json::json!(tunnel_keys), &self.context.networks)
+            .await;
         let ring = key_ring(&keys);
         if ring.is_empty() {
             return true;

@@ -120,6 +120,7 @@ fn cluster(id: &str, init: &Init, root: &RootCa) -> pb::Cluster {
 
 fn with_defaults(mut spec: pb::ClusterSpec) -> pb::ClusterSpec {
     spec.annotations.get_or_insert_default().name = "default".into();
+    crate::ipv6_clients::write(&mut spec.annotations, true);
     spec.orchestration.get_or_insert(pb::OrchestrationConfig {
         task_history_retention_limit: 5,
     });

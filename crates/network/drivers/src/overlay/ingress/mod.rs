@@ -23,5 +23,5 @@ mod sandbox;
 mod task;
 
 pub use published_port::rows as port_rows;
-pub use sandbox::rows as ingress_sandbox_rows;
+pub use sandbox::{relayed_client_rows, rows as ingress_sandbox_rows};
 pub use task::{direct_rows as direct_task_rows, overlapping_client_rows, rows as task_rows};

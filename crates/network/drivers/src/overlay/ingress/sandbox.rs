@@ -33,6 +33,21 @@ pub fn rows(network: &Network, inside: &Endpoint, outside: &Endpoint, ns: &Ns) -
     rows
 }
 
+pub fn relayed_client_rows(ns: &Ns) -> Vec<Row> {
+    vec![
+        // On this link, an address makes its whole subnet local.
+        Row::Address {
+            ns: ns.clone(),
+            link: "lo".into(),
+            address: cnm::RELAYED_CLIENTS.into(),
+        },
+        // ARP requests still come from the address on the ingress network.
+        sysctl(ns, "net/ipv4/conf/all/arp_announce", "2"),
+        // The relay's connections in TIME-WAIT would use up the ports of a busy client, such as a load balancer.
+        sysctl(ns, "net/ipv4/tcp_tw_reuse", "1"),
+    ]
+}
+
 /// The rows for the IP family of `address`, which is one of the sandbox's addresses on `docker_gwbridge`.
 fn family_rows(
     network: &Network,

@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::directory::Subscription;
 use super::sessions::Sessions;
+use crate::ipv6_clients;
 use crate::manager::access;
 use crate::manager::grpc_store::ClusterStore;
 
@@ -110,9 +111,13 @@ impl Contents {
 
     fn message(&self, session_id: &str, directory: Vec<u8>) -> pb::SessionMessage {
         let root_ca = self.cluster.root_ca.as_ref();
+        let mut node = pb::Node::clone(&self.node);
+        if let Some(is_on) = ipv6_clients::of_cluster(&self.cluster) {
+            ipv6_clients::write(&mut node.spec.get_or_insert_default().annotations, is_on);
+        }
         pb::SessionMessage {
             session_id: session_id.to_owned(),
-            node: Some(pb::Node::clone(&self.node)),
+            node: Some(node),
             managers: self.managers.clone(),
             network_bootstrap_keys: self.cluster.network_bootstrap_keys.clone(),
             root_ca: root_ca.map(|ca| ca.ca_cert.clone()).unwrap_or_default(),
