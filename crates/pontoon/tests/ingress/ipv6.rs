@@ -192,6 +192,14 @@ fn ipv6_clients_are_relayed_on_the_default_ingress_network() {
     );
     eventually_eq(30, seen, || request(&client, "fd99::1").clients);
 
+    // One of the nodes sends these full segments through a tunnel.
+    for node in ["fd99::1", "fd99::2"] {
+        client.ok(&format!(
+            "curl -m 20 -H 'X: {}' http://[{node}]:8080",
+            "x".repeat(3000)
+        ));
+    }
+
     // Another program keeps its port for as long as it wants.
     eventually_eq(30, "1/1".to_owned(), || replicas(&h1, "header"));
     assert_eq!(ask(8081).trim(), "other");

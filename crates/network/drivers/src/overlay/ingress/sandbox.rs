@@ -83,6 +83,15 @@ fn family_rows(
     ];
     let forwarded = base(BaseKind::Filter, Hook::Forward, priority::FILTER);
     rows.extend(table.base_chain("through", forwarded, forward_translated));
+    // The relays connect to the sandbox's own address, so their sockets never learn the MTU of the path to a task.
+    for (chain, hook) in [("to-relay", Hook::Input), ("from-relay", Hook::Output)] {
+        let clamp = vec![Statement::ClampMss(segment_size)];
+        rows.extend(table.base_chain(
+            chain,
+            base(BaseKind::Filter, hook, priority::FILTER),
+            vec![clamp],
+        ));
+    }
 
     let outgoing = base(BaseKind::Nat, Hook::Postrouting, priority::SRCNAT);
     let masquerade = masquerade::rules(&table, &inside.ifname, address.trunc());
