@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use gossip::Gossip;
-use peers::PeerExchange as _;
+use peers::{LocalEndpoints, PeerExchange as _};
 use serde::{Deserialize, Serialize};
 use stand_in::Host;
 use tokio::time::{sleep, timeout};
@@ -23,6 +23,8 @@ const CONTACTS: usize = 4;
 /// A stand-in stays at least this long. Otherwise some node might hear of the next daemon first,
 /// and take the stand-in for that daemon's successor.
 const SHORTEST_STAY: Duration = Duration::from_millis(1500);
+/// Time for this host to apply the last news.
+const LAST_NEWS: Duration = Duration::from_millis(2500);
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
@@ -110,5 +112,8 @@ async fn announce(role: Role, host: &Host, agent: Gossip, exchange: &GossipExcha
     warn!(
         "the leader has removed this node or marked it as down: no longer announcing its containers"
     );
+    // Other hosts will not answer this one. Leaving the networks removes their tasks here, so connections fail instead of hanging.
+    exchange.announce(&LocalEndpoints::default()).await;
+    sleep(LAST_NEWS).await;
     agent.leave().await;
 }

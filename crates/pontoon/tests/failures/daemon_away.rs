@@ -95,6 +95,9 @@ fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
             .status
             == 0
     };
+    let task = pid(&h2, &task_on(&h2, "db"));
+    let knows_client = || dig_short(&h2, &task, "client").parse::<IpAddr>().is_ok();
+    wait_until(30, "the host knows the other's container", knows_client);
     lab.network().partition(&["h2"]).unwrap();
     h2.kill_daemon().unwrap();
     // The manager's connection to the node is still open.
@@ -104,6 +107,7 @@ fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
     assert!(has_stand_in());
     lab.network().heal().unwrap();
     wait_until(60, "the stand-in ends", || !has_stand_in());
+    assert!(!knows_client());
     wait_for_addresses(&h1, "tasks.db", 0);
     lab.assert_clean();
 }
