@@ -139,5 +139,5 @@ pub use row::{
     IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, PolicyFilter,
     Ports, Proof, Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
-pub use service_flows::{GoneAddresses, routed_flows};
+pub use service_flows::{GoneAddresses, TASK_TABLE, routed_flows};
 pub use xfrm::{EspCounters, esp_counters, has_esp};

@@ -18,6 +18,10 @@ use crate::sock_diag::{self, TCP};
 const DELETIONS_AT_ONCE: usize = 32;
 const ATTEMPTS: usize = 8;
 
+const ROUTER_TABLE: &str = "pontoon-routed";
+/// The table in which a task translates routed packets. Its counters count those for whose flow it had no room.
+pub const TASK_TABLE: &str = "pontoon-service";
+
 /// Addresses of one network that no endpoint has any more.
 pub struct GoneAddresses {
     pub addresses: BTreeSet<IpAddr>,
@@ -35,7 +39,7 @@ pub fn routed_flows(ns: &Ns, v6: bool) -> Set {
         table: Table {
             ns: ns.clone(),
             family: if v6 { Family::Ip6 } else { Family::Ip },
-            name: "pontoon-routed".into(),
+            name: ROUTER_TABLE.into(),
         },
         name: "flows".into(),
         key: vec![address, address, Type::Protocol, Type::Port, Type::Port],
@@ -49,6 +53,19 @@ fn declared_maps(desired: &Desired, ns: &Ns) -> Vec<Set> {
     let mut maps = vec![routed_flows(ns, false), routed_flows(ns, true)];
     maps.retain(|map| desired.get(&Row::NftSet(map.clone()).key()).is_some());
     maps
+}
+
+/// Lists the tables that count overflows, if the namespace has them.
+fn counting_tables(ns: &Ns) -> Vec<Table> {
+    let mut tables = Vec::new();
+    for name in [ROUTER_TABLE, TASK_TABLE] {
+        tables.extend([Family::Ip, Family::Ip6].map(|family| Table {
+            ns: ns.clone(),
+            family,
+            name: name.into(),
+        }));
+    }
+    tables
 }
 
 impl Kernel {
@@ -88,17 +105,14 @@ impl Kernel {
         {
             counts.insert("sockets".to_owned(), count);
         }
-        for map in desired
-            .namespaces()
-            .iter()
-            .flat_map(|ns| declared_maps(desired, ns))
-        {
-            if let Ok(router) = self.namespaces.get(&map.table.ns)
-                && let Ok(socket) = router.netfilter()
-                && let Ok(count) = read::counted_packets(socket, &map.table)
+        for table in desired.namespaces().iter().flat_map(counting_tables) {
+            if desired.get(&Row::NftTable(table.clone()).key()).is_some()
+                && let Ok(namespace) = self.namespaces.get(&table.ns)
+                && let Ok(mut socket) = namespace.socket(Protocol::Netfilter)
+                && let Ok(count @ 1..) = read::counted_packets(&mut socket, &table)
             {
                 *counts
-                    .entry(format!("routed flows in {}", map.table.ns))
+                    .entry(format!("routed flows in {}", table.ns))
                     .or_default() += count;
             }
         }

@@ -7,6 +7,7 @@ import os
 import resource
 import select
 import socket
+import struct
 import sys
 import threading
 import time
@@ -29,7 +30,9 @@ def serve():
 
     def requests(connection, peer):
         with connection:
-            while connection.recv(65535):
+            while request := connection.recv(65535):
+                if request == b"wait":
+                    threading.Event().wait()
                 connection.sendall(answer(peer))
 
     udp = socket.socket(socket.AF_INET6, UDP)
@@ -90,11 +93,18 @@ def hold(path, protocols, *targets):
     kinds = ["pooled TCP", "idle TCP", "connected UDP", "unconnected UDP"]
     kinds = [kind for kind in kinds if kind.split()[1] in protocols]
     flows = [Flow(kind, target) for target in targets for kind in kinds * FLOWS]
+    # Conntrack forgets these after a minute, which other events may take.
+    half_closed = []
+    if path.endswith("dead-node"):
+        half_closed = [Flow("half-closed TCP", target) for target in targets * FLOWS]
+    for flow in half_closed:
+        flow.socket.send(b"wait")
+        flow.socket.shutdown(socket.SHUT_WR)
     tasks = wait_for(path)
     deadline = time.time() + 2
     faults = set()
-    for flow in flows:
-        if flow.kind == "idle TCP" and flow.task not in tasks:
+    for flow in flows + half_closed:
+        if flow.kind in ["idle TCP", "half-closed TCP"] and flow.task not in tasks:
             left = max(0, deadline - time.time())
             if not select.select([flow.socket], [], [], left)[0]:
                 faults.add(f"{flow.name} is not reset in time")
@@ -125,14 +135,27 @@ def from_one_port(address, *targets):
                 print(f"{flow.name} is reset, or comes from {flow.client}")
 
 
-def flood(host):
-    """Opens more flows than the table of routed flows holds. Later ones still work."""
+def flood(host, kind):
+    """Opens 80,000 flows, and then one more that has to work."""
     for _ in range(2):
         sender = socket.socket(socket.AF_INET, UDP)
         for port in range(1000, 41000):
             sender.sendto(b"", (host, port))
-    for kind in ["TCP", "connected UDP"]:
-        Flow(kind, f"{host}:80")
+    Flow(kind, f"{host}:80")
+
+
+def send_errors(host):
+    """Sends an ICMP error about an answer of each flow, and prints that flow's task."""
+    raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
+    for _ in range(3 * FLOWS):
+        flow = Flow("connected UDP", f"{host}:80")
+        own, port = flow.socket.getsockname()
+        ends = map(socket.inet_aton, [host, own])
+        quoted = struct.pack("!BxH4xBB2x4s4s3H2x", 0x45, 28, 64, 17, *ends, 80, port, 8)
+        unreachable = 0x0303
+        checksum = -(unreachable + int.from_bytes(quoted, "big")) % 0xFFFF
+        raw.sendto(struct.pack("!2H4x", unreachable, checksum) + quoted, (host, 0))
+        print(flow.task)
 
 
 def keep_alive(path, port, count):

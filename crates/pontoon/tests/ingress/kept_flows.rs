@@ -307,7 +307,7 @@ fn a_host_without_daemon_follows_the_tasks_in_the_tunnel() {
 }
 
 #[lab::test(full)]
-fn a_full_table_is_logged_and_flows_still_pass() {
+fn errors_follow_routed_flows_and_full_tables_are_logged() {
     if skip_on_docker("IPVS has no limit") {
         return;
     }
@@ -315,15 +315,28 @@ fn a_full_table_is_logged_and_flows_still_pass() {
     let [host] = lab.hosts();
     let table = Table::new(&lab, &host, "", &[&host]);
     let address = dig_short(&host, &table.client_pid, "web.plain");
-    host.ok(&format!(
-        "nsenter -t {} -n {}",
-        table.client_pid,
-        flows(&format!("flood {address}"))
-    ));
-    wait_until(90, "the log names the table", || {
-        std::fs::read_to_string(host.log())
-            .unwrap()
-            .contains("a table of load balancing was full")
+    let routed = |arguments: String| {
+        host.ok(&format!(
+            "nsenter -t {} -n {}",
+            table.client_pid,
+            flows(&arguments)
+        ))
+    };
+    let tasks = routed(format!("send_errors {address}"));
+    for task in BTreeSet::from_iter(tasks.lines()) {
+        eventually_eq(10, tasks.matches(task).count().to_string(), || {
+            host.ok(&format!(
+                "docker exec {task} awk '/^Icmp: [0-9]/ {{ print $5 }}' /proc/net/snmp"
+            ))
+        });
+    }
+    // This fills the network's table, and the next also fills those of both tasks.
+    routed(format!("flood {address} UDP"));
+    routed(format!("flood {address} TCP"));
+    eventually_eq(90, 3, || {
+        let log = std::fs::read_to_string(host.log()).unwrap();
+        let tables = log.split("routed flows in ").skip(1);
+        BTreeSet::from_iter(tables.map(|rest| rest.split('"').next())).len()
     });
     lab.assert_clean();
 }

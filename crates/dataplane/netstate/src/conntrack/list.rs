@@ -14,6 +14,7 @@ const SEEN_REPLY: u32 = 2;
 const INFO_TCP: u16 = 1;
 const TCP_STATE: u16 = 1;
 const ESTABLISHED: u8 = 3;
+const CLOSE_WAIT: u8 = 5;
 const TIME_WAIT: u8 = 7;
 const CLOSE: u8 = 8;
 
@@ -24,7 +25,7 @@ pub struct Entry {
     /// Source and destination of a reply, before any translation.
     pub reply: (SocketAddr, SocketAddr),
     pub is_answered: bool,
-    /// It is TCP, and neither side has closed it.
+    /// It is TCP, and at most one side has closed it.
     pub is_established: bool,
 }
 
@@ -51,6 +52,6 @@ pub fn parse(body: &[u8]) -> Option<Entry> {
         original: parse_tuple(original)?,
         reply: parse_tuple(attr(body, REPLY)?)?,
         is_answered: wire::be32(attr(body, STATUS)?)? & SEEN_REPLY != 0,
-        is_established: state == Some(&[ESTABLISHED]),
+        is_established: matches!(state, Some([ESTABLISHED..=CLOSE_WAIT])),
     })
 }

@@ -442,7 +442,7 @@ impl Reconciler {
                 tracing::warn!(
                     table,
                     times,
-                    "a table of load balancing was full: some flows may move or hang when their service's tasks change"
+                    "a table of load balancing was full: some flows may move or hang"
                 );
                 self.counters.overflows.fetch_add(times, Ordering::Relaxed);
             }

@@ -14,14 +14,14 @@ use std::net::IpAddr;
 use cnm::driver::Host;
 use cnm::model::Endpoint;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value, Verdict};
-use netstate::{Ns, Row};
+use netstate::{Ns, Row, TASK_TABLE};
 
 use crate::nftables::{
-    ACCEPT, IpTable, base, differs, equals, in_set, priority, protocol_number, set_address,
+    ACCEPT, IpTable, base, differs, equals, in_set, not_in_set, priority, protocol_number,
+    set_address,
 };
 use crate::rows::sysctl;
 
-const TABLE: &str = "pontoon-service";
 /// Client's address, protocol, client's port and task's port.
 const FLOWS: &str = "flows";
 const FLOW_SECONDS: u32 = 180;
@@ -35,7 +35,7 @@ pub fn rows(endpoint: &Endpoint, ns: &Ns, host: &Host) -> Vec<Row> {
         let Some(own) = endpoint.ips().find(|own| own.is_ipv6() == v6) else {
             continue;
         };
-        let table = IpTable::new(ns.clone(), TABLE, v6);
+        let table = IpTable::new(ns.clone(), TASK_TABLE, v6);
         if host.unsupported.payload_writes {
             rows.extend(nat_rows(&table, service, own));
         } else {
@@ -114,12 +114,21 @@ fn common_rows(table: &IpTable) -> Vec<Row> {
 
 fn request_rows(table: &IpTable, link: &str, service: IpAddr, own: IpAddr) -> Vec<Row> {
     let note = |protocol| vec![is(protocol_number(protocol)), remember(request_key(table))];
+    let count_overflow = |protocol| {
+        vec![
+            is(protocol_number(protocol)),
+            not_in_set(&request_key(table), FLOWS),
+            Statement::Counter,
+        ]
+    };
     let quoted = [Field::QuotedSaddr, Field::Quoted6Saddr][usize::from(table.v6)];
     let rules = vec![
         note("udp"),
         note("sctp"),
         replace_quoted(table, quoted, service, own),
         vec![Statement::SetMetaMark(MARK), set_address(table.daddr, own)],
+        count_overflow("udp"),
+        count_overflow("sctp"),
     ];
     let chain = format!("request-{link}");
     let mut rows = table.chain(&chain, rules);
