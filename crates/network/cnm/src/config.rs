@@ -50,7 +50,7 @@ pub struct Config {
     pub resolvers: Option<Arc<dyn Resolvers>>,
     /// The controller only follows other hosts while the daemon is away. It creates no network, and leaves the flows to the daemon.
     pub is_follower: bool,
-    /// What a follower has applied to the kernel since the state was stored.
+    /// The news of other hosts since the state was stored. A follower may have applied them already.
     #[serde(skip)]
     pub missed_news: Vec<News>,
 }

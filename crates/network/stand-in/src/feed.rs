@@ -108,7 +108,7 @@ pub async fn summary(exec_root: &Path) -> io::Result<Vec<News>> {
     timeout(TIMEOUT, async { connect(exec_root).await?.receive().await }).await?
 }
 
-/// Applies the stand-in's news, whenever there is one, until `is_over` and the last of them are in the kernel.
+/// Applies the stand-in's news until `is_over` completes. Returns when the news received by then are applied.
 pub async fn follow(exec_root: &Path, networks: &cnm::Controller, is_over: impl Future) {
     let mut is_over = pin!(is_over);
     loop {

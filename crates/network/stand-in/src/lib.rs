@@ -12,8 +12,8 @@
 //!
 //! This crate does not know the roles: `peer-gossip` and `kv-networks` have them.
 //!
-//! What the role learns goes to whoever runs this host's networks (`feed`). That is a child process
-//! (`follower`), or a daemon that has started and cannot join its cluster yet.
+//! `feed` passes the news of other hosts to this host's network controller. That runs in a child process
+//! (`follower`), or in a daemon that has started and cannot join its cluster yet.
 #![forbid(unsafe_code)]
 
 mod feed;

@@ -26,7 +26,7 @@ const TAKE_OVER_AFTER: Duration = Duration::from_millis(1500);
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// What a role gets of this host.
+/// A role's access to this host's endpoints and networks.
 pub struct Host {
     /// The endpoints to announce. The role returns when this channel is closed.
     pub endpoints: watch::Receiver<LocalEndpoints>,
