@@ -14,6 +14,8 @@ use crate::netlink::wire::ip_bytes;
 use crate::netns::within;
 use crate::sock_diag::TCP;
 
+/// The most connections to challenge at once that may be closed already. A packet to each recent client of a busy task would look like a scan.
+pub const MAX_DOUBTFUL: usize = 1000;
 const TTL: u8 = 64;
 const TCP_HEADER: u8 = 20;
 

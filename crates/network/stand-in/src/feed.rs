@@ -68,7 +68,9 @@ pub async fn serve(
             }
             Some(reply) = replies.recv() => match reply {
                 Reply::Confirm(withdrawn) => exchange.confirm(&withdrawn),
-                Reply::Identities(all) => drop(identities.send_replace(all)),
+                Reply::Identities(all) => {
+                    identities.send_replace(all);
+                }
             },
         }
     }
@@ -86,7 +88,10 @@ async fn write(
         let mut some = Vec::new();
         tokio::select! {
             biased;
-            received = reader.receive() => drop(reply.send(received?)),
+            received = reader.receive() => {
+                // It can only fail when the exchange ends.
+                let _ = reply.send(received?);
+            }
             count = news.recv_many(&mut some, NEWS_AT_ONCE) => {
                 if count == 0 {
                     return Ok(());

@@ -25,8 +25,9 @@ use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Mode, Outcome};
 use crate::bpf::Balancer;
-use crate::challenge::challenge;
+use crate::challenge::{MAX_DOUBTFUL, challenge};
 use crate::conntrack::delete::{self, ConntrackFilter};
+use crate::conntrack::list::{self, Waiting};
 use crate::desired::{Change, Desired, OwnerRows};
 use crate::error::{Error, missing_link_kind};
 use crate::host_firewall::{Keeper, PendingUpdate};
@@ -414,17 +415,22 @@ impl Reconciler {
         let namespace = self.kernel.namespaces.get(ns)?;
         let socket = namespace.netfilter().map_err(|e| Error::new(what, e))?;
         let mut lost = Vec::new();
+        let mut doubtful = Vec::new();
         let note = |attributes: &[u8]| {
-            if let Some(entry) = crate::conntrack::list::parse(attributes)
-                && entry.is_established
+            if let Some(entry) = list::parse(attributes)
                 && entry.original.1 != entry.reply.0
                 && filters.contains(&ConntrackFilter::Address(entry.reply.0.ip()))
             {
-                lost.push(entry.original);
+                match list::waiting(attributes) {
+                    Some(Waiting::Yes) => lost.push(entry.original),
+                    Some(Waiting::Perhaps) => doubtful.push(entry.original),
+                    None => {}
+                }
             }
         };
         let count =
             delete::delete(socket, filters, note).map_err(|nack| Error::new(what, nack.errno))?;
+        lost.extend(doubtful.iter().take(MAX_DOUBTFUL));
         challenge(namespace, &lost).map_err(|e| Error::new("cannot reset connections", e))?;
         Ok(count)
     }

@@ -11,11 +11,12 @@ use tokio::time::Instant;
 
 use super::Controller;
 use super::encryption::update_encrypted_tunnel;
-use super::names::update_names_soon;
+use super::names::{update_names, update_names_soon};
 use super::peers::Changes;
 use super::policy_filter::keep_filters;
 use crate::context::Context;
 use crate::model::Sandbox;
+use crate::service::ingress::end_connections_to;
 
 /// Network and id of an endpoint.
 type EndpointId = (String, String);
@@ -227,20 +228,37 @@ impl Controller {
                 .then_some(network)
         });
         let changed: Vec<String> = changed.collect();
+        let has_removals = batch
+            .peers
+            .values()
+            .flatten()
+            .any(|(_, peer)| peer.is_none());
         let peers = async {
             for (network, peers) in std::mem::take(&mut batch.peers) {
                 self.set_peers(&network, peers).await;
             }
         };
-        // While the kernel's thread writes the peers' rows.
         let names = async {
             for (network, names) in std::mem::take(&mut batch.names) {
-                if self.note_names(&network, names) {
-                    batch.renamed.insert(network);
+                let gone = self.named_without_peer(&network, &names);
+                if !self.note_names(&network, names) {
+                    continue;
                 }
+                if !gone.is_empty() {
+                    update_names(&self.0, std::slice::from_ref(&network)).await;
+                    end_connections_to(&self.0, &network, &gone).await;
+                }
+                batch.renamed.insert(network);
             }
         };
-        tokio::join!(biased; peers, names);
+        if has_removals {
+            // So the removal of a peer resets its connections, even if another one takes its address.
+            names.await;
+            peers.await;
+        } else {
+            // The names are noted while the kernel's thread writes the peers' rows.
+            tokio::join!(biased; peers, names);
+        }
         keep_filters(&self.0, &changed, None).await;
     }
 

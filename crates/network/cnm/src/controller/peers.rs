@@ -42,16 +42,14 @@ impl Controller {
                 if remote.peers.get(endpoint) == peer.as_ref() {
                     return false;
                 }
+                // See `named_without_peer`.
+                let is_still_named =
+                    peer.is_none() && remote.names().contains_key(endpoint.as_str());
                 for to in remote.peers.set(remote.id(endpoint), peer.clone()) {
                     // Also if a later change gives the address to another endpoint.
-                    gone.extend(
-                        remote
-                            .peers
-                            .claims(to)
-                            .next()
-                            .is_none()
-                            .then_some(to.addr()),
-                    );
+                    if !is_still_named && remote.peers.claims(to).next().is_none() {
+                        gone.push(to.addr());
+                    }
                     changed.insert(to);
                 }
                 true
@@ -92,6 +90,22 @@ impl Controller {
         if self.note_names(network, vec![(endpoint.to_owned(), record)]) {
             update_names_soon(&self.0, network);
         }
+    }
+
+    /// Returns the addresses of the endpoints that lose their names by these changes, and have lost their peers before.
+    /// Their connections are reset only now, because the clients could have been sent to them again.
+    pub(super) fn named_without_peer(
+        &self,
+        network: &str,
+        names: &Changes<NameRecord>,
+    ) -> Vec<IpAddr> {
+        let state = self.0.state();
+        let removed = names.iter().filter(|(_, record)| record.is_none());
+        removed
+            .filter_map(|(endpoint, _)| state.remote.get(network)?.names().get(endpoint.as_str()))
+            .flat_map(|record| record.addresses())
+            .filter(|address| state.peer_at(network, *address).is_none())
+            .collect()
     }
 
     /// Returns whether any has changed. The caller has resolvers and services updated.

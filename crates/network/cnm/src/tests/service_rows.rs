@@ -216,3 +216,50 @@ async fn services_wait_for_the_end_of_a_flood_but_not_of_steady_changes() {
     assert!((1..10).contains(&in_pieces), "{in_pieces}");
     assert_eq!(changes_for(&[10; 20], 20, 0).await, 20, "steady changes");
 }
+
+#[tokio::test]
+async fn connections_are_reset_when_both_the_peer_and_the_names_are_gone() {
+    let world = World::new().await;
+    let c = &world.controller;
+    let own = "10.0.0.2/16".parse().unwrap();
+    c.set_ingress(Some((network(true), vec![own])))
+        .await
+        .unwrap();
+    let address = IpAddr::from([10, 0, 1, 7]);
+    let peer = RemoteEndpoint::container(
+        [address.into()],
+        netstate::Mac([2; 6]),
+        [192, 0, 2, 7].into(),
+    );
+    let no_peer = || News::RemoteEndpoint {
+        network: "o".into(),
+        endpoint: "e1.7".into(),
+        peer: None,
+    };
+    let no_names = || News::Names {
+        network: "o".into(),
+        endpoint: "e1.7".into(),
+        record: None,
+    };
+    let resets_after = async |batch: Vec<News>| {
+        let (sender, news) = mpsc::unbounded_channel();
+        batch
+            .into_iter()
+            .for_each(move |one| sender.send(one).unwrap());
+        c.exchange_peers(&FakeExchange(news.into())).await;
+        std::mem::take(&mut *world.kernel.forgotten.lock().unwrap())
+    };
+    for (first, second) in [
+        (vec![no_peer()], vec![no_names()]),
+        (vec![no_names()], vec![no_peer()]),
+        (vec![], vec![no_peer(), no_names()]),
+    ] {
+        c.set_peer("o", "e1.7", Some(peer.clone())).await;
+        set(c, 1, 7, true).await;
+        assert_eq!(resets_after(first).await, []);
+        assert_eq!(
+            resets_after(second).await,
+            [netstate::ConntrackFilter::Address(address)]
+        );
+    }
+}
