@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need Debian 12, and root for network namespaces. Without root, `make test` skips what needs it.
 
-.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories twin soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories twin soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -45,6 +45,7 @@ help:
 	@echo "make host-test a server with systemd, AppArmor and ufw moves from Docker and back, in a virtual machine; both ways to install"
 	@echo "make migrate-test  SEEDS=50 random hosts move from Docker and back, with kills and full disks; FIRST=1 is the first seed"
 	@echo "make histories SEEDS=20 random histories of commands from the seed FIRST=1 on, with an audit after each step"
+	@echo "make compose-histories  the same for Compose on the swarm's endpoint, with absent nodes"
 	@echo "make twin      the same beside dockerd; also records Docker's answers for the tests"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
@@ -155,6 +156,10 @@ migrate-test:
 histories:
 	@scripts/setup test
 	cargo test --locked --workspace --test histories -- --ignored --nocapture hunt::
+
+compose-histories:
+	@scripts/setup full
+	cargo test --locked --workspace --test histories -- --ignored --nocapture compose::
 
 twin:
 	@scripts/setup full

@@ -39,6 +39,7 @@ pub async fn check(installation: &Installation, address: &str, agent: Option<Str
     if installation.is_daemon_running {
         routing::check(&mut report, address).await;
         nodes::check(&mut report, address).await;
+        daemon::check_volumes(&mut report, address).await;
     }
     if let Some(agent) = agent {
         flannel::check(&mut report, &agent).await;

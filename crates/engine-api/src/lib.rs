@@ -51,3 +51,4 @@ pub use serve::{Scope, serve};
 pub use system::SystemInfo;
 pub use tls::TlsListener;
 pub use version::{MAX_VERSION, MIN_VERSION};
+pub use whole_swarm::keep_index;

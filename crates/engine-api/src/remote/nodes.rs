@@ -58,6 +58,16 @@ impl FromRequestParts<Api> for Nodes {
 }
 
 impl Nodes {
+    /// Sends requests that no client has asked for.
+    pub fn of_manager(cluster: &Cluster) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            cut_streams: CutStreams::default(),
+            client: HeaderValue::from_static(""),
+            version: MAX_VERSION,
+        }
+    }
+
     /// Passes a request on to `target` on a node, with its body, and connects both sides if the node
     /// upgrades the connection. Fails only if the node does not answer.
     pub async fn forward(

@@ -248,7 +248,13 @@ async fn load(
 }
 
 async fn prune(State(api): State<Api>, params: Params) -> Reply {
-    let (deleted, reclaimed) = api.backend.engine.image_prune(&params.filters()?).await?;
+    // The endpoint of the whole swarm adds this parameter.
+    let used_elsewhere = Vec::from_iter(params.all("pontoon-keep"));
+    let (deleted, reclaimed) = api
+        .backend
+        .engine
+        .image_prune(&params.filters()?, &used_elsewhere)
+        .await?;
     let deleted = Some(deleted).filter(|deleted| !deleted.is_empty());
     ok(&json!({"ImagesDeleted": deleted, "SpaceReclaimed": reclaimed}))
 }

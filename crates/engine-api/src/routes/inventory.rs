@@ -1,17 +1,19 @@
 //! `/pontoon/inventory`: tells a manager what it has to know of this node to place a container.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, UdpSocket};
+use std::collections::BTreeMap;
+use std::net::UdpSocket;
+use std::os::unix::fs::MetadataExt as _;
 
 use axum::Router;
 use axum::extract::State;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use engine::Engine;
-use engine_types::container::HostConfig;
+use engine_types::volume::{CreateRequest, Volume};
 use engine_types::{Error, ErrorKind, Filters, PortMap, Result};
-use serde::{Deserialize, Serialize};
-use swarm_node::placement::{HostPorts, Usage};
+use placement::Usage;
+use placement::inventory::{Container, Image, Inventory, Labels, Question};
+use placement::read_back::MOVABLE;
 
 use crate::backend::Api;
 use crate::client::FromManager;
@@ -19,59 +21,10 @@ use crate::params::Params;
 use crate::reply::{Reply, ok};
 use crate::routing::get;
 
-pub type Labels = BTreeMap<String, String>;
-
-/// The things that a new container needs.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Question {
-    pub image: String,
-    pub platform: String,
-    pub wants_image_names: bool,
-    pub volumes: BTreeSet<String>,
-    pub networks: BTreeSet<String>,
-    pub paths: BTreeSet<String>,
-    pub addresses: BTreeSet<IpAddr>,
-}
-
-impl Question {
-    pub fn target(&self) -> Result<String> {
-        let json = serde_json::to_vec(self).map_err(Error::system)?;
-        let question = BASE64_URL_SAFE_NO_PAD.encode(json);
-        Ok(format!("/pontoon/inventory?question={question}"))
-    }
-}
-
-/// A node's containers, and the things of a [`Question`] that it has.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Inventory {
-    pub containers: Vec<Container>,
-    /// The labels that the first Swarm gave to every node.
-    pub labels: Labels,
-    pub image: Option<Image>,
-    pub image_names: Vec<String>,
-    /// Whether each volume keeps its data on this node.
-    pub volumes: BTreeMap<String, bool>,
-    /// The names of local networks, by the reference in the question.
-    pub networks: BTreeMap<String, String>,
-    pub paths: BTreeSet<String>,
-    pub addresses: BTreeSet<IpAddr>,
-}
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Container {
-    pub id: String,
-    pub name: String,
-    pub labels: Labels,
-    /// `None` if it has exited, or belongs to a task, which the manager counts itself.
-    pub usage: Option<Usage>,
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct Image {
-    pub id: String,
-    pub architecture: String,
+pub fn target(question: &Question) -> Result<String> {
+    let json = serde_json::to_vec(question).map_err(Error::system)?;
+    let question = BASE64_URL_SAFE_NO_PAD.encode(json);
+    Ok(format!("/pontoon/inventory?question={question}"))
 }
 
 pub fn routes() -> Router<Api> {
@@ -86,7 +39,6 @@ async fn inventory(State(api): State<Api>, _: FromManager, params: Params) -> Re
     let engine = &api.backend.engine;
     let system = api.backend.system.load_full();
     let mut found = Inventory {
-        containers: containers(engine).await?,
         labels: Labels::from([
             ("kernelversion".into(), system.kernel.clone()),
             ("operatingsystem".into(), system.operating_system.clone()),
@@ -102,6 +54,7 @@ async fn inventory(State(api): State<Api>, _: FromManager, params: Params) -> Re
     found
         .addresses
         .retain(|address| UdpSocket::bind((*address, 0)).is_ok());
+    add_containers(engine, &question, &mut found).await?;
     if question.wants_image_names {
         found.image_names = image_names(engine).await?;
     }
@@ -110,6 +63,15 @@ async fn inventory(State(api): State<Api>, _: FromManager, params: Params) -> Re
             Err(error) if error.kind == ErrorKind::NotFound => continue,
             volume => volume?,
         };
+        if is_movable(engine, &volume).await? {
+            let request = CreateRequest {
+                name: name.clone(),
+                labels: volume.labels,
+                driver_opts: volume.options.clone(),
+                ..CreateRequest::default()
+            };
+            found.movable_volumes.insert(name.clone(), request);
+        }
         let kind = volume.options.unwrap_or_default().remove("type");
         let is_remote = matches!(kind.as_deref(), Some("nfs" | "nfs4" | "cifs"));
         found
@@ -129,18 +91,58 @@ async fn inventory(State(api): State<Api>, _: FromManager, params: Params) -> Re
     ok(&found)
 }
 
+/// Whether a new volume on another node would be the same.
+async fn is_movable(engine: &Engine, volume: &Volume) -> Result<bool> {
+    let options = volume.options.clone().unwrap_or_default();
+    let has_no_disk = matches!(
+        options.get("type").map(String::as_str),
+        Some("nfs" | "nfs4" | "cifs" | "tmpfs")
+    );
+    let is_plain = volume
+        .labels
+        .as_ref()
+        .is_some_and(|labels| labels.contains_key(MOVABLE))
+        && volume.driver == "local"
+        && (options.is_empty() || has_no_disk);
+    if !is_plain {
+        return Ok(false);
+    }
+    let users = Filters(BTreeMap::from([(
+        "volume".into(),
+        vec![volume.name.clone()],
+    )]));
+    let is_unused = engine.list(true, None, false, &users).await?.is_empty();
+    let folder = tokio::fs::metadata(&volume.mountpoint).await;
+    let is_as_created = folder.is_ok_and(|folder| {
+        folder.uid() == 0 && folder.gid() == 0 && folder.mode() & 0o7777 == 0o755
+    });
+    Ok(is_unused && is_as_created && is_empty_folder(&volume.mountpoint).await)
+}
+
+async fn is_empty_folder(path: &str) -> bool {
+    match tokio::fs::read_dir(path).await {
+        Ok(mut entries) => matches!(entries.next_entry().await, Ok(None)),
+        Err(_) => false,
+    }
+}
+
 pub async fn image_and_paths(engine: &Engine, question: &Question) -> Inventory {
-    let mut paths = BTreeSet::new();
+    let mut found = Inventory {
+        image: image(engine, question).await.ok(),
+        ..Inventory::default()
+    };
     for path in &question.paths {
-        if tokio::fs::metadata(path).await.is_ok() {
-            paths.insert(path.clone());
+        let Ok(source) = tokio::fs::metadata(path).await else {
+            continue;
+        };
+        found.paths.insert(path.clone());
+        if !source.is_file() && !source.is_dir() {
+            found.special_paths.insert(path.clone());
+        } else if is_empty_folder(path).await {
+            found.empty_paths.insert(path.clone());
         }
     }
-    Inventory {
-        image: image(engine, question).await.ok(),
-        paths,
-        ..Inventory::default()
-    }
+    found
 }
 
 async fn image(engine: &Engine, question: &Question) -> Result<Image> {
@@ -166,8 +168,7 @@ async fn image_names(engine: &Engine) -> Result<Vec<String>> {
     Ok(names)
 }
 
-async fn containers(engine: &Engine) -> Result<Vec<Container>> {
-    let mut containers = Vec::new();
+async fn add_containers(engine: &Engine, question: &Question, found: &mut Inventory) -> Result<()> {
     for row in engine.list(true, None, false, &Filters::default()).await? {
         // It may have been removed meanwhile.
         let Ok(details) = engine.inspect(&row.id, false).await else {
@@ -184,39 +185,17 @@ async fn containers(engine: &Engine) -> Result<Vec<Container>> {
         }
         let counts = !matches!(row.state.as_str(), "exited" | "dead" | "removing")
             && !labels.contains_key("com.docker.swarm.task.id");
-        containers.push(Container {
+        for mount in details.mounts.iter().flatten() {
+            if question.paths.contains(&mount.source) {
+                found.expect_path(&mount.source);
+            }
+        }
+        found.containers.push(Container {
             id: row.id,
             name: details.base.name.trim_start_matches('/').to_owned(),
-            usage: counts.then(|| usage(&host, &labels)),
+            usage: counts.then(|| Usage::of(&host, &labels)),
             labels,
         });
     }
-    Ok(containers)
-}
-
-/// Returns what a container takes. As in the first Swarm, its limits count as reservations.
-pub fn usage(host: &HostConfig, labels: &Labels) -> Usage {
-    let mut ports = Vec::new();
-    for range in host.port_bindings.iter().flat_map(PortMap::ranges) {
-        for binding in range.value.iter().flatten() {
-            let Some(first @ 1..) = binding.exact() else {
-                continue;
-            };
-            let address = binding.host_ip.parse::<IpAddr>().ok();
-            ports.push(HostPorts {
-                address: address.filter(|address| !address.is_unspecified()),
-                protocol: range.rest.trim_start_matches('/').to_ascii_lowercase(),
-                numbers: first..=first.saturating_add(range.count.saturating_sub(1)),
-            });
-        }
-    }
-    let project = labels.get("com.docker.compose.project");
-    let service = project.zip(labels.get("com.docker.compose.service"));
-    let group = service.map(|(project, service)| format!("{project}/{service}"));
-    Usage {
-        group: group.unwrap_or_default(),
-        nano_cpus: host.resources.nano_cpus,
-        memory: host.resources.memory.max(host.resources.memory_reservation),
-        ports,
-    }
+    Ok(())
 }

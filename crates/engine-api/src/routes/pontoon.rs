@@ -14,6 +14,9 @@
 //! * `GET` and `POST /pontoon/join-tokens?role=ROLE&seconds=N&uses=N`: lists join tokens that end, and makes one
 //! * `POST /pontoon/join-tokens/remove?id=ID`
 //! * `GET /pontoon/ipv6-clients`, `POST /pontoon/ipv6-clients?on=`: whether IPv6 clients reach the ports of services
+//! * `GET /pontoon/stay-with-volumes`, `POST /pontoon/stay-with-volumes?on=`: the default for services without that label
+//! * `GET /pontoon/services-at-risk`: the services that would leave their volumes if a node failed
+//! * `POST /pontoon/release?slot=SERVICE[.SLOT]&to=NODE`: lets waiting slots start without their volumes
 //! * `POST /pontoon/rotate-keys`: replaces the keys for gossip and for encrypted networks
 //! * `POST /pontoon/approve-node?node=NODE`: lets a node come back whose certificate has expired
 //! * `GET /pontoon/mesh`: the hosts of the mesh, and how each is reached
@@ -62,6 +65,12 @@ pub fn routes() -> Router<Api> {
             "/pontoon/ipv6-clients",
             get(ipv6_clients).merge(post(set_ipv6_clients)),
         )
+        .route(
+            "/pontoon/stay-with-volumes",
+            get(stay_with_volumes).merge(post(set_stay_with_volumes)),
+        )
+        .route("/pontoon/services-at-risk", get(services_at_risk))
+        .route("/pontoon/release", post(release))
         .route("/pontoon/rotate-keys", post(rotate_keys))
         .route("/pontoon/approve-node", post(approve_node))
         .route("/pontoon/mesh", get(mesh_hosts))
@@ -210,12 +219,42 @@ async fn ipv6_clients(State(api): State<Api>) -> Reply {
     ok(&api.backend.cluster.has_ipv6_clients().await?)
 }
 
-async fn set_ipv6_clients(State(api): State<Api>, params: Params) -> Reply {
-    let is_on = params
+fn is_on(params: &Params) -> Result<bool, Error> {
+    params
         .text("on")
         .parse()
-        .map_err(|_| Error::invalid("on must be true or false"))?;
-    api.backend.cluster.set_ipv6_clients(is_on).await?;
+        .map_err(|_| Error::invalid("on must be true or false"))
+}
+
+async fn set_ipv6_clients(State(api): State<Api>, params: Params) -> Reply {
+    api.backend
+        .cluster
+        .set_ipv6_clients(is_on(&params)?)
+        .await?;
+    no_content()
+}
+
+async fn stay_with_volumes(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.stays_with_volumes().await?)
+}
+
+async fn set_stay_with_volumes(State(api): State<Api>, params: Params) -> Reply {
+    api.backend
+        .cluster
+        .set_stay_with_volumes(is_on(&params)?)
+        .await?;
+    no_content()
+}
+
+async fn services_at_risk(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.services_at_risk()?)
+}
+
+async fn release(State(api): State<Api>, params: Params) -> Reply {
+    api.backend
+        .cluster
+        .release(params.text("slot"), params.optional("to"))
+        .await?;
     no_content()
 }
 

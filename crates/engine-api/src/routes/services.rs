@@ -5,6 +5,7 @@ use axum::extract::{Extension, Path, State};
 use axum::http::HeaderMap;
 use engine_types::swarm::ServiceSpec;
 use engine_types::{Error, Result};
+use swarm_node::AuthFrom;
 
 use crate::backend::Api;
 use crate::body::Json;
@@ -56,14 +57,15 @@ async fn update(
 ) -> Reply {
     let version = params.version("service")?;
     let rollback = rollback(params.text("rollback"))?;
-    let previous_auth = match params.text("registryAuthFrom") {
-        "" | "spec" => false,
-        "previous-spec" => true,
+    let auth_from = match params.text("registryAuthFrom") {
+        "" => AuthFrom::Unsaid,
+        "spec" => AuthFrom::Spec,
+        "previous-spec" => AuthFrom::PreviousSpec,
         _ => return Err(Error::invalid("unsupported registryAuthFrom value").into()),
     };
     let auth = registry_auth(&headers);
     let cluster = &api.backend.cluster;
-    let updated = cluster.service_update(&id, version, spec, rollback, auth, previous_auth);
+    let updated = cluster.service_update(&id, version, spec, rollback, auth, auth_from);
     ok(&updated.await?)
 }
 

@@ -5,14 +5,16 @@ use axum::extract::State;
 use axum::http::Method;
 use engine_types::{Filters, Result};
 use futures_util::{StreamExt as _, stream};
+use placement::compose;
+use placement::index::Kind;
 use serde_json::Value;
 use swarm_node::NodeEngine;
 use tokio::time::timeout;
 
-use super::find::{self, Kind, Need};
+use super::find::{self, Need};
+use super::listing;
 use super::messages::{escape, filters_parameter, items, set, text};
-use super::names::{Naming, container_name};
-use super::{last_seen, listing};
+use super::names::Naming;
 use crate::backend::Api;
 use crate::params::Params;
 use crate::remote::{LISTING_TIMEOUT, Nodes};
@@ -62,27 +64,28 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     if before.is_none() {
         target += &format!("&limit={limit}");
     }
+    let label = |key: &str| {
+        filters
+            .get("label")
+            .iter()
+            .find_map(|label| label.strip_prefix(key)?.strip_prefix('='))
+    };
     let (parts, warnings) = if params.flag("size") {
         listing::gather_slowly(&nodes, selected, Method::GET, &format!("{target}&size=1")).await?
-    } else if naming == Naming::Short {
+    } else if let Some(project) = label(compose::PROJECT) {
         // Compose takes a container that is not listed for one that does not exist.
-        listing::gather_completely(&nodes, selected, &target).await?
+        let index = api.backend.cluster.index()?;
+        let is_needed =
+            |node: &NodeEngine| index.may_hold_part_of(node, project, label(compose::SERVICE));
+        listing::gather_completely(&nodes, selected, &target, is_needed).await?
     } else {
         listing::gather(&nodes, selected, &target).await?
     };
     let mut rows = Vec::new();
     for (node, mut part) in parts {
-        last_seen::with(&node, |seen| {
-            if all && limit == 0 && filters.0.is_empty() {
-                seen.names.clear();
-            }
-            for row in items(&mut part, "") {
-                seen.add(container_name(row));
-            }
-        });
         for row in items(&mut part, "") {
             naming.name_container(&node, row);
-            show_address(&node, row);
+            show_address(&node, items(row, "/Ports"), "IP");
             rows.push(Row::new(&node, row.take()));
         }
     }
@@ -138,15 +141,15 @@ async fn order_second(nodes: &Nodes, rows: &mut [Row], second: i64) {
 }
 
 /// Shows the node's address for the ports that are published on all its addresses.
-fn show_address(node: &NodeEngine, row: &mut Value) {
+pub fn show_address(node: &NodeEngine, ports: &mut [Value], field: &str) {
     let any = if node.address.contains(':') {
         "::"
     } else {
         "0.0.0.0"
     };
-    for port in items(row, "/Ports") {
-        if port["IP"] == any && !node.address.is_empty() {
-            set(port, "IP", node.address.as_str());
+    for port in ports {
+        if port[field] == any && !node.address.is_empty() {
+            set(port, field, node.address.as_str());
         }
     }
 }

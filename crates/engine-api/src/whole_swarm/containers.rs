@@ -5,13 +5,15 @@ use axum::extract::{Path, Request, State};
 use axum::http::{Method, Uri};
 use engine_types::{Error, Result};
 use futures_util::StreamExt as _;
+use placement::index::Kind;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 
-use super::find::{self, Kind, Need};
-use super::last_seen;
+use super::container_list::show_address;
+use super::find::{self, Need};
+use super::index;
 use super::messages::{escape, items, lines, replace_parameter, set, text, with_query};
-use super::names::{self, Naming};
+use super::names::Naming;
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
@@ -36,7 +38,7 @@ async fn locate(
     reference: &str,
     need: Need,
 ) -> Result<(find::Found, String)> {
-    let (_, name) = names::split(&api.backend.cluster.engines()?, reference);
+    let (_, name) = placement::split_name(&api.backend.cluster.engines()?, reference);
     let alias = name.find('/').map_or("", |slash| &name[slash..]);
     let parent = reference.strip_suffix(alias).unwrap_or(reference);
     let found = find::search(api, nodes, Kind::Container, parent, need)
@@ -88,9 +90,24 @@ async fn inspect(
     let (found, path) = locate(&api, &nodes, &reference, Need::KnownHolders).await?;
     let NodeEngine {
         id, name, address, ..
-    } = found.node;
+    } = &found.node;
     let target = with_query(&format!("{path}/json"), &uri);
-    let mut container: Value = nodes.ask(&id, Method::GET, &target).await?;
+    let mut container: Value = nodes.ask(id, Method::GET, &target).await?;
+    placement::read_back::container(&mut container);
+    let ports = container
+        .pointer_mut("/NetworkSettings/Ports")
+        .and_then(Value::as_object_mut);
+    for bindings in ports
+        .into_iter()
+        .flat_map(|ports| ports.values_mut())
+        .filter_map(Value::as_array_mut)
+    {
+        show_address(&found.node, bindings, "HostIp");
+        // A client would look for these on this manager.
+        if !found.node.is_own && bindings.iter().any(|binding| binding["HostIp"] == *address) {
+            bindings.retain(|binding| !matches!(text(binding, "HostIp"), "::" | "0.0.0.0"));
+        }
+    }
     for exec in items(&mut container, "/ExecIDs") {
         *exec = format!("{}@{id}", exec.as_str().unwrap_or_default()).into();
     }
@@ -131,13 +148,9 @@ async fn remove(
     Path(reference): Path<String>,
     request: Request,
 ) -> Reply {
-    let (found, path) = locate(&api, &nodes, &reference, Need::AllNodes).await?;
+    let (found, path) = locate(&api, &nodes, &reference, Need::PossibleHolders).await?;
     let target = with_query(&path, request.uri());
-    let response = nodes.forward(&found.node.id, &target, request).await?;
-    if response.status().is_success() {
-        last_seen::with(&found.node, |seen| seen.names.remove(&found.name));
-    }
-    Ok(response)
+    Ok(nodes.forward(&found.node.id, &target, request).await?)
 }
 
 async fn rename(
@@ -148,7 +161,7 @@ async fn rename(
     request: Request,
 ) -> Reply {
     let (found, path) = locate(&api, &nodes, &reference, Need::KnownHolders).await?;
-    let (named, name) = names::split(&api.backend.cluster.engines()?, params.text("name"));
+    let (named, name) = placement::split_name(&api.backend.cluster.engines()?, params.text("name"));
     if named.is_some_and(|named| named.id != found.node.id) {
         return Err(Error::invalid("a container cannot move to another node").into());
     }
@@ -161,18 +174,12 @@ async fn rename(
         .found
         .retain(|other| other.name == name && other.node.id != found.node.id);
     if let Some(other) = holders.found.first() {
-        return Err(names::conflict(name, &other.id, &other.node).into());
+        return Err(placement::name_conflict(name, &other.id, &other.node).into());
     }
     holders.check_complete()?;
     let target = format!("{path}/rename?name={}", escape(name));
     let response = nodes.forward(&found.node.id, &target, request).await?;
-    if response.status().is_success() {
-        last_seen::with(&found.node, |seen| {
-            seen.names.remove(&found.name);
-            seen.add(name);
-        });
-    }
-    Ok(response)
+    Ok(index::note_change(&api, &found.node).await.attach(response))
 }
 
 async fn commit(State(api): State<Api>, nodes: Nodes, params: Params, request: Request) -> Reply {

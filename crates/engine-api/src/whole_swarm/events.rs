@@ -18,9 +18,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::find;
 use super::listing::Warnings;
 use super::messages::{filters_parameter, lines, set};
-use super::{find, names};
 use crate::backend::Api;
 use crate::body;
 use crate::events::EventQuery;
@@ -46,7 +46,7 @@ async fn events(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
         params.timestamp("until")?,
     )?;
     for reference in query.filters.0.get_mut("container").into_iter().flatten() {
-        if names::split(&engines, reference).0.is_some() {
+        if placement::split_name(&engines, reference).0.is_some() {
             *reference = find::container(&api, &nodes, reference).await?.1;
         }
     }

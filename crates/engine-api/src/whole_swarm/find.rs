@@ -1,42 +1,32 @@
 //! Finds the node of a container, a volume or a local network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::http::Method;
 use engine_types::{Error, Filters, Result};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use placement::index::{Kind, SHORT_ID};
 use serde_json::Value;
-use swarm_node::NodeEngine;
-use tokio::time::{Instant, timeout, timeout_at};
+use swarm_node::{NodeEngine, TaskContainer};
+use tokio::time::{Instant, timeout_at};
 
 use super::messages::{filters_parameter, items, text};
-use super::{last_seen, names};
+use super::names;
 use crate::backend::Api;
 use crate::remote::{LISTING_TIMEOUT, Nodes, silence};
 
-/// A prefix of this length is taken to belong to one id in the whole swarm.
-pub const SHORT_ID: usize = 12;
 /// The wait for a node without whose answer the request fails.
 pub const LONG_WAIT: Duration = Duration::from_secs(5);
-/// The wait for a node that was silent before, once another has the object.
-const SHORT_WAIT: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Copy, PartialEq)]
-pub enum Kind {
-    Container,
-    Volume,
-    Network,
-}
 
 /// Says which nodes have to answer before a short name counts as unique.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Need {
-    /// The nodes that were last seen with the name.
+    /// The nodes that the index has with the name. Others are only asked if these lack it.
     KnownHolders,
-    /// Every node, because a mistake would lose data.
-    AllNodes,
+    /// Also the nodes that the index does not know, because a mistake would lose data. All nodes are asked.
+    PossibleHolders,
 }
 
 /// How a reference matches. On one node, the first kind hides the later ones.
@@ -65,7 +55,8 @@ pub struct Search {
     pub unknown: Vec<(NodeEngine, String)>,
     kind: Kind,
     name: String,
-    need: Need,
+    /// The ids of the nodes that have to answer.
+    needed: BTreeSet<String>,
 }
 
 /// Returns the node and the full id of a container or a task's container.
@@ -76,7 +67,7 @@ pub async fn container(api: &Api, nodes: &Nodes, reference: &str) -> Result<(Nod
     Ok((found.node, found.id))
 }
 
-/// Asks the node that `reference` names, or else all nodes. The first answer is not enough even
+/// Asks the node that `reference` names, or else those that may hold it. The first answer is not enough even
 /// for an id: a node could claim another's container, and get what is copied into it.
 pub async fn search(
     api: &Api,
@@ -86,13 +77,8 @@ pub async fn search(
     need: Need,
 ) -> Result<Search> {
     let mut engines = api.backend.cluster.engines()?;
-    last_seen::retain(&engines);
-    let (chosen, name) = names::split(&engines, reference);
-    let need = if chosen.is_some() {
-        Need::AllNodes
-    } else {
-        need
-    };
+    let (chosen, name) = placement::split_name(&engines, reference);
+    let is_named = chosen.is_some();
     let task = match kind {
         Kind::Container => api.backend.cluster.task_container(name)?,
         _ => None,
@@ -102,39 +88,25 @@ pub async fn search(
         Some(node) => engines = vec![node],
         None => engines.retain(|node| node.is_offered || node.problem.is_none() || has_task(node)),
     }
-    let mut answers = FuturesUnordered::new();
-    for node in &engines {
-        let task = task.as_ref().filter(|task| task.node_id == node.id);
-        let question = Question {
-            node: node.clone(),
-            kind,
-            name: name.to_owned(),
-            task: task.map(|task| task.name.clone()),
-        };
-        // It outlives the search, so that a late answer shows that the node is back.
-        answers.push(boxed::spawn(question.ask(nodes.clone())));
-    }
+    let index = api.backend.cluster.index()?;
+    let holds = |node: &NodeEngine| is_named || has_task(node) || index.holds(node, kind, name);
+    let is_strict = need == Need::PossibleHolders;
+    let needed = engines
+        .iter()
+        .filter(|node| holds(node) || is_strict && index.is_unknown(node));
     let mut search = Search {
         found: Vec::new(),
         unknown: Vec::new(),
         kind,
         name: name.to_owned(),
-        need,
+        needed: needed.map(|node| node.id.clone()).collect(),
     };
-    let start = Instant::now();
-    while let Ok(Some(answer)) = timeout_at(start + search.patience(&engines), answers.next()).await
-    {
-        let (node, answer) = answer.map_err(Error::system)?;
-        engines.retain(|pending| pending.id != node.id);
-        match answer {
-            Ok(found) => search.found.extend(found),
-            Err(error) => search.unknown.push((node, error.message)),
-        }
-    }
-    for node in engines {
-        last_seen::with(&node, |seen| seen.is_silent = true);
-        let reason = silence(&node).message;
-        search.unknown.push((node, reason));
+    let (first, others) = engines
+        .into_iter()
+        .partition(|node| is_strict || holds(node) || index.is_unknown(node));
+    search.ask(nodes, first, task.as_ref()).await;
+    if !search.has_exact_match() {
+        search.ask(nodes, others, task.as_ref()).await;
     }
     // A name hides neither a task nor an id of another node: any node can make one up.
     if search.has_exact_match() {
@@ -147,15 +119,42 @@ pub async fn search(
 }
 
 impl Search {
+    async fn ask(
+        &mut self,
+        nodes: &Nodes,
+        mut pending: Vec<NodeEngine>,
+        task: Option<&TaskContainer>,
+    ) {
+        let mut answers = FuturesUnordered::new();
+        for node in &pending {
+            let task = task.filter(|task| task.node_id == node.id);
+            let question = Question {
+                node: node.clone(),
+                kind: self.kind,
+                name: self.name.clone(),
+                task: task.map(|task| task.name.clone()),
+            };
+            answers.push(async move { (question.matches(nodes).await, question.node) });
+        }
+        let start = Instant::now();
+        while let Ok(Some((answer, node))) =
+            timeout_at(start + self.patience(&pending), answers.next()).await
+        {
+            pending.retain(|other| other.id != node.id);
+            match answer {
+                Ok(found) => self.found.extend(found),
+                Err(error) => self.unknown.push((node, error.message)),
+            }
+        }
+        for node in pending {
+            let reason = silence(&node).message;
+            self.unknown.push((node, reason));
+        }
+    }
+
     fn patience(&self, pending: &[NodeEngine]) -> Duration {
-        let were_silent = pending
-            .iter()
-            .all(|node| last_seen::with(node, |seen| seen.is_silent));
-        let are_needed = self.found.is_empty() || pending.iter().any(|node| self.needs(node));
-        if are_needed {
+        if self.found.is_empty() || pending.iter().any(|node| self.needs(node)) {
             LONG_WAIT
-        } else if were_silent {
-            SHORT_WAIT
         } else {
             LISTING_TIMEOUT
         }
@@ -172,8 +171,7 @@ impl Search {
             return false;
         }
         let is_guess = !self.found.is_empty() && !self.has_exact_match();
-        let had_name = last_seen::with(node, |seen| seen.names.contains(&self.name));
-        self.need == Need::AllNodes || is_guess || self.kind == Kind::Container && had_name
+        is_guess || self.needed.contains(&node.id)
     }
 
     /// Fails if a node that has to answer has not.
@@ -223,16 +221,6 @@ impl Search {
     }
 }
 
-impl Kind {
-    fn noun(self) -> &'static str {
-        match self {
-            Self::Container => "container",
-            Self::Volume => "volume",
-            Self::Network => "network",
-        }
-    }
-}
-
 /// One node's part of a search.
 struct Question {
     node: NodeEngine,
@@ -243,21 +231,6 @@ struct Question {
 }
 
 impl Question {
-    async fn ask(self, nodes: Nodes) -> (NodeEngine, Result<Vec<Found>>) {
-        let answer = timeout(LONG_WAIT, self.matches(&nodes)).await;
-        let answer = answer.unwrap_or_else(|_| Err(silence(&self.node)));
-        last_seen::with(&self.node, |seen| {
-            seen.is_silent = answer.is_err();
-            if let (Kind::Container, Ok(found)) = (self.kind, &answer) {
-                seen.names.remove(&self.name);
-                for found in found {
-                    seen.add(&found.name);
-                }
-            }
-        });
-        (self.node, answer)
-    }
-
     async fn matches(&self, nodes: &Nodes) -> Result<Vec<Found>> {
         let names = [&self.name].into_iter().chain(&self.task);
         let names = Vec::from_iter(names.map(|name| format!("^{name}$")));

@@ -10,11 +10,13 @@ use axum::response::IntoResponse as _;
 use engine_types::{Error, ErrorKind, Result};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
+use placement::index::SHORT_ID;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 use tokio::time::timeout;
 
-use super::find::{LONG_WAIT, SHORT_ID};
+use super::find::LONG_WAIT;
+use super::image_users;
 use super::listing::{self, Parts, WORK_TIMEOUT, Warnings};
 use super::messages::{Local, add, escape, items, lines, replace_parameter, target, text};
 use crate::backend::Api;
@@ -43,7 +45,7 @@ async fn list(State(api): State<Api>, nodes: Nodes, params: Params, uri: Uri) ->
     let target = format!("/images/json?{query}");
     let ((parts, warnings), skipped) = tokio::try_join!(
         listing::gather(&nodes, selected, &target),
-        listing::not_dangling(&nodes, "/images/json", &filters),
+        listing::not_dangling(&api, &nodes, "/images/json", &filters),
     )?;
     let mut by_id = BTreeMap::new();
     for (_, mut part) in parts {
@@ -208,6 +210,7 @@ async fn remove(
     Extension(local): Extension<Local>,
     nodes: Nodes,
     Path(name): Path<String>,
+    params: Params,
     request: Request,
 ) -> Reply {
     let (holders, warnings) = holders(&api, &nodes, &name).await?;
@@ -215,9 +218,14 @@ async fn remove(
         return Ok(warnings.attach(local.answer(request).await));
     }
     let target = target(request.uri());
+    image_users::check_removal(&api, &nodes, &name, params.flag("force"), &holders).await?;
     let mut steps = Vec::new();
-    for (_, mut part) in listing::work(&nodes, holders, Method::DELETE, &target).await? {
-        steps.extend(items(&mut part, "").iter_mut().map(Value::take));
+    // This manager goes first, because it also refuses for the sake of services.
+    let (own, others) = holders.into_iter().partition(|(node, _)| node.is_own);
+    for holders in [own, others] {
+        for (_, mut part) in listing::work(&nodes, holders, Method::DELETE, &target).await? {
+            steps.extend(items(&mut part, "").iter_mut().map(Value::take));
+        }
     }
     let mut seen = BTreeSet::new();
     steps.retain(|step| seen.insert(step.to_string()));

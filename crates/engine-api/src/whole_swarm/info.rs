@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 
 use super::listing::Warnings;
-use super::messages::{Local, add, set};
+use super::messages::{Local, add, set, text};
 use crate::backend::Api;
 use crate::remote::{Nodes, read_json};
 use crate::reply::Reply;
@@ -46,16 +46,23 @@ async fn info(
             add(&mut info, json!({key: part[key]}));
         }
     }
-    let mut status = vec![json!([
-        "Nodes",
-        (answers.found.len() + answers.failed.len()).to_string()
-    ])];
+    // Each manager takes all requests itself, as only the first Swarm's primary did.
+    let mut status = vec![
+        json!(["Role", "primary"]),
+        json!(["Strategy", "spread"]),
+        json!(["Filters", "health, port, dependency, affinity, constraint"]),
+        json!([
+            "Nodes",
+            (answers.found.len() + answers.failed.len()).to_string()
+        ]),
+    ];
     for (node, part) in &answers.found {
         status.extend(heading(node, "ready"));
         status.extend(usage(
             part,
             reserved.get(&node.id).copied().unwrap_or_default(),
         ));
+        status.extend(description(part));
     }
     let mut warnings = Warnings::default();
     for (node, error) in answers.failed {
@@ -93,6 +100,29 @@ fn usage(info: &Value, (nano_cpus, bytes): (i64, i64)) -> [Value; 3] {
             "Reserved Memory",
             &format!("{} MiB / {} MiB", bytes >> 20, memory >> 20),
         ),
+    ]
+}
+
+fn description(info: &Value) -> [Value; 3] {
+    let own = info["Labels"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
+    let mut labels = Vec::from_iter(own.map(str::to_owned));
+    for (label, field) in [
+        ("kernelversion", "KernelVersion"),
+        ("operatingsystem", "OperatingSystem"),
+        ("ostype", "OSType"),
+        ("storagedriver", "Driver"),
+    ] {
+        labels.push(format!("{label}={}", text(info, field)));
+    }
+    labels.sort();
+    [
+        detail("Labels", &labels.join(", ")),
+        detail("UpdatedAt", text(info, "SystemTime")),
+        detail("ServerVersion", text(info, "ServerVersion")),
     ]
 }
 

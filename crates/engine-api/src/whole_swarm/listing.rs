@@ -12,7 +12,6 @@ use swarm_node::NodeEngine;
 
 use super::find::LONG_WAIT;
 use super::messages::{filters_parameter, items, text};
-use super::{last_seen, names};
 use crate::backend::Api;
 use crate::remote::{Answers, LISTING_TIMEOUT, Nodes};
 use crate::reply::{Reply, ok};
@@ -55,14 +54,13 @@ impl Warnings {
 /// that they select.
 pub fn select(api: &Api, filters: &mut Filters) -> Result<Vec<NodeEngine>> {
     let all = api.backend.cluster.engines()?;
-    last_seen::retain(&all);
     let mut selected = all.clone();
     selected.retain(|node| filters.any("node", |want| want == node.name || want == node.id));
     filters.0.remove("node");
     for key in ["name", "network", "volume"] {
         if let [value] = filters.get(key)
             && !value.starts_with('/')
-            && let (Some(named), name) = names::split(&all, value)
+            && let (Some(named), name) = placement::split_name(&all, value)
         {
             selected.retain(|node| node.id == named.id);
             filters.0.insert(key.into(), vec![name.to_owned()]);
@@ -80,14 +78,6 @@ pub async fn gather(
     let Answers { found, mut failed } = nodes
         .ask_each(LISTING_TIMEOUT, selected, Method::GET, target)
         .await;
-    for (node, _) in &found {
-        last_seen::with(node, |seen| seen.is_silent = false);
-    }
-    for (node, error) in &failed {
-        last_seen::with(node, |seen| {
-            seen.is_silent = error.kind == ErrorKind::Unavailable
-        });
-    }
     failed.sort_by_key(|(node, _)| !node.is_own);
     if let ([], [(_, error), ..]) = (&found[..], &failed[..]) {
         return Err(error.clone());
@@ -96,19 +86,24 @@ pub async fn gather(
     Ok((found, Warnings(warnings.collect())))
 }
 
-/// Like [`gather`], but waits longer, and fails if a node is silent that does not count as down.
+/// Like [`gather`], but waits longer, and fails without the answer of a node that `is_needed`.
 pub async fn gather_completely(
     nodes: &Nodes,
     selected: Vec<NodeEngine>,
     target: &str,
+    is_needed: impl Fn(&NodeEngine) -> bool,
 ) -> Result<(Parts, Warnings)> {
     let answers = nodes
         .ask_each::<Value>(LONG_WAIT, selected, Method::GET, target)
         .await;
     let mut warnings = Warnings::default();
     for (node, error) in answers.failed {
-        let is_silent = node.problem.is_none() && error.kind == ErrorKind::Unavailable;
-        if is_silent || answers.found.is_empty() {
+        if is_needed(&node) && error.kind == ErrorKind::Unavailable {
+            return Err(Error::unavailable(format!(
+                "{error}, and may hold a part of what this is about: wait for it, or give it up with `docker node rm`"
+            )));
+        }
+        if is_needed(&node) || answers.found.is_empty() {
             return Err(error);
         }
         warnings.0.push(error.message);
@@ -140,6 +135,7 @@ pub async fn work(nodes: &Nodes, earlier: Parts, method: Method, target: &str) -
 /// Returns the ids that a listing with `dangling=true` leaves out, because they are not dangling on
 /// some node. Scripts remove what it lists, and that acts on all nodes.
 pub async fn not_dangling(
+    api: &Api,
     nodes: &Nodes,
     path: &str,
     filters: &Filters,
@@ -151,7 +147,11 @@ pub async fn not_dangling(
     }
     let opposite = Filters(BTreeMap::from([("dangling".into(), vec!["false".into()])]));
     let target = format!("{path}?{}", filters_parameter(&opposite));
-    for (_, mut part) in nodes.ask_all::<Value>(&target).await?.found {
+    let (parts, _) = gather_completely(nodes, api.backend.cluster.engines()?, &target, |node| {
+        node.problem.is_none()
+    })
+    .await?;
+    for (_, mut part) in parts {
         for row in items(&mut part, "") {
             ids.insert(text(row, "Id").to_owned());
         }

@@ -1,16 +1,18 @@
 //! The endpoint on which the whole swarm is one engine.
 //!
-//! It stores nothing. A listing asks all nodes and merges their answers. A request about one object
-//! searches for it, and goes to its node. This manager answers the rest, such as builds and services.
+//! A listing asks all nodes and merges their answers. A request about one object
+//! goes to the node that the index names, and the crate `placement` chooses that of a new container.
+//! This manager answers the rest, such as builds and services.
 
 mod container_list;
 mod containers;
 mod create;
 mod events;
 mod find;
+mod image_users;
 mod images;
+mod index;
 mod info;
-mod last_seen;
 mod listing;
 mod messages;
 mod names;
@@ -22,6 +24,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::{Extension, Router};
 
+pub use self::index::keep_index;
 use self::messages::Local;
 use crate::backend::Api;
 use crate::reply::Reply;

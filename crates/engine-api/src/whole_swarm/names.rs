@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use axum::extract::FromRequestParts;
 use axum::http::header;
 use axum::http::request::Parts;
-use engine_types::Error;
 use serde_json::Value;
 use swarm_node::NodeEngine;
 
@@ -15,8 +14,10 @@ use super::messages::{set, text};
 pub enum Naming {
     /// The docker CLI before 29.4 shows a container's name with a slash if it has no other.
     Qualified,
-    /// Other clients take such a name for a link, so containers have the short name, too.
+    /// The later CLI takes such a name for a link, so containers have the short name, too.
     Both,
+    /// Other clients get the same, and find a volume under the name that they gave it.
+    AsCreated,
     /// Compose compares the names in listings with those in its file.
     Short,
 }
@@ -33,10 +34,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Naming {
         if agent.contains("compose/") || agent.starts_with("Docker-Client/unknown-version") {
             return Ok(Self::Short);
         }
-        if cli_version(agent).is_some_and(|version| version < (29, 4)) {
-            return Ok(Self::Qualified);
-        }
-        Ok(Self::Both)
+        Ok(match cli_version(agent) {
+            Some(version) if version < (29, 4) => Self::Qualified,
+            Some(_) => Self::Both,
+            None => Self::AsCreated,
+        })
     }
 }
 
@@ -51,7 +53,7 @@ impl Naming {
             node.name,
             container_name(row)
         ))];
-        if self == Self::Both {
+        if self != Self::Qualified {
             names.extend(row["Names"].as_array().into_iter().flatten().cloned());
         }
         set(row, "Names", names);
@@ -76,26 +78,4 @@ pub fn container_name(row: &Value) -> &str {
     let names = row["Names"].as_array().into_iter().flatten();
     let mut names = names.filter_map(|name| name.as_str()?.strip_prefix('/'));
     names.find(|name| !name.contains('/')).unwrap_or_default()
-}
-
-/// Takes a node's name or id off the front of `reference`, if there is one.
-pub fn split<'a>(nodes: &[NodeEngine], reference: &'a str) -> (Option<NodeEngine>, &'a str) {
-    let reference = reference.strip_prefix('/').unwrap_or(reference);
-    let Some((first, name)) = reference.split_once('/') else {
-        return (None, reference);
-    };
-    let by_id = nodes.iter().find(|node| node.id == first);
-    match by_id.or_else(|| nodes.iter().find(|node| node.name == first)) {
-        Some(node) => (Some(node.clone()), name),
-        None => (None, reference),
-    }
-}
-
-/// Returns Docker's error for a container name that is taken, with the node of its holder.
-pub fn conflict(name: &str, holder: &str, node: &NodeEngine) -> Error {
-    Error::conflict(format!(
-        "Conflict. The container name \"/{name}\" is already in use by container {holder:?} on \
-         node {}. You have to remove (or rename) that container to be able to reuse that name.",
-        node.name
-    ))
 }

@@ -7,14 +7,16 @@ use axum::extract::{Extension, Path, Request, State};
 use axum::http::request::Parts;
 use engine_types::network::{ConnectOptions, CreateOptions, CreateRequest, DisconnectOptions};
 use engine_types::{Error, ErrorKind, Result};
+use placement::index::{Kind, SHORT_ID};
+use placement::read_back::{REQUESTED_DRIVER_LABEL, take_label};
 use serde_json::{Map, Value};
 use swarm_node::NodeEngine;
 use tokio::time::{Instant, sleep};
 
-use super::find::{self, Kind, Need, SHORT_ID};
+use super::find::{self, Need};
 use super::listing::{self, Warnings};
 use super::messages::{Local, escape, filters_parameter, items, post_json, set, text, with_query};
-use super::names::{self, Naming};
+use super::names::Naming;
 use crate::backend::Api;
 use crate::body::{self, Json};
 use crate::params::Params;
@@ -44,7 +46,7 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     let target = format!("/networks?{}", filters_parameter(&filters));
     let ((mut parts, warnings), mut skipped) = tokio::try_join!(
         listing::gather(&nodes, selected, &target),
-        listing::not_dangling(&nodes, "/networks", &filters),
+        listing::not_dangling(&api, &nodes, "/networks", &filters),
     )?;
     parts.sort_by_key(|(node, _)| !node.is_own);
     // Other nodes keep a removed network for a moment, so the manager's list counts.
@@ -53,6 +55,7 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     let mut networks = Vec::new();
     for (node, mut part) in parts {
         for row in items(&mut part, "") {
+            take_label(row, REQUESTED_DRIVER_LABEL);
             let is_local = row["Scope"] == "local";
             let is_copy = row["Scope"] == "swarm" && has_all_shared && !node.is_own;
             if is_local {
@@ -75,7 +78,9 @@ async fn create(
     parts: Parts,
     Json(mut network): Json<CreateRequest>,
 ) -> Reply {
-    if let (Some(node), name) = names::split(&api.backend.cluster.engines()?, &network.name) {
+    if let (Some(node), name) =
+        placement::split_name(&api.backend.cluster.engines()?, &network.name)
+    {
         network.name = name.to_owned();
         return Ok(nodes
             .forward(&node.id, "/networks/create", post_json(&network)?)
@@ -86,7 +91,13 @@ async fn create(
     }
     let options = &mut network.create_options;
     if spans_nodes(options) {
-        options.driver = "overlay".into();
+        let requested = std::mem::replace(&mut options.driver, "overlay".into());
+        if requested != "overlay" {
+            options
+                .labels
+                .get_or_insert_default()
+                .insert(REQUESTED_DRIVER_LABEL.into(), requested);
+        }
         options.attachable = true;
     }
     Ok(local
@@ -174,6 +185,11 @@ async fn inspect(
         Place::Node(found) => return forward(&nodes, &found, request).await,
     };
     let mut network: Value = read_json(local.answer(request).await).await?;
+    if let Some(driver) = take_label(&mut network, REQUESTED_DRIVER_LABEL)
+        && !driver.is_empty()
+    {
+        set(&mut network, "Driver", driver);
+    }
     let (containers, warnings) = containers(&nodes, &id).await?;
     set(&mut network, "Containers", containers);
     warnings.reply(&network)
@@ -203,7 +219,7 @@ async fn remove(
     Path(reference): Path<String>,
     request: Request,
 ) -> Reply {
-    let id = match locate(&api, &nodes, &reference, "", Need::AllNodes).await? {
+    let id = match locate(&api, &nodes, &reference, "", Need::PossibleHolders).await? {
         Place::Shared(id) => id,
         Place::Predefined => return Ok(local.answer(request).await),
         Place::Node(found) => return forward(&nodes, &found, request).await,
@@ -251,7 +267,7 @@ async fn connect_or_disconnect(
         }
         _ => return Ok(page_not_found()),
     };
-    let (named, name) = names::split(&api.backend.cluster.engines()?, network);
+    let (named, name) = placement::split_name(&api.backend.cluster.engines()?, network);
     if named.is_some_and(|named| named.id != node.id) {
         let message = format!(
             "network {network} is not on the container's node, {}",

@@ -8,9 +8,9 @@ use axum::http::{Method, Uri};
 use engine_types::Filters;
 use serde_json::json;
 
-use super::listing;
-use super::messages::{add, items, replace_parameter, target};
+use super::messages::{add, escape, items, replace_parameter, target};
 use super::names::Naming;
+use super::{image_users, listing};
 use crate::backend::Api;
 use crate::params::Params;
 use crate::remote::Nodes;
@@ -40,7 +40,12 @@ async fn prune(State(api): State<Api>, nodes: Nodes, params: Params, uri: Uri) -
         shared.extend(networks.filter(|n| n.scope != "local").map(|n| n.name));
     }
     let query = replace_parameter(&uri, "filters", &json!(filters.0).to_string());
-    let target = format!("{}?{query}", uri.path());
+    let mut target = format!("{}?{query}", uri.path());
+    if uri.path() == "/images/prune" {
+        for image in image_users::in_use(&api, &nodes).await? {
+            target += &format!("&pontoon-keep={}", escape(&image));
+        }
+    }
     let (parts, warnings) = listing::gather_slowly(&nodes, selected, Method::POST, &target).await?;
     let mut total = json!({});
     for (node, mut part) in parts {

@@ -7,21 +7,26 @@ use axum::extract::{Path, Request, State};
 use axum::http::Method;
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Filters, Result};
+use placement::compose::PROJECT;
+use placement::index::Kind;
+use placement::inventory::{Inventory, Question};
+use placement::read_back::{MOVABLE, take_label};
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 
-use super::find::{self, Kind, LONG_WAIT, Need};
-use super::listing;
+use super::find::{self, LONG_WAIT, Need};
+use super::index;
+use super::listing::{self, Warnings};
 use super::messages::{escape, filters_parameter, items, post_json, with_query};
-use super::names::{self, Naming};
+use super::names::Naming;
 use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
-use crate::remote::Nodes;
-use crate::reply::{Reply, no_content};
+use crate::remote::{Nodes, read_json};
+use crate::reply::{Reply, created, no_content};
+use crate::routes::inventory;
 use crate::routing::{delete, get, post};
 
-const PROJECT: &str = "com.docker.compose.project";
 /// Marks a project's volume whose node the user chose. The project's other volumes do not follow it.
 const PINNED: &str = "pontoon.pinned";
 
@@ -40,7 +45,10 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     let mut volumes = Vec::new();
     for (node, mut part) in parts {
         for volume in items(&mut part, "/Volumes") {
-            naming.name(&node, volume);
+            let has_short_name = take_label(volume, MOVABLE).is_some();
+            if !has_short_name || naming != Naming::AsCreated {
+                naming.name(&node, volume);
+            }
             volumes.push(volume.take());
         }
     }
@@ -52,7 +60,7 @@ async fn create(
     nodes: Nodes,
     Json(mut volume): Json<CreateRequest>,
 ) -> Reply {
-    let node = match names::split(&api.backend.cluster.engines()?, &volume.name) {
+    let node = match placement::split_name(&api.backend.cluster.engines()?, &volume.name) {
         (Some(node), name) => {
             volume.name = name.to_owned();
             if let Some(labels) = &mut volume.labels
@@ -62,18 +70,61 @@ async fn create(
             }
             node
         }
-        (None, _) => choose_node(&api, &nodes, &volume).await?,
+        (None, _) => {
+            volume
+                .labels
+                .get_or_insert_default()
+                .insert(MOVABLE.into(), "true".into());
+            choose_node(&api, &nodes, &volume).await?
+        }
     };
-    Ok(nodes
-        .forward(&node.id, "/volumes/create", post_json(&volume)?)
-        .await?)
+    let mut made = create_on(&nodes, &node.id, &volume).await?;
+    take_label(&mut made, MOVABLE);
+    Ok(index::note_change(&api, &node)
+        .await
+        .attach(created(&made)?))
 }
 
-/// New volumes are not spread, because a container can only mount those of one node.
+async fn create_on(nodes: &Nodes, node_id: &str, volume: &CreateRequest) -> Result<Value> {
+    read_json(
+        nodes
+            .send(node_id, "/volumes/create", post_json(volume)?)
+            .await?,
+    )
+    .await
+}
+
+/// Moves a volume that is still as new. Several requests may do so at once.
+pub async fn move_new(nodes: &Nodes, volume: &CreateRequest, from: &str, to: &str) -> Result<()> {
+    let name = &volume.name;
+    create_on(nodes, to, volume).await?;
+    // The survey may have waited for another node for seconds.
+    let question = Question {
+        volumes: [name.clone()].into(),
+        ..Question::default()
+    };
+    let now: Inventory = nodes
+        .ask(from, Method::GET, &inventory::target(&question)?)
+        .await?;
+    if now.keeps_volume(name) {
+        return Err(Error::conflict(format!(
+            "volume {name} has just come into use: try again"
+        )));
+    }
+    nodes
+        .ask(
+            from,
+            Method::DELETE,
+            &format!("/volumes/{}?force=1", escape(name)),
+        )
+        .await
+}
+
+/// A new volume waits on this node for its first container. Those of a project wait together, because one container may need several.
 async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result<NodeEngine> {
     let name = &volume.name;
     if !name.is_empty() {
-        let search = find::search(api, nodes, Kind::Volume, name, Need::AllNodes).await?;
+        let search = find::search(api, nodes, Kind::Volume, name, Need::PossibleHolders).await?;
         if let Some(existing) = search.found.first() {
             return Ok(existing.node.clone());
         }
@@ -115,19 +166,31 @@ fn has_unpinned(volumes: &Value) -> bool {
     volumes.any(|volume| volume["Labels"][PINNED].is_null())
 }
 
-async fn inspect(
-    State(api): State<Api>,
-    nodes: Nodes,
-    naming: Naming,
-    Path(name): Path<String>,
-    request: Request,
-) -> Reply {
+async fn inspect(State(api): State<Api>, nodes: Nodes, Path(name): Path<String>) -> Reply {
     let mut search = find::search(&api, &nodes, Kind::Volume, &name, Need::KnownHolders).await?;
-    // Compose only checks that it exists, and each node may have a volume of a file server.
-    if naming == Naming::Short {
-        search.found.truncate(1);
+    // Clients check that it exists, and each node may have a volume of a file server.
+    let mut warnings = Warnings::default();
+    if !search.found.is_empty() {
+        warnings.0.extend(
+            search
+                .found
+                .drain(1..)
+                .map(|other| format!("node {} also has a volume {name}", other.node.name)),
+        );
+        warnings
+            .0
+            .extend(search.unknown.drain(..).map(|(_, reason)| reason));
     }
-    forward(&nodes, search.one()?, request).await
+    let found = search.one()?;
+    let mut volume: Value = nodes
+        .ask(
+            &found.node.id,
+            Method::GET,
+            &format!("/volumes/{}", escape(&found.name)),
+        )
+        .await?;
+    take_label(&mut volume, MOVABLE);
+    warnings.reply(&volume)
 }
 
 async fn remove(
@@ -137,14 +200,11 @@ async fn remove(
     params: Params,
     request: Request,
 ) -> Reply {
-    let search = find::search(&api, &nodes, Kind::Volume, &name, Need::AllNodes).await?;
-    if params.flag("force") && search.found.is_empty() && search.unknown.is_empty() {
+    let search = find::search(&api, &nodes, Kind::Volume, &name, Need::PossibleHolders).await?;
+    if params.flag("force") && search.found.is_empty() && search.check_complete().is_ok() {
         return no_content();
     }
-    forward(&nodes, search.one()?, request).await
-}
-
-async fn forward(nodes: &Nodes, volume: find::Found, request: Request) -> Reply {
+    let volume = search.one()?;
     let target = with_query(&format!("/volumes/{}", escape(&volume.name)), request.uri());
     Ok(nodes.forward(&volume.node.id, &target, request).await?)
 }

@@ -74,6 +74,19 @@ pub fn command() -> Command {
                 .arg(host_arg()),
         )
         .subcommand(
+            Command::new("stay-with-volumes")
+                .about("Show or choose whether tasks with local volumes wait for the node that has them")
+                .arg(Arg::new("state").value_name("STATE").value_parser(["on", "off"]).help("The default for services without the label pontoon.stay-with-volumes"))
+                .arg(host_arg()),
+        )
+        .subcommand(
+            Command::new("release")
+                .about("Let tasks that wait for the node of their volumes start elsewhere, without that data")
+                .arg(Arg::new("slot").value_name("SERVICE[.SLOT]").required(true).help("All waiting tasks of a service, or one, such as db.1"))
+                .arg(Arg::new("to").long("to").value_name("NODE").help("Start them on this node, where you have restored the volumes [default: any node]"))
+                .arg(host_arg()),
+        )
+        .subcommand(
             Command::new("rotate-keys")
                 .about("Rotate the keys of gossip and encrypted networks now, for example after a leak")
                 .long_about(
@@ -94,7 +107,16 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
         Some(("anywhere", m)) => anywhere::run(m),
-        Some(("ipv6-clients", m)) => run_ipv6_clients(m),
+        Some(("ipv6-clients", m)) => run_switch(m, "/pontoon/ipv6-clients"),
+        Some(("stay-with-volumes", m)) => run_switch(m, "/pontoon/stay-with-volumes"),
+        Some(("release", m)) => {
+            let slot = m.get_one::<String>("slot").map_or("", String::as_str);
+            let mut path = format!("/pontoon/release?slot={}", percent_encode(slot));
+            if let Some(node) = m.get_one::<String>("to") {
+                path += &format!("&to={}", percent_encode(node));
+            }
+            request(m, "POST", &path).map(drop)
+        }
         Some(("token", m)) => run_token(m),
         Some(("approve", m)) => {
             let node = m.get_one::<String>("node").map_or("", String::as_str);
@@ -106,8 +128,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     }
 }
 
-fn run_ipv6_clients(matches: &ArgMatches) -> Result<()> {
-    let path = "/pontoon/ipv6-clients";
+fn run_switch(matches: &ArgMatches, path: &str) -> Result<()> {
     if let Some(state) = matches.get_one::<String>("state") {
         request(matches, "POST", &format!("{path}?on={}", state == "on"))?;
     }

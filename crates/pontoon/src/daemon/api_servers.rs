@@ -37,6 +37,9 @@ impl ApiServers {
             backend.clone(),
             shutdown(),
         ));
+        if !swarm_endpoints.is_empty() {
+            boxed::spawn(engine_api::keep_index(backend.cluster.clone()));
+        }
         let listeners = listeners.into_iter().map(|l| (l, Scope::Node));
         let endpoints = swarm_endpoints.into_iter().map(|l| (l, Scope::WholeSwarm));
         for (listener, scope) in listeners.chain(endpoints) {

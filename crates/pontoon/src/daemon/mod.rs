@@ -31,6 +31,7 @@ use tracing::{info, warn};
 
 mod api_servers;
 mod cluster_store;
+mod discovery;
 pub mod docker_info;
 mod engine_config;
 mod flannel;
@@ -204,6 +205,9 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let cluster = cluster.context("cannot restore this node's swarm membership")?;
     if mesh.is_none() && cluster_store.is_none() && !cluster.has_membership() {
         stand_in.relieve().await;
+    }
+    if let Some(settings) = &settings.discovery {
+        discovery::start(settings.clone(), cluster.clone())?;
     }
     let backend = Backend {
         engine: engine.clone(),

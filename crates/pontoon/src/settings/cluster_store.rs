@@ -46,6 +46,9 @@ impl ClusterStore {
 }
 
 pub fn cluster_store(options: &Options) -> Result<Option<ClusterStore>> {
+    if options.non_empty("swarm-discovery").is_some() {
+        return Ok(None);
+    }
     let store = options.non_empty("cluster-store");
     let advertise = options.non_empty("cluster-advertise");
     let (store, advertise) = match (store, advertise) {

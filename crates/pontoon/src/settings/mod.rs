@@ -19,6 +19,7 @@ use ipnet::IpNet;
 
 mod cluster_store;
 mod containers;
+mod discovery;
 pub mod dockerd;
 mod file;
 pub mod flags;
@@ -32,6 +33,7 @@ mod swarm_store;
 mod tls;
 
 pub use self::cluster_store::ClusterStore;
+pub use self::discovery::Discovery;
 use self::flags::{FLAGS, Flag, Support};
 pub use self::mesh::Mesh;
 pub use self::network::SubnetLease;
@@ -106,6 +108,7 @@ pub struct Settings {
     pub device_specs: Vec<PathBuf>,
     pub subnet_lease: Option<SubnetLease>,
     pub swarm_advertise_addr: Option<String>,
+    pub discovery: Option<Discovery>,
     pub swarm_store: Option<SwarmStore>,
     /// Shares networks with other hosts without a swarm.
     pub cluster_store: Option<ClusterStore>,
@@ -260,6 +263,7 @@ impl Settings {
             },
             subnet_lease: network::subnet_lease(options)?,
             swarm_advertise_addr: options.non_empty("swarm-default-advertise-addr"),
+            discovery: discovery::discovery(options)?,
             swarm_store: swarm_store::swarm_store(options)?,
             cluster_store: cluster_store::cluster_store(options)?,
             mesh: mesh::read(options)?,

@@ -5,6 +5,7 @@
 mod common;
 
 mod answers;
+mod compose;
 mod hunt;
 mod planted_faults;
 mod player;

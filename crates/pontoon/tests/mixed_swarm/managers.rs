@@ -12,7 +12,7 @@ use crate::common::mixed_swarm::{
     TIMEOUT, create_service, hosts, swarm, swarm_join_as, wait_for_service,
 };
 use crate::common::swarm::replicas;
-use crate::common::{Shell as _, eventually_eq, swarm_init, swarm_join, wait_until};
+use crate::common::{Shell as _, binary, eventually_eq, swarm_init, swarm_join, wait_until};
 
 /// The managers of a swarm with their states, as one of them lists them.
 fn managers(manager: &Host) -> BTreeMap<String, String> {
@@ -226,4 +226,25 @@ fn a_docker_manager_that_cannot_win_grants_a_pre_vote() {
         next.sh("timeout 5 docker config inspect missed").status == 0
     });
     assert_eq!(managers(&next)[&next.name], "Leader");
+}
+
+#[lab::test(full)]
+fn records_pass_through_a_docker_manager() {
+    let (_lab, [first, docker]) = hosts([Pontoon, Docker]);
+    let tried =
+        |host: &Host, line: &str| wait_until(4 * TIMEOUT, line, || host.sh(line).status == 0);
+    let switch = format!("{} swarm stay-with-volumes", binary().display());
+    swarm_init(&first);
+    assert_eq!(swarm_join_as("manager", &docker, &first).status, 0);
+    tried(&docker, "docker node ls");
+    // The leader stores the first record together with its kind.
+    create_service(&first, "db", "--mount src=data,dst=/data", "sleep 1d");
+    wait_for_service(&first, "db", "1/1");
+    first.ok(&format!("{switch} on && docker node demote h1"));
+    tried(&first, "docker node ls 2>&1 | grep 'not a swarm manager'");
+    tried(&docker, "docker node promote h1");
+    eventually_eq(4 * TIMEOUT, "on\n".to_owned(), || first.sh(&switch).stdout);
+    assert_eq!(managers(&first)["h2"], "Leader");
+    first.ok(&format!("{switch} off"));
+    eventually_eq(TIMEOUT, "off".to_owned(), || first.ok(&switch));
 }

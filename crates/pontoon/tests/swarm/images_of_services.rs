@@ -75,7 +75,18 @@ fn each_task_pulls_its_tag_or_runs_the_nodes_copy() {
     h1.ok(&format!("{CREATE_SERVICE} --name app {image} sleep 1000"));
     eventually_eq(60, "pushed".to_owned(), running);
 
+    h1.ok(&release("unpushed"));
+    let warning = h1.ok(&format!(
+        "docker service create -d --name resolved --replicas 0 {image} sleep 1000 2>&1"
+    ));
+    assert!(warning.contains("not the build of that name"), "{warning}");
+
     drop(registry);
+    h1.ok(&format!(
+        "docker service update -d --image {image} --replicas 1 --stop-grace-period 0s resolved"
+    ));
+    eventually_eq(60, "pushed\npushed".to_owned(), running);
+    h1.ok("docker service rm resolved");
     h1.ok(&release("copy"));
     h1.ok("docker service update -d --force --no-resolve-image app");
     eventually_eq(60, "copy".to_owned(), running);

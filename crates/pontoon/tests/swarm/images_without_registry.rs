@@ -100,6 +100,7 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     let before = template(&h1, "web");
     let warning = h1.ok("docker service scale -d web=1 2>&1");
     assert!(warning.contains("has a newer image"), "{warning}");
+    h1.ok(&format!("curl -s --unix-socket {} http://docker/distribution/{APP}/json && docker service scale -d web=1", h1.socket().display()));
     assert_eq!(template(&h1, "web"), before);
 
     // The worker gets no image of another node's task. 5 is NOT_FOUND, 7 PERMISSION_DENIED.
@@ -132,9 +133,7 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     let damaged = build(&h1, APP, 4);
     let folder = top_layer(&h1, &damaged).replace("sha256:", "data/layers/");
     std::fs::write(h1.dir().join(folder).join("diff/random-4"), "oops").unwrap();
-    h1.ok(&format!(
-        "docker service update -d --restart-condition none --image {APP} web"
-    ));
+    h1.ok("docker service update -d --restart-condition none --force web");
     wait_for_error(&h1, "web", "invalid diffID");
     assert_eq!(image_id(&h2, &damaged), "");
 
@@ -150,14 +149,15 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     ));
     wait_for_tasks(&h2, "mixed", &[&own]);
 
-    // If the managers have lost an image, a node runs its own of that name.
+    // If the managers have lost an image, a node does not run its own of that name.
     let lost = build(&h1, "busybox", 5);
     h1.ok(&format!(
         "{CREATE} {ON_WORKER} --name lost --replicas 0 {APP} sleep 1000 && ! docker rmi {lost} && \
          docker rmi -f {lost}"
     ));
     h1.ok("docker service scale -d lost=1");
-    wait_for_tasks(&h2, "lost", &[&own]);
+    wait_for_error(&h1, "lost", "No such image");
+    assert_eq!(h2.ok("docker ps -aqf name=lost"), "");
     lab.assert_clean();
 }
 

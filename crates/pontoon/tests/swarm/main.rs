@@ -21,6 +21,7 @@ mod external_ca;
 mod external_store;
 mod fast_path;
 mod fixed_addresses;
+mod homes;
 mod host_networks;
 mod images_of_services;
 mod images_without_registry;

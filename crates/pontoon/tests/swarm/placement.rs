@@ -109,7 +109,7 @@ fn check_rules(client: &Client) {
     }
     // h2 has the most containers, so only a rule leads there.
     client.places("--name db -l tier=data -e constraint:node==h2 -e A=b", "h2");
-    let env = client.ok("docker inspect -f '{{.Config.Env}}' db");
+    let env = client.0[1].ok("docker inspect -f '{{.Config.Env}}' db");
     assert!(env.contains("A=b") && !env.contains("constraint"), "{env}");
     for options in [
         "--name h2/named",
@@ -151,11 +151,20 @@ fn check_resources(client: &Client) {
          --reserve-cpu 0.25 -p 7000:80 -p mode=host,published=7002,target=80 busybox sleep 600"
     ));
     wait_for_replicas(60, h1, "task", "1/1");
-    assert_eq!(client.race("memory", &format!("-m {most}")), "h2 h3");
-    client.refuses(&format!("-m {most}"), "insufficient resources on 3 nodes");
-    client.places("--cpus 0.5 -m 64m -e constraint:node==h1", "h1");
+    assert_eq!(
+        client.race("memory", &format!("--memory-reservation {most}")),
+        "h2 h3"
+    );
+    client.refuses(
+        &format!("--memory-reservation {most}"),
+        "insufficient resources on 3 nodes",
+    );
+    client.places(
+        &format!("--cpus 0.5 -m {most} --memory-reservation 64m -e constraint:node==h1"),
+        "h1",
+    );
     let mib = most >> 20;
-    eventually_eq(60, format!("0.75 {} 0 {mib} 0 {mib}", mib + 64), || {
+    eventually_eq(60, format!("0.25 {} 0 {mib} 0 {mib}", mib + 64), || {
         client.ok("docker info | awk '/Reserved/ { print $4 }' | xargs")
     });
     client.refuses("--cpus 9999", "insufficient resources on 3 nodes");
@@ -185,6 +194,17 @@ fn check_dependencies(client: &Client) {
     client.refuses("-v fresh:/v --name h3/x", "volume fresh rules out h3");
     client.refuses("--ipc container:nobody", "No such container");
 
+    // A new volume follows its first container, unless something has been written to it.
+    client.ok("docker volume create --label a=b blank && docker volume create filled && touch $(docker volume inspect -f '{{.Mountpoint}}' filled)/file");
+    client.places("-v blank:/v -e constraint:node==h3", "h3");
+    assert_eq!(
+        client.ok("docker volume inspect -f '{{.Labels}}' h3/blank"),
+        "map[a:b]"
+    );
+    assert_eq!(h1.ok("docker volume ls -q"), "filled");
+    client.refuses("-v filled:/v --name h3/x", "volume filled rules out h3");
+    client.places("-p 127.0.0.1:7100:80", "h1");
+
     // The hosts share their files, except for those of their network namespaces.
     h1.ok("ip link add on-h1 type bridge");
     h2.ok("ip link add on-h2 type bridge");
@@ -193,17 +213,19 @@ fn check_dependencies(client: &Client) {
     client.places(&format!("-v {links}/on-h2:/v"), "h2");
     client.places(&format!("-v {links}:/v -e constraint:node==h2"), "h2");
     client.refuses(
-        &format!("-v {links}/on-h1:/v --name h2/x"),
+        &format!("-v {links}/on-h1:/v -e constraint:node.role==worker"),
         "missing source",
     );
 
-    let id = client.ok("docker network create wide");
+    let id = client.ok("docker network create --subnet 10.65.0.0/24 wide");
     client.ok(&format!(
         "docker run -d --name h3/far --network {id} busybox sleep 600"
     ));
     assert!(h3.json("docker inspect far")[0]["NetworkSettings"]["Networks"]["wide"].is_object());
-    client.ok("docker run --rm --name h2/near --network wide busybox \
-         sh -c 'for n in $(seq 60); do ping -c1 -W1 far && exit; sleep 0.5; done; false'");
+    client.ok(
+        "docker run --rm --name h2/near --network wide --ip 10.65.0.3 busybox \
+         sh -c 'for n in $(seq 60); do ping -c1 -W1 far && exit; sleep 0.5; done; false'",
+    );
     client.ok("docker rm -f far");
 }
 
@@ -214,6 +236,9 @@ fn check_images(client: &Client) {
         let run = "docker run --pull never --rm -e constraint:node==h3 app sh -c 'echo $V'";
         assert_eq!(client.ok(run), version);
     }
+    client.places("--name h3/user app", "h3");
+    client.ok("docker image prune -af && ! docker rmi app");
+    h1.ok("docker image inspect app");
     h2.ok("docker tag busybox only-h2");
     // The image comes first, so `busybox true` is the command.
     client.places("only-h2", "h2");
@@ -252,8 +277,8 @@ fn check_unavailable_nodes(client: &Client) {
     let pid = h2.daemon_pid().unwrap();
     h2.ok(&format!("kill -STOP {pid}"));
     std::thread::scope(|scope| {
-        scope.spawn(|| client.refuses("-v fresh:/v", "whether volume fresh exists: node h2"));
-        client.places("-v h1/new:/v", "h1");
+        scope.spawn(|| client.refuses("-v fresh:/v", "may have the volume fresh"));
+        client.places("-v new:/v", "h1");
     });
     h2.ok(&format!("kill -CONT {pid}"));
 }

@@ -169,7 +169,7 @@ fn consul_and_zookeeper() {
 }
 
 #[lab::test(full)]
-fn a_swarm_in_consul_is_one_engine() {
+fn a_swarm_forms_through_consul_and_is_one_engine() {
     if skip_on_docker("Docker's managers have no external store") {
         return;
     }
@@ -182,17 +182,24 @@ fn a_swarm_in_consul_is_one_engine() {
     let socket = h1.dir().join("swarm.sock");
     let store_flag = format!("--swarm-store={}", store.location());
     let endpoint_flag = format!("--swarm-endpoint=unix://{}", socket.display());
-    start_daemon(&h1, &[&store_flag, &endpoint_flag]);
-    start_daemon(&h2, &[]);
+    let discovery = format!("--swarm-discovery={}", store.location());
+    let networks = format!("--cluster-store={}", store.location());
+    let of_all = [&discovery, &networks, "--cluster-advertise=eth0:2376"];
+    start_daemon(&h2, &of_all);
+    start_daemon(
+        &h1,
+        &[of_all, [&store_flag, &endpoint_flag, "--swarm-master"]].concat(),
+    );
     share_busybox(&lab.all_hosts());
-    wait_until(60, "Consul elects a leader", || {
-        h1.sh("docker swarm init").status == 0
-    });
-    swarm_join_as("worker", &h2, &h1);
     let swarm = h1.with_socket(socket);
     eventually_eq(60, 2, || {
-        swarm.ok("docker info").matches("ready, active").count()
+        swarm
+            .sh("docker info")
+            .stdout
+            .matches("ready, active")
+            .count()
     });
+    assert_eq!(manager_states(&h1), "Leader");
     swarm.ok("docker network create app");
     run(&swarm, "web", "--network app");
     run(&swarm, "db", "--network app");

@@ -141,6 +141,7 @@ fn check_listings(all: &Host, h2: &Host) {
         &format!("docker ps | grep -c '{address}:8080->80'"),
         "1",
     );
+    assert_eq!(all.ok("docker port db 80"), format!("{address}:8080"));
     lists(
         all,
         "docker info -f '{{.Containers}} {{.ContainersRunning}}'",
@@ -171,8 +172,9 @@ fn check_names(all: &Host, h3: &Host) {
     refuses(all, &format!("docker rm {id}"), "ambiguous");
     all.ok(&format!("docker rename h3/{id} other"));
     h3.ok("docker rename other twin");
-    // The manager has now seen the name on h3 again.
-    all.ok("docker inspect h3/twin");
+    wait_until(60, "the index has the name on h3 again", || {
+        all.sh("docker logs twin").stderr.contains("ambiguous")
+    });
 }
 
 fn check_volumes(all: &Host, [h1, h2, h3]: &[Host; 3]) {
@@ -251,22 +253,15 @@ fn check_silent_node(all: &Host, h3: &Host) {
     std::thread::scope(|scope| {
         for line in [
             "docker start twin",
-            "docker rm -f db",
             "docker volume create data",
-            "docker volume rm own",
             "docker create --pull never --name web busybox true",
             &remove_image,
         ] {
             scope.spawn(move || refuses(all, line, "node h3"));
         }
-        scope.spawn(|| {
-            let listing = curl(all, "-i -A compose/v5.0.0", "/containers/json");
-            let is_refused = listing.starts_with("HTTP/1.1 503");
-            assert!(is_refused || listing.contains("h3 is down"), "{listing}");
-        });
         assert!(all.sh("docker info").stderr.contains("WARNING: node h3"));
     });
-    all.ok("docker exec db true && docker volume rm h1/own");
+    all.ok("docker exec db true && docker volume rm own && docker volume create new");
     all.ok(&format!("docker network rm {id}"));
     h3.ok(&format!("kill -CONT {pid}"));
 }

@@ -17,8 +17,8 @@ macro_rules! for_all_kinds {
             Task tasks,
             Secret secrets,
             Config configs,
-            Resource resources,
             Extension extensions,
+            Resource resources,
             Volume volumes,
         }
     };

@@ -77,6 +77,13 @@ impl State {
         self.indexed(&self.node_tasks, id)
     }
 
+    /// Returns the id of the object with this name, for the kinds whose names are unique.
+    pub fn id_of(&self, kind: Kind, name: &str) -> Option<&str> {
+        let name = (kind, name.to_lowercase());
+        let (found, id) = self.names.range((name.clone(), String::new())..).next()?;
+        (*found == name).then_some(id)
+    }
+
     fn indexed<'a>(
         &'a self,
         index: &'a OrdSet<(Id, Id)>,

@@ -52,14 +52,14 @@ mod tasks;
 
 pub use addresses::source_address;
 pub use anywhere::{Anywhere, NodePath, Paths};
-pub use api::placement;
-pub use api::{ListedPath, NodeEngine, PathListing, Rotate, SetAnywhere, Switched, TaskContainer};
+pub use api::{AuthFrom, ListedPath, PathListing, Rotate, SetAnywhere, Switched, TaskContainer};
 pub use config::Config;
 pub use convert::generic_resources;
 pub use encryption::{Tunnels, encrypt_tunnels};
 pub use membership::metrics::{Metrics, Objects};
 pub use membership::state_file;
 pub use node::Cluster;
+pub use placement::NodeEngine;
 pub use raft_store::External as ExternalStore;
 pub use swarm::anywhere::{Phase, Switch};
 pub use swarm::engine_stream::{Asker, Connections};

@@ -1,6 +1,6 @@
 //! This node's membership in a swarm, and the parts that run while it is a member.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine_types::Result;
@@ -59,6 +59,8 @@ pub struct LocalNode {
     pub transition: tokio::sync::Mutex<()>,
     /// The node objects that clients have inspected last, the newest first.
     pub inspected_nodes: tokio::sync::Mutex<VecDeque<Arc<pb::Node>>>,
+    /// The nodes whose changes this manager has not been able to write to the index.
+    pub outdated_in_index: Mutex<BTreeSet<String>>,
     membership: Mutex<Membership>,
 }
 
@@ -127,6 +129,7 @@ impl LocalNode {
             anywhere,
             transition: tokio::sync::Mutex::new(()),
             inspected_nodes: Default::default(),
+            outdated_in_index: Mutex::default(),
             membership: Mutex::new(Membership::Inactive {
                 error: String::new(),
             }),

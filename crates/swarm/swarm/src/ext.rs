@@ -37,6 +37,8 @@ pub trait TaskExt {
     fn is_attachment(&self) -> bool;
     /// The slot that the task shares with its predecessors and successors.
     fn slot_id(&self) -> SlotId;
+    /// The service's name and the slot's number. Like volumes, they stay when a service is removed and created again.
+    fn named_slot(&self) -> (&str, u64);
 }
 
 impl TaskExt for pb::Task {
@@ -70,6 +72,13 @@ impl TaskExt for pb::Task {
             ""
         };
         (self.service_id.clone(), self.slot, node.to_owned())
+    }
+
+    fn named_slot(&self) -> (&str, u64) {
+        (
+            self.service_annotations.as_ref().map_or("", |a| &a.name),
+            self.slot,
+        )
     }
 
     fn is_attachment(&self) -> bool {
@@ -209,6 +218,9 @@ pub fn takes_same_tasks(old: &pb::Node, new: &pb::Node) -> bool {
         && old.description == new.description
         && old.role == new.role
 }
+
+/// The driver that a client of the whole swarm's endpoint has asked for, on the overlay network that it got instead.
+pub const REQUESTED_DRIVER_LABEL: &str = "pontoon.requested-driver";
 
 pub trait NetworkExt {
     fn name(&self) -> &str;

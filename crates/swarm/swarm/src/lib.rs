@@ -33,6 +33,7 @@ pub mod engine_stream;
 mod ext;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod homes;
 pub mod id;
 pub mod images;
 pub mod ipv6_clients;
@@ -41,6 +42,7 @@ pub mod manager;
 pub mod network_keys;
 mod orchestrator;
 mod pass;
+pub mod records;
 mod rpc;
 mod scheduler;
 pub mod template;
@@ -49,6 +51,6 @@ mod testing;
 mod tls;
 
 pub use allocator::{HOST_NETWORKS_LABEL, host_networks, host_networks_label};
-pub use ext::task_name;
+pub use ext::{REQUESTED_DRIVER_LABEL, task_name};
 pub use orchestrator::is_up_to_date;
 pub use scheduler::standalone;

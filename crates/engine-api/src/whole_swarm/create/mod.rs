@@ -1,9 +1,7 @@
 //! `POST /containers/create`: reads what the container needs, asks all nodes what they have,
 //! chooses one, and passes the request on to it.
 
-mod choose;
-mod needs;
-mod rules;
+mod references;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -11,21 +9,22 @@ use std::collections::BTreeMap;
 use axum::Router;
 use axum::extract::State;
 use engine_types::container::{CreateRequest, CreateResponse};
-use engine_types::{Error, ErrorKind, Result};
-use swarm_node::placement::Usage;
+use engine_types::{Error, ErrorKind, Result, id};
+use placement::inventory::{Container, Inventory, Labels, Question};
+use placement::{Needs, Survey, Usage, choose, compose};
 
-use self::choose::choose;
-use self::needs::Needs;
-use self::survey::Survey;
-use super::last_seen;
 use super::messages::{escape, post_json};
+use super::{index, volumes};
 use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
 use crate::remote::{Nodes, read_json};
 use crate::reply::{Reply, created};
-use crate::routes::inventory::{self, Container, Inventory, Question};
+use crate::routes::inventory;
 use crate::routing::post;
+
+const MAX_COMPOSE_FILES: usize = 16;
+const MAX_COMPOSE_FILE: u64 = 1 << 20;
 
 pub fn routes() -> Router<Api> {
     Router::new().route("/containers/create", post(create))
@@ -35,7 +34,7 @@ pub fn routes() -> Router<Api> {
 pub async fn reserved(api: &Api, nodes: &Nodes) -> Result<BTreeMap<String, (i64, i64)>> {
     let cluster = &api.backend.cluster;
     let answers = nodes
-        .ask_all::<Inventory>(&Question::default().target()?)
+        .ask_all::<Inventory>(&inventory::target(&Question::default())?)
         .await?;
     let mut planner = cluster.planner(Usage::default())?;
     for (node, inventory) in &answers.found {
@@ -71,28 +70,46 @@ async fn create(
     }
     let cluster = &api.backend.cluster;
     let labels = request.config.labels.clone().unwrap_or_default();
-    let usage = inventory::usage(request.host_config.get_or_insert_default(), &labels);
+    let usage = Usage::of(request.host_config.get_or_insert_default(), &labels);
     let planner = cluster.planner(usage.clone())?;
-    let mut needs = Needs::read(&api, &nodes, &planner, params.text("name"), &mut request).await?;
+    let mut needs = Needs::read(
+        cluster.engines()?,
+        &planner,
+        params.text("name"),
+        &mut request,
+    )?;
+    references::pin_to_containers(
+        &mut needs,
+        &api,
+        &nodes,
+        request.host_config.get_or_insert_default(),
+    )
+    .await?;
+    if let Some(service) = labels.get(compose::SERVICE)
+        && !needs.sought_volumes.is_empty()
+    {
+        needs.may_share_volumes =
+            !compose::stands_alone(service, &compose_files(&labels).await.unwrap_or_default());
+    }
     needs.question.platform = platform.to_owned();
     needs.question.addresses = usage
         .ports
         .iter()
         .filter_map(|ports| ports.address)
         .collect();
-    let container = Container {
-        labels,
-        usage: Some(usage),
-        ..Container::default()
-    };
-
-    let survey = Survey::take(&api, &nodes, &needs.question).await?;
-    if !needs.name.is_empty() && params.text("name").trim_start_matches('/') == needs.name {
-        survey.check_silent_nodes(&needs.name)?;
+    let (choice, _claim) = survey::claim(&api, &nodes, &needs.question, |survey| {
+        let container = Container {
+            name: name_or_random(&needs.name, survey)?,
+            labels,
+            usage: Some(usage),
+            id: String::new(),
+        };
+        choose(survey, &cluster.index()?, planner, &needs, container)
+    })
+    .await?;
+    for (from, volume) in choice.moves {
+        volumes::move_new(&nodes, &volume, &from, &choice.node.id).await?;
     }
-    let (choice, _claim) = survey.claim(&needs.question.volumes, |survey| {
-        choose(survey, planner, &needs, container)
-    })?;
     if choice.lacks_image {
         cluster
             .send_image(&choice.node.id, &request.config.image)
@@ -106,10 +123,41 @@ async fn create(
     let request = post_json(&request)?;
     let mut response: CreateResponse =
         read_json(nodes.send(&choice.node.id, &target, request).await?).await?;
-    last_seen::with(&choice.node, |seen| seen.add(&choice.container.name));
-    response
-        .warnings
-        .get_or_insert_default()
-        .extend(choice.warnings);
+    let warnings = response.warnings.get_or_insert_default();
+    warnings.extend(choice.warnings);
+    warnings.extend(index::note_change(&api, &choice.node).await.0);
     created(&response)
+}
+
+fn name_or_random(wanted: &str, survey: &Survey) -> Result<String> {
+    if !wanted.is_empty() {
+        return Ok(wanted.to_owned());
+    }
+    let name = engine::random_name(0)?;
+    if survey.container(&name).is_none() {
+        return Ok(name);
+    }
+    Ok(format!("{name}_{}", id::short(&id::random()?)))
+}
+
+/// Reads the files of a container's project, if all of them are on this manager.
+async fn compose_files(labels: &Labels) -> Option<Vec<String>> {
+    let mut texts = Vec::new();
+    for path in labels.get(compose::FILES)?.split(',') {
+        let file = tokio::fs::metadata(path).await.ok()?;
+        if texts.len() == MAX_COMPOSE_FILES
+            || !file.is_file()
+            || !(1..=MAX_COMPOSE_FILE).contains(&file.len())
+        {
+            return None;
+        }
+        let path = std::path::PathBuf::from(path);
+        texts.push(
+            tokio::task::spawn_blocking(move || disk::read_text(&path))
+                .await
+                .ok()?
+                .ok()?,
+        );
+    }
+    Some(texts)
 }

@@ -209,7 +209,12 @@ impl Engine {
         items
     }
 
-    pub async fn image_prune(&self, filters: &Filters) -> Result<(Vec<image::DeleteItem>, u64)> {
+    /// Keeps the images that the names or ids in `used_elsewhere` stand for.
+    pub async fn image_prune(
+        &self,
+        filters: &Filters,
+        used_elsewhere: &[&str],
+    ) -> Result<(Vec<image::DeleteItem>, u64)> {
         filters.validate(&["dangling", "label", "label!", "until"])?;
         let all = flag(filters, "dangling")? == Some(false);
         let until = until(filters)?;
@@ -217,8 +222,11 @@ impl Engine {
         let mut items = Vec::new();
         let mut sizes = BTreeMap::new();
         let mut candidates = Vec::new();
+        let kept = Vec::from_iter(used_elsewhere.iter().flat_map(|name| images.find(name)));
         for image in images.all() {
-            candidates.push((image.parsed()?, image));
+            if !kept.iter().any(|kept| kept.id == image.id) {
+                candidates.push((image.parsed()?, image));
+            }
         }
         // A child has a longer history than its parent, and goes first.
         candidates.sort_by_key(|(file, _)| std::cmp::Reverse(file.history.len()));

@@ -1,7 +1,5 @@
 //! Questions to registries that change nothing here: `docker login` and `search`, and the digest of a service's image.
 
-use std::time::Instant;
-
 use engine_types::{Error, Filters, Result};
 use registry::{Credentials, Found, Manifest, Platform};
 use serde_json::{Value, json};
@@ -11,10 +9,7 @@ use super::load::JSON_LIMIT;
 use super::manage::flag;
 use super::reference::{Reference, canonical, is_registry};
 use crate::engine::Engine;
-use crate::error::{Doing, lock};
-
-/// How many failed look-ups are remembered.
-const FAILED_LOOKUPS: usize = 256;
+use crate::error::Doing;
 
 impl Engine {
     /// Checks a user's password. Returns a token that can take its place, or an empty text.
@@ -61,17 +56,6 @@ impl Engine {
 
     /// `GET /distribution/{name}/json`. `auth` is the header `X-Registry-Auth`.
     pub async fn image_distribution(&self, name: &str, auth: &str) -> Result<Value> {
-        let reference = Reference::parse(name)?;
-        let found = self.look_up_image(name, auth).await;
-        if found.is_err() {
-            let mut failed = lock(&self.inner.images.failed_lookups);
-            failed.push_front((reference.name(), Instant::now()));
-            failed.truncate(FAILED_LOOKUPS);
-        }
-        found
-    }
-
-    pub(crate) async fn look_up_image(&self, name: &str, auth: &str) -> Result<Value> {
         let reference = Reference::parse(name)?;
         let credentials = Credentials::from_header(auth)?;
         let wanted = reference.digest.as_deref().or(reference.tag.as_deref());

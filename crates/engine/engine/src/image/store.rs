@@ -1,9 +1,8 @@
 //! Stores images and their names.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
 
 use engine_types::{Error, Result, Time};
 use sha2::{Digest, Sha256};
@@ -33,8 +32,6 @@ pub(crate) struct Images {
     pub removals: Arc<tokio::sync::RwLock<()>>,
     /// Names what needs an image, other than a container.
     pub other_user: OnceLock<UserOfImage>,
-    /// The last names that clients did not find in a registry.
-    pub failed_lookups: Mutex<VecDeque<(String, Instant)>>,
 }
 
 impl Images {
@@ -58,7 +55,6 @@ impl Images {
             store,
             removals: Arc::default(),
             other_user: OnceLock::new(),
-            failed_lookups: Mutex::default(),
         })
     }
 

@@ -5,14 +5,11 @@ use std::time::Duration;
 use engine_types::Result;
 
 use super::images::ImageStore;
-use crate::error::lock;
 use crate::image::pull::prefers_offline;
 use crate::image::reference::{Reference, repository};
 
 /// How long a registry may take to say that it has an image.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a client may take from its look-up to the request that it was for.
-const LOOKUP_AGE: Duration = Duration::from_secs(10);
 
 /// The image that a name stands for on this host.
 pub struct LocalImage {
@@ -45,24 +42,13 @@ impl ImageStore {
         })
     }
 
-    /// Whether a client has just looked for this image in its registry, without success. Each
-    /// look-up counts once.
-    pub fn take_failed_lookup(&self, reference: &Reference) -> bool {
-        let name = reference.name();
-        let mut failed = lock(&self.images().failed_lookups);
-        failed.retain(|(_, time)| time.elapsed() < LOOKUP_AGE);
-        let position = failed.iter().position(|(other, _)| *other == name);
-        position
-            .and_then(|position| failed.remove(position))
-            .is_some()
-    }
-
-    /// Asks the image's registry, unless this daemon was told to prefer its own images.
-    pub async fn is_in_registry(&self, name: &str, auth: &str) -> bool {
+    /// Asks the image's registry. Returns `None` if this daemon was told to prefer its own images.
+    pub async fn is_in_registry(&self, name: &str, auth: &str) -> Option<bool> {
         if prefers_offline() {
-            return false;
+            return None;
         }
-        let found = tokio::time::timeout(LOOKUP_TIMEOUT, self.engine.look_up_image(name, auth));
-        matches!(found.await, Ok(Ok(_)))
+        let found =
+            tokio::time::timeout(LOOKUP_TIMEOUT, self.engine.image_distribution(name, auth));
+        Some(matches!(found.await, Ok(Ok(_))))
     }
 }

@@ -141,7 +141,7 @@ fn an_import_with_the_name_of_another_image_leaves_that_dangling() {
         let dangling = engine.images(false, &filters).await.unwrap();
         assert_eq!(dangling.len(), 1);
         assert_eq!(dangling[0].id, old);
-        let (pruned, freed) = engine.image_prune(&Default::default()).await.unwrap();
+        let (pruned, freed) = engine.image_prune(&Default::default(), &[]).await.unwrap();
         assert!(pruned.iter().any(|item| item.deleted == old));
         assert!(freed > 0);
         assert_eq!(

@@ -6,27 +6,12 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, header};
 use engine_types::{Error, Result};
 use hyper_util::rt::TokioIo;
+use placement::NodeEngine;
 use swarm::manager::Manager;
 use swarm_wire::pb;
 
 use super::lookup::Named as _;
 use crate::node::Cluster;
-
-/// A node of the swarm, this one included.
-#[derive(Clone, Debug)]
-pub struct NodeEngine {
-    pub id: String,
-    /// Its host name, or its id if another node that is up has the same.
-    pub name: String,
-    pub is_own: bool,
-    pub address: String,
-    /// `active`, `pause` or `drain`.
-    pub availability: String,
-    /// Whether it takes requests of managers while it is up.
-    pub is_offered: bool,
-    /// Why it cannot be asked, as a sentence that names it.
-    pub problem: Option<String>,
-}
 
 impl Cluster {
     /// Returns all nodes, sorted by name. Needs no quorum.

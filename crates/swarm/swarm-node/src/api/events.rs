@@ -30,10 +30,37 @@ fn publish_commit(commit: &Arc<Commit>, events: &Events) {
         if let Some((kind, action, attributes)) = event(change) {
             events.publish(kind, action, change.object().id(), attributes, "swarm");
         }
+        if let Some((service, attributes)) = move_without_volumes(change) {
+            events.publish("service", "move", service, attributes, "swarm");
+        }
     }
 }
 
 type Attributes = BTreeMap<String, String>;
+
+/// Returns the service's id and the attributes, if the change assigns a task to another node than its slot's home.
+fn move_without_volumes(change: &Change) -> Option<(&str, Attributes)> {
+    let task = match change {
+        Change::Created(Object::Task(new)) => new,
+        Change::Updated {
+            old: Object::Task(old),
+            new: Object::Task(new),
+        } if old.node_id.is_empty() => new,
+        _ => return None,
+    };
+    let attributes = [
+        (
+            "volumes.node".into(),
+            swarm::homes::moved_from(task)?.clone(),
+        ),
+        (
+            "name".into(),
+            task.service_annotations.as_ref()?.name.clone(),
+        ),
+        ("slot".into(), task.slot.to_string()),
+    ];
+    Some((&task.service_id, attributes.into()))
+}
 
 /// Returns type, action and attributes of the event, if the change has one. Changes of tasks and of the cluster object have none,
 /// nor have updates of a node that users do not see.

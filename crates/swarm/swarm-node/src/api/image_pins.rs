@@ -21,12 +21,12 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Sets, keeps or removes the pin in a new `spec` for the service `old`. Returns a warning.
-    /// `is_rewritten`: the client has written the whole spec, as `stack deploy` does.
+    /// `is_redeploy`: the request asks for the latest build, even of the same name.
     pub(super) async fn pin_image(
         &self,
         spec: &mut pb::ServiceSpec,
         old: Option<&pb::Service>,
-        is_rewritten: bool,
+        is_redeploy: bool,
     ) -> Result<Option<String>> {
         let Some(pb::TaskSpec {
             runtime: Some(Runtime::Container(container)),
@@ -41,7 +41,6 @@ impl Cluster {
             return Ok(None);
         };
         let store = ImageStore::new(&self.node.engine);
-        let was_looked_up = store.take_failed_lookup(&reference);
         let old_task = old.and_then(|old| old.spec.as_ref()?.task.as_ref());
         let sent = Pin::of_container(container);
         // A client that sends another pin rolls the service back by itself.
@@ -55,17 +54,27 @@ impl Cluster {
             return Ok(None);
         }
         container.labels.remove(LABEL);
+        let old_task = old_task.filter(|task| has_image(task, &reference));
+        let overridden = || {
+            format!(
+                "the registry's image {} runs, not the build of that name on this manager: push that, or give it another name",
+                reference.tagged()
+            )
+        };
         if reference.digest.is_some() {
-            return Ok(None);
+            let is_deploy = old_task.is_none() || is_redeploy;
+            let has_build = reference.tag.is_some()
+                && store
+                    .describe(&reference.tagged())
+                    .is_ok_and(|local| !local.is_published);
+            return Ok((is_deploy && has_build).then(overridden));
         }
 
         let view = self.manager()?.view();
         let name = container.image.clone();
-        let old_task = old_task.filter(|task| has_image(task, &reference));
         let is_forced = old_task.is_none_or(|task| task.force_update != *force_update);
         let mut pin = Pin::of(old_task);
-        // `service update --image` differs from `scale` only by the look-up before it.
-        let is_deploy = is_forced || was_looked_up || (pin.is_some() && is_rewritten);
+        let is_deploy = is_forced || is_redeploy;
         // An image that got its name before this time is no new build.
         let since = match (&pin, old) {
             (Some(pin), _) => Some(pin.time),
@@ -92,17 +101,35 @@ impl Cluster {
             }
             let auth = container.pull_options.as_ref();
             let auth = auth.map_or("", |options| &options.registry_auth);
-            let is_absent = was_looked_up || local.is_some_and(|local| local.is_by_id);
-            if pin.is_some() && !is_absent && store.is_in_registry(&name, auth).await {
-                pin = None;
+            let mut is_in_registry = None;
+            if pin.is_some() && !local.is_some_and(|local| local.is_by_id) {
+                is_in_registry = store.is_in_registry(&name, auth).await;
+            }
+            if is_in_registry == Some(true) {
+                return Ok(Some(overridden()));
+            }
+            // An outage or an expired password looks like a name that no registry has.
+            if is_in_registry == Some(false)
+                && former.is_none()
+                && let Some(released) = image_by_digest(&view, old, &reference)
+            {
+                let warning = format!(
+                    "the registry does not offer {name} now, so {released} runs: to run the build on this manager, give it another name"
+                );
+                container.image = released;
+                return Ok(Some(warning));
+            }
+            let may_be_pulled =
+                former.is_none() && since.is_some() && reference.repository.contains('/');
+            if is_in_registry == Some(false) && may_be_pulled && !is_forced {
+                return Ok(Some(newer(&name)));
             }
             if let Some(new) = &pin
                 && pin != former
             {
                 if self.has_other_architectures(&view, new).await {
                     pin = None;
-                } else if was_looked_up {
-                    // The client is about to warn that nodes may run different images.
+                } else if is_in_registry == Some(false) {
                     warning = Some(format!(
                         "image {name} is pinned to {:.19}: nodes with Pontoon 0.4.0 or later get it from the managers, and need no registry",
                         new.id
@@ -110,9 +137,7 @@ impl Cluster {
                 }
             }
         } else if new_build.is_some() && pin.is_some() {
-            warning = Some(format!(
-                "this manager has a newer image {name}: `docker service update --force` deploys it"
-            ));
+            warning = Some(newer(&name));
         }
         if let Some(pin) = pin {
             container
@@ -139,11 +164,37 @@ impl Cluster {
     }
 }
 
+fn newer(name: &str) -> String {
+    format!("this manager has a newer image {name}: `docker service update --force` deploys it")
+}
+
 fn has_image(task: &pb::TaskSpec, reference: &Reference) -> bool {
     let Some(Runtime::Container(container)) = &task.runtime else {
         return false;
     };
     Reference::parse(&container.image).is_ok_and(|own| own.name() == reference.name())
+}
+
+/// Finds the digest that a registry has given for this name and tag, first in the service `old`.
+fn image_by_digest(
+    view: &State,
+    old: Option<&pb::Service>,
+    reference: &Reference,
+) -> Option<String> {
+    let mut services = old
+        .into_iter()
+        .chain(view.services.values().map(AsRef::as_ref));
+    services.find_map(|service| {
+        let Runtime::Container(container) =
+            service.spec.as_ref()?.task.as_ref()?.runtime.as_ref()?
+        else {
+            return None;
+        };
+        let own = Reference::parse(&container.image).ok()?;
+        let is_resolved =
+            own.tag.is_some() && own.digest.is_some() && own.tagged() == reference.tagged();
+        is_resolved.then(|| container.image.clone())
+    })
 }
 
 /// Finds an image that was built on another manager: its copy here has no name.
@@ -190,6 +241,19 @@ mod tests {
             spec: Some(spec),
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn a_name_is_the_registry_s_once_a_service_runs_it_by_digest() {
+        let released = |number: i64| format!("app:latest@sha256:{number:064}");
+        let mut tx = raft_store::Tx::new(State::default(), UNIX_EPOCH);
+        tx.create(pinned_service(&released(1), 1)).unwrap();
+        tx.create(pinned_service("app:local", 2)).unwrap();
+        let own = pinned_service(&released(3), 3);
+        let find = |old, name| image_by_digest(tx.state(), old, &Reference::parse(name).unwrap());
+        assert_eq!(find(None, "app"), Some(released(1)));
+        assert_eq!(find(Some(&own), "app"), Some(released(3)));
+        assert_eq!(find(Some(&own), "app:local"), None);
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use engine_types::reference::is_exact;
 use engine_types::{Error, Filters, Result, swarm as api};
+use serde_json::Value;
+use swarm::homes;
 use swarm_wire::pb;
 
 use super::lookup::{Named as _, find, matches};
@@ -12,6 +14,14 @@ use crate::labels::balance::balance;
 use crate::labels::publish::publish_options;
 use crate::node::Cluster;
 use crate::{convert, errors};
+
+/// The parameter `registryAuthFrom`.
+#[derive(Clone, Copy, PartialEq)]
+pub enum AuthFrom {
+    Unsaid,
+    Spec,
+    PreviousSpec,
+}
 
 impl Cluster {
     pub async fn services(&self, filters: &Filters, status: bool) -> Result<Vec<api::Service>> {
@@ -25,12 +35,8 @@ impl Cluster {
         };
         let json = |s: &Arc<pb::Service>| {
             let mut json = convert::service_json(s);
-            json.service_status = status.then(|| {
-                convert::service_status_json(&swarm::control::service_status(
-                    s,
-                    &view.service_tasks(&s.id).collect::<Vec<_>>(),
-                ))
-            });
+            json.service_status = status
+                .then(|| convert::service_status_json(&swarm::control::service_status(&view, s)));
             json
         };
         Ok(view
@@ -81,7 +87,7 @@ impl Cluster {
         })
     }
 
-    /// Without a new `registry_auth`, the service keeps its credentials; with `previous_auth`, those before the last update.
+    /// Without a new `registry_auth`, the service gets the credentials that `auth_from` names.
     pub async fn service_update(
         &self,
         id: &str,
@@ -89,7 +95,7 @@ impl Cluster {
         spec: api::ServiceSpec,
         rollback: bool,
         registry_auth: &str,
-        previous_auth: bool,
+        auth_from: AuthFrom,
     ) -> Result<api::ServiceUpdateResponse> {
         let service = self.find_service(id).await?;
         // A spec that was read from the API names its runtime.
@@ -97,17 +103,20 @@ impl Cluster {
         let mut spec = self.service_spec(spec).await?;
         let mut warnings = self.check_policy_labels(&spec, service.spec.as_ref())?;
         if let Some(container) = container_spec(&mut spec) {
-            let mut old = match previous_auth {
-                false => service.spec.clone(),
-                true => service.previous_spec.clone(),
+            let mut old = match auth_from {
+                AuthFrom::PreviousSpec => service.previous_spec.clone(),
+                _ => service.spec.clone(),
             };
             let old = old.as_mut().and_then(container_spec);
             container.pull_options = pull_options(registry_auth)
                 .or_else(|| old.and_then(|container| container.pull_options.clone()));
         }
+        // `service update --image` with the same name changes nothing. Unlike `service scale`, it says which credentials to use.
+        let names_credentials = auth_from != AuthFrom::Unsaid || !registry_auth.is_empty();
+        let is_redeploy = is_rewritten || names_credentials && changes_nothing(&service, &spec);
         if !rollback
             && let Some(warning) = self
-                .pin_image(&mut spec, Some(&service), is_rewritten)
+                .pin_image(&mut spec, Some(&service), is_redeploy)
                 .await?
         {
             warnings.get_or_insert_default().push(warning);
@@ -134,7 +143,21 @@ impl Cluster {
         let container = spec.task_template.container_spec.iter();
         let mut labels: policy::Labels =
             container.flat_map(|c| c.labels.clone()).flatten().collect();
+        if labels.contains_key(homes::LABEL) {
+            return Err(Error::invalid(format!(
+                "{} is a label of the service, not of its containers: in a stack, put it under deploy.labels",
+                homes::LABEL
+            )));
+        }
         labels.extend(spec.annotations.labels.clone().unwrap_or_default());
+        if let Some(value) = labels.get(homes::LABEL)
+            && value.parse::<bool>().is_err()
+        {
+            return Err(Error::invalid(format!(
+                "label {} must be true or false, not {value:?}",
+                homes::LABEL
+            )));
+        }
         policy::Policy::of_labels(&labels)?;
         let view = self.view().await?;
         let service_networks = spec.networks.take().unwrap_or_default();
@@ -186,6 +209,39 @@ impl Cluster {
     }
 }
 
+/// Compares the specs as clients see them, apart from the spelling of the image.
+fn changes_nothing(service: &pb::Service, new: &pb::ServiceSpec) -> bool {
+    let shown = |spec: pb::ServiceSpec| {
+        let mut json = serde_json::json!(
+            convert::service_json(&pb::Service {
+                spec: Some(spec),
+                ..Default::default()
+            })
+            .spec
+        );
+        normalize(&mut json);
+        json
+    };
+    shown(service.spec.clone().unwrap_or_default()) == shown(new.clone())
+}
+
+/// Undoes what the CLI does to a spec that it passes on: it sorts lists and adds empty parts.
+fn normalize(value: &mut Value) {
+    let Value::Object(fields) = value else { return };
+    fields.retain(|name, field| {
+        normalize(field);
+        if let Value::Array(items) = field
+            && !matches!(name.as_str(), "Args" | "Command" | "Test")
+        {
+            items.sort_by_cached_key(Value::to_string);
+        }
+        let is_empty = field.is_null()
+            || field.as_array().is_some_and(Vec::is_empty)
+            || field.as_object().is_some_and(|inner| inner.is_empty());
+        name != "Image" && !is_empty
+    });
+}
+
 fn container_spec(spec: &mut pb::ServiceSpec) -> Option<&mut pb::ContainerSpec> {
     match spec.task.as_mut()?.runtime.as_mut()? {
         pb::task_spec::Runtime::Container(container) => Some(container),
@@ -197,4 +253,26 @@ fn pull_options(registry_auth: &str) -> Option<pb::container_spec::PullOptions> 
     (!registry_auth.is_empty()).then(|| pb::container_spec::PullOptions {
         registry_auth: registry_auth.to_owned(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_order_of_arguments_is_a_change_but_not_that_of_variables() {
+        let spec = |args: [&str; 2], env: [&str; 2]| {
+            let json = serde_json::json!({"TaskTemplate": {"ContainerSpec": {"Image": "app", "Args": args, "Env": env}}});
+            convert::service_spec_pb(serde_json::from_value(json).unwrap()).unwrap()
+        };
+        let service = pb::Service {
+            spec: Some(spec(["1", "5"], ["B=1", "A=1"])),
+            ..Default::default()
+        };
+        assert!(changes_nothing(&service, &spec(["1", "5"], ["A=1", "B=1"])));
+        assert!(!changes_nothing(
+            &service,
+            &spec(["5", "1"], ["A=1", "B=1"])
+        ));
+    }
 }

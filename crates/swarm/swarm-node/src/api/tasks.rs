@@ -63,14 +63,24 @@ impl Cluster {
         tasks.retain(|t| wanted(t));
         tasks.sort_by_key(|t| &t.id);
         tasks.dedup_by_key(|t| &t.id);
-        Ok(tasks.into_iter().map(|t| convert::task_json(t)).collect())
+        Ok(tasks.into_iter().map(|t| json(&view, t)).collect())
     }
 
     pub async fn task(&self, id: &str) -> Result<api::Task> {
-        Ok(convert::task_json(&*self.find_task(id).await?))
+        let view = self.view().await?;
+        Ok(json(&view, &*find(&view.tasks, id)?))
     }
 
     pub(crate) async fn find_task(&self, id: &str) -> Result<Arc<pb::Task>> {
         find(&self.view().await?.tasks, id)
     }
+}
+
+fn json(view: &raft_store::State, task: &pb::Task) -> api::Task {
+    let mut json = convert::task_json(task);
+    // `docker service ps` shows a task's error, but not its message.
+    if json.status.err.is_empty() {
+        json.status.err = swarm::homes::remark(view, task).unwrap_or_default();
+    }
+    json
 }

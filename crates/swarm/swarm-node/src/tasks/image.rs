@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine_types::ErrorKind;
 use swarm::agent::TaskError;
 use swarm::images::{Pin, runs_architecture};
 use swarm_wire::pb;
@@ -45,11 +44,6 @@ impl PinnedImage {
         };
         match fetched {
             Ok(()) => Ok(Some(pin.id)),
-            // A task whose pull fails does the same.
-            Err(error) if error.kind == ErrorKind::NotFound && images.has(&pin.name) => {
-                tracing::warn!(image = pin.name, %error, "failed to get a task's pinned image: using this node's image of that name");
-                Ok(Some(pin.name))
-            }
             Err(error) => Err(TaskError::Fatal(format!(
                 "No such image: {}: {error}",
                 pin.name

@@ -21,6 +21,7 @@ mod reporter;
 mod runner;
 mod session;
 mod shared;
+mod slots;
 pub(crate) mod state_machine;
 mod worker;
 

@@ -14,6 +14,7 @@ use tracing::{debug, info, warn};
 use super::database::{Database, Write};
 use super::executor::{TaskController, TaskError};
 use super::reporter::Reporter;
+use super::slots::Slots;
 use super::state_machine::{Step, failed_state, next_step};
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -43,6 +44,7 @@ pub(super) struct Runner {
     desired: watch::Receiver<Desired>,
     reporter: Reporter,
     database: Database,
+    slots: Slots,
 }
 
 impl Runner {
@@ -52,11 +54,13 @@ impl Runner {
         desired: watch::Receiver<Desired>,
         reporter: Reporter,
         database: Database,
+        slots: Slots,
     ) -> Self {
         let status = task.status.clone().unwrap_or_default();
         if status.state() != TaskState::Failed {
             reporter.set(&task.id, status.clone());
         }
+        slots.enter(&task);
         Self {
             task,
             status,
@@ -64,6 +68,7 @@ impl Runner {
             desired,
             reporter,
             database,
+            slots,
         }
     }
 
@@ -76,6 +81,9 @@ impl Runner {
             if desired.remove {
                 return Box::pin(self.remove()).await;
             }
+            if self.status.state() >= TaskState::Complete {
+                self.slots.leave(&self.task);
+            }
             let ended = match next_step(self.status.state(), desired.state) {
                 Step::Rest => {
                     if self.desired.changed().await.is_err() {
@@ -84,6 +92,16 @@ impl Runner {
                     continue;
                 }
                 Step::Move(state, message) => {
+                    if state == TaskState::Starting
+                        && let Some(mut slots) = self.slots.blocks(&self.task)
+                    {
+                        self.show_progress("waits for the former task of its slot to stop");
+                        tokio::select! {
+                            _ = slots.changed() => {}
+                            Ok(()) = self.desired.changed() => {}
+                        }
+                        continue;
+                    }
                     self.set_state(state, message).await;
                     continue;
                 }
@@ -161,6 +179,14 @@ impl Runner {
         self.report(None).await;
     }
 
+    fn show_progress(&mut self, progress: &str) {
+        if self.status.err != progress && !self.desired.borrow().remove {
+            // `docker service ps` shows a task's error, but not its message.
+            self.status.err = progress.to_owned();
+            self.reporter.set(&self.task.id, self.status.clone());
+        }
+    }
+
     async fn fail(&mut self, error: TaskError) {
         let (text, code) = match &error {
             TaskError::Restarted => {
@@ -174,14 +200,7 @@ impl Runner {
                 (message.clone(), Some(*code))
             }
             TaskError::Exit { code, .. } => (error.to_string(), Some(*code)),
-            TaskError::Pending(progress) => {
-                // `docker service ps` shows a task's error, but not its message.
-                self.status.err.clone_from(progress);
-                if !self.desired.borrow().remove {
-                    self.reporter.set(&self.task.id, self.status.clone());
-                }
-                return;
-            }
+            TaskError::Pending(progress) => return self.show_progress(progress),
             TaskError::Temporary(text) | TaskError::Fatal(text) => (text.clone(), None),
         };
         self.status.err = text;
@@ -259,11 +278,12 @@ impl Runner {
         }
         for _ in 0..REMOVE_ATTEMPTS {
             match self.controller.remove().await {
-                Ok(()) => return,
+                Ok(()) => break,
                 Err(error) => warn!(task.id = self.task.id, %error, "failed to remove the task"),
             }
             sleep(RETRY).await;
         }
+        self.slots.leave(&self.task);
     }
 }
 

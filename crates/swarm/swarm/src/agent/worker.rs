@@ -16,11 +16,13 @@ use super::dependencies::Assigned;
 use super::executor::Executor;
 use super::reporter::Reporter;
 use super::runner::{Desired, Runner};
+use super::slots::Slots;
 
 pub(super) struct Worker {
     executor: Arc<dyn Executor>,
     database: Database,
     assigned: Assigned,
+    slots: Slots,
     pub reporter: Reporter,
     tasks: Mutex<Tasks>,
     /// For log subscriptions, which have to notice new tasks. They wake once for each message of assignments.
@@ -32,17 +34,23 @@ pub(super) struct Worker {
 /// Tells the runners what their tasks should do, by the id of the task.
 type Tasks = BTreeMap<String, watch::Sender<Desired>>;
 
+/// A task has to find its predecessor in [`Slots`] as soon as it runs.
+fn predecessors_first(tasks: &mut [pb::Task]) {
+    tasks.sort_by_key(|task| task.desired_state() < pb::TaskState::Shutdown);
+}
+
 impl Worker {
     /// Continues the tasks that were stored before a restart.
     pub async fn start(
         executor: Arc<dyn Executor>,
         database: Database,
-        stored: Vec<pb::Task>,
+        mut stored: Vec<pb::Task>,
     ) -> Arc<Self> {
         let worker = Arc::new(Self {
             executor,
             database,
             assigned: Assigned::default(),
+            slots: Slots::default(),
             reporter: Reporter::default(),
             tasks: Mutex::default(),
             listing: watch::Sender::default(),
@@ -51,6 +59,7 @@ impl Worker {
         });
         {
             let mut tasks = worker.tasks.lock().await;
+            predecessors_first(&mut stored);
             for task in stored {
                 worker.executor.assigned(&task).await;
                 worker.run(&mut tasks, worker.list(&task));
@@ -96,11 +105,12 @@ impl Worker {
             let unnamed = tasks.keys().filter(|id| !named.contains(*id));
             removals = unnamed.cloned().collect();
         }
-        for task in updates {
-            self.update(&mut tasks, task).await;
-        }
         for id in removals {
             self.remove(&mut tasks, &id).await;
+        }
+        predecessors_first(&mut updates);
+        for task in updates {
+            self.update(&mut tasks, task).await;
         }
         self.listing.send_modify(|_| {});
     }
@@ -116,6 +126,9 @@ impl Worker {
         let Some(runner) = tasks.get(&task.id) else {
             return self.run(tasks, listed);
         };
+        if state >= pb::TaskState::Shutdown {
+            self.slots.note_stop(&task);
+        }
         runner.send_if_modified(|current| {
             let later = state > current.state;
             if later {
@@ -133,6 +146,7 @@ impl Worker {
         });
         // The record stays until the runner has ended, so that the next daemon can finish the removal.
         if let Some(task) = removed {
+            self.slots.note_stop(&task);
             let mut task = Arc::unwrap_or_clone(task);
             task.set_desired_state(pb::TaskState::Remove);
             self.database.write(Write::Task(Box::new(task))).await;
@@ -166,6 +180,7 @@ impl Worker {
             receiver,
             self.reporter.clone(),
             self.database.clone(),
+            self.slots.clone(),
         );
         let database = self.database.clone();
         let listing = self.listing.subscribe();

@@ -3,15 +3,17 @@
 //! Docker's nodes use it as the source address of load-balanced connections, and start no task without it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use raft_store::{Error, Kind, State};
 use swarm_wire::{Shared, pb};
 
 use super::Allocator;
 use super::addresses::attachment_addresses;
 use super::subnets::Holder;
-use crate::ext::{NetworkExt, NodeExt, TaskExt};
+use crate::ext::{NetworkExt, NodeExt, REQUESTED_DRIVER_LABEL, TaskExt};
 use crate::pass::Pass;
 
 impl Allocator {
@@ -49,7 +51,11 @@ impl Allocator {
             new.attachments.retain(|_| kept.next().unwrap_or_default());
             let holder: Holder = (Kind::Node, id.clone());
             for network in needed.into_values() {
-                match self.networks.allocate_addresses(&holder, &network.id, &[]) {
+                let wanted = self.claim_high_addresses(&holder, network);
+                match self
+                    .networks
+                    .allocate_addresses(&holder, &network.id, &wanted)
+                {
                     Ok(addresses) => new.attachments.push(pb::NetworkAttachment {
                         network: Some(Shared(network.clone())),
                         addresses,
@@ -76,6 +82,36 @@ impl Allocator {
             }
         }
         Ok(())
+    }
+
+    /// Keeps a node out of the way on a network that was meant for one engine, where containers may ask for any address. They mostly
+    /// ask for those at the ends of a subnet, so the search goes down from 15/16 of it.
+    fn claim_high_addresses(&mut self, holder: &Holder, network: &pb::Network) -> Vec<IpAddr> {
+        let mut claimed: Vec<IpAddr> = Vec::new();
+        let annotations = network
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.annotations.as_ref());
+        if !annotations.is_some_and(|a| a.labels.contains_key(REQUESTED_DRIVER_LABEL)) {
+            return claimed;
+        }
+        for config in network.ipam.iter().flat_map(|ipam| &ipam.configs) {
+            let Ok(subnet) = config.subnet.parse::<IpNet>() else {
+                continue;
+            };
+            let v6 = subnet.addr().is_ipv6();
+            if !config.range.is_empty() || claimed.iter().any(|address| address.is_ipv6() == v6) {
+                continue;
+            }
+            let size = 1 << (subnet.max_prefix_len() - subnet.prefix_len()).min(16);
+            let mut candidates = subnet.hosts().rev().skip(size / 16).take(size);
+            claimed.extend(candidates.find(|address| {
+                self.networks
+                    .allocate_address(holder, &network.id, v6, Some(*address))
+                    .is_ok()
+            }));
+        }
+        claimed
     }
 }
 

@@ -11,6 +11,7 @@ mod networks;
 mod nodes;
 mod payloads;
 mod refusal;
+mod resources;
 mod root;
 mod service_status;
 mod services;

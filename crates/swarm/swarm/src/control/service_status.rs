@@ -2,10 +2,24 @@
 
 use std::sync::Arc;
 
+use raft_store::State;
 use swarm_wire::pb;
 use swarm_wire::pb::list_service_statuses_response::ServiceStatus;
 
-pub fn service_status(service: &pb::Service, tasks: &[&Arc<pb::Task>]) -> ServiceStatus {
+use crate::ext::NodeExt as _;
+
+pub fn service_status(state: &State, service: &pb::Service) -> ServiceStatus {
+    let mut tasks = Vec::from_iter(state.service_tasks(&service.id));
+    // A task that stays with its volumes keeps its state while its node is down.
+    let is_down = |node: &Arc<pb::Node>| node.state() == pb::node_status::State::Down;
+    tasks.retain(|task| {
+        task.desired_state() != pb::TaskState::Running
+            || !state.nodes.get(&task.node_id).is_some_and(is_down)
+    });
+    count_tasks(service, &tasks)
+}
+
+fn count_tasks(service: &pb::Service, tasks: &[&Arc<pb::Task>]) -> ServiceStatus {
     use pb::service_spec::Mode;
     let running = i32::from(pb::TaskState::Running);
     let complete = i32::from(pb::TaskState::Complete);
@@ -67,7 +81,7 @@ mod tests {
             }),
             ..s
         };
-        let status = service_status(&global, &tasks.iter().collect::<Vec<_>>());
+        let status = count_tasks(&global, &tasks.iter().collect::<Vec<_>>());
         assert_eq!(
             (
                 status.running_tasks,

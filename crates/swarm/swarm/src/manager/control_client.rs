@@ -1,10 +1,12 @@
 //! The client of the gRPC service `Control`, for this process. Its calls go to the manager that leads, here or elsewhere.
 
+use raft_store::{Kind, State};
 use swarm_wire::pb;
 use swarm_wire::pb::control_client;
 use tonic::Status;
 
 use super::leadership::ToLeader;
+use crate::records::{self, Entries};
 use crate::tls::dial::MAX_MESSAGE;
 
 /// Changes objects. See [`crate::control`] for the operations and their errors.
@@ -136,6 +138,45 @@ impl ControlClient {
             force,
         };
         self.0.clone().remove_node(request).await?;
+        Ok(())
+    }
+
+    /// Replaces the entries of a record. Fails if it has changed since `state` was read.
+    pub async fn write_record(
+        &self,
+        state: &State,
+        name: &str,
+        entries: Entries,
+    ) -> Result<(), Status> {
+        let mut client = self.0.clone();
+        let annotations = Some(records::annotations(name, entries));
+        if let Some(stored) = records::find(state, name) {
+            let request = pb::UpdateResourceRequest {
+                resource_id: stored.id.clone(),
+                resource_version: stored.meta.and_then(|meta| meta.version),
+                annotations,
+                payload: None,
+            };
+            client.update_resource(request).await?;
+            return Ok(());
+        }
+        if state.id_of(Kind::Extension, records::KIND).is_none() {
+            let request = pb::CreateExtensionRequest {
+                annotations: Some(records::annotations(records::KIND, Entries::new())),
+                description: String::new(),
+            };
+            if let Err(error) = client.create_extension(request).await
+                && error.code() != tonic::Code::AlreadyExists
+            {
+                return Err(error);
+            }
+        }
+        let request = pb::CreateResourceRequest {
+            annotations,
+            kind: records::KIND.into(),
+            payload: None,
+        };
+        client.create_resource(request).await?;
         Ok(())
     }
 

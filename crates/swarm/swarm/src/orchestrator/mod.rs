@@ -38,6 +38,7 @@ use self::memory::Memory;
 use self::slots::is_global;
 use crate::ext::{TaskExt, takes_same_tasks};
 use crate::pass::Pass;
+use crate::{homes, records};
 
 /// Collects what has changed, and reconciles it in [`Self::run`].
 #[derive(Default)]
@@ -45,6 +46,7 @@ pub struct Orchestrator {
     services: BTreeSet<String>,
     nodes: BTreeSet<String>,
     tasks_without_service: BTreeSet<String>,
+    stays_by_default: bool,
     memory: Memory,
 }
 
@@ -77,12 +79,13 @@ impl Orchestrator {
             Object::Node(node) => {
                 self.nodes.insert(node.id.clone());
             }
+            Object::Resource(record) => self.services.extend(homes::service_of(record).cloned()),
             _ => {}
         }
     }
 
-    /// Whether a task has only come closer to running, so that its service needs nothing. Only updates
-    /// and delayed starts wait for that.
+    /// Whether a task has only come closer to running, so that its service needs nothing. Only updates,
+    /// delayed starts and homes wait for that.
     fn is_progress(&self, change: &Change) -> bool {
         let Change::Updated {
             old: Object::Task(old),
@@ -93,8 +96,11 @@ impl Orchestrator {
         };
         let waited_for_node =
             old.desired_state() == pb::TaskState::Ready && old.observed() < pb::TaskState::Assigned;
+        let gets_home =
+            new.slot != 0 && new.observed() >= pb::TaskState::Starting && homes::may_have_home(new);
         old.desired_state == new.desired_state
             && !waited_for_node
+            && !gets_home
             && !old.ended()
             && !new.ended()
             && !self.memory.updates.contains_key(&new.service_id)
@@ -112,6 +118,25 @@ impl Orchestrator {
         for id in std::mem::take(&mut self.nodes) {
             constraint_enforcer::run(pass, &id)?;
             self.add_services_of_node(pass, &id);
+            if !pass.state().nodes.contains_key(&id) {
+                records::remove(pass, &records::of_node(&id))?;
+            }
+        }
+        if self.stays_by_default != homes::stays_by_default(pass.state()) {
+            self.stays_by_default = !self.stays_by_default;
+            self.services.extend(
+                pass.state()
+                    .services
+                    .values()
+                    .map(|service| service.id.clone()),
+            );
+        }
+        if self
+            .services
+            .iter()
+            .any(|id| !pass.state().services.contains_key(id))
+        {
+            homes::forget_oldest(pass)?;
         }
         self.services.extend(self.memory.due(pass.now));
         for id in std::mem::take(&mut self.services) {

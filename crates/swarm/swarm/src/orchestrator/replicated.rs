@@ -13,6 +13,7 @@ use super::slots::{Key, Tasks};
 use super::{slots, task, update};
 use crate::allocator::reserved_addresses;
 use crate::ext::{NodeExt, TaskExt};
+use crate::homes::{self, Tie};
 use crate::pass::Pass;
 
 pub fn reconcile(
@@ -20,13 +21,17 @@ pub fn reconcile(
     pass: &mut Pass,
     service: &Arc<pb::Service>,
 ) -> Result<(), Error> {
+    homes::remember(pass, service)?;
     let state = pass.state().clone();
     for task in state
         .service_tasks(&service.id)
         .filter(|task| task.should_run())
     {
         let node = state.nodes.get(&task.node_id);
-        let evicted = !task.node_id.is_empty() && node.is_none_or(|node| node.evicts(task));
+        let evicted = !task.node_id.is_empty()
+            && node.is_none_or(|node| {
+                node.evicts(task) && !homes::outlasts_outage(&state, task, node)
+            });
         if task.ended() || evicted {
             restart(&mut memory.starts, pass, service, task)?;
         }
@@ -37,17 +42,30 @@ pub fn reconcile(
         _ => return Ok(()),
     };
     let mut slots = slots::sort(pass.state(), service);
-    let superfluous = match reserved_addresses(service.as_ref()).is_empty() {
-        true => superfluous(&slots.live, replicas),
+    let has_addresses = !reserved_addresses(service.as_ref()).is_empty();
+    let superfluous = if has_addresses {
         // Each slot has its address: keep slots 1 to n.
-        false => above(&slots.live, replicas),
+        above(&slots.live, replicas)
+    } else if homes::tie(&state, service) == Some(Tie::Stays) {
+        slots.live.keys().skip(replicas).cloned().collect()
+    } else {
+        superfluous(&slots.live, replicas)
     };
     for key in superfluous {
         for task in slots.live.remove(&key).into_iter().flatten() {
             pass.set_desired(&task.id, pb::TaskState::Remove)?;
         }
     }
-    let free = (1..).filter(|slot| !slots.live.contains_key(&(*slot, String::new())));
+    // A single replica may have had its data in another slot than the first.
+    let mut former = homes::slots_with_home(&state, service);
+    if has_addresses {
+        former.clear();
+    }
+    let free = former
+        .iter()
+        .copied()
+        .chain((1..).filter(|slot| !former.contains(slot)))
+        .filter(|slot| !slots.live.contains_key(&(*slot, String::new())));
     for slot in free.take(replicas.saturating_sub(slots.live.len())) {
         slots.dead.remove(&(slot, String::new()));
         task::create(pass, service, (slot, ""), pb::TaskState::Running)?;

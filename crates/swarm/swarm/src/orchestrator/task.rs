@@ -97,6 +97,7 @@ fn network_labels(
 
 fn needs_new_task(label: &str) -> bool {
     label.starts_with("pontoon.")
+        && label != crate::homes::LABEL
         && !label.starts_with("pontoon.allow")
         && !label.starts_with("pontoon.policy")
 }

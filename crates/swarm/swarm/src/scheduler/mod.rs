@@ -2,7 +2,7 @@
 //!
 //! Tasks are spread over the nodes that pass all [`filter`]s: first by the service's placement preferences, then by the number of
 //! the service's tasks on each node, then by the number of all tasks there. If no node is suitable, the task's status says why, and
-//! the task is scheduled again when a node has changed or another task has ended.
+//! the task is scheduled again when a node has changed or another task has ended. A slot's home comes before all of that.
 
 mod filter;
 mod generic;
@@ -16,8 +16,10 @@ use std::sync::Arc;
 use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 
-use crate::ext::{SlotId, TaskExt, takes_same_tasks};
+use crate::ext::{NodeExt as _, SlotId, TaskExt, takes_same_tasks};
+use crate::homes::{self, Tie};
 use crate::pass::Pass;
+use filter::Refusal;
 use load::{Failures, Load, Loads};
 use spread::{Rank, Spread};
 
@@ -64,7 +66,14 @@ impl Scheduler {
             } => {
                 self.retry = true;
             }
-            Change::Removed(Object::Node(node)) => self.failures.forget(&node.id),
+            Change::Removed(Object::Node(node)) => {
+                self.failures.forget(&node.id);
+                self.retry = true;
+            }
+            // A slot may have been released from its home.
+            _ if matches!(change.object(), Object::Resource(record) if homes::is_about_homes(record)) => {
+                self.retry = true
+            }
             _ => {}
         }
     }
@@ -98,8 +107,10 @@ impl Scheduler {
             self.loads.remove(other);
         }
         let filters = filter::Filters::for_task(task);
+        let home = homes::home(state, task);
         let is_suitable = |node: &Arc<pb::Node>| {
             (task.node_id.is_empty() || task.node_id == node.id)
+                && home.is_none_or(|(home, tie)| tie == Tie::Prefers || home == node.id)
                 && filters.refusal(node, self.loads.on(&node.id)).is_none()
         };
         let fits = if self.unschedulable.contains(&task.id) {
@@ -133,14 +144,14 @@ impl Scheduler {
                 continue;
             };
             tried.push(id);
-            if task.node_id.is_empty() {
+            if !task.node_id.is_empty() {
+                self.check_preassigned(pass, &state, &mut loads, task)?;
+            } else if !self.send_home(pass, &state, &mut loads, task)? {
                 let version = task.spec_version.map(|version| version.index);
                 groups
                     .entry((task.service_id.clone(), version))
                     .or_default()
                     .push(task);
-            } else {
-                self.check_preassigned(pass, &state, &mut loads, task)?;
             }
         }
         for mut tasks in groups.into_values() {
@@ -152,6 +163,49 @@ impl Scheduler {
         }
         self.loads = loads;
         Ok(())
+    }
+
+    /// Assigns a task to its slot's home, or lets it wait for that. Returns false if it may go to any node.
+    fn send_home(
+        &mut self,
+        pass: &mut Pass,
+        state: &State,
+        loads: &mut Loads,
+        task: &pb::Task,
+    ) -> Result<bool, Error> {
+        let Some((home, tie)) = homes::home(state, task) else {
+            return Ok(false);
+        };
+        if tie == Tie::Prefers && self.failures.weight(task, home, pass.now) > 0 {
+            return Ok(false);
+        }
+        let mut obstacle = "it was removed".to_owned();
+        let mut is_brief = false;
+        if let Some(node) = state.nodes.get(home) {
+            let Some(refusal) = filter::Filters::for_task(task).refusal(node, loads.on(home))
+            else {
+                assign(pass, loads, task, node, "scheduler assigned task to node")?;
+                return Ok(true);
+            };
+            obstacle = filter::explain(&[refusal]);
+            is_brief = match refusal {
+                // A new leader has yet to hear from it.
+                Refusal::NotReady => node.state() == pb::node_status::State::Unknown,
+                Refusal::Resources | Refusal::HostPort => state.node_tasks(home).any(|old| {
+                    old.named_slot() == task.named_slot() && !old.should_run() && !old.ended()
+                }),
+                _ => false,
+            };
+        }
+        match tie {
+            Tie::Stays => {
+                pass.set_error(&task.id, &homes::waiting_text(state, task, home, &obstacle))?
+            }
+            Tie::Prefers if is_brief => pass.set_error(&task.id, &obstacle)?,
+            Tie::Prefers => return Ok(false),
+        }
+        self.unschedulable.insert(task.id.clone());
+        Ok(true)
     }
 
     /// Checks the node of a task that has one already: a task of a global service, or a network attachment.
@@ -247,6 +301,7 @@ fn assign(
 ) -> Result<(), Error> {
     let mut new = task.clone();
     new.node_id = node.id.clone();
+    homes::note_move(pass.state(), &mut new);
     let available = generic::available(node, loads.on(&node.id).generic());
     new.assigned_generic_resources =
         generic::choose(available, &generic::reserved(task)).unwrap_or_default();

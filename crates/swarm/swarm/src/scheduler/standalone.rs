@@ -10,7 +10,7 @@ pub use crate::constraint::Constraint;
 use crate::ext::TaskExt as _;
 
 /// The load of the nodes. The caller describes each container as a task.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct NodeLoads(Loads);
 
 impl NodeLoads {

@@ -161,7 +161,7 @@ control! {
         let state = this.control.view();
         let statuses = request.services.iter().filter_map(|id| {
             let service = state.services.get(id)?;
-            Some(service_status(service, &state.service_tasks(id).collect::<Vec<_>>()))
+            Some(service_status(&state, service))
         });
         Ok(pb::ListServiceStatusesResponse { statuses: statuses.collect() })
     };
@@ -227,17 +227,27 @@ control! {
         create!(CreateConfigResponse, config, create_config);
     remove_config(RemoveConfigRequest) -> RemoveConfigResponse =
         remove!(RemoveConfigResponse, remove_config, config_id);
-    create_extension(CreateExtensionRequest) -> CreateExtensionResponse = unsupported!("extensions");
+    create_extension(CreateExtensionRequest) -> CreateExtensionResponse = async |this, request| {
+        let id = this.control.create_extension(request).await?;
+        Ok(pb::CreateExtensionResponse { extension: Some(find(&this.control.view().extensions, &id)?) })
+    };
     get_extension(GetExtensionRequest) -> GetExtensionResponse =
         get!(GetExtensionResponse, extensions, extension, extension_id);
-    remove_extension(RemoveExtensionRequest) -> RemoveExtensionResponse = unsupported!("extensions");
-    create_resource(CreateResourceRequest) -> CreateResourceResponse = unsupported!("resources");
+    remove_extension(RemoveExtensionRequest) -> RemoveExtensionResponse = unsupported!("removals of extensions");
+    create_resource(CreateResourceRequest) -> CreateResourceResponse = async |this, request| {
+        let id = this.control.create_resource(request).await?;
+        Ok(pb::CreateResourceResponse { resource: Some(find(&this.control.view().resources, &id)?) })
+    };
     get_resource(GetResourceRequest) -> GetResourceResponse =
         get!(GetResourceResponse, resources, resource, resource_id);
-    update_resource(UpdateResourceRequest) -> UpdateResourceResponse = unsupported!("resources");
+    update_resource(UpdateResourceRequest) -> UpdateResourceResponse = async |this, request| {
+        this.control.update_resource(&request).await?;
+        let resource = find(&this.control.view().resources, &request.resource_id)?;
+        Ok(pb::UpdateResourceResponse { resource: Some(resource) })
+    };
     list_resources(ListResourcesRequest) -> ListResourcesResponse =
         list!(ListResourcesResponse, resources);
-    remove_resource(RemoveResourceRequest) -> RemoveResourceResponse = unsupported!("resources");
+    remove_resource(RemoveResourceRequest) -> RemoveResourceResponse = unsupported!("removals of resources");
     create_volume(CreateVolumeRequest) -> CreateVolumeResponse = unsupported!("cluster volumes");
     get_volume(GetVolumeRequest) -> GetVolumeResponse =
         get!(GetVolumeResponse, volumes, volume, volume_id);

@@ -4,6 +4,7 @@ mod allocation;
 mod blocked_updates;
 mod fixed_addresses;
 mod histories;
+mod homes;
 mod jobs;
 mod placement;
 mod restarts;

@@ -1,19 +1,19 @@
 //! Asks the scheduler about containers that belong to no service.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use engine_types::container::HostConfig;
 use engine_types::reference::is_exact;
-use engine_types::{Error, Result};
+use engine_types::{Error, PortMap, Result};
 use raft_store::State;
 use serde::{Deserialize, Serialize};
-use swarm::standalone::NodeLoads;
-pub use swarm::standalone::{Constraint, Rank, Refusal, explain};
+use swarm::standalone::{Constraint, NodeLoads, Rank, Refusal};
 use swarm_wire::pb;
 use swarm_wire::pb::port_config::{Protocol, PublishMode};
 
-use super::lookup::Named as _;
-use crate::node::Cluster;
+use crate::compose::{self, Labels};
 
 /// The share of its node that a container takes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -21,15 +21,17 @@ use crate::node::Cluster;
 pub struct Usage {
     /// Containers of one group are spread like the tasks of one service.
     pub group: String,
+    /// The limits. A node with room for them is preferred.
     pub nano_cpus: i64,
     pub memory: i64,
+    pub reserved_memory: i64,
     pub ports: Vec<HostPorts>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HostPorts {
     /// `None` stands for all addresses.
-    pub address: Option<std::net::IpAddr>,
+    pub address: Option<IpAddr>,
     pub protocol: String,
     pub numbers: RangeInclusive<u16>,
 }
@@ -63,15 +65,16 @@ impl HostPorts {
 pub struct Planner {
     state: State,
     loads: NodeLoads,
+    /// The same, if all containers used up their limits.
+    peak_loads: NodeLoads,
     wanted: Usage,
     /// The wanted ports that are in use on some node. Ranges are too long to list all others.
     contested: BTreeSet<(i32, u32)>,
 }
 
-impl Cluster {
-    /// Returns a planner that has counted all tasks. Needs no quorum.
-    pub fn planner(&self, wanted: Usage) -> Result<Planner> {
-        let state = self.manager()?.view();
+impl Planner {
+    /// Returns a planner that has counted all tasks.
+    pub fn new(state: State, wanted: Usage) -> Result<Self> {
         let mut loads = NodeLoads::default();
         let mut contested = BTreeSet::new();
         for task in state.tasks.values() {
@@ -85,26 +88,31 @@ impl Cluster {
                 return Err(Error::conflict(format!(
                     "port {} is in use on all nodes: service {} publishes it in the routing mesh",
                     port.published_port,
-                    service.name()
+                    service
+                        .spec
+                        .as_ref()
+                        .and_then(|spec| spec.annotations.as_ref())
+                        .map_or("", |a| &a.name)
                 )));
             }
         }
-        Ok(Planner {
+        Ok(Self {
             state,
+            peak_loads: loads.clone(),
             loads,
             wanted,
             contested,
         })
     }
-}
 
-impl Planner {
     /// Counts a container that a node has already.
     pub fn add(&mut self, node_id: &str, usage: &Usage) {
         let mut wanted = self.wanted.ports.iter();
         let port = wanted.find_map(|a| usage.ports.iter().find_map(|b| a.conflict(b)));
         self.contested.extend(port);
-        self.loads.add(&usage.task(node_id, port.iter()));
+        self.loads
+            .add(&usage.without_limits().task(node_id, port.iter()));
+        self.peak_loads.add(&usage.task(node_id, port.iter()));
     }
 
     /// Returns the nano CPUs and the bytes of memory that are reserved on a node.
@@ -115,7 +123,15 @@ impl Planner {
     /// Ranks a node for the new container. An empty architecture fits all nodes.
     pub fn rank(&self, node_id: &str, architecture: &str) -> Result<Rank, Refusal> {
         let node = self.state.nodes.get(node_id).ok_or(Refusal::NotReady)?;
-        let mut task = self.wanted.task(node_id, self.contested.iter());
+        // Its engine would refuse more CPUs than it has.
+        let resources = node.description.as_ref().and_then(|d| d.resources.as_ref());
+        if resources.is_some_and(|all| all.nano_cpus < self.wanted.nano_cpus) {
+            return Err(Refusal::Resources);
+        }
+        let mut task = self
+            .wanted
+            .without_limits()
+            .task(node_id, self.contested.iter());
         if task.service_id.is_empty() {
             // Containers without a group are no replicas of each other.
             task.service_id = "new".into();
@@ -132,6 +148,14 @@ impl Planner {
         self.loads.rank(&task, node)
     }
 
+    pub fn has_room_for_limits(&self, node_id: &str) -> bool {
+        let task = self.wanted.task(node_id, self.contested.iter());
+        self.state
+            .nodes
+            .get(node_id)
+            .is_some_and(|node| self.peak_loads.rank(&task, node).is_ok())
+    }
+
     pub fn satisfies(&self, node_id: &str, constraint: &Constraint) -> bool {
         let node = self.state.nodes.get(node_id);
         node.is_some_and(|node| constraint.matches(node))
@@ -140,19 +164,58 @@ impl Planner {
     /// Returns a label of the node, or else of its engine.
     pub fn label(&self, node_id: &str, key: &str) -> Option<&String> {
         let node = self.state.nodes.get(node_id)?;
-        let own = node.annotations().and_then(|a| a.labels.get(key));
+        let own = node
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.annotations.as_ref()?.labels.get(key));
         own.or_else(|| node.description.as_ref()?.engine.as_ref()?.labels.get(key))
     }
 
     /// Returns the name of the swarm's network that has this name or id.
     pub fn network_name(&self, reference: &str) -> Option<String> {
-        let mut networks = self.state.networks.values();
-        let network = networks.find(|network| is_exact(reference, &network.id, &network.name()))?;
-        Some(network.name().into())
+        self.state.networks.values().find_map(|network| {
+            let name = &network.spec.as_ref()?.annotations.as_ref()?.name;
+            is_exact(reference, &network.id, name).then(|| name.clone())
+        })
     }
 }
 
 impl Usage {
+    pub fn of(host: &HostConfig, labels: &Labels) -> Self {
+        let mut ports = Vec::new();
+        for range in host.port_bindings.iter().flat_map(PortMap::ranges) {
+            for binding in range.value.iter().flatten() {
+                let Some(first @ 1..) = binding.exact() else {
+                    continue;
+                };
+                let address = binding.host_ip.parse::<IpAddr>().ok();
+                ports.push(HostPorts {
+                    address: address.filter(|address| !address.is_unspecified()),
+                    protocol: range.rest.trim_start_matches('/').to_ascii_lowercase(),
+                    numbers: first..=first.saturating_add(range.count.saturating_sub(1)),
+                });
+            }
+        }
+        let project = labels.get(compose::PROJECT);
+        let service = project.zip(labels.get(compose::SERVICE));
+        let group = service.map(|(project, service)| format!("{project}/{service}"));
+        Self {
+            group: group.unwrap_or_default(),
+            nano_cpus: host.resources.nano_cpus,
+            memory: host.resources.memory.max(host.resources.memory_reservation),
+            reserved_memory: host.resources.memory_reservation,
+            ports,
+        }
+    }
+
+    fn without_limits(&self) -> Self {
+        Self {
+            nano_cpus: 0,
+            memory: self.reserved_memory,
+            ..self.clone()
+        }
+    }
+
     /// Returns the ports of a task or a service that this container publishes too.
     fn among<'a>(
         &self,

@@ -3,22 +3,29 @@
 use std::collections::BTreeSet;
 
 use engine_types::container::{CreateRequest, HostConfig};
-use engine_types::{Error, ErrorKind, Result};
-use swarm_node::NodeEngine;
-use swarm_node::placement::Planner;
+use engine_types::{Error, Result};
 
-use super::rules::{self, Rule, Subject};
-use crate::backend::Api;
-use crate::remote::Nodes;
-use crate::routes::inventory::Question;
-use crate::whole_swarm::{find, names};
+use crate::inventory::Question;
+use crate::node::{NodeEngine, split_name};
+use crate::planner::Planner;
+use crate::read_back;
+use crate::rules::{self, Rule, Subject};
 
 #[derive(Default)]
 pub struct Needs {
     engines: Vec<NodeEngine>,
     /// The container's name. Empty if the user gave none.
     pub name: String,
-    pub rules: Vec<Rule>,
+    /// The name was given as `NODE/NAME`.
+    pub(crate) is_name_qualified: bool,
+    /// The user has named the node, in a name or in a rule.
+    pub(crate) names_node: bool,
+    /// Later containers may need its volumes together with others, or with this manager's files.
+    pub may_share_volumes: bool,
+    pub(crate) writable_paths: BTreeSet<String>,
+    /// What was taken out of the request, for [`read_back`].
+    requested: Vec<String>,
+    pub(crate) rules: Vec<Rule>,
     /// The id of the only possible node, with the reason.
     pub pins: Vec<(String, String)>,
     pub question: Question,
@@ -28,19 +35,25 @@ pub struct Needs {
 }
 
 impl Needs {
-    pub async fn read(
-        api: &Api,
-        nodes: &Nodes,
+    /// The caller adds the pins for other containers that the request refers to.
+    pub fn read(
+        engines: Vec<NodeEngine>,
         planner: &Planner,
         name: &str,
         request: &mut CreateRequest,
     ) -> Result<Self> {
         let mut needs = Self {
-            engines: api.backend.cluster.engines()?,
+            engines,
+            requested: request.config.env.clone().unwrap_or_default(),
             rules: rules::take(&mut request.config)?,
             ..Self::default()
         };
         needs.name = needs.local_name("name", name.strip_prefix('/').unwrap_or(name))?;
+        needs.is_name_qualified = needs.names_node;
+        needs.names_node |= needs.rules.iter().any(Rule::names_node);
+        needs
+            .requested
+            .retain(|variable| needs.rules.iter().any(|rule| rule.text == *variable));
         needs.question.image.clone_from(&request.config.image);
         needs.question.wants_image_names = needs
             .rules
@@ -51,7 +64,7 @@ impl Needs {
         if !host.network_mode.starts_with("container:") {
             host.network_mode = needs.network(planner, &host.network_mode)?;
         }
-        needs.containers(api, nodes, host).await?;
+        read_back::note(&mut request.config, &needs.requested);
         let networking = request.networking_config.as_mut();
         if let Some(endpoints) = networking.and_then(|config| config.endpoints_config.as_mut()) {
             for (reference, mut settings) in std::mem::take(endpoints) {
@@ -76,7 +89,7 @@ impl Needs {
         let Some((node, _)) = reference.split_once('/') else {
             return Ok(reference.to_owned());
         };
-        let (Some(node), name) = names::split(&self.engines, reference) else {
+        let (Some(node), name) = split_name(&self.engines, reference) else {
             return Err(Error::invalid(format!(
                 "{kind} {reference}: the swarm has no node {node}"
             )));
@@ -87,6 +100,7 @@ impl Needs {
                 "{kind} {reference}: expected NODE/NAME"
             )));
         }
+        self.names_node = true;
         self.pins.push((node.id, format!("{kind} {reference}")));
         Ok(name.to_owned())
     }
@@ -97,19 +111,29 @@ impl Needs {
                 continue;
             };
             if source.starts_with('/') {
-                self.question.paths.insert(source.to_owned());
+                self.path(
+                    source,
+                    rest.split([':', ',']).skip(1).any(|option| option == "ro"),
+                );
             } else {
                 *bind = format!("{}:{rest}", self.volume(source)?);
             }
         }
         for mount in host.mounts.iter_mut().flatten() {
             if mount.r#type == "bind" {
-                self.question.paths.insert(mount.source.clone());
+                self.path(&mount.source, mount.read_only);
             } else if mount.r#type == "volume" {
                 mount.source = self.volume(&mount.source)?;
             }
         }
         Ok(())
+    }
+
+    fn path(&mut self, source: &str, is_read_only: bool) {
+        self.question.paths.insert(source.to_owned());
+        if !is_read_only {
+            self.writable_paths.insert(source.to_owned());
+        }
     }
 
     fn volume(&mut self, reference: &str) -> Result<String> {
@@ -118,6 +142,8 @@ impl Needs {
             self.question.volumes.insert(name.clone());
             if name == reference {
                 self.sought_volumes.insert(name.clone());
+            } else {
+                self.requested.push(reference.to_owned());
             }
         }
         Ok(name)
@@ -144,48 +170,9 @@ impl Needs {
         self.question.networks.insert(name.clone());
         Ok(name)
     }
-
-    async fn containers(&mut self, api: &Api, nodes: &Nodes, host: &mut HostConfig) -> Result<()> {
-        for mode in [
-            &mut host.network_mode,
-            &mut host.pid_mode,
-            &mut host.ipc_mode,
-        ] {
-            if let Some(reference) = mode.strip_prefix("container:") {
-                *mode = format!("container:{}", self.container(api, nodes, reference).await?);
-            }
-        }
-        for from in host.volumes_from.iter_mut().flatten() {
-            let (reference, mode) = from.split_at(from.find(':').unwrap_or(from.len()));
-            *from = self.container(api, nodes, reference).await? + mode;
-        }
-        // On other networks a link is an alias in the DNS, which works across nodes.
-        let is_legacy = matches!(host.network_mode.as_str(), "" | "default" | "bridge");
-        for link in host.links.iter_mut().flatten() {
-            if is_legacy {
-                let reference = link.split(':').next().unwrap_or_default();
-                self.container(api, nodes, reference.trim_start_matches('/'))
-                    .await?;
-            }
-            *link = link_without_nodes(link);
-        }
-        Ok(())
-    }
-
-    /// Pins the container to the node of another one. Returns the other container's id.
-    async fn container(&mut self, api: &Api, nodes: &Nodes, reference: &str) -> Result<String> {
-        let (node, local) = match find::container(api, nodes, reference).await {
-            // Clients take a 404 for a missing image.
-            Err(error) if error.kind == ErrorKind::NotFound => return Err(Error::invalid(error)),
-            found => found?,
-        };
-        self.pins
-            .push((node.id, format!("container {reference} on {}", node.name)));
-        Ok(local)
-    }
 }
 
-fn link_without_nodes(link: &str) -> String {
+pub fn link_without_nodes(link: &str) -> String {
     let names = link.split(':').filter_map(|name| name.rsplit('/').next());
     Vec::from_iter(names).join(":")
 }

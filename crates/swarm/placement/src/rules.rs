@@ -3,7 +3,7 @@
 use engine_types::container::Config;
 use engine_types::{Error, Result};
 use regex::bytes::{Regex, RegexBuilder};
-use swarm_node::placement::Constraint;
+use swarm::standalone::Constraint;
 
 const MAX_RULES: usize = 100;
 const MAX_REGEX_SIZE: usize = 256 << 10;
@@ -49,6 +49,9 @@ pub fn take(config: &mut Config) -> Result<Vec<Rule>> {
             );
             env.retain(|text| !text.starts_with(kind));
         }
+        // A client that copies a container sends its rules in both forms.
+        let mut seen = std::collections::BTreeSet::new();
+        texts.retain(|text| seen.insert(text.clone()));
         if rules.len() + texts.len() > MAX_RULES {
             return Err(Error::invalid(format!(
                 "more than {MAX_RULES} constraints and affinities"
@@ -107,6 +110,16 @@ impl Rule {
             is_soft,
             pattern: pattern.map_err(Error::invalid)?,
         })
+    }
+
+    /// Whether it requires one node by its name or id.
+    pub fn names_node(&self) -> bool {
+        let key = self.text.split_once("==").map(|(key, _)| key.trim());
+        matches!(
+            key,
+            Some("constraint:node" | "constraint:node.hostname" | "constraint:node.id")
+        ) && !self.is_soft
+            && !self.value.contains(['*', '/'])
     }
 
     /// Returns whether one of the values matches, or for `!=` whether none does.

@@ -1,0 +1,131 @@
+//! Keeps the managers' index up to date: at once after a client has created something, and otherwise by the nodes' events.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::Method;
+use engine_types::{Error, ErrorKind, Filters, Result};
+use futures_util::StreamExt as _;
+use placement::index::Holdings;
+use serde_json::Value;
+use swarm_node::{Cluster, NodeEngine};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::find::LONG_WAIT;
+use super::listing::Warnings;
+use super::messages::{filters_parameter, items, lines, text};
+use crate::backend::Api;
+use crate::remote::Nodes;
+
+const ATTEMPTS: usize = 5;
+/// The least time between two listings of a busy node, and between two searches for new nodes.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The most time between two listings of a node, in case an event was lost.
+const PERIOD: Duration = Duration::from_secs(60);
+const EVENTS_AT_ONCE: usize = 1024;
+
+/// Follows all nodes whenever this one is a manager. Never returns.
+pub async fn keep_index(cluster: Cluster) {
+    let mut followers = BTreeMap::<String, JoinHandle<_>>::new();
+    loop {
+        followers.retain(|_, follower| !follower.is_finished());
+        for node in cluster.engines().unwrap_or_default() {
+            if node.problem.is_none() {
+                followers
+                    .entry(node.id.clone())
+                    .or_insert_with(|| boxed::spawn(follow(cluster.clone(), node)));
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Ends with the connection to the node.
+async fn follow(cluster: Cluster, node: NodeEngine) {
+    let filters = filter("event", &["create", "destroy", "rename"]);
+    let nodes = Nodes::of_manager(&cluster);
+    let Ok(response) = nodes
+        .send(&node.id, &format!("/events?{filters}"), Request::default())
+        .await
+    else {
+        return;
+    };
+    let is_refused = !response.status().is_success();
+    let changes = lines(response).filter_map(|event| {
+        let is_of_task = !event["Actor"]["Attributes"]["com.docker.swarm.task.id"].is_null();
+        std::future::ready((event["scope"] == "local" && !is_of_task).then_some(()))
+    });
+    let mut changes = pin!(changes.ready_chunks(EVENTS_AT_ONCE));
+    loop {
+        let mut period = PERIOD;
+        if let Err(error) = update(&cluster, &node).await {
+            tracing::debug!(node = node.name, %error, "cannot update the index");
+            period = LONG_WAIT;
+        }
+        sleep(if is_refused { LONG_WAIT } else { PAUSE }).await;
+        if let Ok(None) = timeout(period, changes.next()).await {
+            return;
+        }
+    }
+}
+
+/// Records what a client has just made on a node. Without a quorum that fails, and the client's request still succeeds.
+pub async fn note_change(api: &Api, node: &NodeEngine) -> Warnings {
+    let cluster = &api.backend.cluster;
+    let Err(error) = update(cluster, node).await else {
+        return Warnings::default();
+    };
+    cluster.outdated_in_index().insert(node.id.clone());
+    Warnings(vec![format!(
+        "the managers have not yet recorded what node {} holds: {error}",
+        node.name
+    )])
+}
+
+async fn update(cluster: &Cluster, node: &NodeEngine) -> Result<()> {
+    let attempts = async {
+        // Another request or manager may write the same record first.
+        let mut attempts = 1;
+        loop {
+            match cluster
+                .update_index(&node.id, holdings(cluster, node))
+                .await
+            {
+                Err(error) if error.kind != ErrorKind::Unavailable && attempts < ATTEMPTS => {
+                    attempts += 1
+                }
+                done => return done,
+            }
+        }
+    };
+    timeout(LONG_WAIT, attempts)
+        .await
+        .map_err(|_| Error::unavailable("the node or the leader does not answer"))?
+}
+
+async fn holdings(cluster: &Cluster, node: &NodeEngine) -> Result<Holdings> {
+    let nodes = Nodes::of_manager(cluster);
+    let local_networks = format!("/networks?{}", filter("scope", &["local"]));
+    let (containers, mut volumes, networks) = tokio::try_join!(
+        nodes.ask(&node.id, Method::GET, "/containers/json?all=1"),
+        nodes.ask::<Value>(&node.id, Method::GET, "/volumes"),
+        nodes.ask(&node.id, Method::GET, &local_networks),
+    )?;
+    let volumes = items(&mut volumes, "/Volumes")
+        .iter()
+        .map(|volume| text(volume, "Name").to_owned())
+        .collect();
+    Ok(Holdings {
+        containers,
+        volumes,
+        networks,
+    })
+}
+
+fn filter(key: &str, values: &[&str]) -> String {
+    let values = values.iter().map(ToString::to_string).collect();
+    filters_parameter(&Filters(BTreeMap::from([(key.to_owned(), values)])))
+}

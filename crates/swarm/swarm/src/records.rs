@@ -1,0 +1,73 @@
+//! Facts that SwarmKit's objects have no place for.
+//!
+//! A record is one of SwarmKit's generic resources, and its entries are that resource's labels. Docker's managers and older
+//! releases keep it without showing it. A writer keeps the entries that it does not know.
+
+use std::collections::BTreeMap;
+
+use raft_store::{Error, Kind, State};
+use swarm_wire::pb;
+
+use crate::pass::Pass;
+
+/// The kind of the resources. It ends with the number of their format.
+pub(crate) const KIND: &str = "pontoon-1";
+
+pub type Entries = BTreeMap<String, String>;
+
+/// Names the record of what a node holds. It is removed with the node.
+pub fn of_node(id: &str) -> String {
+    format!("node/{id}")
+}
+
+pub(crate) fn find<'a>(state: &'a State, name: &str) -> Option<&'a pb::Resource> {
+    let resource = state.resources.get(state.id_of(Kind::Resource, name)?)?;
+    (resource.kind == KIND).then_some(resource)
+}
+
+pub fn read<'a>(state: &'a State, name: &str) -> Option<&'a Entries> {
+    Some(&find(state, name)?.annotations.as_ref()?.labels)
+}
+
+pub(crate) fn annotations(name: &str, labels: Entries) -> pb::Annotations {
+    pb::Annotations {
+        name: name.to_owned(),
+        labels,
+        ..Default::default()
+    }
+}
+
+/// Other managers than the leader use `ControlClient::write_record`.
+pub(crate) fn write(pass: &mut Pass, name: &str, entries: Entries) -> Result<(), Error> {
+    if read(pass.state(), name) == Some(&entries) {
+        return Ok(());
+    }
+    let content = Some(annotations(name, entries));
+    if let Some(stored) = find(pass.state(), name).cloned() {
+        return pass.update(pb::Resource {
+            annotations: content,
+            ..stored
+        });
+    }
+    // Docker's managers refuse a resource whose kind is no extension.
+    if pass.state().id_of(Kind::Extension, KIND).is_none() {
+        pass.tx.create(pb::Extension {
+            id: (pass.new_id)(),
+            annotations: Some(annotations(KIND, Entries::new())),
+            ..Default::default()
+        })?;
+    }
+    pass.tx.create(pb::Resource {
+        id: (pass.new_id)(),
+        annotations: content,
+        kind: KIND.into(),
+        ..Default::default()
+    })
+}
+
+pub(crate) fn remove(pass: &mut Pass, name: &str) -> Result<(), Error> {
+    match find(pass.state(), name).map(|resource| resource.id.clone()) {
+        Some(id) => pass.tx.remove(Kind::Resource, &id),
+        None => Ok(()),
+    }
+}
