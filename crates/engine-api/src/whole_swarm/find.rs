@@ -186,6 +186,8 @@ impl Search {
         );
         if !self.found.is_empty() {
             message += &format!(": use {} if you mean that one", self.full_names());
+        } else {
+            message += ": wait for it, or give it up with `docker node rm`";
         }
         Err(Error::unavailable(message))
     }

@@ -57,7 +57,10 @@ async fn info(
         ]),
     ];
     for (node, part) in &answers.found {
-        status.extend(heading(node, "ready"));
+        status.extend(heading(
+            node,
+            if node.is_ready { "ready" } else { "connecting" },
+        ));
         status.extend(usage(
             part,
             reserved.get(&node.id).copied().unwrap_or_default(),

@@ -100,7 +100,7 @@ pub async fn gather_completely(
     for (node, error) in answers.failed {
         if is_needed(&node) && error.kind == ErrorKind::Unavailable {
             return Err(Error::unavailable(format!(
-                "{error}, and may hold a part of what this is about: wait for it, or give it up with `docker node rm`"
+                "{error}, and this command needs to know what it holds: wait for it, or give it up with `docker node rm`"
             )));
         }
         if is_needed(&node) || answers.found.is_empty() {

@@ -129,7 +129,7 @@ async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result
             return Ok(existing.node.clone());
         }
         let advise = |error| {
-            Error::unavailable(format!("{error}: for a new, empty one, create NODE/{name}"))
+            Error::unavailable(format!("{error}. For a new, empty one, create NODE/{name}"))
         };
         search.check_complete().map_err(advise)?;
     }

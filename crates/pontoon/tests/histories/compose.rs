@@ -101,12 +101,11 @@ fn play(steps: &[String]) -> Result<(), Failure> {
         wait_until(90, "the nodes are back", || {
             !absent.is_empty()
                 || all
-                    .sh("docker info && docker node ls")
+                    .sh("docker info")
                     .stdout
-                    .to_lowercase()
-                    .matches(" ready")
+                    .matches("Status: ready")
                     .count()
-                    == 2 * hosts.len()
+                    == hosts.len()
         });
         let mut found = Vec::new();
         match step.split_once(' ').unwrap() {

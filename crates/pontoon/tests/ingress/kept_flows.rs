@@ -79,7 +79,10 @@ impl Table {
         let manager = &lab.all_hosts()[0];
         let mut queries = vec!["web.plain", "web.secret"];
         let mut ipv6 = "";
+        // Frequent checks would take all the time of the emulated machine that dockerd needs for IPVS.
+        let mut health = "--health-interval 45s --health-start-interval 15s --health-timeout 5m";
         if !is_docker() {
+            health = "--health-interval 2s";
             queries.push("web.plain AAAA");
             ipv6 = "--ipv6 --subnet fd64::/64";
         }
@@ -93,7 +96,7 @@ impl Table {
             manager,
             &format!(
                 "--replicas 2 --network plain --network secret --restart-delay 100ms {options} \
-             --health-cmd 'test ! -e /sick && nc 127.0.0.1 80 </dev/null' --health-interval 2s --health-retries 1 --health-start-period 60s"
+             --health-cmd 'test ! -e /sick && nc 127.0.0.1 80 </dev/null' {health} --health-retries 1 --health-start-period 5m"
             ),
         );
         let mut table = Table {
@@ -115,7 +118,7 @@ impl Table {
     fn settled(&self, hosts: &[&Host], count: usize) -> String {
         let list = "docker ps -q -f name=web | xargs -r docker inspect -f '{{.Config.Hostname}} {{.NetworkSettings.Networks.plain.IPAddress}}'";
         let mut names = String::new();
-        wait_until(120, "the tasks have changed", || {
+        wait_until(240, "the tasks have changed", || {
             let listed = String::from_iter(hosts.iter().map(|host| host.sh(list).stdout));
             let (tasks, addresses): (Vec<_>, BTreeSet<_>) = listed
                 .lines()
@@ -214,7 +217,7 @@ fn flows_are_kept_or_reset(is_anywhere: bool) {
     });
     table.row("update", || {
         h1.ok("docker service update -d --no-resolve-image --force --update-parallelism 0 web");
-        eventually_eq(120, "completed".to_owned(), || update_state(&h1, "web"));
+        eventually_eq(240, "completed".to_owned(), || update_state(&h1, "web"));
         table.settled(&both, 2)
     });
     let tasks = table.settled(&both, 2);

@@ -6,7 +6,7 @@
 use engine_types::{Error, Result, id, volume};
 use swarm::standalone::{Rank, Refusal, explain};
 
-use crate::compose;
+use crate::compose::{self, Company};
 use crate::index::{Index, Kind};
 use crate::inventory::{Container, Image, Inventory};
 use crate::needs::Needs;
@@ -313,7 +313,7 @@ impl<'a> Search<'a> {
         }
         let unknown = |path, error| {
             Err(Error::unavailable(format!(
-                "{error}, and may have the data of {path}: to do without it, add -e constraint:node==NODE"
+                "{error}, and may have the data of {path}: to do without it, add constraint:node==NODE to the environment"
             )))
         };
         for path in &self.needs.question.paths {
@@ -376,7 +376,7 @@ impl<'a> Search<'a> {
             && home.id != node.id
         {
             warnings.push(format!(
-                "the service moves from node {} to node {name}, with its published ports",
+                "the service moves from node {} to node {name}",
                 home.name
             ));
         }
@@ -387,9 +387,16 @@ impl<'a> Search<'a> {
         }
         let is_expected = node.is_own || self.is_home(node) || self.needs.names_node;
         for path in &self.needs.question.paths {
-            if !has.has_data_at(path) && self.survey.any(|other| other.has_data_at(path)) {
+            if !has.has_data_at(path)
+                && let Some((other, _)) = self
+                    .survey
+                    .found
+                    .iter()
+                    .find(|(_, other)| other.has_data_at(path))
+            {
                 warnings.push(format!(
-                    "{path} is empty on node {name}, but not on another node"
+                    "{path} is an empty folder on node {name}, but not on node {}",
+                    other.name
                 ));
             } else if !is_expected && self.survey.own.paths.contains(path) {
                 warnings.push(format!(
@@ -452,11 +459,17 @@ impl<'a> Search<'a> {
         for rule in self.needs.rules.iter().filter(|rule| rule.is_soft) {
             left.prefer(&rule.text, |node| self.meets(rule, node));
         }
+        let is_followed = self.needs.company == Company::Followed;
+        if is_followed {
+            left.prefer("its new volumes", |(_, has)| {
+                !has.movable_volumes.is_empty()
+            });
+        }
         // Clients keep finding its published ports at the same address.
         left.prefer("its home", |(node, _)| self.is_home(node));
         // A file server may admit only the node on which its volume was created.
         let should_stay = |volume: &volume::CreateRequest| {
-            self.needs.may_share_volumes
+            self.needs.company != Company::Alone
                 || volume
                     .driver_opts
                     .as_ref()
@@ -465,6 +478,9 @@ impl<'a> Search<'a> {
         left.prefer("its new volumes", |(_, has)| {
             has.movable_volumes.values().any(should_stay)
         });
+        if is_followed {
+            left.prefer("the services beside it", |(node, _)| node.is_own);
+        }
         left.prefer("its limits", |(node, _)| {
             self.planner.has_room_for_limits(&node.id)
         });

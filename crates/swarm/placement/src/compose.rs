@@ -31,8 +31,16 @@ struct File {
     services: BTreeMap<String, Value>,
 }
 
-/// Whether a project's files show that no other service has to be beside this one. Its new volumes may then go to any node.
-pub fn stands_alone(service: &str, files: &[String]) -> bool {
+/// Whether other services have to be on the same node as a container. They may need this manager's files, or further volumes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Company {
+    #[default]
+    Alone,
+    Unknown,
+    Followed,
+}
+
+pub fn company(service: &str, files: &[String]) -> Company {
     let mut all = Vec::new();
     for text in files {
         match serde_saphyr::from_str(text) {
@@ -40,23 +48,34 @@ pub fn stands_alone(service: &str, files: &[String]) -> bool {
                 include: None,
                 services,
             }) => all.extend(services),
-            _ => return false,
+            _ => return Company::Unknown,
         }
     }
     let (own, others): (Vec<_>, Vec<_>) = all.iter().partition(|(name, _)| name == service);
     let volumes = Vec::from_iter(own.iter().flat_map(|(_, definition)| sources(definition)));
     let is_tied = |other: &Value| {
-        !other["volumes_from"].is_null()
+        let mut lenders = other["volumes_from"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
+        lenders.any(|lender| lender.split(':').next() == Some(service))
             || ["network_mode", "pid", "ipc"]
                 .iter()
                 .any(|key| other[key] == format!("service:{service}"))
             || sources(other).any(|source| volumes.contains(&source))
     };
-    !own.is_empty()
-        && all
+    if others.iter().any(|(_, other)| is_tied(other)) {
+        Company::Followed
+    } else if own.is_empty()
+        || all
             .iter()
-            .all(|(_, definition)| definition["extends"].is_null())
-        && !others.iter().any(|(_, other)| is_tied(other))
+            .any(|(_, definition)| !definition["extends"].is_null())
+    {
+        Company::Unknown
+    } else {
+        Company::Alone
+    }
 }
 
 fn sources(service: &Value) -> impl Iterator<Item = &str> {
@@ -74,21 +93,30 @@ mod tests {
     #[test]
     fn a_service_stands_alone_unless_another_may_need_its_node() {
         let first = "x-db: &db {volumes: ['data:/data']}\nservices: {db: {<<: *db}}";
-        for (second, is_alone) in [
-            ("services: {web: {volumes: ['html:/data']}}", true),
-            ("services: {backup: {volumes: [{source: data}]}}", false),
-            ("services: {backup: {volumes_from: [db]}}", false),
-            ("services: {probe: {network_mode: 'service:db'}}", false),
-            ("services: {copy: {extends: db}}", false),
-            ("include: [more.yaml]", false),
-            ("services: [", false),
+        for (second, expected) in [
+            ("services: {web: {volumes: ['html:/data']}}", Company::Alone),
+            (
+                "services: {backup: {volumes: [{source: data}]}}",
+                Company::Followed,
+            ),
+            (
+                "services: {backup: {volumes_from: [db]}}",
+                Company::Followed,
+            ),
+            (
+                "services: {probe: {network_mode: 'service:db'}}",
+                Company::Followed,
+            ),
+            ("services: {copy: {extends: db}}", Company::Unknown),
+            ("include: [more.yaml]", Company::Unknown),
+            ("services: [", Company::Unknown),
         ] {
             assert_eq!(
-                stands_alone("db", &[first.into(), second.into()]),
-                is_alone,
+                company("db", &[first.into(), second.into()]),
+                expected,
                 "{second}"
             );
         }
-        assert!(!stands_alone("db", &[]));
+        assert_eq!(company("db", &[]), Company::Unknown);
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use engine_types::container::{CreateRequest, HostConfig};
 use engine_types::{Error, Result};
 
+use crate::compose::Company;
 use crate::inventory::Question;
 use crate::node::{NodeEngine, split_name};
 use crate::planner::Planner;
@@ -20,8 +21,7 @@ pub struct Needs {
     pub(crate) is_name_qualified: bool,
     /// The user has named the node, in a name or in a rule.
     pub(crate) names_node: bool,
-    /// Later containers may need its volumes together with others, or with this manager's files.
-    pub may_share_volumes: bool,
+    pub company: Company,
     pub(crate) writable_paths: BTreeSet<String>,
     /// What was taken out of the request, for [`read_back`].
     requested: Vec<String>,

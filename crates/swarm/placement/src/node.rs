@@ -9,6 +9,8 @@ pub struct NodeEngine {
     /// Its host name, or its id if another node that is up has the same.
     pub name: String,
     pub is_own: bool,
+    /// The leader has a session with it, so it can get containers.
+    pub is_ready: bool,
     pub address: String,
     /// `active`, `pause` or `drain`.
     pub availability: String,

@@ -85,11 +85,9 @@ async fn create(
         request.host_config.get_or_insert_default(),
     )
     .await?;
-    if let Some(service) = labels.get(compose::SERVICE)
-        && !needs.sought_volumes.is_empty()
-    {
-        needs.may_share_volumes =
-            !compose::stands_alone(service, &compose_files(&labels).await.unwrap_or_default());
+    if let Some(service) = labels.get(compose::SERVICE) {
+        needs.company =
+            compose::company(service, &compose_files(&labels).await.unwrap_or_default());
     }
     needs.question.platform = platform.to_owned();
     needs.question.addresses = usage

@@ -59,7 +59,7 @@ async fn container(needs: &mut Needs, api: &Api, nodes: &Nodes, reference: &str)
     };
     needs.pins.push((
         found.node.id.clone(),
-        format!("container {reference} on {}", found.node.name),
+        format!("container {} on {}", found.name, found.node.name),
     ));
     Ok(found)
 }

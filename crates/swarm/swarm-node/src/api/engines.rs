@@ -33,6 +33,10 @@ impl Cluster {
                 id: node.id.clone(),
                 name: if is_shared { node.id.clone() } else { name },
                 is_own: node.id == own_id,
+                is_ready: node
+                    .status
+                    .as_ref()
+                    .is_some_and(|status| status.state() == pb::node_status::State::Ready),
                 address: address.unwrap_or_default(),
                 availability: format!("{:?}", availability.unwrap_or_default()).to_lowercase(),
                 is_offered: swarm::engine_stream::is_offered(node) == Some(true),
