@@ -123,13 +123,14 @@ fn faults(state: &State) -> Result<String> {
             )?;
         }
     }
+    // The chain comes before br_netfilter, which dockerd may load: on Linux 6.1, IP packets then skip the priority 0.
     Ok(format!(
         "table bridge lab
          delete table bridge lab
          table bridge lab {{
            set cut {{ type ipv4_addr . ipv4_addr; {elements} }}
            chain forward {{
-             type filter hook forward priority 0; policy accept;
+             type filter hook forward priority -200; policy accept;
              ip saddr . ip daddr @cut drop
              arp saddr ip . arp daddr ip @cut drop
              {loss}
