@@ -281,7 +281,8 @@ async fn consul_takes_a_token_and_outlives_an_agent_without_servers() {
         .output()
         .unwrap()
         .stdout;
-    assert!(String::from_utf8_lossy(&sessions).contains("pontoon-sessions"));
+    let sessions = String::from_utf8_lossy(&sessions);
+    assert!(sessions.contains("pontoon-sessions"), "{sessions}");
 }
 
 async fn writes_are_conditional(store: &dyn Store) {

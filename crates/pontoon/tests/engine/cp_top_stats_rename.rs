@@ -2,7 +2,7 @@
 
 use crate::common::Shell as _;
 use crate::common::container::{inspect, run};
-use crate::common::engine_lab::{EngineLab, listed_name};
+use crate::common::engine_lab::{EngineLab, is_swarm_endpoint, listed_name};
 
 #[lab::test(full, swarm_endpoint)]
 fn cp_top_stats_prune_df_and_rename() {
@@ -64,9 +64,11 @@ fn cp_top_stats_prune_df_and_rename() {
         h1.ok("docker ps -a --format '{{.Names}}'"),
         listed_name("c1")
     );
+    // The manager keeps its copy of an image that a worker uses.
+    let copies = if is_swarm_endpoint() { 2 } else { 1 };
     assert_eq!(
         h1.ok("docker system df --format '{{.Type}} {{.TotalCount}} {{.Active}}' | head -2"),
-        "Images 1 1\nContainers 1 1"
+        format!("Images {copies} 1\nContainers 1 1")
     );
 
     // Two renames, because `c1` may still match the beginning of the id.

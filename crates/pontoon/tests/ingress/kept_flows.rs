@@ -180,7 +180,7 @@ impl Table {
                 .map(|(path, client)| (path, faults_of(client))),
         );
         if is_docker() {
-            // Its values are for comparison: it resets no idle connection.
+            // Its values are for comparison: after a node has died, it leaves half-closed and some idle connections open.
             return eprintln!("{name}: {faults:#?}");
         }
         assert!(
