@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -45,6 +46,8 @@ static FIRST_RENEWAL: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// The resolver of one sandbox. Dropping it closes its sockets.
 pub struct Resolver {
+    udp: Arc<UdpSocket>,
+    tcp: Arc<TcpListener>,
     task: JoinHandle<()>,
     /// Without it, the task reads no more queries.
     serving: Option<oneshot::Sender<()>>,
@@ -74,8 +77,8 @@ impl Resolver {
         let number = RESOLVERS.fetch_add(1, Ordering::Relaxed);
         let server = Server {
             source: Source::Name(format!("sandbox {number}").into()),
-            udp: UdpSocket::from_std(udp)?,
-            tcp: TcpListener::from_std(tcp)?,
+            udp: UdpSocket::from_std(udp)?.into(),
+            tcp: TcpListener::from_std(tcp)?.into(),
             view,
             dial,
             rng: rand::make_rng(),
@@ -88,9 +91,15 @@ impl Resolver {
         };
         let (serving, finished) = oneshot::channel();
         Ok(Self {
+            udp: server.udp.clone(),
+            tcp: server.tcp.clone(),
             task: tokio::spawn(server.run(finished)),
             serving: Some(serving),
         })
+    }
+
+    pub fn sockets(&self) -> [BorrowedFd<'_>; 2] {
+        [self.udp.as_fd(), self.tcp.as_fd()]
     }
 
     /// Leaves new queries to another process that has the same sockets. Returns when the open ones are answered.
@@ -102,8 +111,8 @@ impl Resolver {
 
 struct Server {
     source: Source,
-    udp: UdpSocket,
-    tcp: TcpListener,
+    udp: Arc<UdpSocket>,
+    tcp: Arc<TcpListener>,
     view: Arc<ArcSwap<View>>,
     dial: Arc<dyn Dial>,
     rng: StdRng,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use sidecar::Control;
+use sidecar::{Control, Event};
 
 use crate::running::Running;
 use crate::update::Parts;
@@ -17,16 +17,15 @@ pub fn serve() -> Result<()> {
     sidecar::runtime()?.block_on(async {
         let mut control = Control::from_stdin()?;
         sidecar::return_free_memory();
-        let mut running = Running::succeeding(sidecar::predecessor());
+        let mut running = Running::succeeding(sidecar::inherited());
         loop {
             tokio::select! {
-                update = control.next::<Option<Parts>>() => {
-                    let served = match update? {
-                        Some(parts) => running.set(parts),
-                        None => running.finish(),
-                    };
-                    control.answer(Ok(served)).await;
-                }
+                event = control.next_event::<Option<Parts>>() => match event? {
+                    Event::Configuration(Some(parts)) => control.answer(Ok(running.set(parts))).await,
+                    Event::Configuration(None) => control.answer(Ok(running.finish())).await,
+                    Event::Successor(successor) => successor.share(&running.sockets()),
+                    Event::Connection(_) | Event::Closed => {}
+                },
                 () = tokio::time::sleep(IDLE_TIMEOUT), if running.is_empty() => return Ok(()),
             }
         }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use cnm::resolvers::{Ports, Resolver as Settings, Served};
 use dns::{Caches, NetworkView, Resolver, SharedZone, View, Zone};
-use rustix::process::Pid;
 
 use crate::gates::Gates;
 use crate::sockets::{Dialer, Inherited};
@@ -32,14 +32,21 @@ struct Sandbox {
 }
 
 impl Running {
-    pub(crate) fn succeeding(predecessor: Option<Pid>) -> Self {
-        let inherited = predecessor.map(Inherited::of).transpose().inspect_err(|error| {
+    pub(crate) fn succeeding(descriptors: Option<Vec<OwnedFd>>) -> Self {
+        let inherited = descriptors.map(Inherited::of).transpose().inspect_err(|error| {
             tracing::warn!(%error, "cannot take over the sockets of the former DNS process: some queries will be lost");
         });
         Self {
             inherited: inherited.ok().flatten().unwrap_or_default(),
             ..Self::default()
         }
+    }
+
+    pub(crate) fn sockets(&self) -> Vec<BorrowedFd<'_>> {
+        self.sandboxes
+            .values()
+            .flat_map(|sandbox| sandbox.resolver.sockets())
+            .collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use cnm::resolvers::{Ports, RESOLVER};
 use dns::{Dial, Upstream};
 use netstate::{netns_cookie, run_in_netns};
 use rustix::net::netdevice::name_to_index;
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use socket2::{Domain, Socket, Type};
 
 /// The sockets of the process that this one replaces, by the cookie of their namespace.
@@ -20,15 +20,9 @@ pub struct Inherited {
 }
 
 impl Inherited {
-    pub fn of(predecessor: Pid) -> io::Result<Self> {
-        let process = pidfd_open(predecessor, PidfdFlags::empty())?;
-        let files = std::fs::read_dir(format!("/proc/{}/fd", predecessor.as_raw_nonzero()))?;
+    pub fn of(descriptors: Vec<OwnedFd>) -> io::Result<Self> {
         let mut inherited = Self::default();
-        for number in files.filter_map(|file| file.ok()?.file_name().to_str()?.parse().ok()) {
-            let socket = match pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) {
-                Err(rustix::io::Errno::BADF) => continue,
-                file => Socket::from(file?),
-            };
+        for socket in descriptors.into_iter().map(Socket::from) {
             let at = socket.local_addr().ok().and_then(|at| at.as_socket_ipv4());
             if at.is_some_and(|at| *at.ip() == RESOLVER) && socket.peer_addr().is_err() {
                 let cookie = netns_cookie(&socket)?;

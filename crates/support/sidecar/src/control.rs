@@ -5,17 +5,22 @@
 //! status must not be a string.
 //!
 //! A daemon configures only processes of its own executable. To those of another release, it sends
-//! nothing but the default configuration, which stops them.
+//! nothing but the default configuration, which stops them, and the socket to their successor.
 
 use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixListener as StdListener;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncWriteExt as _, BufReader, Interest, ReadBuf,
+};
 use tokio::net::{UnixListener, UnixStream};
 
+use crate::descriptors::{self, Successor};
 use crate::process::{FileId, program};
 
 /// The version of the protocol.
@@ -55,10 +60,58 @@ pub(crate) enum Answer<S> {
     Done(S),
 }
 
+/// The message that comes with a descriptor.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Passed {
+    Successor,
+    Connection,
+}
+
+/// News from the daemon.
+pub enum Event<C> {
+    Configuration(C),
+    Successor(Successor),
+    /// A client's connection, which the daemon has accepted for this process.
+    Connection(OwnedFd),
+    /// The daemon has closed its connection.
+    Closed,
+}
+
+/// A socket that keeps the descriptors which arrive with its bytes.
+#[derive(Debug)]
+struct Socket {
+    stream: UnixStream,
+    descriptors: Vec<OwnedFd>,
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        loop {
+            ready!(this.stream.poll_read_ready(context))?;
+            let read = || {
+                descriptors::receive(
+                    &this.stream,
+                    buffer.initialize_unfilled(),
+                    &mut this.descriptors,
+                )
+            };
+            match this.stream.try_io(Interest::READABLE, read) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return Poll::Ready(read.map(|len| buffer.advance(len))),
+            }
+        }
+    }
+}
+
 /// One end of a connection.
 #[derive(Debug)]
 pub struct Connection {
-    stream: BufReader<UnixStream>,
+    stream: BufReader<Socket>,
     /// The part of the next line that has been read, so that a cancelled `receive` loses nothing.
     line: Vec<u8>,
 }
@@ -66,7 +119,10 @@ pub struct Connection {
 impl Connection {
     pub fn new(stream: UnixStream) -> Self {
         Self {
-            stream: BufReader::new(stream),
+            stream: BufReader::new(Socket {
+                stream,
+                descriptors: Vec::new(),
+            }),
             line: Vec::new(),
         }
     }
@@ -74,14 +130,37 @@ impl Connection {
     pub async fn send(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut line = serde_json::to_vec(value)?;
         line.push(b'\n');
-        self.stream.write_all(&line).await
+        self.stream.get_mut().stream.write_all(&line).await
+    }
+
+    /// Sends both in one call. A read ends at a descriptor, and older releases would take such a short read for the last one.
+    pub(crate) async fn pass(&mut self, message: Passed, descriptor: OwnedFd) -> io::Result<()> {
+        let line = serde_json::to_string(&message)? + "\n";
+        let stream = &self.stream.get_ref().stream;
+        let send = || descriptors::send(stream, line.as_bytes(), &[descriptor.as_fd()]);
+        stream.async_io(Interest::WRITABLE, send).await.map(drop)
     }
 
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        Ok(serde_json::from_slice(&self.receive_line().await?)?)
+    }
+
+    async fn receive_event<C: DeserializeOwned>(&mut self) -> io::Result<Event<C>> {
+        let line = self.receive_line().await?;
+        let Some(descriptor) = self.stream.get_mut().descriptors.pop() else {
+            return Ok(Event::Configuration(serde_json::from_slice(&line)?));
+        };
+        Ok(match serde_json::from_slice(&line)? {
+            Passed::Successor => Event::Successor(Successor(descriptor)),
+            Passed::Connection => Event::Connection(descriptor),
+        })
+    }
+
+    async fn receive_line(&mut self) -> io::Result<Vec<u8>> {
         self.stream.read_until(b'\n', &mut self.line).await?;
         let line = std::mem::take(&mut self.line);
         match line.last() {
-            Some(b'\n') => Ok(serde_json::from_slice(&line)?),
+            Some(b'\n') => Ok(line),
             _ => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
@@ -134,9 +213,20 @@ impl Control {
     /// Like [`Self::next`], but returns `None` when a daemon has closed its connection.
     pub async fn next_or_closed<C: DeserializeOwned>(&mut self) -> io::Result<Option<C>> {
         loop {
+            match self.next_event().await? {
+                Event::Configuration(configuration) => return Ok(Some(configuration)),
+                Event::Closed => return Ok(None),
+                Event::Successor(_) | Event::Connection(_) => {}
+            }
+        }
+    }
+
+    /// Like [`Self::next`], for a process that shares or takes descriptors. Only a configuration needs an answer.
+    pub async fn next_event<C: DeserializeOwned>(&mut self) -> io::Result<Event<C>> {
+        loop {
             let request = async {
                 match &mut self.daemon {
-                    Some(daemon) => daemon.receive().await,
+                    Some(daemon) => daemon.receive_event().await,
                     None => std::future::pending().await,
                 }
             };
@@ -146,15 +236,19 @@ impl Control {
                     let sent = next.send(&Greeting::own()?).await;
                     self.daemon = sent.is_ok().then_some(next);
                 }
-                configuration = request => match configuration {
-                    Ok(configuration) => return Ok(Some(configuration)),
+                event = request => match event {
+                    Ok(event @ Event::Configuration(_)) => return Ok(event),
+                    Ok(event) => {
+                        self.answer(Ok(())).await;
+                        return Ok(event);
+                    }
                     Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                         let error = format!("the process does not know this message: {error}");
                         self.answer::<()>(Err(error)).await;
                     }
                     Err(_) => {
                         self.daemon = None;
-                        return Ok(None);
+                        return Ok(Event::Closed);
                     }
                 }
             }
@@ -200,5 +294,18 @@ mod tests {
         };
         let (configuration, ()) = tokio::join!(control.next::<u32>(), daemon);
         assert_eq!(configuration.unwrap(), 7);
+
+        let (passed, kept) = std::os::unix::net::UnixStream::pair().unwrap();
+        control.daemon = None;
+        let mut process = Connection::new(UnixStream::connect(&socket).await.unwrap());
+        process
+            .pass(Passed::Successor, passed.into())
+            .await
+            .unwrap();
+        let Event::Successor(successor) = control.next_event::<u32>().await.unwrap() else {
+            panic!("the descriptor is lost");
+        };
+        successor.share(&[io::stdin().as_fd()]);
+        assert_eq!(rustix::io::read(kept, &mut [0; 1]), Ok(1));
     }
 }

@@ -13,11 +13,13 @@
 //! This crate does not know what the processes do.
 
 mod control;
+mod descriptors;
 mod memory;
 mod process;
 mod supervisor;
 
-pub use control::{Connection, Control};
+pub use control::{Connection, Control, Event};
+pub use descriptors::{Successor, inherited};
 pub use memory::return_free_memory;
 pub use process::{FileId, block_hangup, command, file_id, predecessor, program, runtime};
 pub use supervisor::Supervisor;

@@ -18,16 +18,21 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use crate::control::{Answer, Connection, Greeting, PROBE, VERSION};
+use crate::control::{Answer, Connection, Greeting, PROBE, Passed, VERSION};
 use crate::process::{PREDECESSOR, command, file_id, program};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const PROBE_EVERY: Duration = Duration::from_secs(4);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Connections that wait to be passed to the process.
+const MAX_CONNECTIONS: usize = 64;
 
 /// A handle to the supervising task. When it is dropped, the task ends, but the process keeps running.
 #[derive(Debug)]
-pub struct Supervisor<C, S>(mpsc::UnboundedSender<Request<C, S>>);
+pub struct Supervisor<C, S> {
+    requests: mpsc::UnboundedSender<Request<C, S>>,
+    connections: mpsc::Sender<OwnedFd>,
+}
 
 #[derive(Debug)]
 struct Request<C, S> {
@@ -65,8 +70,17 @@ where
             process: None,
             outdated: None,
         };
-        tokio::spawn(supervision.run(requests));
-        Self(sender)
+        let (connections, accepted) = mpsc::channel(MAX_CONNECTIONS);
+        tokio::spawn(supervision.run(requests, accepted));
+        Self {
+            requests: sender,
+            connections,
+        }
+    }
+
+    /// Hands a client's connection to the process. It is closed if no process runs, or if too many wait.
+    pub fn pass_connection(&self, connection: OwnedFd) {
+        let _ = self.connections.try_send(connection);
     }
 
     /// Replaces the process's configuration and returns its status. After an error, the former configuration still applies.
@@ -90,7 +104,7 @@ where
             retry,
             done,
         };
-        self.0.send(request).map_err(|_| stopped())?;
+        self.requests.send(request).map_err(|_| stopped())?;
         result.await.map_err(|_| stopped())?
     }
 }
@@ -110,6 +124,7 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
     async fn run<S: Default + DeserializeOwned>(
         mut self,
         mut requests: mpsc::UnboundedReceiver<Request<C, S>>,
+        mut connections: mpsc::Receiver<OwnedFd>,
     ) {
         let name = self.name;
         loop {
@@ -130,6 +145,12 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
                     }
                     // The caller may have stopped waiting.
                     let _ = done.send(result);
+                }
+                Some(connection) = connections.recv() => {
+                    if let Some(process) = &mut self.process {
+                        // The next turn notices a process that has ended.
+                        let _ = process.pass(Passed::Connection, connection).await;
+                    }
                 }
                 () = sleep(PROBE_EVERY), if !idle => self.probe().await,
                 () = ended => {
@@ -159,6 +180,7 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
         let is_known = self.process.is_some();
         let changes = is_known.then(|| (self.changes)(configuration, &self.configuration));
         if self.process.is_none() && self.outdated.is_none() {
+            self.settle_interrupted_upgrade().await?;
             match Process::connect(&self.socket, None).await {
                 Ok(process) if process.is_current()? => self.process = Some(process),
                 Ok(process) => self.outdated = Some(process),
@@ -176,37 +198,83 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             }
             self.process = None;
         }
-        let mut status = S::default();
-        if *configuration != C::default() {
-            let mut process = self.start().await?;
-            let answer = process.configure(configuration).await?;
-            status = answer.map_err(anyhow::Error::msg)?;
-            self.process = Some(process);
+        if *configuration == C::default() {
+            self.stop_outdated().await;
+            return Ok(S::default());
         }
-        if let Some(outdated) = self.outdated.take() {
-            if let Err(error) = outdated.stop(&C::default()).await {
-                warn!(%error, "a {name} process from before the upgrade is still running");
-            }
-            if let Some(process) = &mut self.process {
-                let answer = process.configure(configuration).await?;
-                status = answer.map_err(anyhow::Error::msg)?;
-            }
-        }
+        let mut process = match self.start_successor(configuration).await? {
+            Some(successor) => successor,
+            None => self.start(&self.socket, Stdio::null()).await?,
+        };
+        let answer = process.configure(configuration).await?;
+        let status = answer.map_err(anyhow::Error::msg)?;
+        self.process = Some(process);
         Ok(status)
     }
 
-    async fn start(&self) -> Result<Process> {
+    /// The control socket of a successor until it works. So the next daemon still finds the process in charge.
+    fn next_socket(&self) -> PathBuf {
+        self.socket.with_extension("next")
+    }
+
+    /// Replaces the outdated process, if there is one. That stays in charge if its successor fails.
+    async fn start_successor(&mut self, configuration: &C) -> Result<Option<Process>> {
+        let Some(outdated) = &mut self.outdated else {
+            return Ok(None);
+        };
+        let (former, next) = std::os::unix::net::UnixStream::pair()?;
+        if outdated
+            .pass(Passed::Successor, former.into())
+            .await
+            .is_err()
+        {
+            // It has ended, or its release hangs up at an unknown message.
+            self.outdated = Process::connect(&self.socket, None).await.ok();
+        }
+        let mut successor = self
+            .start(&self.next_socket(), OwnedFd::from(next).into())
+            .await?;
+        if let Err(error) = successor.configure::<IgnoredAny>(configuration).await? {
+            // It would take packets from the sockets that the two share.
+            successor.kill().await?;
+            return Err(anyhow!(error));
+        }
+        self.stop_outdated().await;
+        disk::rename(&self.next_socket(), &self.socket, disk::Survives::Crash)?;
+        Ok(Some(successor))
+    }
+
+    async fn stop_outdated(&mut self) {
+        if let Some(outdated) = self.outdated.take()
+            && let Err(error) = outdated.stop(&C::default()).await
+        {
+            warn!(%error, "a {} process from before the upgrade is still running", self.name);
+        }
+    }
+
+    /// Leaves one process in charge if the last daemon has ended while a successor was starting.
+    async fn settle_interrupted_upgrade(&self) -> io::Result<()> {
+        let Ok(mut successor) = Process::connect(&self.next_socket(), None).await else {
+            return Ok(());
+        };
+        if UnixStream::connect(&self.socket).await.is_ok() {
+            return successor.kill().await;
+        }
+        disk::rename(&self.next_socket(), &self.socket, disk::Survives::Crash)
+    }
+
+    async fn start(&self, socket: &Path, stdout: Stdio) -> Result<Process> {
         let started = async {
             // The file may be left over from a process that has ended.
-            let _ = std::fs::remove_file(&self.socket);
-            let control = OwnedFd::from(UnixListener::bind(&self.socket)?);
+            let _ = std::fs::remove_file(socket);
+            let control = OwnedFd::from(UnixListener::bind(socket)?);
             let predecessor = self.outdated.as_ref().and_then(|process| process.id);
             let child = command(&self.arguments)
                 .envs(predecessor.map(|id| (PREDECESSOR, id.as_raw_nonzero().to_string())))
                 .stdin(control)
-                .stdout(Stdio::null())
+                .stdout(stdout)
                 .spawn()?;
-            Process::connect(&self.socket, child.id()).await
+            Process::connect(socket, child.id()).await
         };
         started.await.context("failed to start the process")
     }
@@ -272,16 +340,27 @@ impl Process {
         if let Ok(answer) = timeout(ANSWER_TIMEOUT, answer).await {
             return answer;
         }
+        warn!(
+            pid = self.id.map(Pid::as_raw_nonzero),
+            "killing a process that does not answer"
+        );
+        self.kill().await?;
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
+    async fn kill(&mut self) -> io::Result<()> {
         if let Some(id) = self.id {
-            warn!(
-                pid = id.as_raw_nonzero(),
-                "killing a process that does not answer"
-            );
             kill_process(id, Signal::KILL)?;
             // The next process needs its ports.
             let _ = timeout(RETRY_AFTER, self.connection.closed()).await;
         }
-        Err(io::ErrorKind::TimedOut.into())
+        Ok(())
+    }
+
+    /// A process that does not know the message closes the descriptor.
+    async fn pass(&mut self, message: Passed, descriptor: OwnedFd) -> io::Result<IgnoredAny> {
+        self.connection.pass(message, descriptor).await?;
+        self.ask(None::<&()>).await
     }
 
     /// Sends a configuration. The inner error is the reason why the process still uses the former one.
@@ -346,6 +425,32 @@ mod tests {
         let mut daemon = Connection::new(accepted.unwrap().0);
         daemon.send(&program().unwrap()).await.unwrap();
         assert_eq!(daemon.receive::<u8>().await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn a_process_whose_successor_fails_is_found_by_the_next_daemon() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("test.sock");
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let (heard, mut messages) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            for _ in 0..2 {
+                let mut daemon = Connection::new(listener.accept().await.unwrap().0);
+                daemon.send(&[1, 2]).await.unwrap();
+                while let Ok(message) = daemon.receive::<serde_json::Value>().await {
+                    heard.send(message).unwrap();
+                    daemon.send(&()).await.unwrap();
+                }
+            }
+        });
+        // With this argument, the test program ends at once.
+        let daemon =
+            || Supervisor::<u8, ()>::start("test", socket.clone(), vec!["--no-such-flag".into()]);
+        daemon().configure(7).await.unwrap_err();
+        assert_eq!(messages.try_recv().unwrap(), "Successor");
+        assert!(messages.is_empty());
+        daemon().configure(0).await.unwrap();
+        assert_eq!(messages.try_recv().unwrap(), 0);
     }
 
     #[tokio::test(start_paused = true)]
