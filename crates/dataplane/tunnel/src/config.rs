@@ -9,6 +9,7 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroize as _;
 
 use crate::host_key::{HostKey, PublicKey};
 
@@ -30,7 +31,7 @@ pub struct Config {
 impl Config {
     pub(crate) fn swarm(&self) -> Option<&Swarm> {
         match &self.framing {
-            Framing::Swarm(swarm) => Some(swarm),
+            Framing::Swarm(swarm) | Framing::Mesh(Mesh { hosts: swarm, .. }) => Some(swarm),
             _ => None,
         }
     }
@@ -57,22 +58,17 @@ pub struct Plain {
     pub routes: BTreeMap<Ipv4Net, SocketAddr>,
 }
 
-/// Encrypted packets between hosts that have virtual addresses: ESP in UDP (RFC 4303, 3948), with AES-GCM.
-///
-/// Each host has an address, which is the source of all its packets. A packet for an address that no peer has is dropped.
+/// As a [`Swarm`], but the daemon has the TCP port, and passes the tunnel's connections on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Mesh {
-    /// This host's virtual address. Those of all hosts are from one /16.
-    pub address: Ipv4Addr,
-    /// A file that says which packet numbers have been used, so that none is used twice under a key. It has to survive a reboot
-    /// as long as the keys do.
-    pub counter: PathBuf,
-    /// TCP port of the TLS connections between the daemons. See [`KeyKind::Bootstrap`].
-    pub control_port: u16,
-    pub peers: Vec<Peer>,
+    pub hosts: Swarm,
+    /// A key that follows from the password. Hosts with another one exchange nothing.
+    pub password: SwarmKey,
+    /// All other hosts with the keys of mesh protocol 2, while any host needs that.
+    pub older: Vec<Peer>,
 }
 
-/// Another host.
+/// Another host in mesh protocol 2.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Peer {
     /// Its virtual address.
@@ -120,7 +116,7 @@ pub enum KeyKind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Overlay {
     pub address: Ipv4Addr,
-    /// As in [`Mesh`].
+    /// As in [`Swarm`], but nothing is sent without it.
     pub counter: PathBuf,
     /// The first encrypts, all decrypt.
     pub keys: Vec<SwarmKey>,
@@ -129,8 +125,8 @@ pub struct Overlay {
     pub port: u16,
 }
 
-/// Encrypted packets between the nodes of a swarm, wherever they are: as in a [`Mesh`], but the
-/// process agrees on keys and exchanges addresses itself, and only with the peers that it needs.
+/// ESP in UDP (RFC 4303, 3948) between hosts with virtual addresses, wherever they are. The process
+/// agrees on keys and exchanges addresses itself, and only with the peers that it needs.
 ///
 /// With the unspecified IPv6 address in [`Config::listen`], both families are used, or only IPv4
 /// on a host without IPv6. A packet that is too long for its path is sent in fragments.
@@ -139,17 +135,36 @@ pub struct Swarm {
     /// This node's virtual address. Those of all nodes are from one /16.
     pub address: Ipv4Addr,
     pub key: HostKey,
-    /// As in [`Mesh`].
+    /// A file that says which packet numbers have been used.
     pub counter: PathBuf,
     /// The port at which nodes accept TCP connections from those whose UDP is blocked.
     pub tcp_port: u16,
-    /// This node listens at that port.
+    /// This node takes packets from anywhere, and connections at that port.
     pub accepts_tcp: bool,
     /// As in [`SwarmPeer`]. With `None`, this node relays nothing.
     pub relay_rank: Option<u32>,
     pub peers: Vec<SwarmPeer>,
     /// Peers to which the best path is found and kept even without traffic.
     pub probed: BTreeSet<Ipv4Addr>,
+    /// Interfaces over which no UDP path leads. A name may end in `*`.
+    pub excluded_interfaces: Vec<String>,
+}
+
+impl Swarm {
+    /// A node without peers, which relays nothing.
+    pub fn alone(address: Ipv4Addr, key: HostKey, counter: PathBuf, tcp_port: u16) -> Self {
+        Self {
+            address,
+            key,
+            counter,
+            tcp_port,
+            accepts_tcp: false,
+            relay_rank: None,
+            peers: Vec::new(),
+            probed: BTreeSet::new(),
+            excluded_interfaces: Vec::new(),
+        }
+    }
 }
 
 /// Another node of a swarm.
@@ -161,8 +176,8 @@ pub struct SwarmPeer {
     /// Where it might receive UDP. TCP goes to the same IP addresses.
     pub endpoints: BTreeSet<SocketAddr>,
     pub accepts_tcp: bool,
-    /// `None` if it does not relay. Each node keeps in touch with the first relays that answer it,
-    /// by rank and then by address. So all nodes must be given the same ranks.
+    /// `None` if it does not relay. Each node keeps in touch with the first relays that accept TCP and answer it,
+    /// by rank and then by address. So all nodes must be given the same ranks. The other relays are a last resort.
     pub relay_rank: Option<u32>,
 }
 
@@ -208,6 +223,7 @@ pub enum NotDirect {
     PeerSymmetricNat,
     NoHairpin,
     NoAnswer,
+    PoorPath,
 }
 
 impl fmt::Display for NotDirect {
@@ -221,6 +237,7 @@ impl fmt::Display for NotDirect {
             Self::SymmetricNat => "this node is behind a NAT that changes ports",
             Self::PeerSymmetricNat => "the other node is behind a NAT that changes ports",
             Self::NoHairpin => "both nodes are behind one NAT without hairpinning",
+            Self::PoorPath => "the direct path is slow or loses packets",
             Self::NoAnswer => "no address of the other node answers over UDP",
         })
     }
@@ -230,7 +247,7 @@ impl fmt::Display for NotDirect {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DockerEsp {
     pub address: Ipv4Addr,
-    /// As in [`Mesh`].
+    /// As in [`Swarm`], but nothing is sent without it.
     pub counter: PathBuf,
     /// The first encrypts, all decrypt.
     pub keys: Vec<SwarmKey>,
@@ -246,8 +263,8 @@ pub enum SpiHash {
     FourBytes,
 }
 
-/// A key that all nodes of a swarm have.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A key that all hosts have.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwarmKey {
     /// Identifies it among the swarm's keys.
     pub tag: u32,
@@ -301,6 +318,12 @@ impl SwarmKey {
     }
 }
 
+impl Drop for SwarmKey {
+    fn drop(&mut self) {
+        self.secret.zeroize();
+    }
+}
+
 impl fmt::Debug for SwarmKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SwarmKey({})", self.tag)
@@ -343,6 +366,12 @@ impl Association {
     }
 }
 
+impl Drop for Association {
+    fn drop(&mut self) {
+        self.key.zeroize();
+    }
+}
+
 impl fmt::Debug for Association {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Association({:#010x})", self.spi)
@@ -355,6 +384,11 @@ pub struct Status {
     /// The key that encrypts, in an [`Overlay`].
     pub key: Option<KeyStatus>,
     pub peers: Vec<PeerStatus>,
+    /// The peers of [`Mesh::older`].
+    #[serde(default)]
+    pub older: Vec<PeerStatus>,
+    /// Why the TCP port is not open. The rest of the tunnel works without it.
+    pub tcp_error: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

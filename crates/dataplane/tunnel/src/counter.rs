@@ -1,8 +1,8 @@
 //! Counters that never repeat, whatever crashes.
 //!
-//! An AES-GCM key must never encrypt two packets with the same nonce. So packets are numbered by time: each key starts at the
-//! nanoseconds since 1970, and as nobody sends a packet each nanosecond, a later start is always ahead of an earlier one.
-//! Clocks can go back, so a file says up to which time numbers may have been used. It is written before they are.
+//! An AES-GCM key must never encrypt two packets with the same nonce. So a process starts at the nanoseconds since 1970, and as
+//! nobody sends a packet each nanosecond, a later start is ahead of an earlier one. Clocks can go back, so a file says up to which
+//! number packets may have been sent. It is written at the start, and then once in 300 billion packets, on a thread of its own.
 //!
 //! A copy of a host reads the same file. So each start leaves out a random part of the numbers: until one of the two hosts gives way,
 //! they use different ones.
@@ -14,27 +14,52 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, Result, bail};
 use rustix::fs::{FlockOperation, flock};
 
-/// How far ahead numbers are reserved. They are reserved again when half of it has passed.
-const RESERVED: Duration = Duration::from_secs(600);
+/// How many numbers are reserved. More are reserved when half of them are used.
+const RESERVED: u64 = 600_000_000_000;
+/// More packets than are sent while the configuration changes.
+const MARGIN: u64 = 1 << 16;
 const FORMAT: u32 = 1;
 const MAX_FILE: u64 = 4096;
 
 #[derive(Debug)]
 pub struct Counters {
-    file: File,
-    start: u64,
-    started: Instant,
+    file: Option<File>,
+    /// It stays ahead of all numbers that were used.
+    ahead: AtomicU64,
     /// Numbers from here on must not be used yet.
     end: AtomicU64,
+    is_reserving: AtomicBool,
 }
 
 impl Counters {
+    /// For packets that have random bits in their nonces, and keys that end with the process or carry few of them. The file only
+    /// spares the peers the second that it takes to follow numbers that have gone back.
+    pub fn without_limit(path: &Path) -> Result<Self> {
+        let start = match Self::open(path) {
+            Ok(stored) => stored.unused(),
+            Err(error) => {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot store packet numbers: going on without"
+                );
+                clock()? + left_out()?
+            }
+        };
+        Ok(Self {
+            file: None,
+            ahead: start.into(),
+            end: u64::MAX.into(),
+            is_reserving: false.into(),
+        })
+    }
+
     pub fn open(path: &Path) -> Result<Self> {
         let options = { File::options() }
             .read(true)
@@ -45,61 +70,68 @@ impl Counters {
             .open(path)
             .and_then(|file| disk::sync_parent(path).map(|()| file));
         let file = options.with_context(|| format!("cannot open {}", path.display()))?;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-        let mut random = [0; 8];
-        // aws-lc would first measure the processor's jitter, for so long on a slow host that the
-        // daemon takes this process for hung.
-        getrandom::fill(&mut random).context("cannot read random bytes")?;
-        // Up to a minute.
-        let left_out = u64::from_le_bytes(random) >> 28;
-        let mut counters = Self {
-            file,
-            start: nanoseconds(now) + left_out,
-            started: Instant::now(),
-            end: AtomicU64::new(0),
+        let left_out = left_out()?;
+        let counters = Self {
+            file: Some(file),
+            ahead: (clock()? + left_out).into(),
+            end: 0.into(),
+            is_reserving: false.into(),
         };
         let used = counters
             .reserve()
             .with_context(|| format!("cannot use {}", path.display()))?;
-        if used > counters.start {
-            counters.start = used + left_out;
+        if used > counters.unused() {
+            counters.ahead.store(used + left_out, Ordering::Relaxed);
             counters.reserve()?;
         }
         Ok(counters)
     }
 
     /// A number that is higher than all that were used for any key.
-    pub fn now(&self) -> u64 {
-        self.start + nanoseconds(self.started.elapsed())
+    pub fn unused(&self) -> u64 {
+        self.ahead.load(Ordering::Relaxed)
     }
 
-    pub fn may_use(&self, number: u64) -> bool {
+    /// Notes that a number is about to be used. Returns whether it may be.
+    pub fn claim(&self, number: u64) -> bool {
+        if number + MARGIN > self.unused() {
+            self.ahead.fetch_max(number + 2 * MARGIN, Ordering::Relaxed);
+        }
         number < self.end.load(Ordering::Relaxed)
     }
 
-    /// Must be called about once a second. Without it, no more packets are encrypted after some minutes.
-    pub fn keep_reserved(&self) {
-        if !self.may_use(self.now() + nanoseconds(RESERVED / 2))
-            && let Err(error) = self.reserve()
-        {
-            tracing::error!(
-                error = format!("{error:#}"),
-                "cannot reserve packet numbers: the tunnel will stop sending within minutes"
-            );
+    /// Must be called now and then. It never waits for the disk.
+    pub fn keep_reserved(self: &Arc<Self>) {
+        let is_due = self.unused() + RESERVED / 2 >= self.end.load(Ordering::Relaxed);
+        if !is_due || self.is_reserving.swap(true, Ordering::Acquire) {
+            return;
+        }
+        let this = self.clone();
+        let reserve = move || {
+            if let Err(error) = this.reserve() {
+                tracing::error!(
+                    error = format!("{error:#}"),
+                    "cannot reserve packet numbers: the tunnel stops sending when they are used up"
+                );
+            }
+            this.is_reserving.store(false, Ordering::Release);
+        };
+        if std::thread::Builder::new().spawn(reserve).is_err() {
+            self.is_reserving.store(false, Ordering::Release);
         }
     }
 
     /// Returns the former contents of the file.
     fn reserve(&self) -> Result<u64> {
+        let file = self.file.as_ref().context("there is no file")?;
         // During an upgrade, two processes use the file.
-        flock(&self.file, FlockOperation::LockExclusive)?;
-        let reserved = self.write();
-        flock(&self.file, FlockOperation::Unlock)?;
+        flock(file, FlockOperation::LockExclusive)?;
+        let reserved = self.write(file);
+        flock(file, FlockOperation::Unlock)?;
         reserved
     }
 
-    fn write(&self) -> Result<u64> {
-        let mut file = &self.file;
+    fn write(&self, mut file: &File) -> Result<u64> {
         let mut text = String::new();
         file.rewind()?;
         file.take(MAX_FILE).read_to_string(&mut text)?;
@@ -122,7 +154,7 @@ impl Counters {
                 }
             },
         };
-        let end = self.now() + nanoseconds(RESERVED);
+        let end = self.unused() + RESERVED;
         file.rewind()?;
         // Of a constant length, so that nothing remains of the former number.
         file.write_all(format!("{:020}\n", end.max(used)).as_bytes())?;
@@ -132,8 +164,15 @@ impl Counters {
     }
 }
 
-fn nanoseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX / 2)
+fn clock() -> Result<u64> {
+    Ok(UNIX_EPOCH.elapsed()?.as_nanos().try_into()?)
+}
+
+/// Up to a minute's numbers.
+fn left_out() -> Result<u64> {
+    // aws-lc would first measure the processor's jitter, for so long on a slow host that the
+    // daemon takes this process for hung.
+    Ok(getrandom::u64().context("cannot read random bytes")? >> 28)
 }
 
 #[cfg(test)]
@@ -146,15 +185,15 @@ mod tests {
         let path = dir.path().join("counter");
         let first = Counters::open(&path).unwrap();
         let used = first.end.load(Ordering::Relaxed) - 1;
-        assert!(first.may_use(used) && !first.may_use(used + 1));
+        assert!(first.claim(used) && !first.claim(used + 1));
         // As if all that was reserved had been used at once.
         let second = Counters::open(&path).unwrap();
-        assert!(second.now() > used);
-        assert!(second.may_use(second.now()));
+        assert!(second.unused() > used);
+        assert!(second.claim(second.unused()));
         // The first process still runs, and reserves more.
         first.reserve().unwrap();
         let third = Counters::open(&path).unwrap();
-        assert!(third.now() >= second.end.load(Ordering::Relaxed));
+        assert!(third.unused() >= second.end.load(Ordering::Relaxed));
     }
 
     #[test]
@@ -170,10 +209,31 @@ mod tests {
             );
             opened
         };
-        assert!(with("").unwrap().now() >= 1 << 61);
-        assert!(with("format 1\nboots 7\n").unwrap().now() >= 1 << 61);
+        assert!(with("").unwrap().unused() >= 1 << 61);
+        assert!(with("format 1\nboots 7\n").unwrap().unused() >= 1 << 61);
         let error = with("format 2\n").unwrap_err();
         assert!(format!("{error:#}").contains("it has format 2"));
+    }
+
+    #[test]
+    fn packets_wait_for_no_disk() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let counters = Arc::new(Counters::open(file.path()).unwrap());
+        let last = counters.unused() + RESERVED - 1;
+        // The lock stalls the next write.
+        flock(&file, FlockOperation::LockExclusive).unwrap();
+        assert!(counters.claim(last - 1));
+        counters.keep_reserved();
+        assert!(counters.claim(last) && !counters.claim(last + 1));
+        assert!(counters.unused() > last);
+        flock(&file, FlockOperation::Unlock).unwrap();
+        assert!((0..3000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            counters.claim(last + 1)
+        }));
+
+        let unstored = Counters::without_limit(&file.path().join("no folder")).unwrap();
+        assert!(unstored.claim(unstored.unused() + 2 * RESERVED));
     }
 
     #[test]

@@ -5,14 +5,13 @@ use std::fmt;
 use anyhow::{Context as _, Result, anyhow};
 use aws_lc_rs::agreement::{self, X25519};
 use serde::{Deserialize, Serialize};
-
-use crate::sys::erase;
+use zeroize::{Zeroize as _, Zeroizing};
 
 pub type PublicKey = [u8; 32];
 
 /// A host's private X25519 key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostKey([u8; 32]);
+pub struct HostKey(pub(crate) [u8; 32]);
 
 impl HostKey {
     pub fn generate() -> Result<Self> {
@@ -30,10 +29,10 @@ impl HostKey {
     }
 
     /// The secret that this host shares with the owner of a public key.
-    pub fn agree(&self, other: &PublicKey) -> Result<[u8; 32]> {
+    pub fn agree(&self, other: &PublicKey) -> Result<Zeroizing<[u8; 32]>> {
         let other = agreement::UnparsedPublicKey::new(&X25519, other);
         let shared = agreement::agree(&self.private()?, other, (), |shared| {
-            shared.try_into().map_err(drop)
+            shared.try_into().map(Zeroizing::new).map_err(drop)
         });
         shared.map_err(|()| anyhow!("unusable public key"))
     }
@@ -47,7 +46,7 @@ impl From<[u8; 32]> for HostKey {
 
 impl Drop for HostKey {
     fn drop(&mut self) {
-        erase(&mut self.0);
+        self.0.zeroize();
     }
 }
 

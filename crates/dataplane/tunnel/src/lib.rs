@@ -22,7 +22,8 @@
 //! | `esp_udp/`, `docker_esp/`, `plain.rs` | framings: ESP in UDP, Docker's ESP, flannel's `udp` |
 //! | `esp.rs`, `replay.rs`, `keys.rs` | AES-GCM, replay protection, keys |
 //! | `endpoints/`, `relays.rs` | the paths to a peer: keepalives, roaming, the choice of relays |
-//! | `esp_udp/swarm/` | what a swarm adds: home relays, and the messages between the tunnels |
+//! | `esp_udp/swarm/` | the protocol of `docs/tunnel-protocol.md`: home relays, and the messages between the tunnels |
+//! | `esp_udp/older_mesh.rs` | a mesh with hosts of 0.3.0 or 0.4.0 |
 //! | `member/` | its cores: Noise handshake, sessions, hole punching, path MTU |
 //! | `fragment.rs` | fits packets into the path MTU |
 //! | `wire.rs`, `udp.rs`, `tcp.rs` | the network, which tests replace by a simulation |
@@ -79,6 +80,7 @@ pub use config::{
     SwarmPeer,
 };
 pub use host_key::{HostKey, PublicKey};
+pub use local::{is_private, public_addresses};
 pub use process::serve;
 pub use spi_probe::probe_spi_hashes;
 

@@ -16,18 +16,28 @@ pub struct Local {
     pub addresses: Vec<IpNet>,
     /// The largest MTU of their interfaces.
     pub mtu: u32,
+    /// The addresses of the interfaces that the user has excluded.
+    pub excluded: Vec<IpAddr>,
 }
 
 impl Local {
-    pub fn read() -> io::Result<Self> {
-        Ok(Self::of(&netstate::host_interfaces()?))
+    pub fn read(excluded: &[String]) -> io::Result<Self> {
+        Ok(Self::of(&netstate::host_interfaces()?, excluded))
     }
 
-    fn of(interfaces: &[HostInterface]) -> Self {
+    fn of(interfaces: &[HostInterface], excluded: &[String]) -> Self {
         let mut local = Self::default();
         for interface in interfaces.iter().filter(|interface| !is_inner(interface)) {
+            let is_excluded = excluded
+                .iter()
+                .any(|pattern| match pattern.strip_suffix('*') {
+                    Some(start) => interface.name.starts_with(start),
+                    None => interface.name == *pattern,
+                });
             for address in &interface.addresses {
-                if !address.is_deprecated && is_underlay(address.prefix.addr()) {
+                if is_excluded {
+                    local.excluded.push(address.prefix.addr());
+                } else if !address.is_deprecated && is_underlay(address.prefix.addr()) {
                     local.addresses.push(address.prefix);
                     local.mtu = local.mtu.max(interface.mtu);
                 }
@@ -42,12 +52,27 @@ impl Local {
 
     /// Whether the address is another host's, private, and in a subnet of this host.
     pub fn is_lan(&self, address: IpAddr) -> bool {
-        let is_private = match address {
-            // The second range is 100.64.0.0/10.
-            IpAddr::V4(v4) => v4.is_private() || v4.to_bits() >> 22 == 0x191,
-            IpAddr::V6(v6) => v6.is_unique_local(),
-        };
-        is_private && !self.has(address) && self.addresses.iter().any(|own| own.contains(&address))
+        is_private(address)
+            && !self.has(address)
+            && self.addresses.iter().any(|own| own.contains(&address))
+    }
+}
+
+/// Lists this host's public addresses, except those of `excluded` interfaces.
+pub fn public_addresses(excluded: &[String]) -> io::Result<Vec<IpAddr>> {
+    let own = Local::read(excluded)?.addresses;
+    Ok(own
+        .iter()
+        .map(IpNet::addr)
+        .filter(|ip| !is_private(*ip))
+        .collect())
+}
+
+pub fn is_private(address: IpAddr) -> bool {
+    match address {
+        // The second range is 100.64.0.0/10.
+        IpAddr::V4(v4) => v4.is_private() || v4.to_bits() >> 22 == 0x191,
+        IpAddr::V6(v6) => v6.is_unique_local(),
     }
 }
 
@@ -78,6 +103,8 @@ mod tests {
     fn addresses_of_container_bridges_and_of_the_tunnel_are_left_out() {
         let interfaces = [
             ("br-lan", "uplink", "192.168.1.2/24"),
+            ("zt7", "", "10.147.0.1/24"),
+            ("wg0", "", "10.8.0.1/24"),
             ("eth1", "", "fe80::1/64"),
             ("lo", "", "127.0.0.1/8"),
             ("docker_gwbridge", "", "172.18.0.1/16"),
@@ -95,7 +122,7 @@ mod tests {
             ..HostInterface::default()
         });
         assert_eq!(
-            Local::of(&interfaces).addresses,
+            Local::of(&interfaces, &["zt*".into(), "wg0".into(), "br".into()]).addresses,
             [interfaces[0].addresses[0].prefix]
         );
     }

@@ -107,7 +107,7 @@ impl Peer {
     /// `former` is the same peer before a change of the configuration.
     pub fn new(config: &PeerConfig, former: Option<&Self>, counters: &Counters) -> Result<Self> {
         let new = || {
-            let first = counters.now();
+            let first = counters.unused();
             Arc::new(State {
                 first,
                 next: first.into(),
@@ -152,7 +152,7 @@ impl Peer {
     /// Takes the number for the next packet. Returns `None` if it must not be used yet.
     pub fn next_number(&self, counters: &Counters) -> Option<u64> {
         let number = self.state.next.fetch_add(1, Ordering::Relaxed);
-        counters.may_use(number).then_some(number)
+        counters.claim(number).then_some(number)
     }
 
     /// Notes an authentic packet. Returns whether it is new; otherwise only messages between
@@ -228,6 +228,11 @@ impl Peer {
     /// Counts a packet that was dropped.
     pub fn count_dropped(&self, reason: Reason) {
         add(&self.state.dropped[reason as usize], 1);
+    }
+
+    /// The bytes in both directions.
+    pub fn bytes(&self) -> u64 {
+        self.state.sent_bytes.load(Ordering::Relaxed) + lock(&self.state.received).bytes
     }
 
     pub fn count_sent(&self, bytes: usize) {

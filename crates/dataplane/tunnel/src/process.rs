@@ -1,22 +1,22 @@
 //! The process: receives configurations from the daemon and runs the tunnel.
 
 use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use arc_swap::ArcSwap;
-use rustix::process::Pid;
-use sidecar::Control;
+use sidecar::{Control, Event};
 use socket2::Type;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::config::{self, Config, Status};
 use crate::esp_udp::{HANDOVER, TICK};
 use crate::framing::Framing;
-use crate::handover::inherit;
+use crate::handover::Inherited;
 use crate::pump::Pump;
 use crate::sockets::{Sockets, Sources};
 use crate::swarm_host::{self, SwarmHost};
@@ -44,7 +44,7 @@ pub fn serve() -> Result<()> {
         let mut control = Control::from_stdin()?;
         rustix::thread::set_name(c"pontoon-tunnel")?;
         let mut tunnel: Option<Tunnel> = None;
-        let mut predecessor = sidecar::predecessor();
+        let mut predecessor = sidecar::inherited();
         let mut next_poll = Instant::now();
         let (failed, mut failures) = mpsc::unbounded_channel();
         loop {
@@ -53,14 +53,19 @@ pub fn serve() -> Result<()> {
                 None => Instant::now() + IDLE_TIMEOUT,
             };
             tokio::select! {
-                config = control.next::<Option<Config>>() => {
-                    let result = configure(&mut tunnel, config?, predecessor.take(), &failed);
-                    next_poll = Instant::now();
-                    if tunnel.as_ref().is_some_and(|tunnel| tunnel.pumps.is_empty()) {
-                        next_poll += PREDECESSOR_TIMEOUT;
+                event = control.next_event::<Option<Config>>() => match (event?, &tunnel) {
+                    (Event::Configuration(config), _) => {
+                        let result = configure(&mut tunnel, config, predecessor.take(), &failed);
+                        next_poll = Instant::now();
+                        if tunnel.as_ref().is_some_and(|tunnel| tunnel.pumps.is_empty()) {
+                            next_poll += PREDECESSOR_TIMEOUT;
+                        }
+                        control.answer(result.map_err(|error| format!("{error:#}"))).await;
                     }
-                    control.answer(result.map_err(|error| format!("{error:#}"))).await;
-                }
+                    (Event::Successor(next), Some(tunnel)) => next.share(&tunnel.descriptors()),
+                    (Event::Connection(connection), Some(tunnel)) => tunnel.adopt(connection),
+                    _ => {}
+                },
                 // The daemon starts another process.
                 Some(error) = failures.recv() => {
                     return Err(error).context("the tunnel has stopped moving packets");
@@ -97,7 +102,7 @@ struct Tunnel {
 fn configure(
     tunnel: &mut Option<Tunnel>,
     config: Option<Config>,
-    predecessor: Option<Pid>,
+    predecessor: Option<Vec<OwnedFd>>,
     failed: &UnboundedSender<io::Error>,
 ) -> Result<Status> {
     let Some(mut config) = config else {
@@ -116,13 +121,14 @@ fn configure(
     {
         running.set_framing(&config.framing)?;
     }
+    let has_predecessor = predecessor.is_some();
+    let former_tcp_port = tunnel
+        .as_ref()
+        .and_then(|running| running.swarm_host.as_ref()?.tcp_port());
     match tunnel {
         Some(running) if running.has_same_ends(&config) => {
             running.set_framing(&config.framing)?;
             running.start_pumps(failed)?;
-            if let (Some(host), Some(swarm)) = (&mut running.swarm_host, config.swarm()) {
-                host.listen(config.listen, swarm, false)?;
-            }
         }
         _ => {
             let mut next = Tunnel::open(config, tunnel.as_ref(), predecessor)?;
@@ -134,13 +140,42 @@ fn configure(
             *tunnel = Some(next);
         }
     }
-    let status = tunnel.as_ref().map(|tunnel| tunnel.framing.load().status());
-    Ok(status.unwrap_or_default())
+    let running = tunnel.as_mut().context("no tunnel")?;
+    let mut status = running.framing.load().status();
+    if let (Some(host), config::Framing::Swarm(swarm)) =
+        (&mut running.swarm_host, &running.config.framing)
+    {
+        let is_ours = has_predecessor || former_tcp_port == Some(swarm.tcp_port);
+        let listening = host.listen(running.config.listen, swarm, is_ours);
+        status.tcp_error = listening.err().map(|error| format!("{error:#}"));
+    }
+    Ok(status)
 }
 
 impl Tunnel {
-    fn open(config: Config, running: Option<&Self>, predecessor: Option<Pid>) -> Result<Self> {
-        let swarm_host = Self::open_swarm_host(&config, running, predecessor)?;
+    fn open(
+        config: Config,
+        running: Option<&Self>,
+        predecessor: Option<Vec<OwnedFd>>,
+    ) -> Result<Self> {
+        let mut inherited = Inherited::default();
+        let mut swarm_host = None;
+        let is_successor = predecessor.is_some() && config.swarm().is_some();
+        if config.swarm().is_some() {
+            let port = config.listen.port();
+            if let Some(descriptors) = predecessor {
+                inherited = Inherited::pick(descriptors, &config);
+            } else if running.is_none_or(|running| running.config.listen.port() != port) {
+                // This fails if another program has the port, even one that would share it.
+                let bound = sys::bind(config.listen, Type::DGRAM, false);
+                bound.with_context(|| format!("cannot listen on UDP port {port}"))?;
+            }
+            swarm_host = Some(SwarmHost::new(inherited.state)?);
+        }
+        let inherited = inherited.ends;
+        if is_successor && inherited.is_empty() {
+            warn!("the former tunnel process has another device or port: some packets may be lost");
+        }
         let former = running.map(|running| running.framing.load_full());
         let former = former.as_deref();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -150,18 +185,6 @@ impl Tunnel {
             _ => (Udp::bind, cores.min(MAX_QUEUES)),
         };
         let framing = Arc::new(ArcSwap::from_pointee(Framing::new(&config, former)?));
-        let predecessor = match config.framing {
-            config::Framing::Mesh(_) | config::Framing::Swarm(_) => predecessor,
-            _ => None,
-        };
-        let inherited = match predecessor.map(|process| inherit(process, &config)) {
-            Some(Ok(ends)) => ends,
-            Some(Err(error)) => {
-                warn!(%error, "cannot take over from the former tunnel process: some packets may be lost");
-                Vec::new()
-            }
-            None => Vec::new(),
-        };
         let queues = if inherited.is_empty() {
             queues
         } else {
@@ -180,7 +203,7 @@ impl Tunnel {
             let udp =
                 udp.with_context(|| format!("cannot receive packets at {}", config.listen))?;
             if config.swarm().is_some() {
-                udp.forbid_fragments()?;
+                udp.allow_fragments(framing.load().needs_fragments())?;
                 udp.report_destinations()?;
             }
             Ok((tun, udp))
@@ -188,7 +211,7 @@ impl Tunnel {
         Ok(Self {
             ends: ends.collect::<Result<_>>()?,
             pumps: Vec::new(),
-            is_successor: predecessor.is_some(),
+            is_successor,
             started: Instant::now(),
             swarm_host,
             out: Outgoing::new(),
@@ -197,27 +220,21 @@ impl Tunnel {
         })
     }
 
-    /// Fails if another program has one of a swarm's ports, even one that would share it.
-    fn open_swarm_host(
-        config: &Config,
-        running: Option<&Self>,
-        predecessor: Option<Pid>,
-    ) -> Result<Option<SwarmHost>> {
-        let Some(swarm) = config.swarm() else {
-            return Ok(None);
-        };
-        let port = config.listen.port();
-        if predecessor.is_none()
-            && running.is_none_or(|running| running.config.listen.port() != port)
+    fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
+        let state = self.swarm_host.as_ref().map(|host| host.state.as_fd());
+        self.pumps
+            .iter()
+            .flat_map(Pump::descriptors)
+            .chain(state)
+            .collect()
+    }
+
+    fn adopt(&self, connection: OwnedFd) {
+        if let Some(host) = &self.swarm_host
+            && let Err(error) = host.tcp.adopt(connection.into())
         {
-            let bound = sys::bind(config.listen, Type::DGRAM, false);
-            bound.with_context(|| format!("cannot listen on UDP port {port}"))?;
+            debug!(%error, "failed to take a TCP connection from the daemon");
         }
-        let tcp_port = running.and_then(|running| running.swarm_host.as_ref()?.tcp_port());
-        let is_ours = predecessor.is_some() || tcp_port == Some(swarm.tcp_port);
-        let mut host = SwarmHost::new(predecessor)?;
-        host.listen(config.listen, swarm, is_ours)?;
-        Ok(Some(host))
     }
 
     fn set_framing(&mut self, framing: &config::Framing) -> Result<()> {
@@ -225,6 +242,17 @@ impl Tunnel {
             let mut config = self.config.clone();
             config.framing = framing.clone();
             let framing = Framing::new(&config, Some(&self.framing.load()))?;
+            if framing.needs_fragments() != self.framing.load().needs_fragments() {
+                // Probes that were fragmented have measured nothing.
+                if let Some(swarm) = framing.swarm() {
+                    swarm.forget_mtus();
+                }
+                for pump in &self.pumps {
+                    pump.sockets()
+                        .udp
+                        .allow_fragments(framing.needs_fragments())?;
+                }
+            }
             self.framing.store(Arc::new(framing));
             // Connections to a former port would hide that the new one cannot be reached.
             let tcp_port = |config: &Config| config.swarm().map(|swarm| swarm.tcp_port);
@@ -251,8 +279,8 @@ impl Tunnel {
             return Ok(());
         }
         self.started = Instant::now();
-        if let (true, Framing::EspUdp(esp)) = (self.is_successor, &**self.framing.load()) {
-            esp.begin_handover(self.started.into_std());
+        if self.is_successor {
+            self.framing.load().begin_handover(self.started.into_std());
         }
         if let (Some(host), Some(swarm)) = (&mut self.swarm_host, self.framing.load().swarm()) {
             host.update_addresses(swarm);
@@ -340,6 +368,7 @@ mod tests {
                 relay_rank: None,
                 peers,
                 probed: [].into(),
+                excluded_interfaces: Vec::new(),
             }),
         };
         for listen in [any_port, udp.local_addr().unwrap()] {
@@ -366,8 +395,15 @@ mod tests {
             // The error stays for as long as the port is taken.
             for _ in 0..2 {
                 let next = config(listen, true, Vec::new());
-                let error = configure(&mut tunnel, Some(next), None, &failed).unwrap_err();
-                assert!(error.to_string().starts_with("cannot listen on"));
+                match configure(&mut tunnel, Some(next), None, &failed) {
+                    Ok(status) => assert!(
+                        status
+                            .tcp_error
+                            .unwrap()
+                            .starts_with("cannot listen on TCP")
+                    ),
+                    Err(error) => assert!(error.to_string().starts_with("cannot listen on UDP")),
+                }
                 assert_eq!(framing.load().status().peers, []);
             }
         }

@@ -4,7 +4,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -66,6 +66,11 @@ impl Pump {
             ends,
             thread: Some(thread),
         })
+    }
+
+    /// Its queue of the device, and its UDP socket.
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.ends.tun.as_fd(), self.ends.sockets.udp.as_fd()]
     }
 
     pub fn sockets(&self) -> &Sockets {

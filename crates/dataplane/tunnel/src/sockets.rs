@@ -20,7 +20,7 @@ pub type Sources = Arc<Mutex<BTreeMap<SocketAddr, (IpAddr, Instant)>>>;
 
 pub struct Sockets {
     pub udp: Udp,
-    /// Only in a swarm. All pumps share it.
+    /// Only in a swarm or a mesh. All pumps share it.
     pub tcp: Option<Arc<Tcp>>,
     pub sources: Sources,
 }

@@ -2,21 +2,22 @@
 //! a place to leave its state for a successor.
 
 use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::io::{Read as _, Seek as _, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use rustix::process::{Pid, Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
 use tracing::{debug, warn};
+use zeroize::Zeroizing;
 
 use crate::config;
 use crate::esp_udp::Swarm;
 use crate::handover;
 use crate::local::Local;
-use crate::sys::{bind, erase};
+use crate::sys::bind;
 use crate::tcp::{Listener, Tcp};
 
 /// A lost address is noticed after the first time, and an added one after the second. Listing the
@@ -27,14 +28,14 @@ const LIST_ADDRESSES: Duration = Duration::from_secs(10);
 pub struct SwarmHost {
     pub tcp: Arc<Tcp>,
     listener: Option<Listener>,
-    state: File,
+    pub state: File,
     former_state: Option<File>,
     next_check: Instant,
     next_listing: Instant,
 }
 
 impl SwarmHost {
-    pub fn new(predecessor: Option<Pid>) -> Result<Self> {
+    pub fn new(former_state: Option<File>) -> Result<Self> {
         // A relay may have a connection from each node.
         let mut files = getrlimit(Resource::Nofile);
         files.current = files.maximum;
@@ -43,7 +44,7 @@ impl SwarmHost {
             tcp: Tcp::new()?,
             listener: None,
             state: handover::create_state()?,
-            former_state: predecessor.and_then(handover::open_state),
+            former_state,
             next_check: Instant::now(),
             next_listing: Instant::now(),
         })
@@ -84,7 +85,7 @@ impl SwarmHost {
             return;
         }
         self.next_listing = now + LIST_ADDRESSES;
-        match Local::read() {
+        match Local::read(&swarm.excluded_interfaces) {
             Ok(local) => swarm.local().store(Arc::new(local)),
             Err(error) => debug!(%error, "failed to list the host's addresses"),
         }
@@ -92,7 +93,7 @@ impl SwarmHost {
 
     /// Must be called when the pumps have stopped.
     pub fn save(&mut self, swarm: &Swarm) {
-        let saved = swarm.save(Instant::now());
+        let saved = swarm.save(Instant::now()).map(Zeroizing::new);
         if let Err(error) = saved.and_then(|saved| Ok(self.state.write_all(&saved)?)) {
             warn!(%error, "cannot leave the session keys to another tunnel process");
         }
@@ -103,10 +104,12 @@ impl SwarmHost {
         let Some(mut file) = self.former_state.take() else {
             return;
         };
-        let mut saved = Vec::new();
-        let read = file.read_to_end(&mut saved).map_err(anyhow::Error::from);
+        let mut saved = Zeroizing::new(Vec::new());
+        let read = file
+            .rewind()
+            .and_then(|()| file.read_to_end(&mut saved))
+            .map_err(anyhow::Error::from);
         let restored = read.and_then(|_| swarm.restore(Instant::now(), &saved));
-        erase(&mut saved);
         if let Err(error) = restored {
             warn!(%error, "cannot continue the sessions of the former tunnel process: some packets may be lost");
         }

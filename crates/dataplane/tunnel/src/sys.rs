@@ -28,12 +28,6 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Overwrites a secret before its memory is freed.
-pub fn erase(secret: &mut [u8]) {
-    secret.fill(0);
-    std::hint::black_box(secret);
-}
-
 pub fn enlarge_buffers(socket: &Socket) {
     for (forced, limited) in [
         (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF),

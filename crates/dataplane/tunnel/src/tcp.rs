@@ -117,6 +117,17 @@ impl Tcp {
         })
     }
 
+    /// Serves a connection that the daemon has accepted.
+    pub fn adopt(self: &Arc<Self>, stream: std::net::TcpStream) -> io::Result<()> {
+        let from = stream.peer_addr()?;
+        stream.set_nonblocking(true)?;
+        self.open(
+            (from.ip().to_canonical(), from.port()).into(),
+            Some(TcpStream::from_std(stream)?),
+        );
+        Ok(())
+    }
+
     pub fn connect(self: &Arc<Self>, to: SocketAddr) {
         self.open(to, None);
     }

@@ -146,6 +146,15 @@ impl Tun {
     }
 }
 
+pub fn is_queue_of(descriptor: &OwnedFd, device: &str) -> bool {
+    // SAFETY: all fields are plain data, for which zero is valid.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    // SAFETY: the kernel writes one `ifreq`, which outlives the call. Other files refuse the request.
+    let result = unsafe { libc::ioctl(descriptor.as_raw_fd(), libc::TUNGETIFF, &raw mut request) };
+    let name = request.ifr_name.into_iter().take_while(|byte| *byte != 0);
+    result == 0 && name.eq(device.bytes().map(|byte| byte as libc::c_char))
+}
+
 fn open_queue(device: &str) -> io::Result<File> {
     let file = File::options()
         .read(true)

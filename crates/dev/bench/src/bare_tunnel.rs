@@ -66,6 +66,7 @@ impl BareTunnel {
             key,
             counter: socket.with_extension("counter"),
             tcp_port: listen.port(),
+            excluded_interfaces: Vec::new(),
             accepts_tcp: false,
             relay_rank: None,
             peers: Vec::new(),

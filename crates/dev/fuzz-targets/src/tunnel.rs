@@ -51,10 +51,9 @@ pub fn mesh(data: &[u8]) {
     let keys = Association::in_mesh(OTHER, OWN, [7; 36]);
     let dir = tempfile::tempdir().unwrap();
     let config = Framing::Mesh(Mesh {
-        address: OWN,
-        counter: dir.path().join("counter"),
-        control_port: 6783,
-        peers: vec![Peer {
+        hosts: Swarm::alone(OWN, [1; 32].into(), dir.path().join("counter"), 6783),
+        password: Default::default(),
+        older: vec![Peer {
             address: OTHER,
             keys: [
                 (KeyKind::Shared, 7),
@@ -73,7 +72,7 @@ pub fn mesh(data: &[u8]) {
     let answer = [&[2], &ping[8..HEADER], &[0; 18], &[0, 59]].concat();
     let mut number = 1 << 40;
     tunnel.receive(&[seal(&keys, number, &answer)], from);
-    assert_eq!(tunnel.status().peers[0].endpoint, Some(from));
+    assert_eq!(tunnel.status().older[0].endpoint, Some(from));
 
     let mut datagrams = Vec::new();
     for (kind, bytes) in inputs(data) {
@@ -105,6 +104,7 @@ pub fn swarm(data: &[u8]) {
             key: key(address),
             counter: dir.path().join("counter"),
             tcp_port: 6783,
+            excluded_interfaces: Vec::new(),
             accepts_tcp: true,
             relay_rank: Some(0),
             peers: vec![SwarmPeer {

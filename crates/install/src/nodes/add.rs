@@ -150,7 +150,10 @@ impl Add {
             if !id.is_empty() && !swarm.had(id) {
                 *new_id = Some(id.into());
             }
-            joined?;
+            // A node whose tunnel does not work yet has joined, and is checked below over the ingress network.
+            if after["LocalNodeState"] != "active" || !swarm.has_ingress {
+                joined?;
+            }
         } else if !swarm.had(text(&before["NodeID"])) {
             let state = text(&before["LocalNodeState"]);
             bail!(

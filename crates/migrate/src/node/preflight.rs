@@ -68,7 +68,7 @@ impl DataRoots {
                 docker.display()
             ));
         }
-        match stored_directory(&pontoon) {
+        match stored_directory(&pontoon, None) {
             Ok(directory) if directory.switch.phase == Phase::Off => {}
             Ok(_) => plan.refuse(
                 "Docker cannot use this swarm's tunnel: run pontoon swarm anywhere off on a \

@@ -15,15 +15,15 @@ use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::address::HostId;
-use crate::handshake::{Stream, Tls, explain, export};
+use crate::handshake::{Stream, Tls, export};
 use crate::member::Wanted;
 use crate::records::Records;
 
-/// The version of the protocol. 2 has the handshake by proofs, and session keys.
-pub const PROTOCOL: u32 = 2;
+/// The version of the protocol. In 2 the daemons make the packet keys, and in 3 the tunnels.
+pub const PROTOCOL: u32 = 3;
 /// Longest message. The records of a thousand hosts and networks need a tenth of it.
 const MAX_MESSAGE: usize = 16 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Both sides send something more often than this.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -60,7 +60,7 @@ impl Message {
 }
 
 /// How a host introduces itself.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// The newest version of the protocol that the sender speaks.
     #[serde(default = "first_protocol")]
@@ -86,13 +86,13 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn connect(address: SocketAddr, tls: &Tls, allow_protocol_1: bool) -> Result<Self> {
-        let stream = timeout(CONNECT_TIMEOUT, tls.connect(address, allow_protocol_1)).await;
+    pub async fn connect(address: SocketAddr, tls: &Tls) -> Result<Self> {
+        let stream = timeout(CONNECT_TIMEOUT, tls.connect(address)).await;
         Ok(Self::new(stream.context("no answer")??))
     }
 
-    pub async fn accept(stream: TcpStream, tls: &Tls, allow_protocol_1: bool) -> Result<Self> {
-        let stream = timeout(CONNECT_TIMEOUT, tls.accept(stream, allow_protocol_1)).await;
+    pub async fn accept(stream: TcpStream, tls: &Tls) -> Result<Self> {
+        let stream = timeout(CONNECT_TIMEOUT, tls.accept(stream)).await;
         Ok(Self::new(stream.context("no answer")??))
     }
 
@@ -126,7 +126,7 @@ impl Connection {
             let Some(frame) = frame else {
                 bail!("the host has closed the connection");
             };
-            if let Some(message) = Message::decode(&frame.map_err(explain)?)? {
+            if let Some(message) = Message::decode(&frame?)? {
                 return Ok(message);
             }
         }
@@ -141,8 +141,8 @@ mod tests {
     #[tokio::test]
     async fn unknown_messages_and_fields_do_not_end_a_connection() {
         let ((listener, address), tls) = (listen().await, tls(1));
-        let accept = async { Connection::accept(listener.accept().await?.0, &tls, false).await };
-        let (here, there) = tokio::join!(accept, Connection::connect(address, &tls, false));
+        let accept = async { Connection::accept(listener.accept().await?.0, &tls).await };
+        let (here, there) = tokio::join!(accept, Connection::connect(address, &tls));
         let (mut here, mut there) = (here.unwrap(), there.unwrap());
         for message in [
             r#""Dance""#,

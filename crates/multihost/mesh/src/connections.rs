@@ -11,20 +11,21 @@ use std::time::Duration;
 use admission::{Clients, Limit, Strangers};
 use anyhow::{Context as _, Result, bail};
 use retry::Backoff;
-use tokio::net::{TcpListener, lookup_host};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use crate::address::{HostId, PORT, address};
-use crate::connection::{Connection, Hello, Message};
+use crate::connection::{CONNECT_TIMEOUT, Connection, Hello, Message};
 use crate::known::Known;
-use crate::node::Node;
+use crate::node::{Direction, Node};
 use crate::records::Records;
-use crate::rekey;
 
 const SIGN_OF_LIFE: Duration = Duration::from_secs(4);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
+/// The first byte of TLS. The tunnel's connections begin with the high byte of a short length.
+const TLS_HANDSHAKE: u8 = 22;
 const HANDSHAKES: Limit = Limit {
     name: "mesh, handshakes",
     per_source: 128,
@@ -37,7 +38,7 @@ const HOSTS: Limit = Limit {
 };
 
 /// Serves hosts that connect to this one.
-pub async fn listen(node: Arc<Node>, listener: TcpListener) {
+pub async fn listen(node: Arc<Node>, listener: TcpListener, tunnel: Arc<tunnel::Supervisor>) {
     let mut connections = JoinSet::new();
     let mut last_refused = None;
     let (handshakes, hosts) = (Strangers::new(HANDSHAKES), Clients::new(HOSTS));
@@ -60,14 +61,17 @@ pub async fn listen(node: Arc<Node>, listener: TcpListener) {
             }
         };
         let (node, handshakes, hosts) = (node.clone(), handshakes.clone(), hosts.clone());
+        let tunnel = tunnel.clone();
         connections.spawn(boxed::future(async move {
             // The listener sees IPv4 addresses as IPv6 ones.
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             let served = async {
-                let has_old_hosts = node.records().has_old_hosts();
-                let accept = Connection::accept(stream, &node.tls, has_old_hosts);
+                let accept = accept(stream, &node, &tunnel);
                 // The handshake has a timeout of its own.
-                let connection = handshakes.run(from.into(), Duration::MAX, accept).await??;
+                let Some(connection) = handshakes.run(from.into(), Duration::MAX, accept).await??
+                else {
+                    return Ok(());
+                };
                 let Some(_permit) = hosts.admit(from.into()) else {
                     bail!("too many connections");
                 };
@@ -76,6 +80,23 @@ pub async fn listen(node: Arc<Node>, listener: TcpListener) {
             (from.ip(), served.await)
         }));
     }
+}
+
+/// Returns `None` for the tunnel of a host whose UDP is blocked. This host's tunnel gets that connection.
+async fn accept(
+    stream: TcpStream,
+    node: &Node,
+    tunnel: &tunnel::Supervisor,
+) -> Result<Option<Connection>> {
+    let mut first = [TLS_HANDSHAKE];
+    timeout(CONNECT_TIMEOUT, stream.peek(&mut first))
+        .await
+        .context("no answer")??;
+    if first != [TLS_HANDSHAKE] {
+        tunnel.pass_connection(stream.into_std()?.into());
+        return Ok(None);
+    }
+    Connection::accept(stream, &node.tls).await.map(Some)
 }
 
 async fn serve(node: &Arc<Node>, mut connection: Connection, from: SocketAddr) -> Result<()> {
@@ -87,21 +108,18 @@ async fn serve(node: &Arc<Node>, mut connection: Connection, from: SocketAddr) -
         return connection.send(&Message::Refused(reason)).await;
     }
     let hello = node.hello(from);
-    if let Some(generation) = peer.key_generation {
-        return rekey::answer(node, connection, hello, (peer.id, generation)).await;
+    if peer.key_generation.is_some() {
+        return node.older_hosts.answer(connection, hello, &peer).await;
     }
     connection.send(&Message::Hello(hello)).await?;
     // Behind a NAT, the others know this host by another address than it does itself.
-    let _contact = node.add_contact(peer.id, peer.your_address);
+    let _contact = node.add_contact(&peer, Direction::Incoming);
     exchange(node, connection, &peer).await
 }
 
 /// Connects to a host. Returns what that says, with the address by which it sees this one.
 async fn connect(node: &Node, address: SocketAddr) -> Result<(Connection, Hello)> {
-    let records = node.records();
-    // A host that knows no other one yet may be joining a mesh of older hosts.
-    let allow_protocol_1 = records.has_old_hosts() || records.hosts.len() == 1;
-    let mut connection = Connection::connect(address, &node.tls, allow_protocol_1).await?;
+    let mut connection = Connection::connect(address, &node.tls).await?;
     connection
         .send(&Message::Hello(node.hello(address)))
         .await?;
@@ -202,7 +220,7 @@ pub async fn follow_named(node: Arc<Node>, host: String) {
                 info!(host, name = peer.name, "joined the mesh");
                 last_error.clear();
                 backoff.reset();
-                let _contact = node.add_contact(peer.id, peer.your_address);
+                let _contact = node.add_contact(&peer, Direction::Outgoing);
                 if let Err(error) = exchange(&node, connection, &peer).await {
                     info!(
                         host,
@@ -249,8 +267,10 @@ pub async fn follow_members(node: Arc<Node>) {
         });
         for ((id, number), name) in members {
             followed.entry((id, number)).or_insert_with(|| {
-                let keys = rekey::keep_fresh(node.clone(), id, number);
                 let connection = follow_member(node.clone(), id, number, name);
+                let hello = node.hello((address(number), PORT).into());
+                let node = node.clone();
+                let keys = async move { node.older_hosts.keep_fresh(&node.tls, hello, id).await };
                 tasks.spawn(boxed::future(async { tokio::join!(keys, connection) }))
             });
         }
@@ -273,7 +293,7 @@ async fn follow_member(node: Arc<Node>, host: HostId, number: u16, name: String)
             if peer.id != host {
                 bail!("another host has its address");
             }
-            let _contact = node.add_contact(peer.id, peer.your_address);
+            let _contact = node.add_contact(&peer, Direction::Outgoing);
             backoff.reset();
             exchange(&node, connection, &peer).await
         };

@@ -4,21 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use disk::Survives;
+use anyhow::Result;
 use netstate::NetState;
 use peer_gossip::{GOSSIP_PORT, PeerGossip};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::warn;
-use tunnel::{Framing, KeyKind, PairKey, PeerStatus};
+use tunnel::{Framing, PeerStatus, SwarmKey, SwarmPeer};
 
-use crate::address::{HostId, PORT, VXLAN_PORT, address, is_inside};
+use crate::address::{PORT, VXLAN_PORT, address, is_inside};
 use crate::device;
-use crate::node::Node;
-use crate::records::Records;
+use crate::node::{Direction, Node};
+use crate::records::{Records, Tunnel};
 
 /// Longest packet in the tunnel. With all headers around it, it fits into 1460 bytes, the smallest MTU of the large clouds.
 pub const MTU: u32 = 1398;
@@ -34,7 +33,7 @@ pub struct DataPath {
     stand_in: stand_in::StandIn,
     /// Says which packet numbers have been used.
     counter: PathBuf,
-    key_file: PathBuf,
+    excluded_interfaces: Vec<String>,
     pub gossip: Arc<Mutex<Option<PeerGossip>>>,
     current: Mutex<Current>,
 }
@@ -43,12 +42,10 @@ pub struct DataPath {
 struct Current {
     own: Option<Ipv4Addr>,
     peers: Peers,
-    /// The keys in the key file.
-    saved_keys: BTreeMap<HostId, Vec<PairKey>>,
 }
 
-/// How each other host is reached, and with which kind of key, by its address in the mesh.
-pub type Peers = BTreeMap<Ipv4Addr, (PeerStatus, Option<KeyKind>)>;
+/// The hosts to which there is a path and a key, by their addresses in the mesh.
+pub type Peers = BTreeMap<Ipv4Addr, PeerStatus>;
 
 impl DataPath {
     pub fn new(
@@ -58,7 +55,7 @@ impl DataPath {
         tunnel: Arc<tunnel::Supervisor>,
         stand_in: stand_in::StandIn,
         counter: PathBuf,
-        key_file: PathBuf,
+        excluded_interfaces: Vec<String>,
     ) -> Self {
         Self {
             node,
@@ -67,7 +64,7 @@ impl DataPath {
             tunnel,
             stand_in,
             counter,
-            key_file,
+            excluded_interfaces,
             gossip: Arc::default(),
             current: Mutex::default(),
         }
@@ -94,7 +91,7 @@ impl DataPath {
             last_error = error;
             tokio::select! {
                 changed = records.changed() => if changed.is_err() { return },
-                () = self.node.new_key.notified() => {}
+                () = self.node.older_hosts.new_key.notified() => {}
                 () = sleep(INTERVAL) => {}
             }
         }
@@ -103,8 +100,10 @@ impl DataPath {
     pub async fn update(&self) -> Result<()> {
         let mut current = self.current.lock().await;
         let endpoints = self.own_endpoints(&current.peers);
+
         let describe = self.node.change(|own| {
             own.describe(|host| {
+                self.update_openness(host.tunnel.get_or_insert_default(), &endpoints);
                 host.endpoints = endpoints;
                 host.name = cnm::host_name();
             })
@@ -150,68 +149,98 @@ impl DataPath {
         own: Ipv4Addr,
         records: &Records,
     ) -> Result<()> {
-        let node = &self.node;
-        let identity = (node.id, &node.private_key);
-        let keys = node.keyring().configure(identity, &node.secret, records);
-        // Other hosts use a key as soon as the tunnel has it, so the next daemon has to know it.
-        if keys != current.saved_keys {
-            let (path, keyring) = (self.key_file.clone(), node.keyring().clone());
-            let save = move || disk::json::save(&path, &keyring, Survives::Crash);
-            let saved = tokio::task::spawn_blocking(save).await?;
-            saved.with_context(|| format!("cannot write {}", self.key_file.display()))?;
-            current.saved_keys = keys;
-        }
-        let keys = &current.saved_keys;
-        let config = self.tunnel_config(own, records, keys);
-        let status = self.tunnel.configure(Some(config)).await?;
-        let members = records.members().filter(|(id, _)| *id != node.id);
-        let ids: BTreeMap<_, _> = members
-            .map(|(id, host)| (address(host.number), id))
-            .collect();
-        let peers = status.peers.into_iter().filter_map(|peer| {
-            let id = ids.get(&peer.address)?;
-            node.keyring().observe(Instant::now(), *id, &peer);
-            let key = peer.key.and_then(|key| keys.get(id)?.get(key.position));
-            Some((peer.address, (peer, key.map(|key| key.kind))))
-        });
-        current.peers = peers.collect();
+        let status = self
+            .tunnel
+            .configure(Some(self.tunnel_config(own, records)?))
+            .await?;
+        let has_key = |peer: &PeerStatus| {
+            peer.path
+                .as_ref()
+                .is_some_and(|path| path.key_age.is_some())
+        };
+        let reached = status
+            .peers
+            .into_iter()
+            .filter(|peer| peer.endpoint.is_some() && has_key(peer));
+        current.peers = reached.map(|peer| (peer.address, peer)).collect();
+        self.node
+            .older_hosts
+            .observe(records, status.older, &mut current.peers);
         Ok(())
     }
 
-    fn tunnel_config(
-        &self,
-        own: Ipv4Addr,
-        records: &Records,
-        keys: &BTreeMap<HostId, Vec<PairKey>>,
-    ) -> tunnel::Config {
-        let peers = records.members().filter_map(|(id, host)| {
-            Some(tunnel::Peer {
+    fn tunnel_config(&self, own: Ipv4Addr, records: &Records) -> Result<tunnel::Config> {
+        let node = &self.node;
+        let mut hosts =
+            tunnel::Swarm::alone(own, node.private_key.clone(), self.counter.clone(), PORT);
+        hosts
+            .excluded_interfaces
+            .clone_from(&self.excluded_interfaces);
+        for (id, host) in records.members() {
+            let Some((tunnel, public_key)) = host.tunnel().zip(host.public_key) else {
+                continue;
+            };
+            // Any host may be the only one that reaches two others.
+            let relay_rank = Some(u32::from(!tunnel.is_open));
+            if id == node.id {
+                hosts.accepts_tcp = tunnel.is_open;
+                hosts.relay_rank = relay_rank;
+                continue;
+            }
+            // `pontoon mesh ls` shows the best path to each host.
+            hosts.probed.insert(address(host.number));
+            hosts.peers.push(SwarmPeer {
                 address: address(host.number),
-                keys: keys.get(&id)?.clone(),
+                public_key,
                 endpoints: host.endpoints.clone(),
-            })
-        });
-        tunnel::Config {
+                accepts_tcp: tunnel.is_open,
+                relay_rank,
+            });
+        }
+        Ok(tunnel::Config {
             device: tunnel::device::NAME.into(),
             netns: None,
             listen: SocketAddr::new([0; 16].into(), PORT),
             vxlan_port: Some(VXLAN_PORT),
             framing: Framing::Mesh(tunnel::Mesh {
-                address: own,
-                counter: self.counter.clone(),
-                control_port: PORT,
-                peers: peers.collect(),
+                hosts,
+                password: SwarmKey {
+                    tag: 0,
+                    secret: node.secret.key::<32>("tunnel").into(),
+                },
+                older: node.older_hosts.peers(
+                    (node.id, &node.private_key),
+                    &node.secret,
+                    records,
+                )?,
             }),
+        })
+    }
+
+    /// A host is open if another has connected to its public address, or if nobody sees it behind a NAT that forwards nothing.
+    fn update_openness(&self, own: &mut Tunnel, endpoints: &BTreeSet<SocketAddr>) {
+        if self.node.connected().is_empty() {
+            return;
         }
+        let incoming = self.node.seen_addresses(Direction::Incoming);
+        let dialled = own
+            .dialled_at
+            .into_iter()
+            .chain(incoming.iter().map(SocketAddr::ip));
+        own.dialled_at = dialled.max_by_key(|ip| !tunnel::is_private(*ip));
+        let is_dialled = |at: &SocketAddr| own.dialled_at == Some(at.ip());
+        own.is_open = endpoints
+            .iter()
+            .any(|at| is_dialled(at) && !tunnel::is_private(at.ip()))
+            || endpoints
+                .iter()
+                .all(|at| is_dialled(at) || netstate::has_address(at.ip()));
     }
 
     /// Where other hosts may reach this one: at the addresses from which it sends to them, and at those by which they see it.
     fn own_endpoints(&self, peers: &Peers) -> BTreeSet<SocketAddr> {
         // A NAT can show each host another port, so there may be many.
-        let direct = peers
-            .values()
-            .map(|(peer, _)| peer)
-            .filter(|peer| !peer.relayed);
+        let direct = peers.values().filter(|peer| !peer.relayed);
         let seen: BTreeSet<SocketAddr> = direct.filter_map(|peer| peer.seen_at).collect();
         let seen = seen.into_iter().take(MAX_SEEN);
         let seen = seen.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
@@ -220,7 +249,9 @@ impl DataPath {
         let remote = others.flat_map(|(_, host)| &host.endpoints);
         let sources = remote.filter_map(|remote| source(*remote));
         let sources = sources.map(|source| SocketAddr::new(source, PORT));
-        { sources.chain(self.node.seen_addresses()) }
+        sources
+            .chain(self.node.seen_addresses(Direction::Incoming))
+            .chain(self.node.seen_addresses(Direction::Outgoing))
             .chain(seen)
             .collect()
     }

@@ -16,8 +16,7 @@
 //!
 //! * **All hosts know all hosts and networks.** These records are a CRDT (`records`): hosts send each
 //!   other what the other one lacks, after both have proved the password (`handshake`).
-//! * **Packet keys come from TLS connections** between each two hosts, and are replaced every ten
-//!   minutes (`keyring`, `rekey`).
+//! * **The tunnel is a swarm's.** It gets the public keys from the records, and agrees on packet keys itself.
 //! * **Each host gives out its own addresses only.** A new network's addresses are divided among the hosts that are connected. A
 //!   host that needs more asks others for some of theirs (`ring`, `member`). So no address is given out twice, however the hosts
 //!   are separated.
@@ -35,8 +34,7 @@
 //!   before `connections.rs` tells the others.
 //! * **A container's address**: `attach` in `control_plane.rs`, then `allocate` in `member.rs`. If
 //!   none is free, `ask` in `connections.rs` reaches `give` in another host's `member.rs`.
-//! * **Packet keys**: `handshake.rs`, `rekey.rs`, `keyring.rs`, and `data_path.rs` hands them to
-//!   the tunnel.
+//! * **Hosts of 0.3.0 and 0.4.0** get their packet keys from `older_hosts/`.
 //!
 //! # What it does not do
 //!
@@ -54,7 +52,6 @@ mod extensible;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod handshake;
-mod keyring;
 mod known;
 mod maintenance;
 mod member;
@@ -62,9 +59,9 @@ mod mesh;
 mod new_network;
 mod node;
 mod offsets;
+mod older_hosts;
 mod password;
 mod records;
-mod rekey;
 mod ring;
 mod running;
 mod secret;

@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::warn;
-use tunnel::KeyKind;
 
 use crate::address::address;
 use crate::control_plane::{Attached, MeshControlPlane};
@@ -31,8 +30,10 @@ pub struct Config {
     /// Hosts to join the mesh through: names or addresses, with or without a port.
     pub hosts: Vec<String>,
     pub password_file: PathBuf,
-    /// Keeps the packet keys while the daemon restarts. It belongs on a file system in memory.
+    /// Keeps the packet keys for older hosts while the daemon restarts. It belongs on a file system in memory.
     pub key_file: PathBuf,
+    /// See [`tunnel::Swarm::excluded_interfaces`].
+    pub excluded_interfaces: Vec<String>,
     pub tunnel: tunnel::Supervisor,
     pub stand_in: stand_in::StandIn,
 }
@@ -63,6 +64,7 @@ impl Mesh {
             dir: config.dir,
             hosts: config.hosts,
             key_file: config.key_file,
+            excluded_interfaces: config.excluded_interfaces,
             secret,
             tunnel: Arc::new(config.tunnel),
             stand_in: config.stand_in,
@@ -118,10 +120,12 @@ impl Mesh {
         let paths = data_path.peers().await;
         let hosts = records.members().map(|(id, host)| {
             let address = address(host.number);
-            let (path, key) = paths.get(&address).map(|(path, key)| (path, *key)).unzip();
-            let key = key.flatten();
-            // Without a key, no container's packet gets there.
-            let endpoint = path.and_then(|path| key.and(path.endpoint));
+            let path = paths.get(&address);
+            let endpoint = path.and_then(|path| path.endpoint);
+            let is_over_tcp = path
+                .and_then(|peer| peer.path.as_ref())
+                .is_some_and(|path| path.kind == tunnel::PathKind::Tcp);
+            let suffix = if is_over_tcp { "/tcp" } else { "" };
             MeshHost {
                 id: id.to_string(),
                 name: host.name.clone(),
@@ -133,13 +137,9 @@ impl Mesh {
                     Some(_) => MeshHostState::Direct,
                 },
                 endpoint: endpoint
-                    .map(|endpoint| endpoint.to_string())
+                    .map(|endpoint| format!("{endpoint}{suffix}"))
                     .unwrap_or_default(),
-                keys: match key {
-                    Some(KeyKind::Session) => "session".into(),
-                    Some(KeyKind::Shared) => "password".into(),
-                    Some(KeyKind::Bootstrap) | None => String::new(),
-                },
+                keys: path.map(|_| "session".into()).unwrap_or_default(),
                 round_trip_us: { path.and_then(|path| path.round_trip) }
                     .map_or(0, |time| time.as_micros() as u64),
             }

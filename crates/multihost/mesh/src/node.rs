@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
 
 use anyhow::Result;
 use tokio::sync::{Notify, watch};
@@ -12,8 +11,8 @@ use tokio::sync::{Notify, watch};
 use crate::address::{HostId, address, is_inside};
 use crate::connection::{Hello, PROTOCOL};
 use crate::handshake::Tls;
-use crate::keyring::Keyring;
 use crate::member::Member;
+use crate::older_hosts::OlderHosts;
 use crate::records::{Host, Records};
 use crate::secret::{HostKey, Secret};
 use crate::state_file::{self, Identity};
@@ -23,9 +22,7 @@ pub struct Node {
     pub secret: Secret,
     pub private_key: HostKey,
     pub tls: Tls,
-    keyring: Mutex<Keyring>,
-    /// There is a new session key.
-    pub new_key: Notify,
+    pub older_hosts: OlderHosts,
     dir: PathBuf,
     member: Arc<tokio::sync::Mutex<Member>>,
     records: watch::Sender<Arc<Records>>,
@@ -37,7 +34,13 @@ pub struct Node {
 #[derive(Default)]
 struct Contacts {
     next: u64,
-    open: BTreeMap<u64, (HostId, SocketAddr)>,
+    open: BTreeMap<u64, (HostId, SocketAddr, Direction)>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Direction {
+    Incoming,
+    Outgoing,
 }
 
 impl Node {
@@ -46,15 +49,14 @@ impl Node {
         member: Member,
         secret: &Secret,
         private_key: HostKey,
-        keyring: Keyring,
+        older_hosts: OlderHosts,
     ) -> Result<Self> {
         let (records, _) = watch::channel(Arc::new(member.records().clone()));
         Ok(Self {
             id: member.id(),
             tls: Tls::new(secret)?,
             private_key,
-            keyring: keyring.into(),
-            new_key: Notify::new(),
+            older_hosts,
             secret: secret.clone(),
             dir,
             member: Arc::new(member.into()),
@@ -88,17 +90,6 @@ impl Node {
             name: own.name,
             your_address,
         }
-    }
-
-    pub fn keyring(&self) -> MutexGuard<'_, Keyring> {
-        self.keyring.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// See [`Keyring::add`].
-    pub fn add_session(&self, host: HostId, generations: [u64; 2], secret: [u8; 32]) {
-        self.keyring()
-            .add(Instant::now(), host, generations, secret);
-        self.new_key.notify_one();
     }
 
     /// This host's address in the mesh.
@@ -151,11 +142,13 @@ impl Node {
     }
 
     /// Remembers an open connection, and the address by which the other host reaches this one, until the guard is dropped.
-    pub fn add_contact(self: &Arc<Self>, host: HostId, own_address: SocketAddr) -> Contact {
+    pub fn add_contact(self: &Arc<Self>, peer: &Hello, direction: Direction) -> Contact {
         let mut contacts = self.contacts();
         contacts.next += 1;
         let number = contacts.next;
-        contacts.open.insert(number, (host, own_address));
+        contacts
+            .open
+            .insert(number, (peer.id, peer.your_address, direction));
         Contact {
             node: self.clone(),
             number,
@@ -171,14 +164,18 @@ impl Node {
         self.contacts()
             .open
             .values()
-            .map(|(host, _)| *host)
+            .map(|(host, ..)| *host)
             .collect()
     }
 
-    /// Addresses by which others reach this host from outside of the mesh.
-    pub fn seen_addresses(&self) -> BTreeSet<SocketAddr> {
+    /// Addresses at which others reach or see this host outside of the tunnel.
+    pub fn seen_addresses(&self, direction: Direction) -> BTreeSet<SocketAddr> {
         let contacts = self.contacts();
-        let addresses = contacts.open.values().map(|(_, address)| *address);
+        let addresses = contacts
+            .open
+            .values()
+            .filter(|contact| contact.2 == direction)
+            .map(|(_, address, _)| *address);
         addresses
             .filter(|address| !is_inside(address.ip()))
             .collect()

@@ -57,7 +57,7 @@ async fn is_in_use(secret: &Secret, hosts: &[String]) -> Result<bool> {
     for host in hosts {
         addresses.extend(lookup_host(host).await.into_iter().flatten());
     }
-    let connect = |address| Connection::connect(address, &tls, true);
+    let connect = |address| Connection::connect(address, &tls);
     let attempts = join_all(addresses.into_iter().map(connect)).await;
     Ok(attempts.iter().any(Result::is_ok))
 }
@@ -91,7 +91,7 @@ mod tests {
         let tls = Tls::new(&Secret::new("a")).unwrap();
         tokio::spawn(async move {
             for _ in 0..2 {
-                let _ = tls.accept(listener.accept().await.unwrap().0, false).await;
+                let _ = tls.accept(listener.accept().await.unwrap().0).await;
             }
         });
         let hosts = [address.to_string()];

@@ -4,7 +4,7 @@
 //! repeated, so it does not matter who tells whom, or how often.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use cnm::SharedNetwork;
 use serde::de::Error as _;
@@ -39,8 +39,34 @@ pub struct Host {
     /// last, so that all releases choose the same of two records.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<PublicKey>,
+    /// See [`Self::tunnel`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<Tunnel>,
     #[serde(flatten)]
     pub unknown: UnknownFields,
+}
+
+/// The statement that a host's tunnel agrees on keys itself, as it does from protocol 3 on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tunnel {
+    /// The daemon that says so, as in [`Host::started`].
+    pub started: u64,
+    /// The host has no NAT, or one that forwards its port.
+    pub is_open: bool,
+    /// An address at which another host has connected to it, a public one if possible.
+    pub dialled_at: Option<IpAddr>,
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+impl Host {
+    /// Returns `None` for an older release. After a downgrade, that keeps the field without knowing it.
+    pub fn tunnel(&self) -> Option<&Tunnel> {
+        self.tunnel
+            .as_ref()
+            .filter(|tunnel| tunnel.started == self.started)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -150,11 +176,6 @@ impl Records {
     pub fn members(&self) -> impl Iterator<Item = (HostId, &Host)> {
         let members = self.hosts.iter().filter(|(_, host)| !host.removed);
         members.map(|(id, host)| (*id, host))
-    }
-
-    /// Whether a member speaks only protocol 1, as far as this host knows.
-    pub fn has_old_hosts(&self) -> bool {
-        self.members().any(|(_, host)| host.public_key.is_none())
     }
 
     pub fn is_removed(&self, host: HostId) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
@@ -15,9 +15,9 @@ use tracing::{info, warn};
 
 use crate::address::PORT;
 use crate::data_path::DataPath;
-use crate::keyring::Keyring;
 use crate::member::Member;
 use crate::node::Node;
+use crate::older_hosts::OlderHosts;
 use crate::secret::Secret;
 use crate::state_file::Identity;
 use crate::{connections, maintenance};
@@ -30,6 +30,7 @@ pub struct Surroundings {
     pub key_file: PathBuf,
     /// Hosts to join the mesh through, each with its port.
     pub hosts: Vec<String>,
+    pub excluded_interfaces: Vec<String>,
     pub secret: Secret,
     pub tunnel: Arc<tunnel::Supervisor>,
     pub stand_in: stand_in::StandIn,
@@ -55,8 +56,8 @@ impl Running {
         add_containers(&mut member, networks).await;
         let (dir, key) = (around.dir.clone(), identity.private_key);
         let public_key = key.public()?;
-        let keyring = Keyring::new(public_key, load_keys(&around.key_file));
-        let node = Arc::new(Node::new(dir, member, &around.secret, key, keyring)?);
+        let older_hosts = OlderHosts::load(around.key_file.clone(), public_key);
+        let node = Arc::new(Node::new(dir, member, &around.secret, key, older_hosts)?);
         let random = rand::random();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let introduce = |own: &mut Member| {
@@ -65,6 +66,7 @@ impl Running {
                 host.name = cnm::host_name();
                 host.started = now.as_nanos() as u64;
                 host.public_key = Some(public_key);
+                host.tunnel.get_or_insert_default().started = host.started;
                 if host.number == 0 {
                     host.number = free;
                 }
@@ -79,12 +81,16 @@ impl Running {
             around.tunnel.clone(),
             around.stand_in.clone(),
             around.dir.join("packets"),
-            around.key_file.clone(),
+            around.excluded_interfaces.clone(),
         );
         let data_path = Arc::new(data_path);
         data_path.update().await?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(boxed::future(connections::listen(node.clone(), listener)));
+        tasks.spawn(boxed::future(connections::listen(
+            node.clone(),
+            listener,
+            around.tunnel.clone(),
+        )));
         tasks.spawn(boxed::future(connections::follow_members(node.clone())));
         for host in &around.hosts {
             tasks.spawn(boxed::future(connections::follow_named(
@@ -119,15 +125,6 @@ impl Running {
             warn!(error, "cannot stop the tunnel to other hosts of the mesh");
         }
     }
-}
-
-/// Without the keys, packets only wait until the hosts have made new ones.
-fn load_keys(path: &Path) -> Option<Keyring> {
-    disk::json::load(path).unwrap_or_else(|error| {
-        warn!(file = %path.display(), %error, "cannot read the mesh's packet keys: making new ones");
-        let _ = std::fs::remove_file(path);
-        None
-    })
 }
 
 async fn listen() -> Result<TcpListener> {

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 
 use aws_lc_rs::{hmac, pbkdf2};
 pub use tunnel::{HostKey, PublicKey};
+use zeroize::Zeroize as _;
 
 const SALT: &[u8] = b"pontoon-mesh";
 /// Makes a guess at the password cost about a tenth of a second.
@@ -11,6 +12,12 @@ const ROUNDS: NonZeroU32 = NonZeroU32::new(400_000).unwrap();
 
 #[derive(Clone)]
 pub struct Secret([u8; 32]);
+
+impl Drop for Secret {
+    fn drop(&mut self) {
+        self.0.zeroize();
+    }
+}
 
 impl Secret {
     pub fn new(password: &str) -> Self {

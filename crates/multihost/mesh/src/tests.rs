@@ -124,7 +124,7 @@ fn file_without_a_number_opens_and_one_of_a_newer_format_does_not() {
     let old = r#"{"id":7,"new":1,"records":{"hosts":{"7":{"number":3}},"networks":{}}}"#;
     std::fs::write(&path, old).unwrap();
     let identity = state_file::load(dir.path()).unwrap().unwrap();
-    assert!(identity.id == HOST && identity.records.has_old_hosts());
+    assert!(identity.id == HOST && identity.records.hosts[&HOST].number == 3);
     state_file::save(dir.path(), &identity).unwrap();
     let key = state_file::load(dir.path()).unwrap().unwrap().private_key;
     assert_eq!(

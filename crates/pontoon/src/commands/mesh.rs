@@ -15,6 +15,11 @@ pub fn command() -> Command {
         .subcommand(
             Command::new("ls")
                 .about("List the hosts, and how this one reaches them")
+                .long_about(
+                    "List the hosts, and how this one reaches them.\n\n\
+                     A host is direct, relayed by another, or unreachable. The endpoint is its address or the relay's, \
+                     with /tcp where UDP does not pass. KEYS is session once the two have agreed on packet keys.",
+                )
                 .arg(host_arg())
                 .arg(format_arg()),
         )

@@ -19,7 +19,7 @@ pub fn command() -> Command {
              A path is LAN, direct, relayed by another node, TCP, unreachable, or idle if nothing \
              was sent lately. The endpoint is the address of the other node or of the relay. The \
              MTU is the underlay's: the tunnel splits longer packets.\n\n\
-             Exits with status 1 if a node cannot be asked, or its tunnel does not run.",
+             Exits with status 1 if a node cannot be asked, or its tunnel does not work.",
         )
         .arg(
             Arg::new("node")
@@ -59,6 +59,11 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
         );
     } else {
         print_all(&table(&nodes))?;
+    }
+    for node in &nodes {
+        if let Some(warning) = &node.warning {
+            eprintln!("{}", printable(&format!("{}: {warning}", node.name)));
+        }
     }
     let failed = nodes.iter().filter(|node| !node.error.is_empty());
     let errors = Vec::from_iter(failed.map(|node| format!("{}: {}", node.name, node.error)));

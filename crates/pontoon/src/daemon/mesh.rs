@@ -34,6 +34,7 @@ pub async fn start(
         hosts: wanted.hosts.clone(),
         password_file: wanted.password_file.clone(),
         key_file,
+        excluded_interfaces: settings.tunnel_excluded_interfaces.clone(),
         tunnel: tunnel::supervise(socket, arguments),
         stand_in: stand_in.clone(),
     };

@@ -168,6 +168,8 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     // Before the containers, which may need these networks.
     let anywhere = swarm_node::Anywhere::restore(
         data_root.join("swarm"),
+        settings.exec_root.clone(),
+        settings.tunnel_excluded_interfaces.clone(),
         kernel.clone(),
         setup.supervise_tunnel("anywhere.sock"),
         networks.clone(),

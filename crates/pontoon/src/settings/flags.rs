@@ -177,6 +177,7 @@ pub static FLAGS: &[Flag] = &[
     supported("tlscert", Value, "Certificate of the API's TCP sockets [default: ~/.docker/cert.pem]"),
     supported("tlskey", Value, "Private key of --tlscert [default: ~/.docker/key.pem]"),
     supported("tlsverify", Bool, "Use TLS, and refuse clients without a certificate"),
+    supported("tunnel-exclude-interface", List, "Interface that the tunnel of a mesh or of `pontoon swarm anywhere` sends no UDP over, such as a VPN; the name may end in * (Pontoon only)").key("tunnel-exclude-interfaces"),
     supported("userland-proxy", Bool, "Forward published ports with a process where the kernel cannot translate them [default: true]"),
     supported("validate", Bool, "Check the configuration and exit"),
     supported("vxlan-senders", Value, "Who may send VXLAN packets to overlay networks: \"known\" hosts, or \"any\" address, as in Docker (Pontoon only) [default: known]"),

@@ -58,6 +58,7 @@ pub struct Settings {
     pub swarm_endpoints: Vec<String>,
     /// Managers may use this node's API.
     pub manager_access: bool,
+    pub tunnel_excluded_interfaces: Vec<String>,
     /// For all TCP sockets of the API.
     pub tls: Option<Tls>,
     /// Where to serve `/metrics`.
@@ -193,6 +194,7 @@ impl Settings {
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
             swarm_endpoints: swarm_endpoints(options)?,
+            tunnel_excluded_interfaces: excluded_interfaces(options)?,
             manager_access: options.bool("manager-access", true),
             tls: tls::read(options).context("invalid TLS configuration")?,
             metrics_address: options
@@ -415,6 +417,19 @@ fn metrics_address(text: String) -> Result<String> {
         Some((_, Ok(_))) => Ok(text),
         _ => bail!("invalid --metrics-addr \"{text}\": want host:port"),
     }
+}
+
+fn excluded_interfaces(options: &Options) -> Result<Vec<String>> {
+    let patterns = options.list("tunnel-exclude-interfaces");
+    for pattern in &patterns {
+        let name = pattern.strip_suffix('*').unwrap_or(pattern);
+        if name.is_empty() || name.len() > 15 || name.contains(['*', '?', ',', '/', ' ']) {
+            bail!(
+                "invalid --tunnel-exclude-interface {pattern:?}: want the name of one interface, or its beginning and *"
+            );
+        }
+    }
+    Ok(patterns)
 }
 
 fn away_grace(seconds: &str) -> Result<Duration> {

@@ -21,7 +21,6 @@ pub mod flannel;
 pub mod http_service;
 pub mod many_containers;
 pub mod mesh;
-pub mod mesh_protocol_1;
 pub mod mixed_swarm;
 pub mod plugin;
 pub mod proxy_header;

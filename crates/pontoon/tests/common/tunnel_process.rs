@@ -22,16 +22,18 @@ pub struct Process {
 
 impl Process {
     pub fn start(host: &Host) -> Self {
-        Self::with_environment(host, None)
+        Self::with_environment(host, &[])
     }
 
-    pub fn with_environment(host: &Host, variable: Option<(&str, &str)>) -> Self {
+    pub fn with_environment(host: &Host, variables: &[(&str, &str)]) -> Self {
         let path = host.dir().join("tunnel.sock");
         let _ = std::fs::remove_file(&path);
         let control = UnixListener::bind(&path).unwrap();
         let log = std::fs::File::create(host.dir().join("background-tunnel")).unwrap();
         let mut command = host.command(binary().to_str().unwrap());
-        command.args(["tunnel", "--log-level=debug"]).envs(variable);
+        command
+            .args(["tunnel", "--log-level=debug"])
+            .envs(variables.iter().copied());
         command.stdin(OwnedFd::from(control)).stderr(log);
         let child = command.spawn().unwrap();
         let daemon = Self::connect(host);

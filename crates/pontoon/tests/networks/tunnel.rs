@@ -106,7 +106,7 @@ fn virtual_address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, host as u8)
 }
 
-/// The configuration of a host of a mesh in which only h3's address is known to the others.
+/// The configuration of a host in mesh protocol 2.
 fn mesh(own: usize, hosts: &[Host], secret: u8) -> Config {
     let key = |other: usize| {
         let secrets = [own * 16 + other, other * 16 + own].map(|way| [secret ^ way as u8; 36]);
@@ -119,10 +119,14 @@ fn mesh(own: usize, hosts: &[Host], secret: u8) -> Config {
         endpoints: [(hosts[other - 1].addr, 4500).into()].into(),
     });
     let mesh = Mesh {
-        address: virtual_address(own),
-        counter: hosts[own - 1].dir().join("counter"),
-        control_port: 4500,
-        peers: peers.collect(),
+        hosts: Swarm::alone(
+            virtual_address(own),
+            [1; 32].into(),
+            hosts[own - 1].dir().join("counter"),
+            4500,
+        ),
+        password: SwarmKey::default(),
+        older: peers.collect(),
     };
     config(4500, Framing::Mesh(mesh))
 }
@@ -152,7 +156,7 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
         let status = processes[of - 1]
             .configure(Some(&mesh(of, &hosts, 0)))
             .unwrap();
-        let mut peers = status.peers.into_iter();
+        let mut peers = status.older.into_iter();
         peers
             .find(|status| status.address == virtual_address(peer))
             .unwrap()
@@ -262,6 +266,7 @@ fn swarm(own: usize, hosts: &[Host]) -> Config {
         key: key(own),
         counter: hosts[own - 1].dir().join("counter"),
         tcp_port: 443,
+        excluded_interfaces: Vec::new(),
         accepts_tcp: own == 1,
         relay_rank: (own == 1).then_some(0),
         peers: peers.collect(),
@@ -300,7 +305,11 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
         let taken = netstate::run_in_netns(&host.netns(), listen).unwrap();
         let mut process = Process::start(host);
         if number == 1 {
-            let error = process.configure(Some(&configs[0])).unwrap_err();
+            let error = process
+                .configure(Some(&configs[0]))
+                .unwrap()
+                .tcp_error
+                .unwrap();
             assert!(
                 error.starts_with("cannot listen on TCP port 443: "),
                 "{error}"
@@ -324,7 +333,7 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
         host.ok(&ping);
         let age = path_to_h3(&mut processes[at], config).key_age.unwrap();
         let former = processes[at].child.id().to_string();
-        let mut next = Process::with_environment(host, Some(("PONTOON_PREDECESSOR", &former)));
+        let mut next = Process::with_environment(host, &[("PONTOON_PREDECESSOR", &former)]);
         next.configure(Some(config)).unwrap();
         processes[at].configure(None).unwrap();
         assert!(path_to_h3(&mut next, config).key_age >= Some(age));
@@ -341,9 +350,8 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
 fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
     let lab = TestLab::without_daemons(&[2]);
     let hosts @ [h1, h2] = &lab.hosts();
-    let start = |number: usize| {
-        let variable = (number == 2).then_some(("PONTOON_OLD_TUN", "1"));
-        let mut process = Process::with_environment(&hosts[number - 1], variable);
+    let start = |number: usize, variables: &[(&str, &str)]| {
+        let mut process = Process::with_environment(&hosts[number - 1], variables);
         process.configure(Some(&mesh(number, hosts, 0))).unwrap();
         process
     };
@@ -356,8 +364,18 @@ fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
         ));
     }
     // The process of h2 has replaced another one.
-    let [first, former, second] = [1, 2, 2].map(start);
+    let old_kernel = ("PONTOON_OLD_TUN", "1");
+    let first = start(1, &[]);
+    let former = start(2, &[old_kernel]);
+    let mut second = start(
+        2,
+        &[
+            old_kernel,
+            ("PONTOON_PREDECESSOR", &former.child.id().to_string()),
+        ],
+    );
     drop(former);
+    second.configure(Some(&mesh(2, hosts, 0))).unwrap();
     wait_until(20, "the hosts reach each other", || {
         h1.sh("ping -c 1 -W 1 10.7.0.2").status == 0
     });

@@ -1,14 +1,12 @@
 //! A mesh's password and packet keys.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 
 use lab::Host;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::common::background::Background;
 use crate::common::mesh::{PASSWORD, host_states, mesh_flags, mesh_hosts};
-use crate::common::mesh_protocol_1::OldHost;
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 fn start(host: &Host, program: &std::path::Path, flags: &[String]) -> anyhow::Result<()> {
@@ -21,15 +19,6 @@ fn field(host: &Host, other: &Host, name: &str) -> String {
     let mut rows = mesh_hosts(host).into_iter();
     let row = rows.find(|row| row["Name"] == *other.name);
     row.map_or(String::new(), |row| row[name].as_str().unwrap().into())
-}
-
-/// The generation of the newest session key with each other host.
-fn generations(host: &Host) -> Vec<u64> {
-    let file = std::fs::read(host.dir().join("exec/mesh-keys.json")).unwrap();
-    let keys: Value = serde_json::from_slice(&file).unwrap();
-    let peers = keys["peers"].as_object().unwrap().values();
-    let newest = peers.map(|peer| peer["sessions"][0]["generation"].as_u64().unwrap_or(0));
-    newest.collect()
 }
 
 /// Fifty pings a second through the tunnel.
@@ -66,7 +55,7 @@ impl Pings {
 }
 
 #[lab::test(full)]
-fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
+fn no_packet_is_lost_while_daemons_stop_or_are_upgraded() {
     if skip_on_docker("Docker has no mesh") {
         return;
     }
@@ -84,7 +73,7 @@ fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
     let install = |file: &std::path::Path| {
         let (program, file) = (program.display(), file.display());
         h1.ok(&format!(
-            "printf '#!/bin/sh\\nPONTOON_MESH_KEY_SECONDS=1 exec {file} \"$@\"\\n' >{program} && chmod +x {program}"
+            "printf '#!/bin/sh\\nexec {file} \"$@\"\\n' >{program} && chmod +x {program}"
         ));
     };
     install(&binary());
@@ -97,14 +86,6 @@ fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
     assert_eq!([h1, h3].map(|to| field(h2, to, "Keys")), ["session"; 2]);
     let pings = [(h2, h3), (h1, h3)].map(|(from, to)| Pings::start(from, to));
     let assert_none_lost = |when: &str| pings.iter().for_each(|p| p.assert_none_lost(when));
-
-    // Hosts keep four keys at most, so those that the pings began with are gone then.
-    let before = generations(h3);
-    wait_until(30, "the keys have been replaced five times", || {
-        let mut now = generations(h3).into_iter().zip(&before);
-        now.all(|(now, before)| now >= before + 5)
-    });
-    assert_none_lost("rotation");
 
     // Another file is another release to the daemon, which then replaces its tunnel process.
     let upgrade = h1.dir().join("upgrade");
@@ -129,7 +110,7 @@ fn no_packet_is_lost_while_keys_rotate_and_daemons_stop_or_are_upgraded() {
 }
 
 #[lab::test(full)]
-fn password_is_exposed_only_until_the_last_old_host_is_upgraded() {
+fn mesh_of_0_2_0_forms_again_once_its_hosts_are_upgraded() {
     if skip_on_docker("Docker has no mesh") {
         return;
     }
@@ -158,28 +139,19 @@ fn password_is_exposed_only_until_the_last_old_host_is_upgraded() {
     let log = || std::fs::read_to_string(h1.log()).unwrap();
     assert!(log().contains("has fewer than 12 characters"));
 
-    let mut old = OldHost::new(h2, 2, "a");
-    let upgraded: (Ipv4Addr, u16) = (h1.addr, 1);
-    let [hello, news] = old.connect(upgraded.0).unwrap();
-    assert_eq!(hello["Hello"]["id"], 1);
-    assert_eq!(news["Records"]["hosts"]["2"], record(h2, 2));
-    wait_until(10, "the tunnel answers under the password's key", || {
-        old.ping(upgraded)
+    // That release sends no ALPN.
+    let answer = h2.sh(&format!(
+        "timeout 10 openssl s_client -servername pontoon-mesh -connect {}:6783 </dev/null",
+        h1.addr
+    ));
+    assert!(answer.stdout.contains("no peer certificate"), "{answer:?}");
+    wait_until(5, "the log has the reason", || {
+        log().contains("go through 0.4.0")
     });
 
     start(h2, &binary(), &flags2).unwrap();
     eventually_eq(20, "session".into(), || field(h1, h2, "Keys"));
-    old.connect(upgraded.0).unwrap_err();
-    wait_until(5, "the log has the reason", || {
-        log().contains("older release")
-    });
-    // A single answer may just be late.
-    wait_until(30, "the password's key is dropped", || {
-        (0..3).all(|_| !old.ping(upgraded))
-    });
-    h1.restart_daemon().unwrap();
-    old.connect(upgraded.0).unwrap_err();
-    assert!(!old.ping(upgraded));
+    assert!(!h1.dir().join("exec/mesh-keys.json").exists());
     h1.ok("ping -c 1 -W 5 240.67.0.2");
     lab.assert_clean_except(|error| error.contains("needs at least 12 characters"));
 }

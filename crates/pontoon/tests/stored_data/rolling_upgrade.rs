@@ -4,16 +4,17 @@
 use std::path::Path;
 use std::process::Command;
 
-use lab::Host;
+use lab::{Host, Router};
 use serde_json::json;
 
 use crate::common::background::PingMonitor;
 use crate::common::container::address;
 use crate::common::etcd::Etcd;
 use crate::common::flannel::Agent;
+use crate::common::mesh::{PASSWORD, host_states, mesh_flags, mesh_hosts};
 use crate::common::registry::{Options, Registry};
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, binary, wait_until};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, wait_until};
 use crate::description::{assert_nothing_lost, describe};
 use crate::site::{Sharing, Site, earlier_release, fetches};
 
@@ -44,6 +45,11 @@ fn upgrade(sharing: Sharing, order: [usize; 2]) -> Site {
     for host in order.map(|index| &site.hosts[index]) {
         install(host, &binary());
         host.restart_daemon().unwrap();
+        assert!(
+            !std::fs::read_to_string(host.log())
+                .unwrap()
+                .contains("killing a process")
+        );
         names_resolve();
         // Long enough for a daemon to drop what the others have not announced again.
         let enough = pings.answers() + 200;
@@ -144,6 +150,58 @@ fn managers_with_an_external_store() {
 #[ignore = "`make upgrade-test` runs it"]
 fn mesh() {
     upgrade(Sharing::Mesh, [0, 1]).lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn mesh_whose_relay_is_first() {
+    upgrade_relayed_mesh([0, 1, 2]);
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn mesh_whose_relay_is_last() {
+    upgrade_relayed_mesh([2, 1, 0]);
+}
+
+fn upgrade_relayed_mesh(order: [usize; 3]) {
+    let mut lab = TestLab::without_daemons(&[3]);
+    for host in ["h2", "h3"] {
+        lab.network()
+            .put_behind(Router::Symmetric, &[host])
+            .unwrap();
+    }
+    let hosts @ [h1, h2, h3] = &lab.hosts();
+    for host in hosts {
+        install(host, &earlier_release());
+        let [mesh, password] = mesh_flags(host, h1, PASSWORD);
+        host.spawn_pontoon(&host.dir().join("pontoon"), &[&mesh, &password])
+            .unwrap();
+    }
+    eventually_eq(60, "h1:direct h2:own h3:relayed".into(), || host_states(h2));
+    eventually_eq(60, "h1:direct h2:relayed h3:own".into(), || host_states(h3));
+    let pings = PingMonitor::in_netns(
+        h2,
+        "/proc/self/ns/net",
+        mesh_hosts(h2)[2]["Address"].as_str().unwrap(),
+    );
+    let ping_on = || {
+        let enough = pings.answers() + 200;
+        wait_until(60, "pings are answered", || pings.answers() > enough);
+    };
+    for host in order.map(|index| &hosts[index]) {
+        install(host, &binary());
+        host.restart_daemon().unwrap();
+        ping_on();
+    }
+    wait_until(90, "the older keys are gone", || {
+        hosts
+            .iter()
+            .all(|host| !host.dir().join("exec/mesh-keys.json").exists())
+    });
+    ping_on();
+    assert_eq!(pings.lost(), Vec::<String>::new());
+    lab.assert_clean();
 }
 
 #[test]

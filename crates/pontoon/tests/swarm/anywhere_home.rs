@@ -178,7 +178,7 @@ fn connections_live(hosts: &[Host; 7], lab: &mut Lab) {
 }
 
 fn knows_as_relay(host: &Host, relay: &Host) -> bool {
-    let directory = swarm::agent::stored_directory(&host.dir().join("data/swarm")).unwrap();
+    let directory = swarm::agent::stored_directory(&host.dir().join("data/swarm"), None).unwrap();
     let mut members = directory.members.values();
     members.any(|member| member.name == relay.name && member.relay)
 }

@@ -119,6 +119,7 @@ impl Node {
             key: self.key.clone(),
             counter: self.host.dir().join("counter"),
             tcp_port: 443,
+            excluded_interfaces: Vec::new(),
             accepts_tcp: self.peer.accepts_tcp,
             relay_rank: self.peer.relay_rank,
             peers: peers.iter().map(|node| node.peer.clone()).collect(),

@@ -6,7 +6,7 @@ use lab::Host;
 
 use super::encryption_failures::{capture, packets};
 use super::fast_path::is_fast;
-use crate::common::anywhere::switch_on;
+use crate::common::anywhere::{join_command, switch_on};
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{
     address, can_ping_v6, can_ping_with_size, can_ping_without_daemon, pid, run,
@@ -253,24 +253,120 @@ fn nodes_on_ipv6_catch_up_with_the_switch_reboot_without_managers_and_leave() {
     h2.power_off().unwrap();
     h2.start_daemon().unwrap();
     assert_eq!(h2.ok("ss -Hlutn 'sport = :4789 or sport = :7946'"), "");
-    assert!(tunnel_process(h2).is_some());
+    wait_until(30, "the tunnel runs without a manager", || {
+        tunnel_process(h2).is_some()
+    });
     h1.start_daemon().unwrap();
     wait_until(60, "c2 starts", || h2.sh("docker start c2").status == 0);
     wait_for_large_ping(h1, "c1", "c2");
 
     let dir = h2.dir().display().to_string();
     h2.ok(&format!(
-        "cd {dir} && mkdir left && cp data/swarm/directory.json data/swarm/tunnel.json left"
+        "cd {dir} && mkdir left && cp data/swarm/directory.json left"
     ));
     h2.ok("docker swarm leave");
     wait_until_tunnel_is_removed(h2);
     assert!(!h2.dir().join("data/swarm").exists());
 
-    // A daemon that is killed while it leaves may keep just these files.
+    // A daemon that is killed while it leaves may keep just this file.
     h2.stop_daemon().unwrap();
     h2.ok(&format!("mv {dir}/left {dir}/data/swarm"));
     h2.start_daemon().unwrap();
     wait_until_tunnel_is_removed(h2);
     assert!(!h2.dir().join("data/swarm/directory.json").exists());
     lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_worker_without_a_path_says_so_and_gets_no_task_that_needs_one() {
+    if skip_on_docker("Docker has no tunnel between all nodes") {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = &lab.hosts();
+    let create = |options: &str| {
+        h1.sh(&format!(
+            "{CREATE_SERVICE} {options} --constraint node.role==worker busybox sleep 1d"
+        ))
+        .stderr
+    };
+    h1.ok("docker swarm init");
+    switch_on(h1, "--tcp-port 443");
+    assert!(create("-p 443:80").contains("in use by the swarm's tunnel"));
+    h1.ok("nft 'add table inet wall; add chain inet wall input { type filter hook input priority 0; }; add rule inet wall input th dport { 443, 6783 } drop; add rule inet wall input tcp sport 443 drop'");
+    let advice = "Open 6783/udp or 443/tcp";
+    assert!(h2.sh(&join_command(h1)).stderr.contains(advice));
+    wait_until(30, advice, || h1.ok("docker info 2>&1").contains(advice));
+    create("--name web -p 8080:80");
+    create("--name alone");
+    wait_for_replicas(60, h1, "alone", "1/1");
+    assert!(h1.ok("docker service ps --no-trunc web").contains(advice));
+    assert!(
+        h1.sh(&format!("{} node ls --all", binary().display()))
+            .stderr
+            .contains(advice)
+    );
+    assert_eq!(h2.ok("docker ps -qf name=web"), "");
+    let moved = h1.sh(&format!(
+        "{} swarm anywhere on --tcp-port 8080",
+        binary().display()
+    ));
+    assert!(moved.stderr.contains("service web publishes"), "{moved:?}");
+    h1.ok("nft delete table inet wall");
+    wait_for_replicas(60, h1, "web", "1/1");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_worker_follows_an_older_backup_to_another_server_and_keeps_encrypting() {
+    if skip_on_docker("Docker has no tunnel between all nodes") {
+        return;
+    }
+    let lab = TestLab::new(&[3]);
+    let [h1, h2, spare] = &lab.hosts();
+    h1.ok("docker swarm init");
+    h2.ok(&join_command(h1));
+    h1.ok("docker network create -d overlay --attachable app");
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name web --network app --constraint node.role==worker busybox sleep 1d"
+    ));
+    wait_for_replicas(60, h1, "web", "1/1");
+    let task = h2.ok("docker ps -q");
+    spare.stop_daemon().unwrap();
+    h1.stop_daemon().unwrap();
+    h1.ok(&format!(
+        "cp -a {}/data/swarm {}/data/",
+        h1.dir().display(),
+        spare.dir().display()
+    ));
+    h1.start_daemon().unwrap();
+    switch_on(h1, "");
+    h1.power_off().unwrap();
+
+    let clear = capture(
+        h2,
+        "",
+        &format!(
+            "-i eth0 'src host {} and udp and (port 4789 or port 7946)'",
+            h2.addr
+        ),
+    );
+    spare.start_daemon().unwrap();
+    spare.ok(&format!(
+        "docker swarm init --force-new-cluster --advertise-addr {}",
+        spare.addr
+    ));
+    wait_until(30, "the worker takes the new address", || {
+        h2.sh(&join_command(spare)).status == 0
+    });
+    wait_until(60, "the manager warns", || {
+        spare.ok("docker info 2>&1").contains("the tunnel stays on")
+    });
+    switch_on(spare, "");
+    run(spare, "client", "--network app");
+    wait_for_large_ping(spare, "client", "tasks.web");
+    assert_eq!(h2.ok("docker ps -q"), task);
+    assert_eq!(packets(&clear), Vec::<String>::new());
+    switch_off(spare, "");
+    wait_until_tunnel_is_removed(h2);
 }

@@ -5,6 +5,7 @@
 mod common;
 
 mod anywhere_home;
+mod anywhere_identity;
 mod anywhere_members;
 mod anywhere_pairs;
 mod anywhere_switch;

@@ -86,6 +86,8 @@ pub struct Member {
     pub context: Arc<NodeContext>,
     /// For the process that encrypts packets between nodes.
     pub tunnel_status: mpsc::Sender<StatusRequest>,
+    /// The nodes that gossip reaches, but VXLAN does not.
+    pub silent_hosts: tokio::sync::watch::Receiver<Vec<std::net::IpAddr>>,
     pub _background: JoinSet<()>,
 }
 

@@ -36,7 +36,7 @@ pub mod fuzzing;
 pub mod homes;
 pub mod id;
 pub mod images;
-pub mod ipv6_clients;
+pub mod labels;
 mod leader;
 pub mod manager;
 pub mod network_keys;
@@ -50,7 +50,7 @@ pub mod template;
 mod testing;
 mod tls;
 
-pub use allocator::{HOST_NETWORKS_LABEL, host_networks, host_networks_label};
+pub use allocator::host_networks;
 pub use ext::{REQUESTED_DRIVER_LABEL, task_name};
 pub use orchestrator::is_up_to_date;
 pub use scheduler::standalone;

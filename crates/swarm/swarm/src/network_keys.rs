@@ -8,14 +8,11 @@ use std::collections::BTreeMap;
 use swarm_wire::pb;
 
 use crate::id::random;
+use crate::labels::REVOKED_KEYS;
 
 const GOSSIP: &str = "networking:gossip";
 const IPSEC: &str = "networking:ipsec";
 const KEYS_PER_SUBSYSTEM: usize = 3;
-
-/// Label of a cluster whose keys somebody knows who should not: the Lamport time of the newest of them. The leader rotates until none
-/// is left.
-const REVOKED: &str = "pontoon.revoked-network-keys";
 
 /// Adds a new cluster's first keys. Their Lamport clock starts at a random 16-bit number and goes up by one for each key.
 pub(crate) fn add_first(cluster: &mut pb::Cluster) {
@@ -30,13 +27,12 @@ pub(crate) fn add_first(cluster: &mut pb::Cluster) {
 /// Makes the leader replace all present keys soon.
 pub fn revoke_all(cluster: &mut pb::Cluster) {
     let newest = cluster.encryption_key_lamport_clock;
-    labels(cluster).insert(REVOKED.into(), newest.to_string());
+    REVOKED_KEYS.set(cluster, &newest);
 }
 
 /// Whether nodes still have keys that were revoked.
 pub fn has_revoked(cluster: &pb::Cluster) -> bool {
-    let annotations = cluster.spec.as_ref().and_then(|s| s.annotations.as_ref());
-    let revoked = annotations.and_then(|a| a.labels.get(REVOKED)?.parse::<u64>().ok());
+    let revoked = REVOKED_KEYS.get(cluster);
     let mut keys = cluster.network_bootstrap_keys.iter();
     revoked.is_some_and(|newest| keys.any(|key| key.lamport_time <= newest))
 }
@@ -59,7 +55,7 @@ pub(crate) fn rotate(cluster: &mut pb::Cluster) {
         add(cluster, &subsystem);
     }
     if !has_revoked(cluster) {
-        labels(cluster).remove(REVOKED);
+        REVOKED_KEYS.remove(cluster);
     }
 }
 
@@ -71,11 +67,6 @@ fn add(cluster: &mut pb::Cluster, subsystem: &str) {
         key: random::<16>().to_vec(),
         lamport_time: cluster.encryption_key_lamport_clock,
     });
-}
-
-fn labels(cluster: &mut pb::Cluster) -> &mut BTreeMap<String, String> {
-    let spec = cluster.spec.get_or_insert_default();
-    &mut spec.annotations.get_or_insert_default().labels
 }
 
 #[cfg(test)]
@@ -120,7 +111,7 @@ mod tests {
             assert!(has_revoked(&cluster));
             rotate(&mut cluster);
         }
-        assert!(!has_revoked(&cluster) && labels(&mut cluster).is_empty());
+        assert!(!has_revoked(&cluster) && !REVOKED_KEYS.is_set(&cluster));
         assert!(
             cluster
                 .network_bootstrap_keys

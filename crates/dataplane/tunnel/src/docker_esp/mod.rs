@@ -75,7 +75,7 @@ impl DockerEsp {
             Some(former) => (former.counters.clone(), former.next.clone()),
             None => {
                 let counters = Counters::open(&config.counter)?;
-                let next = AtomicU64::new(counters.now());
+                let next = AtomicU64::new(counters.unused());
                 (Arc::new(counters), Arc::new(next))
             }
         };
@@ -130,7 +130,7 @@ impl DockerEsp {
         segments(packet, offload, Checksums::Complete, |packet| {
             let (header, data) = packet.split_at(IP_HEADER);
             let number = self.next.fetch_add(1, Ordering::Relaxed);
-            if !self.counters.may_use(number) {
+            if !self.counters.claim(number) {
                 return;
             }
             add(&sender.traffic.sent_packets, 1);
@@ -194,6 +194,8 @@ impl DockerEsp {
             }
         });
         Status {
+            tcp_error: None,
+            older: Vec::new(),
             key: None,
             peers: peers.collect(),
         }

@@ -15,6 +15,8 @@ pub struct Demand {
     pub sent: Option<Instant>,
     /// Since when packets are counted, and their number.
     counted: Option<(Instant, u32)>,
+    /// When the last packet of a container was sent.
+    pub carried: Option<Instant>,
     busy_until: Option<Instant>,
     link_until: Option<Instant>,
 }
@@ -22,9 +24,10 @@ pub struct Demand {
 impl Demand {
     /// Notes a packet of the device. Returns whether the demand has grown.
     pub fn handle_packet(&mut self, now: Instant, is_of_container: bool) -> bool {
-        let before = [self.is_needed(now), self.is_busy(now)];
+        let before = [self.is_needed(now), self.has_traffic(now)];
         self.sent = Some(now);
         if is_of_container {
+            self.carried = Some(now);
             self.busy_until = Some(now + BUSY_FOR);
         } else {
             self.counted
@@ -35,7 +38,7 @@ impl Demand {
                 self.want_best_path(now);
             }
         }
-        before != [true, self.is_busy(now)]
+        before != [true, self.has_traffic(now)]
     }
 
     pub fn want_best_path(&mut self, now: Instant) {
@@ -49,6 +52,14 @@ impl Demand {
     /// Whether any path, and a session, are needed.
     pub fn is_needed(&self, now: Instant) -> bool {
         self.is_busy(now) || self.sent.is_some_and(|at| now < at + NEEDED_FOR)
+    }
+
+    /// Whether the peer is busy because of packets, and not only probed.
+    pub fn has_traffic(&self, now: Instant) -> bool {
+        self.carried.is_some_and(|at| now < at + BUSY_FOR)
+            || self
+                .counted
+                .is_some_and(|(since, count)| count >= TRICKLE && now < since + NEEDED_FOR)
     }
 
     /// Whether the best path is worth looking for and keeping.

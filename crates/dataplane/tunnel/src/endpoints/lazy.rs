@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use super::{ANSWER_WITHIN, MAX_LEARNED, Origin, PathState, Paths, Rank, Route};
-use crate::local::Local;
+use crate::local::{Local, is_private};
 use crate::relays;
 use crate::wire::Endpoint;
 
@@ -84,7 +84,7 @@ impl PathState {
     }
 
     /// It is usable, and has not missed several pings in a row.
-    fn is_responsive(&self, now: Instant) -> bool {
+    pub(super) fn is_responsive(&self, now: Instant) -> bool {
         self.is_usable(now) && !self.has_waited(now, ANSWER_WITHIN + self.round_trip)
     }
 
@@ -190,7 +190,7 @@ impl Paths {
         self.choose(now);
     }
 
-    fn entry(&mut self, route: Route) -> &mut PathState {
+    pub(super) fn entry(&mut self, route: Route) -> &mut PathState {
         let path = self.paths.entry(route).or_default();
         if matches!(route, Route::Via(_)) {
             path.origin = Origin::Relay;
@@ -308,7 +308,7 @@ impl Paths {
         self.link = self.best(now, self.link, |route| matches!(route, Route::At(_)));
     }
 
-    /// Keeps a route until one of a better rank answers, or until it stops answering itself.
+    /// Keeps a route until one of a better rank answers, or until it proves poor or stops answering itself.
     fn best(
         &self,
         now: Instant,
@@ -322,9 +322,17 @@ impl Paths {
         let best = choices.min_by_key(|(route, path)| {
             let is_silent = !path.is_responsive(now);
             let is_other = kept != Some(**route);
+            // Providers charge for traffic between public addresses.
+            let is_internal = path.origin == Origin::Configured
+                && route
+                    .endpoint()
+                    .is_some_and(|at| is_private(at.address().ip()));
             (
                 is_silent,
+                // A poor path comes after the relays, but before TCP.
+                path.verdict.is_poor(now) || path.rank(**route) >= Rank::Tcp,
                 path.rank(**route),
+                !is_internal,
                 path.is_overdue(now),
                 is_other,
                 path.round_trip,
@@ -342,6 +350,7 @@ impl Paths {
                     .endpoint()
                     .is_some_and(|at| around.local.is_lan(at.address().ip()));
             is_named
+                || path.verdict.is_poor(now)
                 || path.tries > 0
                 || path.is_usable(now)
                 || !path.has_paused(now, UNANSWERED_FOR)
@@ -351,7 +360,9 @@ impl Paths {
             .current
             .is_some_and(|route| self.is_responsive(now, route));
         let lacks_path = self.demand.is_needed(now) && !has_path;
-        let lacks_link = self.demand.needs_link(now) && !self.has_responsive_link(now);
+        // Between two NATs, the pings of this search would spoil hole punching.
+        let lacks_link =
+            around.is_open && self.demand.needs_link(now) && !self.has_responsive_link(now);
         self.search = lacks_path.then(|| self.search.unwrap_or(now));
         self.link_search = lacks_link.then(|| self.link_search.unwrap_or(now));
         let only = self.first_attempt(now, around);

@@ -7,10 +7,11 @@
 //! * all other addresses of the peer while none of its own is in use;
 //! * some hosts that could pass packets on, while no address answers.
 //!
-//! That is the schedule of a mesh, whose hosts expect it. A swarm has the one in `lazy`.
+//! That is the schedule of encrypted networks and of mesh protocol 2. The others have the one in `lazy`.
 
 mod demand;
 pub mod lazy;
+pub mod trial;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -45,6 +46,7 @@ pub struct Paths {
     /// See [`Self::link`].
     link: Option<Route>,
     link_search: Option<Instant>,
+    trial: Trial,
 }
 
 /// Kinds of paths, the best first.
@@ -116,9 +118,37 @@ struct PathState {
     /// How many more pings it gets without any demand, unless it answers.
     tries: u8,
     is_lan: bool,
+    verdict: Verdict,
     has_tcp_hop: bool,
     /// Where the peer saw the last ping come from.
     seen_at: Option<SocketAddr>,
+}
+
+/// The state of the module `trial`.
+#[derive(Debug, Default)]
+struct Trial {
+    number: u8,
+    began: Option<Instant>,
+    /// It is empty between trials.
+    trains: Vec<Train>,
+    /// When the bytes to and from the peer were last counted, and their number.
+    counted: Option<(Instant, u64)>,
+    is_loaded: bool,
+}
+
+#[derive(Debug)]
+struct Train {
+    route: Route,
+    answers: u32,
+    took: Duration,
+}
+
+/// The result of a path's trials.
+#[derive(Clone, Debug, Default)]
+struct Verdict {
+    tried: Option<Instant>,
+    cost: Duration,
+    strikes: u8,
 }
 
 impl PathState {

@@ -10,12 +10,12 @@
 //! In a mesh, an SPI consists of the numbers of the receiver and the sender. A packet for another host is passed on to that host as
 //! it is, if its sender is a peer, too.
 
+pub mod older_mesh;
 mod swarm;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,7 @@ use crate::config::{self, KeyKind, KeyStatus, Status};
 use crate::counter::Counters;
 use crate::endpoints::Route;
 use crate::esp::{self, Esp, IPV4, Marks, Opened};
+use crate::fragment;
 use crate::gso::{Checksums, segments};
 use crate::layout::{UDP, number};
 use crate::offload::Offload;
@@ -33,13 +34,11 @@ use crate::peer::{Message, Next, Peer, PeerConfig, Reason};
 use crate::sys::fresh_random;
 use crate::waiting::{Origin, Packet, Waiting};
 use crate::wire::{Endpoint, Io};
-use crate::{fragment, relays};
 pub use swarm::{Swarm, TICK};
 
 pub const IP_HEADER: usize = 20;
 const DONT_FRAGMENT: u8 = 0x40;
 const TTL: u8 = 64;
-const TCP: u8 = 6;
 /// How long a process that replaces another one may take to hear from its peers.
 pub const HANDOVER: Duration = Duration::from_secs(3);
 
@@ -47,9 +46,9 @@ pub struct EspUdp {
     address: Ipv4Addr,
     /// Whether packets between other hosts are passed on.
     relay: bool,
-    /// See [`config::Mesh::control_port`].
+    /// The TCP port of the daemons in mesh protocol 2. See [`KeyKind::Bootstrap`].
     control_port: Option<u16>,
-    counters: Arc<Counters>,
+    pub counters: Arc<Counters>,
     vxlan_port: Option<u16>,
     peers: HashMap<Ipv4Addr, Arc<Peer>>,
     /// The keys of packets to this host, with their senders.
@@ -76,47 +75,23 @@ struct Sealing<'a> {
 type Opener = (Esp, usize);
 
 impl EspUdp {
-    /// `former` is the framing before a change of the configuration.
-    pub fn new(
-        config: &config::Mesh,
-        vxlan_port: Option<u16>,
-        former: Option<&Self>,
-    ) -> Result<Self> {
-        let peers = config.peers.iter().map(|peer| {
-            let keys = || peer.keys.iter();
-            let receive = keys().zip(0..);
-            let receive = receive.map(|(key, at)| (key.kind, key.receive.clone(), at));
-            PeerConfig {
-                address: peer.address,
-                send: keys().map(|key| (key.kind, key.send.clone())).collect(),
-                receive: receive.collect(),
-                endpoints: peer.endpoints.iter().copied().collect(),
-            }
-        });
-        let framing = Self::build(config.address, &config.counter, peers, vxlan_port, former)?;
-        Ok(Self {
-            relay: true,
-            control_port: Some(config.control_port),
-            ..framing
-        })
-    }
-
     /// `port` is that of the UDP socket.
     pub fn of_swarm(
         config: &config::Swarm,
+        prologue: &[u8],
         port: u16,
         vxlan_port: Option<u16>,
         former: Option<&Self>,
     ) -> Result<Self> {
         let framing = Self::build(
             config.address,
-            &config.counter,
+            || Counters::without_limit(&config.counter).map(Arc::new),
             std::iter::empty(),
             vxlan_port,
             former,
         )?;
         let former = former.and_then(|former| former.swarm.as_deref());
-        let swarm = Swarm::new(config, port, framing.counters.clone(), former)?;
+        let swarm = Swarm::new(config, prologue, port, framing.counters.clone(), former)?;
         Ok(Self {
             relay: config.relay_rank.is_some(),
             peers: swarm.peers(),
@@ -149,20 +124,26 @@ impl EspUdp {
         let same_key = former_key.filter(|(tag, _)| *tag == primary.tag);
         Ok(Self {
             key: same_key.or(Some((primary.tag, Instant::now()))),
-            ..Self::build(own, &config.counter, peers, vxlan_port, former)?
+            ..Self::build(
+                own,
+                || Counters::open(&config.counter).map(Arc::new),
+                peers,
+                vxlan_port,
+                former,
+            )?
         })
     }
 
     fn build(
         address: Ipv4Addr,
-        counter: &Path,
+        open_counters: impl FnOnce() -> Result<Arc<Counters>>,
         configs: impl Iterator<Item = PeerConfig>,
         vxlan_port: Option<u16>,
         former: Option<&Self>,
     ) -> Result<Self> {
         let counters = match former {
             Some(former) => former.counters.clone(),
-            None => Arc::new(Counters::open(counter)?),
+            None => open_counters()?,
         };
         let (mut peers, mut openers) = (HashMap::new(), HashMap::new());
         for config in configs {
@@ -236,6 +217,7 @@ impl EspUdp {
         let peer = self.peers.get(&to)?;
         if let Some(swarm) = &self.swarm {
             let way = swarm.way(to)?;
+            way.session.count_sent(packet.len());
             let sealing = Sealing {
                 to: way.hop.endpoint,
                 key: &way.session.ciphers.sealer,
@@ -348,17 +330,6 @@ impl EspUdp {
                 }
             }
         }
-    }
-
-    fn is_control_packet(&self, packet: &[u8]) -> bool {
-        self.is_ordinary(packet) && self.is_control(packet[9], &packet[IP_HEADER..])
-    }
-
-    /// Whether the payload of an IP packet belongs to a TLS connection between the daemons.
-    fn is_control(&self, protocol: u8, payload: &[u8]) -> bool {
-        let mut ports = payload.chunks_exact(2).take(2);
-        let is_used = |port: u16| ports.any(|used| used == port.to_be_bytes());
-        protocol == TCP && self.control_port.is_some_and(is_used)
     }
 
     /// Whether the receiver can write this packet's IP header itself.
@@ -481,6 +452,26 @@ impl EspUdp {
         Some((peer.address, opened))
     }
 
+    /// The link to the receiver of a packet to relay, if the sender is known to be at `from`.
+    fn next_hop(
+        &self,
+        now: Instant,
+        sender: Ipv4Addr,
+        receiver: Ipv4Addr,
+        from: Endpoint,
+    ) -> Option<Endpoint> {
+        let link = self.peers.get(&receiver)?.paths().link()?;
+        if !self
+            .peers
+            .get(&sender)?
+            .paths()
+            .is_alive(now, Route::At(from))
+        {
+            return None;
+        }
+        link.route.endpoint()
+    }
+
     /// Passes on a packet between two peers. Only directly to the receiver, so that no packet goes in circles.
     fn pass_on(&self, packet: &[u8], from: Endpoint, io: &mut Io) {
         if !self.relay {
@@ -493,12 +484,7 @@ impl EspUdp {
             return;
         };
         let now = io.now;
-        let is_from_sender = sender.paths().is_alive(now, Route::At(from));
-        let link = receiver
-            .paths()
-            .link()
-            .and_then(|link| link.route.endpoint());
-        if is_from_sender && let Some(link) = link {
+        if let Some(link) = self.next_hop(now, sender.address, receiver.address, from) {
             io.push(link, packet.len(), |copy| {
                 copy.copy_from_slice(packet);
                 Some(())
@@ -511,31 +497,11 @@ impl EspUdp {
                 since: now,
             };
             self.hold(packet, now);
-        } else if is_from_sender && let Some(swarm) = &self.swarm {
+        } else if sender.paths().is_alive(now, Route::At(from))
+            && let Some(swarm) = &self.swarm
+        {
             swarm.handle_missing_link(now, sender.address, receiver.address);
         }
-    }
-
-    /// Whether an address from which a peer's packet came is another host's. That host may pass packets on before it has
-    /// answered a ping.
-    fn is_relay(&self, sender: &Peer, from: SocketAddr) -> bool {
-        let own = sender.paths().origin(from);
-        let mut peers = self.peers.values();
-        peers.any(|peer| peer.paths().origin(from) > own)
-    }
-
-    /// The hosts of a mesh that may relay. Those that do so for some peer come first.
-    fn relays(&self) -> Vec<Route> {
-        if !self.relay {
-            return Vec::new();
-        }
-        let paths = self.peers.values().filter_map(|peer| peer.current());
-        let (relayed, mut direct): (Vec<_>, Vec<_>) = paths.partition(|path| path.relayed);
-        let proven: BTreeSet<_> = relayed.iter().map(|path| path.route).collect();
-        direct.sort_by_key(|path| path.round_trip);
-        let mut relays = relays::near_and_far(&direct);
-        relays.sort_by_key(|path| !proven.contains(&path.route));
-        relays.iter().map(|path| path.route).collect()
     }
 
     /// Checks all paths. Must be called about once a second, and in a swarm each [`TICK`].
@@ -558,8 +524,8 @@ impl EspUdp {
     pub fn status(&self) -> Status {
         if let Some(swarm) = &self.swarm {
             return Status {
-                key: None,
                 peers: swarm.status(Instant::now()),
+                ..Status::default()
             };
         }
         let mut peers: Vec<_> = self.peers.values().map(|peer| peer.status()).collect();
@@ -568,7 +534,11 @@ impl EspUdp {
             tag,
             age: since.elapsed(),
         });
-        Status { key, peers }
+        Status {
+            key,
+            peers,
+            ..Status::default()
+        }
     }
 }
 

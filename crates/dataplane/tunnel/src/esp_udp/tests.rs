@@ -1,9 +1,11 @@
 //! Two hosts on loopback.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use crate::config::{PairKey, SwarmKey};
+use crate::layout::TCP;
 use crate::pump::HEADROOM;
 use crate::sockets::Sockets;
 use crate::udp::Udp;
@@ -22,13 +24,17 @@ struct Host {
 const CONTROL_PORT: u16 = 6783;
 /// Keys: a kind, and a number from which the secrets follow.
 type Key = (KeyKind, u8);
-const PASSWORD: Key = (KeyKind::Shared, 0);
 const BOOTSTRAP: Key = (KeyKind::Bootstrap, 10);
 const FIRST: Key = (KeyKind::Session, 20);
 const SECOND: Key = (KeyKind::Session, 30);
 
 fn address(host: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, host)
+}
+
+fn start(config: &config::Mesh, former: Option<&EspUdp>) -> EspUdp {
+    let counters = Counters::open(&config.hosts.counter).unwrap();
+    EspUdp::of_older_mesh(config, counters.into(), None, former).unwrap()
 }
 
 /// Two hosts that know each other.
@@ -48,10 +54,14 @@ fn config(own: u8, keys: &[Key], endpoint: SocketAddr, dir: &Path) -> config::Me
         )
     };
     config::Mesh {
-        address: address(own),
-        counter: dir.join("counter"),
-        control_port: CONTROL_PORT,
-        peers: vec![config::Peer {
+        hosts: config::Swarm::alone(
+            address(own),
+            [own; 32].into(),
+            dir.join("counter"),
+            CONTROL_PORT,
+        ),
+        password: SwarmKey::default(),
+        older: vec![config::Peer {
             address: address(3 - own),
             keys: keys.iter().map(key).collect(),
             endpoints: [endpoint].into(),
@@ -83,9 +93,9 @@ fn connected(keys: &[Key]) -> [Host; 2] {
 impl Host {
     fn new(own: u8, socket: Udp, endpoint: SocketAddr) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let config = config(own, &[PASSWORD], endpoint, dir.path());
+        let config = config(own, &[FIRST], endpoint, dir.path());
         Self {
-            esp: EspUdp::new(&config, None, None).unwrap(),
+            esp: start(&config, None),
             socket: socket.into(),
             dir,
         }
@@ -102,7 +112,7 @@ impl Host {
     }
 
     fn set_keys(&mut self, keys: &[Key], other: &Self) {
-        self.esp = EspUdp::new(&self.config(keys, other), None, Some(&self.esp)).unwrap();
+        self.esp = start(&self.config(keys, other), Some(&self.esp));
     }
 
     fn peer(&self) -> &Peer {
@@ -241,11 +251,9 @@ fn first_packets_wait_until_the_peer_answers() {
 }
 
 #[test]
-fn session_keys_replace_the_password_and_each_other_without_losing_a_packet() {
-    let [mut a, mut b] = connected(&[PASSWORD]);
-    let steps: [(&[Key], usize); 5] = [
-        (&[BOOTSTRAP, PASSWORD], 1),
-        (&[FIRST, BOOTSTRAP, PASSWORD], 0),
+fn session_keys_replace_each_other_without_losing_a_packet() {
+    let [mut a, mut b] = connected(&[FIRST]);
+    let steps: [(&[Key], usize); 3] = [
         (&[FIRST, BOOTSTRAP], 0),
         (&[SECOND, FIRST, BOOTSTRAP], 0),
         (&[SECOND, BOOTSTRAP], 0),
@@ -275,7 +283,7 @@ fn session_keys_replace_the_password_and_each_other_without_losing_a_packet() {
     }
     // Packets that were held back on their way count only as long as their key does.
     let accepted = recorded.iter().map(|datagrams| b.handle(datagrams).len());
-    assert_eq!(accepted.collect::<Vec<_>>(), [0, 0, 0, 1, 1]);
+    assert_eq!(accepted.collect::<Vec<_>>(), [0, 1, 1]);
 }
 
 #[test]
@@ -336,7 +344,7 @@ fn successor_accepts_the_packets_on_their_way_and_no_older_ones_afterwards() {
     let recorded = b.datagrams();
     assert_eq!(b.handle(&recorded).len(), 1);
     a.send(&there);
-    b.esp = EspUdp::new(&b.config(&[FIRST, BOOTSTRAP], &a), None, None).unwrap();
+    b.esp = start(&b.config(&[FIRST, BOOTSTRAP], &a), None);
     b.esp.begin_handover(Instant::now());
     b.send(&back);
     assert_eq!(exchange(&a, &b), [[back], [there]]);
@@ -424,8 +432,8 @@ fn keys_rotate_without_losing_a_packet_and_old_ones_are_refused() {
 fn a_relay_that_has_not_answered_yet_keeps_its_address() {
     let dir = tempfile::tempdir().unwrap();
     let [at_sender, at_relay]: [SocketAddr; 2] = [2, 3].map(|port| ([127, 0, 0, 1], port).into());
-    let mut config = config(1, &[PASSWORD], at_sender, dir.path());
-    config.peers.push(config::Peer {
+    let mut config = config(1, &[FIRST], at_sender, dir.path());
+    config.older.push(config::Peer {
         address: address(3),
         keys: vec![PairKey::new(
             KeyKind::Shared,
@@ -434,7 +442,7 @@ fn a_relay_that_has_not_answered_yet_keeps_its_address() {
         )],
         endpoints: [at_relay].into(),
     });
-    let esp = EspUdp::new(&config, None, None).unwrap();
+    let esp = start(&config, None);
     let [sender, relay] = [2, 3].map(|host| &esp.peers[&address(host)]);
     assert!(esp.is_relay(sender, at_relay));
     assert!(!esp.is_relay(sender, at_sender));

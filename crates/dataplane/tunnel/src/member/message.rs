@@ -60,8 +60,16 @@ pub struct Answer {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Probe {
-    Size { epoch: u8, size: u16 },
+    Size {
+        epoch: u8,
+        size: u16,
+    },
     Ttl(u8),
+    /// One of a burst on the path with this number, from 1 on. 0.4.0 answers it as a size that is too small to count.
+    Train {
+        trial: u8,
+        path: u8,
+    },
 }
 
 impl Message {
@@ -136,6 +144,7 @@ impl Probe {
     fn encode(self, kind: u8) -> [u8; 4] {
         match self {
             Self::Size { epoch, size } => [kind, epoch, (size >> 8) as u8, size as u8],
+            Self::Train { trial, path } => [kind, trial, 0, path],
             Self::Ttl(ttl) => [kind, ttl, 0, 0],
         }
     }
@@ -168,6 +177,10 @@ impl Reader<'_> {
     fn probe(&mut self, tag: u8) -> Option<Probe> {
         Some(match u16::from_be_bytes(self.take()?) {
             0 => Probe::Ttl(tag),
+            path @ 1..256 => Probe::Train {
+                trial: tag,
+                path: path as u8,
+            },
             size => Probe::Size { epoch: tag, size },
         })
     }

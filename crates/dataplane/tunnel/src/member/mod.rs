@@ -3,6 +3,7 @@
 pub mod message;
 pub mod mtu;
 pub mod noise;
+mod primitives;
 pub mod punch;
 mod replays;
 pub mod sessions;
@@ -44,7 +45,7 @@ pub struct Contact {
     pub distance: Distance,
     pub replays: Replays,
     mtu: Mtu,
-    measured_route: Option<Route>,
+    pub measured_route: Option<Route>,
 }
 
 impl Member {
@@ -65,12 +66,23 @@ impl Member {
         }
     }
 
+    /// The same node after one of the two has got another key. Its sessions last until both have heard of that.
+    pub fn with_new_key(&self, public_key: PublicKey) -> Self {
+        let next = Self::new(self.addresses, public_key);
+        let sessions = self.contact().sessions.outdated();
+        next.contact().sessions = sessions;
+        next
+    }
+
     /// Computes the keys at the first call. Returns `None` if the public key is unusable.
-    pub fn lasting(&self, own: &HostKey) -> Option<&Lasting> {
+    pub fn lasting(&self, own: &HostKey, prologue: &[u8]) -> Option<&Lasting> {
         let compute = || {
-            let pair = Pair::new(own, self.public_key)?;
+            let pair = Pair::new(own, self.public_key, prologue);
             let [own, peer] = self.addresses.map(|address| address.octets());
-            let secrets = [[own, peer], [peer, own]].map(|way| pair.derive(way.as_flattened()));
+            let secrets = [
+                pair.derive([own, peer].as_flattened())?,
+                pair.derive([peer, own].as_flattened())?,
+            ];
             let ciphers = Ciphers::new(KeyKind::Bootstrap, self.addresses, secrets)?;
             Some(Box::new(Lasting { pair, ciphers }))
         };

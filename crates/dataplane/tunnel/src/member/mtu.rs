@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 /// Fits into 1,280 bytes with IPv6. It is assumed until more is known.
-const BASE: u16 = 1232;
+pub const BASE: u16 = 1232;
 const SMALLEST: u16 = 512;
 const ETHERNET: u16 = 1500;
 const JUMBO: u16 = 9000;
@@ -14,13 +14,14 @@ const JUMBO: u16 = 9000;
 const TRIES: u8 = 3;
 const ANSWER_MARGIN: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_secs(3);
+const IDLE_CHECK_EVERY: Duration = Duration::from_secs(60);
 const SEARCH_EVERY: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub struct Mtu {
     /// Tells the answers to this search from those on a former path.
     pub epoch: u8,
-    /// [`Self::poll`] is being called, so a path that shrinks is noticed.
+    /// Data flows and [`Self::poll`] is being called, so a path that shrinks is soon noticed.
     pub is_watched: bool,
     arrived: u16,
     /// When the search ended.
@@ -74,7 +75,11 @@ impl Mtu {
             self.settled = Some(now);
         }
         let pause = if self.settled.is_some() && self.unanswered == 0 {
-            CHECK_EVERY
+            if self.is_watched {
+                CHECK_EVERY
+            } else {
+                IDLE_CHECK_EVERY
+            }
         } else {
             round_trip + ANSWER_MARGIN
         };

@@ -7,21 +7,27 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroize as _;
 
 use super::noise::{Agreed, Handshake, Initiator, Pair};
 use crate::config::{Association, KeyKind};
 use crate::esp::{Esp, SLOTS};
 use crate::host_key::HostKey;
-use crate::sys::erase;
 
 const ROTATE_AFTER: Duration = Duration::from_secs(120);
 /// The node with the higher address waits so much longer, so that usually only one initiates.
 const DEFERENCE: Duration = Duration::from_secs(10);
 const SEND_FOR: Duration = Duration::from_secs(165);
 const ERASE_AFTER: Duration = Duration::from_secs(180);
+const ROTATE_AFTER_BYTES: u64 = 64 << 30;
+/// Below the limit that TLS 1.3 sets for one AES-GCM key (RFC 8446, 5.5).
+const MAX_BYTES: u64 = 256 << 30;
+/// How long a session still encrypts after a static key has changed.
+const OUTDATED_FOR: Duration = Duration::from_secs(10);
 /// How long the same initiation is repeated.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a responder waits for the first packet before it initiates itself.
@@ -41,12 +47,8 @@ impl Ciphers {
         [own, peer]: [Ipv4Addr; 2],
         [send, receive]: [[u8; 32]; 2],
     ) -> Option<Self> {
-        let key = |from, to, secret| {
-            let mut association = Association::in_swarm(from, to, secret);
-            let key = Esp::of_kind(&association, kind);
-            erase(&mut association.key);
-            key.ok()
-        };
+        let key =
+            |from, to, secret| Esp::of_kind(&Association::in_swarm(from, to, secret), kind).ok();
         Some(Self {
             sealer: key(own, peer, send)?,
             opener: key(peer, own, receive)?,
@@ -58,6 +60,17 @@ pub struct Session {
     pub ciphers: Ciphers,
     pub terms: Terms,
     pub created: Instant,
+    sent_bytes: AtomicU64,
+}
+
+impl Session {
+    pub fn count_sent(&self, bytes: usize) {
+        self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    fn is_past(&self, now: Instant, age: Duration, bytes: u64) -> bool {
+        now >= self.created + age || self.sent_bytes.load(Ordering::Relaxed) >= bytes
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -71,7 +84,7 @@ pub struct Terms {
 
 impl Drop for Terms {
     fn drop(&mut self) {
-        erase(self.secrets.as_flattened_mut());
+        self.secrets.zeroize();
     }
 }
 
@@ -103,6 +116,8 @@ pub struct Sessions {
     responded: Option<Box<Responded>>,
     /// When the last initiation was examined, whether it was valid or not.
     examined: Option<Instant>,
+    /// The sessions are from before a change of a static key, and have yet to be shortened.
+    is_outdated: bool,
 }
 
 impl Sessions {
@@ -116,6 +131,7 @@ impl Sessions {
             initiated: None,
             responded: None,
             examined: None,
+            is_outdated: false,
         }
     }
 
@@ -158,9 +174,27 @@ impl Sessions {
         *self = Self::new(self.addresses);
     }
 
+    /// Copies the sessions, which then end soon.
+    pub fn outdated(&self) -> Self {
+        Self {
+            slots: self.slots.clone(),
+            last_slot: self.last_slot,
+            current: self.current.clone(),
+            is_outdated: true,
+            ..Self::new(self.addresses)
+        }
+    }
+
     pub fn handle_timeout(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_outdated) {
+            let mut saved = self.save(now);
+            for (_, age) in &mut saved.sessions {
+                *age = (SEND_FOR - OUTDATED_FOR).max(*age);
+            }
+            self.restore(now, &saved);
+        }
         self.current
-            .take_if(|session| now >= session.created + SEND_FOR);
+            .take_if(|session| session.is_past(now, SEND_FOR, MAX_BYTES));
         for slot in &mut self.slots {
             slot.take_if(|session| now >= session.created + ERASE_AFTER);
         }
@@ -179,7 +213,7 @@ impl Sessions {
         let [own, peer] = self.addresses;
         let age = ROTATE_AFTER + DEFERENCE * u32::from(own > peer);
         self.current()
-            .is_none_or(|session| now >= session.created + age)
+            .is_none_or(|session| session.is_past(now, age, ROTATE_AFTER_BYTES))
     }
 
     /// Begins a handshake, or repeats the one that is under way.
@@ -250,6 +284,7 @@ impl Sessions {
             ciphers,
             terms,
             created,
+            sent_bytes: AtomicU64::new(0),
         }));
         slot.clone()
     }
@@ -279,7 +314,7 @@ fn terms(agreed: &Agreed, slot: u8) -> Option<Terms> {
         id: u32::from_be_bytes(*agreed.hash.first_chunk()?) | 1,
         peer_slot: agreed.payload % SLOTS,
         slot,
-        secrets: [agreed.send, agreed.receive],
+        secrets: [*agreed.send, *agreed.receive],
     })
 }
 
@@ -290,8 +325,8 @@ mod tests {
     #[test]
     fn a_failed_handshake_counts_against_the_limit() {
         let [own, other, ephemeral] = [1, 2, 3].map(|byte| HostKey::from([byte; 32]));
-        let ours = Pair::new(&own, other.public().unwrap()).unwrap();
-        let theirs = Pair::new(&other, own.public().unwrap()).unwrap();
+        let ours = Pair::new(&own, other.public().unwrap(), b"");
+        let theirs = Pair::new(&other, own.public().unwrap(), b"");
         let valid = theirs.initiate(ephemeral.clone(), 0).unwrap().message;
         let mut sessions = Sessions::new([Ipv4Addr::LOCALHOST; 2]);
         let mut respond = |now, packet| sessions.handle_initiation(now, &ours, packet, &ephemeral);

@@ -38,7 +38,7 @@ fn round(binary: &Path) -> Result<(f64, f64)> {
             address: tunnel::device::address(number),
             public_key: key(number.into()).public()?,
             endpoints: [(host.addr, DEFAULT_PORT).into()].into(),
-            accepts_tcp: false,
+            accepts_tcp: number == 1,
             relay_rank: (number == 1).then_some(0),
         });
     }
@@ -47,6 +47,7 @@ fn round(binary: &Path) -> Result<(f64, f64)> {
         let listen = (Ipv4Addr::UNSPECIFIED, DEFAULT_PORT).into();
         let mut tunnel = BareTunnel::start(binary, host, key(number), own.address, listen)?;
         tunnel.swarm.relay_rank = own.relay_rank;
+        tunnel.swarm.accepts_tcp = own.accepts_tcp;
         tunnel.configure(&peers)?;
         tunnels.push(tunnel);
     }

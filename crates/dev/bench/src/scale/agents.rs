@@ -45,16 +45,17 @@ pub async fn join(
         );
         let executor = Arc::new(Node {
             node,
-            report: Report {
-                key: key(node).public()?,
-                advertise: host_address(node).into(),
-                data_path: host_address(node).into(),
-            },
+            report: Report::new(
+                key(node).public()?,
+                host_address(node).into(),
+                host_address(node).into(),
+            ),
             stage: stage.clone(),
         });
         joining.spawn(async move {
             let identity = Identity::request(&dir, &managers, &token, 0, None).await?;
             let config = agent::Config {
+                exec_root: None,
                 dir,
                 managers,
                 own_manager: None,

@@ -42,9 +42,24 @@ impl Controller {
 
     /// Connects to a closed port of each other node's ingress sandbox (`pontoon doctor`).
     pub async fn try_tunnels(&self) -> Result<Vec<Tunnel>> {
+        let answered = self.try_tunnels_to(|_| true).await?;
+        Ok(answered
+            .into_iter()
+            .map(|(host, answers)| Tunnel {
+                address: host.to_string(),
+                answers,
+            })
+            .collect())
+    }
+
+    /// The same for the chosen hosts. Returns whether each has answered.
+    pub async fn try_tunnels_to(
+        &self,
+        mut choose: impl FnMut(IpAddr) -> bool,
+    ) -> Result<BTreeMap<IpAddr, bool>> {
         const DISCARD: u16 = 9;
         let Some(ingress) = super::paths::ingress(&self.0.state()) else {
-            return Ok(Vec::new());
+            return Ok(BTreeMap::new());
         };
         let hosts: BTreeMap<_, _> = {
             let state = self.0.state();
@@ -59,6 +74,9 @@ impl Controller {
         };
         let mut attempts = JoinSet::new();
         for (address, mac) in ingress.others {
+            let Some(host) = hosts.get(&mac).copied().filter(|host| choose(*host)) else {
+                continue;
+            };
             let open = move || {
                 if address.is_ipv4() {
                     TcpSocket::new_v4()
@@ -69,9 +87,7 @@ impl Controller {
             let socket = netstate::run_in(self.0.kernel.as_ref(), &ingress.ns, open).await;
             let socket = socket.map_err(Error::system)?.map_err(Error::system)?;
             path_probe::mark_as_probe(&socket, address).map_err(Error::system)?;
-            let Some(host) = hosts.get(&mac).copied() else {
-                continue;
-            };
+
             attempts.spawn(async move {
                 let answer = timeout(Duration::from_millis(1500), socket.connect((address, DISCARD).into())).await;
                 let answers = matches!(answer, Ok(Err(e)) if e.kind() == std::io::ErrorKind::ConnectionRefused);
@@ -83,11 +99,7 @@ impl Controller {
         for (host, answers) in attempts.join_all().await {
             *answered.entry(host).or_default() |= answers;
         }
-        let tunnel = |(host, answers): (IpAddr, bool)| Tunnel {
-            address: host.to_string(),
-            answers,
-        };
-        Ok(answered.into_iter().map(tunnel).collect())
+        Ok(answered)
     }
 }
 

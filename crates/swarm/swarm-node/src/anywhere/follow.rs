@@ -6,25 +6,30 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use engine_types::{Error, Result};
+use engine_types::Result;
 use netstate::NetState;
 use peer_gossip::PeerGossip;
 use stand_in::StandIn;
-use swarm::anywhere::{Directory, Phase};
+use swarm::anywhere::{Directory, MAX_PUBLIC, Phase, Report};
+use swarm::ca::Identity;
 use tokio::net::TcpSocket;
 use tokio::sync::{Mutex, Notify};
 use tracing::{info, warn};
 use tunnel::{PublicKey, Status, Supervisor};
 
 use super::host_tunnel::{HostTunnel, NETNS, nodes_to_check};
-use super::key_file::KeyFile;
+use super::key::{Claim, Key};
 use super::paths::Paths;
+use super::reach::{Reach, other_managers};
 use super::vtep;
 use crate::addresses::{Addresses, Followed};
 use crate::errors;
 use crate::peer_exchange::GossipSlot;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRIES_PER_CHECK: usize = 5;
+/// Twice the default `--away-grace`.
+const MAX_KEY_DELAY: Duration = Duration::from_secs(600);
 /// How long a path is probed for a user, and how many are at a time.
 const PROBE_TIME: Duration = Duration::from_secs(30);
 const MAX_PROBES: usize = 64;
@@ -35,6 +40,7 @@ const PORT_CHECK_TIME: Duration = Duration::from_secs(60);
 pub struct Anywhere {
     /// `<data-root>/swarm`
     dir: PathBuf,
+    exec_root: PathBuf,
     tunnel: HostTunnel,
     networks: cnm::Controller,
     stand_in: StandIn,
@@ -42,11 +48,14 @@ pub struct Anywhere {
     state: Mutex<State>,
     pub(crate) gossip: GossipSlot,
     pub(crate) gossip_started: Notify,
+    pub(crate) reach: Reach,
 }
 
 #[derive(Default)]
 struct State {
-    key_file: Option<KeyFile>,
+    node: String,
+    key: Key,
+    key_waits_until: Option<Instant>,
     directory: Arc<Directory>,
     /// The last directory with members, for a node that is switched off without a standby.
     last_members: Arc<Directory>,
@@ -84,15 +93,11 @@ impl State {
         if self.directory.switch.phase != Phase::Standby && self.checks_ports.is_none() {
             return BTreeSet::new();
         }
-        nodes_to_check(&self.directory, self.node())
-    }
-
-    fn node(&self) -> &str {
-        self.key_file.as_ref().map_or("", |file| &file.node)
+        nodes_to_check(&self.directory, &self.node)
     }
 
     fn address(&self) -> Option<Ipv4Addr> {
-        Some(self.directory.members.get(self.node())?.address())
+        Some(self.directory.members.get(&self.node)?.address())
     }
 
     /// A node that the directory lacks gets an address that leads nowhere, not the host's.
@@ -103,28 +108,39 @@ impl State {
 }
 
 impl Anywhere {
-    /// Resumes the tunnel from the files in `dir`, which needs neither a manager nor the unlock key.
+    /// Resumes a tunnel that has outlasted the daemon, which needs neither a manager nor the unlock key.
     /// Call it before the containers are restored: that removes devices that nobody has declared.
     pub async fn restore(
         dir: PathBuf,
+        exec_root: PathBuf,
+        excluded_interfaces: Vec<String>,
         kernel: NetState,
         process: Supervisor,
         networks: cnm::Controller,
         stand_in: StandIn,
     ) -> Arc<Self> {
         let counter = dir.join("tunnel-packet-numbers");
+        let node = Identity::stored_node_id(&dir).unwrap_or_default();
+        let state = State {
+            key: Key::restore(&dir, &exec_root, &node),
+            node,
+            ..State::default()
+        };
         let this = Arc::new(Self {
             dir,
+            exec_root,
             tunnel: HostTunnel {
                 kernel,
                 process,
                 counter,
+                excluded_interfaces,
             },
             networks,
             stand_in,
-            state: Mutex::default(),
+            state: state.into(),
             gossip: GossipSlot::default(),
             gossip_started: Notify::new(),
+            reach: Reach::default(),
         });
         if let Err(error) = this.apply_stored().await {
             warn!(%error, "cannot resume the tunnel to the other nodes");
@@ -135,11 +151,14 @@ impl Anywhere {
 
     async fn apply_stored(&self) -> Result<()> {
         let mut state = self.state.lock().await;
-        state.set_directory(swarm::agent::stored_directory(&self.dir).map_err(errors::from_ca)?);
+        state.set_directory(self.stored_directory()?);
         state.vxlan_port = self.networks.vxlan_port();
-        state.key_file = KeyFile::load(&self.dir)?;
         self.apply(&mut state).await;
         Ok(())
+    }
+
+    fn stored_directory(&self) -> Result<Arc<Directory>> {
+        swarm::agent::stored_directory(&self.dir, Some(&self.exec_root)).map_err(errors::from_ca)
     }
 
     /// Whether VTEP and gossip are in the tunnel.
@@ -157,29 +176,93 @@ impl Anywhere {
             .ok()
     }
 
-    /// Sets the VTEP of a member that starts, and returns its public key.
+    /// Sets the VTEP of a member that starts.
     pub(crate) async fn start(
         &self,
-        node: &str,
+        identity: &Identity,
         addresses: Addresses,
         followed: Followed,
-    ) -> Result<PublicKey> {
+    ) -> Result<()> {
         let mut state = self.state.lock().await;
         // A directory that cannot be read must not count as a switch that is off.
-        state.set_directory(swarm::agent::stored_directory(&self.dir).map_err(errors::from_ca)?);
-        let file = KeyFile::load_or_create(&self.dir, node)?;
-        let public_key = file.key.public().map_err(Error::system)?;
-        state.key_file = Some(file);
+        state.set_directory(self.stored_directory()?);
+        state.node.clone_from(&identity.node_id);
+        state.key.follow_certificate(&self.dir, identity);
         state.host = Some((addresses, followed));
         self.apply(&mut state).await;
-        Ok(public_key)
+        Ok(())
+    }
+
+    /// A node whose daemon is away learns no new key, and would lose its tasks. So a change waits for such nodes, for a while.
+    async fn key_to_report(&self, identity: &Identity) -> PublicKey {
+        let mut state = self.state.lock().await;
+        let wanted = state.key.follow_certificate(&self.dir, identity);
+        let in_use = state
+            .key
+            .in_use
+            .as_ref()
+            .and_then(|key| key.public().ok())
+            .unwrap_or(wanted);
+        if in_use == wanted {
+            state.key_waits_until = None;
+            return wanted;
+        }
+        let now = Instant::now();
+        if now < *state.key_waits_until.get_or_insert(now + MAX_KEY_DELAY)
+            && let Some(gossip) = &*self.gossip.lock().await
+            && gossip
+                .away_nodes()
+                .await
+                .iter()
+                .any(|node| *node != state.node)
+        {
+            return in_use;
+        }
+        // A key that has been reported is not taken back.
+        state.key_waits_until = Some(now);
+        wanted
+    }
+
+    /// Describes this node's tunnel for the managers.
+    pub(crate) async fn report(&self, identity: &Identity, addresses: &Addresses) -> Report {
+        let key = self.key_to_report(identity).await;
+        let mut report = Report::new(key, addresses.advertise.ip(), addresses.data_path);
+        report.problem = self.reach.problem();
+        report.is_starting = !self.reach.has_worked();
+        report.boot = Report::own_boot();
+        if identity.is_manager() && self.reach.has_worked() && tunnel::is_private(report.advertise)
+        {
+            report.public =
+                tunnel::public_addresses(&self.tunnel.excluded_interfaces).unwrap_or_default();
+            // A host may have hundreds, and the label is short.
+            report.public.truncate(MAX_PUBLIC);
+        }
+        report
+    }
+
+    /// Notes the leader's word on whether this host is the node. While no manager answers, it counts as the node unless it was refused.
+    pub(crate) async fn set_claim(&self, answer: Option<Claim>) {
+        let mut state = self.state.lock().await;
+        let claim = match (answer, state.key.claim) {
+            (None, Claim::Open) => Claim::Granted,
+            (None, claim) | (Some(claim), _) => claim,
+        };
+        if std::mem::replace(&mut state.key.claim, claim) != claim && state.address().is_some() {
+            self.apply(&mut state).await;
+        }
     }
 
     /// Removes the tunnel and the VTEP of a node that is no member any more.
     pub(crate) async fn stop(&self) {
         self.leave_gossip().await;
         let mut state = self.state.lock().await;
-        *state = State::default();
+        *state = State {
+            key: std::mem::take(&mut state.key),
+            ..State::default()
+        };
+        if let Err(error) = swarm::agent::remove_stored_directory(&self.exec_root) {
+            warn!(%error, "the tunnel's directory is left over");
+        }
         if self.is_on() {
             self.networks.translate_vteps(|_| None).await;
         }
@@ -253,11 +336,23 @@ impl Anywhere {
         if paths.address.is_some() {
             let probed = state.checked();
             match self.configure_tunnel(&state).await {
-                Ok(status) => paths.add_peers(status.peers, &state.directory, &probed),
+                Ok(status) => {
+                    paths.tcp_error = status.tcp_error;
+                    paths.add_peers(status.peers, &state.directory, &probed);
+                }
                 Err(error) => paths.error = Some(error.message),
             }
         }
         paths
+    }
+
+    /// Waits until the tunnel works, if the swarm has one, or until it is clear why it does not.
+    pub(crate) async fn lasting_problem(&self) -> Option<String> {
+        while self.reach.is_in_doubt() && self.reach.problem().is_none() {
+            tokio::time::sleep(RETRY_AFTER / 10).await;
+            let _ = self.configure_tunnel(&*self.state.lock().await).await;
+        }
+        self.reach.problem()
     }
 
     /// Has the tunnel look for the best path to these nodes for a while, even without traffic.
@@ -274,8 +369,20 @@ impl Anywhere {
     }
 
     async fn apply(&self, state: &mut State) {
+        let listed = state.directory.members.get(&state.node).map(|own| own.key);
+        state.key.follow_directory(&state.node, listed);
         // The VTEP moves into the tunnel even if that does not work: packets are dropped then.
         let tunnel = self.configure_tunnel(state).await;
+        if let Ok(Status {
+            tcp_error: Some(error),
+            ..
+        }) = &tunnel
+        {
+            warn!(
+                error,
+                "nodes without UDP cannot reach this one: trying again"
+            );
+        }
         let vtep = self.set_vtep(state).await;
         let gossip = self.start_gossip(state).await;
         let error = tunnel
@@ -297,10 +404,24 @@ impl Anywhere {
     async fn configure_tunnel(&self, state: &State) -> Result<Status> {
         let mut probed = state.checked();
         probed.extend(state.probes.keys());
+        if self.reach.is_in_doubt() {
+            probed.extend(other_managers(&state.directory, &state.node));
+        }
         let port = state.vxlan_port.unwrap_or(ipam::vxlan::DEFAULT_PORT);
-        self.tunnel
-            .configure(state.key_file.as_ref(), &state.directory, port, probed)
-            .await
+        let status = self
+            .tunnel
+            .configure(
+                &state.node,
+                state.key.in_use.as_ref(),
+                &state.directory,
+                port,
+                probed,
+            )
+            .await;
+        if state.key.in_use.is_some() || state.address().is_none() {
+            self.reach.observe(&state.directory, &state.node, &status);
+        }
+        status
     }
 
     async fn set_vtep(&self, state: &mut State) -> Result<()> {
@@ -350,7 +471,7 @@ impl Anywhere {
             return Ok(());
         }
         let settings = peer_gossip::Settings {
-            node: state.node().to_owned(),
+            node: state.node.clone(),
             bind: in_tunnel.unwrap_or(addresses.listen.ip()),
             advertise: in_tunnel.unwrap_or(addresses.advertise.ip()),
             vtep: in_tunnel.unwrap_or(addresses.data_path),
@@ -366,9 +487,9 @@ impl Anywhere {
     }
 }
 
-/// Repeats what has failed, and ends the probes whose time is up.
+/// Repeats what has failed, ends the probes whose time is up, and looks whether the tunnel still works.
 async fn retry(anywhere: Weak<Anywhere>) {
-    loop {
+    for round in (0..RETRIES_PER_CHECK).cycle() {
         tokio::time::sleep(RETRY_AFTER).await;
         let Some(anywhere) = anywhere.upgrade() else {
             return;
@@ -379,6 +500,9 @@ async fn retry(anywhere: Weak<Anywhere>) {
         let checked = state.checks_ports.take_if(|end| *end <= now);
         if state.error.is_some() || ended > 0 || checked.is_some() {
             anywhere.apply(&mut state).await;
+        } else if anywhere.is_on() && (round == 0 || anywhere.reach.is_in_doubt()) {
+            // `reach` takes note of the result.
+            let _ = anywhere.configure_tunnel(&state).await;
         }
     }
 }

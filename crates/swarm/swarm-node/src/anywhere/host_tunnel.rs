@@ -7,9 +7,7 @@ use std::path::PathBuf;
 use engine_types::{Error, Result};
 use netstate::{NetState, Ns, Row};
 use swarm::anywhere::{Directory, Member};
-use tunnel::{Config, Framing, Status, Supervisor, Swarm, SwarmPeer, device};
-
-use super::key_file::KeyFile;
+use tunnel::{Config, Framing, HostKey, Status, Supervisor, Swarm, SwarmPeer, device};
 
 /// The name of the network namespace, and the owner of its rows.
 pub const NETNS: &str = "anywhere";
@@ -23,6 +21,7 @@ pub struct HostTunnel {
     pub process: Supervisor,
     /// The file of used packet numbers.
     pub counter: PathBuf,
+    pub excluded_interfaces: Vec<String>,
 }
 
 impl HostTunnel {
@@ -30,17 +29,17 @@ impl HostTunnel {
         self.kernel.netns_path(&Ns::Named(NETNS.into()))
     }
 
-    /// Runs the tunnel if the directory has this node, and removes it otherwise.
+    /// Runs the tunnel if the directory has this node, and removes it otherwise. Without a key, its device drops all packets.
     pub async fn configure(
         &self,
-        file: Option<&KeyFile>,
+        node: &str,
+        key: Option<&HostKey>,
         directory: &Directory,
         vxlan_port: u16,
         probed: BTreeSet<Ipv4Addr>,
     ) -> Result<Status> {
         let failed = |error| Error::system(format!("{error:#}"));
-        let own = file.and_then(|file| directory.members.get(&file.node));
-        let Some((file, own)) = file.zip(own) else {
+        let Some(own) = directory.members.get(node) else {
             let stopped = self.process.configure(None).await;
             self.kernel
                 .set(NETNS, Vec::new())
@@ -52,8 +51,11 @@ impl HostTunnel {
         let mut rows = device::rows(ns.clone(), own.address(), MTU);
         rows.push(Row::Netns(ns));
         self.kernel.set(NETNS, rows).await.map_err(Error::system)?;
+        let Some(key) = key else {
+            return self.process.configure(None).await.map_err(failed);
+        };
         let port = directory.switch.port;
-        let peers = others(directory, &file.node).map(|member| peer(member, port));
+        let peers = others(directory, node).map(|member| peer(member, port));
         let config = Config {
             device: device::NAME.into(),
             netns: Some(self.netns()),
@@ -61,7 +63,8 @@ impl HostTunnel {
             vxlan_port: Some(vxlan_port),
             framing: Framing::Swarm(Swarm {
                 address: own.address(),
-                key: file.key.clone(),
+                key: key.clone(),
+                excluded_interfaces: self.excluded_interfaces.clone(),
                 counter: self.counter.clone(),
                 tcp_port: directory.switch.tcp_port,
                 accepts_tcp: accepts_tcp(own),

@@ -15,18 +15,21 @@
 //! |---|---|
 //! | `follow.rs` | applies the directory: the tunnel, then the VTEP, then gossip |
 //! | `host_tunnel.rs` | the namespace, the device and the process |
-//! | `key_file.rs` | this node's private key |
+//! | `key.rs` | this node's private key |
 //! | `vtep.rs` | the VTEPs of this node and of the others, on both sides of the switch |
 //! | `manager_port.rs` | a manager's port, the only one of the host that the tunnel leads to |
+//! | `reach.rs` | whether this node reaches any other, for the scheduler and for users |
 //! | `paths.rs` | the path to each node, for users and managers |
 
 mod follow;
 mod host_tunnel;
-mod key_file;
+mod key;
 mod manager_port;
 mod paths;
+mod reach;
 mod vtep;
 
 pub use follow::Anywhere;
+pub use key::Claim;
 pub use manager_port::forward_manager_port;
 pub use paths::{NodePath, Paths};

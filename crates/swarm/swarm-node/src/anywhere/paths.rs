@@ -15,6 +15,8 @@ pub struct Paths {
     pub address: Option<Ipv4Addr>,
     /// Why the tunnel does not work, such as a port that is in use.
     pub error: Option<String>,
+    /// Why its TCP port is closed, which leaves the rest working.
+    pub tcp_error: Option<String>,
     /// The ids of the nodes that are probed for the switch and do not answer.
     pub unreached: Vec<String>,
     pub peers: Vec<NodePath>,

@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use engine_types::{Error, Result};
 use raft_store::State;
 use serde::{Deserialize, Serialize};
-use swarm::anywhere::{Directory, Member, Phase, Switch, check_members};
+use swarm::anywhere::{Directory, Member, Phase, Report, Switch, check_members};
 use swarm_wire::pb;
 use tokio::time::sleep;
 use tracing::info;
 
+use super::lookup::Named as _;
 use crate::anywhere::Paths;
 use crate::errors;
 use crate::node::Cluster;
@@ -76,6 +77,17 @@ impl Cluster {
             // The leader checks too, unless it is one of these nodes.
             check_members(&state).map_err(Error::conflict)?;
         } else if start.is_off() {
+            // Only a node that is in the tunnel reports a problem.
+            if let Some(node) = state
+                .nodes
+                .values()
+                .find(|node| Report::problem_of(node).is_some())
+            {
+                return Err(Error::conflict(format!(
+                    "node {} has stayed in the tunnel: switch on and then off, or let it leave and join again",
+                    node.name().escape_debug()
+                )));
+            }
             return Ok(Switched {
                 switch: start,
                 warnings,
@@ -141,6 +153,18 @@ impl Cluster {
         if goal.port == 0 || goal.tcp_port == 0 {
             return Err(Error::invalid("invalid port 0: want 1 to 65535"));
         }
+        let present = Switch::of(state).reserved_ports();
+        let is_new = |port| goal.reserved_ports().contains(&port) && !present.contains(&port);
+        for service in state.services.values() {
+            let mut ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+            if let Some(port) = ports.find(|port| is_new((port.protocol, port.published_port))) {
+                return Err(Error::conflict(format!(
+                    "service {} publishes port {}: choose another one",
+                    service.name(),
+                    port.published_port
+                )));
+            }
+        }
         let taken = if is_vxlan || [GOSSIP_PORT, ESP_PORT].contains(&goal.port) {
             format!("{}/udp", goal.port)
         } else if goal.tcp_port == GOSSIP_PORT || managers.any(|addr| addr.port() == goal.tcp_port)
@@ -185,7 +209,6 @@ impl Cluster {
     /// Waits until each node that is not down has applied `step`. Returns why some have not.
     async fn wait_for_nodes(&self, step: Switch, goal: Switch) -> Result<Option<String>> {
         let deadline = Instant::now() + PHASE_TIMEOUT;
-        let question = serde_json::to_string(&Question::Readiness).map_err(Error::system)?;
         let mut answers = BTreeMap::<String, Paths>::new();
         loop {
             let state = self.view().await?;
@@ -205,12 +228,14 @@ impl Cluster {
                 return Ok(list(late.into_values(), "; "));
             }
             sleep(PAUSE).await;
-            // The log broker also reaches a worker that has no connection to this manager. If it
-            // fails during an election, the next round asks again.
-            let manager = self.manager()?;
-            let asked = manager.ask(late.into_keys().collect(), &question, ANSWER_TIMEOUT);
-            for (id, json) in asked.await.unwrap_or_default() {
-                if let Ok(Ok(paths)) = serde_json::from_slice::<Result<Paths, String>>(&json) {
+            // If this fails during an election, the next round asks again.
+            let asked = self.ask(
+                late.into_keys().collect(),
+                &Question::Readiness,
+                ANSWER_TIMEOUT,
+            );
+            for (id, answer) in asked.await.unwrap_or_default() {
+                if let Ok(paths) = answer {
                     answers.insert(id, paths);
                 }
             }
@@ -245,12 +270,13 @@ fn problem(
     let Some(paths) = answer else {
         return Some("does not answer".into());
     };
-    let has_applied = paths.switch == step || (paths.switch.is_off() && goal.is_off());
+    let has_applied =
+        paths.switch == step || paths.switch == goal || (paths.switch.is_off() && goal.is_off());
     if has_applied && goal.is_off() {
         return None;
     }
     let ports = format!("{}/udp or {}/tcp", step.port, step.tcp_port);
-    if let Some(error) = &paths.error {
+    if let Some(error) = paths.error.as_ref().or(paths.tcp_error.as_ref()) {
         let error = error.replace(char::is_control, " ");
         return Some(format!(
             "cannot run the tunnel on port {ports}: {error:.300}"

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engine_types::{Error, Filters, Result, swarm as api};
 use raft_store::Objects;
-use swarm::ca::expired;
+use swarm::labels::{Approval, EXPIRED_CERTIFICATE};
 use swarm_wire::pb;
 
 use super::lookup::{Named as _, find};
@@ -122,14 +122,13 @@ impl Cluster {
     /// Lets a node come back whose certificate expired while it was switched off.
     pub async fn approve_node(&self, id: &str) -> Result<()> {
         let node = self.find_node(id).await?;
-        if !node.labels().contains_key(expired::LABEL) {
+        if !EXPIRED_CERTIFICATE.is_set(&node.spec) {
             return Err(Error::conflict(format!(
                 "node {id} does not wait for an approval"
             )));
         }
         let mut spec = node.spec.clone().unwrap_or_default();
-        let labels = &mut spec.annotations.get_or_insert_default().labels;
-        labels.insert(expired::LABEL.into(), expired::APPROVED.into());
+        EXPIRED_CERTIFICATE.set(&mut spec, &Approval::Approved);
         self.control()?
             .update_node(&node.id, version_of(&node), spec)
             .await

@@ -28,6 +28,9 @@ pub struct PathListing {
     pub address: String,
     /// Why its tunnel does not work, or why it could not be asked.
     pub error: String,
+    /// While the tunnel is off: the nodes that VXLAN does not reach.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     pub paths: Vec<ListedPath>,
 }
 
@@ -149,8 +152,12 @@ impl Cluster {
             id,
             name: rustix::system::uname().nodename().to_string_lossy().into(),
             switch: found.switch,
+            warning: member.as_deref().and_then(crate::membership::closed_port),
             address: found.address.map(|own| own.to_string()).unwrap_or_default(),
-            error: found.error.unwrap_or_default(),
+            error: found
+                .error
+                .or_else(|| self.node.anywhere.reach.problem())
+                .unwrap_or_default(),
             paths,
         })
     }

@@ -32,20 +32,22 @@ impl Cluster {
         question: &Question,
         time: Duration,
     ) -> Result<BTreeMap<String, Result<T, String>>> {
+        // The switch needs an answer even of a node that refuses the engine stream, or reaches this manager only once it is on.
+        let is_for_all = matches!(question, Question::Readiness);
         let question = &serde_json::to_string(question).map_err(Error::system)?;
         let manager = self.manager()?;
         let view = manager.view();
-        let is_earlier = |id: &String| {
-            view.nodes
-                .get(id)
-                .is_some_and(|node| is_offered(node).is_none())
+        let lacks_stream = |id: &String| {
+            view.nodes.get(id).is_some_and(|node| {
+                is_offered(node).is_none() || (is_for_all && !manager.has_engine(id))
+            })
         };
-        let (earlier, current): (Vec<_>, Vec<_>) = nodes.into_iter().partition(is_earlier);
+        let (without_stream, current): (Vec<_>, Vec<_>) = nodes.into_iter().partition(lacks_stream);
         let by_broker = async {
-            if earlier.is_empty() {
+            if without_stream.is_empty() {
                 return Ok(BTreeMap::new());
             }
-            manager.ask(earlier, question, time).await
+            manager.ask(without_stream, question, time).await
         };
         let total = &AtomicUsize::new(0);
         let by_stream = join_all(current.into_iter().map(|node| async move {

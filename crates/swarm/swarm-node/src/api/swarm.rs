@@ -56,13 +56,13 @@ impl Cluster {
     }
 
     pub async fn has_ipv6_clients(&self) -> Result<bool> {
-        Ok(::swarm::ipv6_clients::of_cluster(&*self.cluster_object().await?) == Some(true))
+        Ok(::swarm::labels::IPV6_CLIENTS.get(&*self.cluster_object().await?) == Some(true))
     }
 
     pub async fn set_ipv6_clients(&self, is_on: bool) -> Result<()> {
         let cluster = self.cluster_object().await?;
         let mut spec = cluster.spec.clone().unwrap_or_default();
-        ::swarm::ipv6_clients::write(&mut spec.annotations, is_on);
+        ::swarm::labels::IPV6_CLIENTS.set(&mut spec, &is_on);
         self.update_spec(&cluster, spec).await
     }
 

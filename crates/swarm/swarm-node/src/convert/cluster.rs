@@ -1,6 +1,5 @@
 //! The swarm itself: settings, CA and join tokens.
 
-use ::swarm::anywhere::is_internal_label;
 use engine_types::{Base64, Error, Result, swarm};
 use swarm_wire::pb;
 
@@ -53,9 +52,7 @@ pub fn cluster_info(cluster: &pb::Cluster) -> swarm::ClusterInfo {
 }
 
 fn without_internal_labels(mut annotations: pb::Annotations) -> pb::Annotations {
-    annotations
-        .labels
-        .retain(|name, _| !is_internal_label(name) && name != ::swarm::ipv6_clients::LABEL);
+    ::swarm::labels::hide(&mut annotations.labels);
     annotations
 }
 

@@ -1,7 +1,6 @@
 //! Nodes.
 
-use ::swarm::anywhere::is_internal_label;
-use ::swarm::ca::expired;
+use ::swarm::labels::{self, Approval, EXPIRED_CERTIFICATE, Report};
 use engine_types::{Base64, Error, Result, swarm};
 use swarm_wire::pb;
 
@@ -28,7 +27,7 @@ pub fn node_json(node: &pb::Node) -> swarm::Node {
                     "the node's certificate has expired: to let it come back, run `pontoon swarm approve {}`",
                     node.id
                 ),
-                false => status.message,
+                false => Report::problem_of(node).unwrap_or(status.message),
             },
             addr: status.addr,
         },
@@ -41,9 +40,7 @@ pub fn node_json(node: &pb::Node) -> swarm::Node {
 }
 
 fn waits_for_approval(node: &pb::Node) -> bool {
-    let annotations = node.spec.as_ref().and_then(|s| s.annotations.as_ref());
-    let label = annotations.and_then(|a| a.labels.get(expired::LABEL));
-    label.is_some_and(|label| label == expired::WAITING)
+    EXPIRED_CERTIFICATE.get(&node.spec) == Some(Approval::Waiting)
 }
 
 fn description(d: Option<&pb::NodeDescription>) -> swarm::NodeDescription {
@@ -51,9 +48,7 @@ fn description(d: Option<&pb::NodeDescription>) -> swarm::NodeDescription {
         return swarm::NodeDescription::default();
     };
     let mut engine = d.engine.clone().unwrap_or_default();
-    engine.labels.remove(::swarm::HOST_NETWORKS_LABEL);
-    engine.labels.remove(::swarm::engine_stream::LABEL);
-    engine.labels.retain(|name, _| !is_internal_label(name));
+    labels::hide(&mut engine.labels);
     let platform = d.platform.clone().unwrap_or_default();
     let resources = d.resources.clone().unwrap_or_default();
     swarm::NodeDescription {

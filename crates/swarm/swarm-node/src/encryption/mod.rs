@@ -166,7 +166,7 @@ fn esp_rows(own: Ipv4Addr, docker: &BTreeMap<Ipv4Addr, SpiHash>, keys: &[SwarmKe
                     from,
                     to,
                     spi: association.spi,
-                    key: SecretKey(association.key.try_into().ok()?),
+                    key: SecretKey(association.key.clone().try_into().ok()?),
                 })
             });
             let keys: Vec<_> = keys.collect();

@@ -1,8 +1,10 @@
 //! `docker swarm join`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use engine_types::{Error, Result, swarm as api};
+use swarm::anywhere::Report;
 use swarm::ca::Identity;
 use swarm::manager::Manager;
 use swarm_wire::pb;
@@ -14,11 +16,23 @@ use super::validate::remote_addrs;
 use crate::addresses::{self, Addresses, Chooser, Followed};
 use crate::convert::NODE_AVAILABILITY;
 use crate::errors;
-use crate::node::{Cluster, LocalNode, Membership};
+use crate::node::{Cluster, LocalNode, Member, Membership};
 
 impl Cluster {
     pub async fn join(&self, request: api::JoinRequest) -> Result<()> {
         let _transition = self.node.transition.lock().await;
+        if let Some(member) = self.node.member()
+            && member.manager.get().is_none()
+            && !member.agent.status().borrow().connected
+            && member.identity.is_token_of_own_swarm(&request.join_token)
+        {
+            return self
+                .reconnect(
+                    &member,
+                    remote_addrs(request.remote_addrs.unwrap_or_default())?,
+                )
+                .await;
+        }
         self.node.ensure_inactive()?;
         let managers = remote_addrs(request.remote_addrs.unwrap_or_default())?;
         if request.join_token.is_empty() {
@@ -57,7 +71,7 @@ impl Cluster {
         });
         self.node.set_membership(Membership::Pending(attempt));
         match tokio::time::timeout(JOIN_TIMEOUT, outcome).await {
-            Ok(Ok(Ok(()))) => Ok(()),
+            Ok(Ok(Ok(()))) => self.wait_for_tunnel().await,
             Ok(Ok(Err(e))) => {
                 // The client receives the error, so `docker info` need not show it.
                 self.node.set_inactive(String::new());
@@ -66,6 +80,38 @@ impl Cluster {
             Ok(Err(_)) => Err(Error::system("the attempt to join was cancelled")),
             Err(_) => Err(errors::join_timeout()),
         }
+    }
+
+    /// Waits until the scheduler knows that this node's tunnel works, if the swarm has one.
+    async fn wait_for_tunnel(&self) -> Result<()> {
+        if let Ok(Some(problem)) =
+            tokio::time::timeout(JOIN_TIMEOUT, self.node.anywhere.lasting_problem()).await
+        {
+            return Err(Error::unavailable(format!(
+                "this node has joined the swarm, but {problem}"
+            )));
+        }
+        if let Some(member) = self.node.member() {
+            let mut status = member.agent.status();
+            let reported = status
+                .wait_for(|status| status.node.as_ref().and_then(Report::problem_of).is_none());
+            let _ = tokio::time::timeout(JOIN_TIMEOUT, reported).await;
+        }
+        Ok(())
+    }
+
+    /// Tells a worker that has lost its managers where they are now. It keeps its id and its tasks.
+    async fn reconnect(&self, member: &Member, managers: Vec<String>) -> Result<()> {
+        member.agent.add_managers(managers);
+        self.node.wait_until_connected(JOIN_TIMEOUT).await;
+        let status = member.agent.status().borrow().clone();
+        if status.connected {
+            return Ok(());
+        }
+        Err(errors::already_in_swarm().context(format!(
+            "no manager has taken this node back ({})",
+            status.error
+        )))
     }
 }
 
@@ -110,6 +156,10 @@ impl Join {
             managers: self.managers,
             availability: self.availability,
         };
+        node.anywhere
+            .reach
+            .is_joining
+            .store(true, Ordering::Relaxed);
         node.start_member(member).await?;
         node.wait_until_connected(JOIN_TIMEOUT).await;
         Ok(())

@@ -1,5 +1,6 @@
 //! How this node enters a swarm, comes back to it after a restart, and leaves it.
 
+mod data_path;
 mod force_new_cluster;
 mod init;
 mod join;
@@ -12,3 +13,5 @@ pub mod state_file;
 mod status;
 mod validate;
 mod warnings;
+
+pub(crate) use warnings::closed_port;

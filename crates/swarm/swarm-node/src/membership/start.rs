@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use cnm::model::Scope;
 use engine_types::{Error, Result};
 use swarm::agent::{self, Agent};
-use swarm::anywhere::Report;
 use swarm::ca::{Identity, UnlockKey};
 use swarm::manager::{self, Manager};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::warn;
 
+use super::data_path::find_silent_hosts;
 use super::moved::{follow_address, note_interface, on_same_interfaces};
 use super::role::Role;
 use super::state_file::{self, StateFile};
@@ -207,12 +207,10 @@ impl LocalNode {
             forget,
         ));
         let followed = state.interfaces.clone();
-        let key = self
-            .anywhere
-            .start(&identity.node_id, addresses, followed)
-            .await?;
+        self.anywhere.start(&identity, addresses, followed).await?;
         let agent_config = agent::Config {
             dir: self.config.dir.clone(),
+            exec_root: Some(self.config.exec_root.clone()),
             managers: new.managers,
             own_manager: None,
             availability: new.availability,
@@ -220,11 +218,8 @@ impl LocalNode {
         let executor = Arc::new(NodeExecutor {
             context: context.clone(),
             config: self.config.clone(),
-            report: Report {
-                key,
-                advertise: addresses.advertise.ip(),
-                data_path: addresses.data_path,
-            },
+            identity: identity.clone(),
+            addresses,
         });
         let agent = Agent::start(agent_config, identity.clone(), executor)
             .await
@@ -282,6 +277,11 @@ impl LocalNode {
         background.spawn(boxed::future(
             async move { networks.follow_offloads().await },
         ));
+        let (silent, silent_hosts) = tokio::sync::watch::channel(Vec::new());
+        background.spawn(boxed::future(find_silent_hosts(
+            self.networks.clone(),
+            silent,
+        )));
         background.spawn(boxed::future(reclaim_addresses(agent.clone(), forgotten)));
         self.set_membership(Membership::Active(Arc::new(Member {
             identity,
@@ -291,6 +291,7 @@ impl LocalNode {
             agent,
             context,
             tunnel_status,
+            silent_hosts,
             _background: background,
         })));
         let networks = Arc::new(SwarmControlPlane(Arc::downgrade(self)));

@@ -5,15 +5,62 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use raft_store::State;
+use swarm::anywhere::Report;
 
 use crate::node::Member;
 
+/// The most nodes whose tunnels get a warning.
+const MAX_NAMED: usize = 10;
+
 pub fn warnings(member: &Member) -> Vec<String> {
-    let mut warnings = Vec::from_iter(missing_address(member).or_else(|| nat(member)));
+    let mut warnings = Vec::from_iter(
+        missing_address(member)
+            .or_else(|| nat(member))
+            .or_else(|| closed_port(member)),
+    );
     if let Some(manager) = member.manager.get() {
-        warnings.extend(overlaps(member, &manager.view()));
+        let view = manager.view();
+        warnings.extend(overlaps(member, &view));
+        let cut_off = view.nodes.values().filter_map(|node| {
+            let problem = Report::problem_of(node)?;
+            Some(format!(
+                "WARNING: on node {}, {problem}",
+                node.description.as_ref()?.hostname.escape_debug()
+            ))
+        });
+        warnings.extend(cut_off.take(MAX_NAMED));
+    } else if member.identity.is_manager() {
+        warnings.push("WARNING: this node was promoted, but has not joined the managers yet. If that lasts, check that they and this node reach each other at their advertised addresses, or demote it".into());
+    } else if let Some(problem) = member.context.anywhere.reach.problem()
+        && member.agent.status().borrow().connected
+    {
+        warnings.push(format!("WARNING: {problem}"));
     }
     warnings
+}
+
+pub fn closed_port(member: &Member) -> Option<String> {
+    let hosts = Vec::from_iter(
+        member
+            .silent_hosts
+            .borrow()
+            .iter()
+            .take(MAX_NAMED)
+            .map(IpAddr::to_string),
+    );
+    if hosts.is_empty() || member.context.anywhere.is_on() {
+        return None;
+    }
+    let port = member
+        .context
+        .networks
+        .vxlan_port()
+        .unwrap_or(ipam::vxlan::DEFAULT_PORT);
+    Some(format!(
+        "WARNING: overlay networks and published ports do not reach the containers on {}. Open {port}/udp \
+         between the nodes (4500/udp for an encrypted ingress network), also in the provider's firewall, or run `pontoon swarm anywhere on`",
+        hosts.join(", ")
+    ))
 }
 
 fn missing_address(member: &Member) -> Option<String> {

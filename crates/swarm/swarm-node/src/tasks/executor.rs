@@ -7,7 +7,9 @@ use cnm::SharedNetwork;
 use engine_types::{Error, Result};
 use ipnet::IpNet;
 use swarm::agent::{Dependencies, Executor, TaskController};
-use swarm::anywhere::{Directory, Report};
+use swarm::anywhere::Directory;
+use swarm::ca::Identity;
+use swarm::labels::{HOST_NETWORKS, IPV6_CLIENTS, MANAGER_ACCESS};
 use swarm_wire::pb;
 use tokio::sync::mpsc;
 use tracing::{error, warn};
@@ -16,6 +18,8 @@ use super::attachment::AttachmentTask;
 use super::container::ContainerTask;
 use super::context::{NodeContext, platform};
 use super::{logs, questions};
+use crate::addresses::Addresses;
+use crate::anywhere::Claim;
 use crate::config::Config;
 use crate::convert;
 use crate::encryption::tunnel_keys;
@@ -24,12 +28,18 @@ use crate::peer_exchange::key_ring;
 pub struct NodeExecutor {
     pub context: Arc<NodeContext>,
     pub config: Config,
-    pub report: Report,
+    pub identity: Identity,
+    pub addresses: Addresses,
 }
 
 #[async_trait]
 impl Executor for NodeExecutor {
     async fn describe(&self) -> pb::NodeDescription {
+        let report = self
+            .context
+            .anywhere
+            .report(&self.identity, &self.addresses)
+            .await;
         let plugin = |r#type: &str, name: &str| pb::PluginDescription {
             r#type: r#type.into(),
             name: name.into(),
@@ -58,9 +68,11 @@ impl Executor for NodeExecutor {
                 labels: labels
                     .map(|l| l.split_once('=').unwrap_or((l.as_str(), "")))
                     .map(|(k, v)| (k.to_owned(), v.to_owned()))
-                    .chain([swarm::host_networks_label(&host_networks)])
-                    .chain([(swarm::engine_stream::LABEL.into(), is_open.to_string())])
-                    .chain([self.report.label()])
+                    .chain([
+                        HOST_NETWORKS.with(&host_networks),
+                        MANAGER_ACCESS.with(&is_open),
+                        report.label(),
+                    ])
                     .collect(),
                 plugins,
             }),
@@ -70,8 +82,19 @@ impl Executor for NodeExecutor {
         }
     }
 
+    async fn description_changed(&self) {
+        self.context.anywhere.reach.changed.notified().await;
+    }
+
     async fn set_directory(&self, directory: Arc<Directory>) {
         self.context.anywhere.clone().set_directory(directory).await;
+    }
+
+    async fn session_failed(&self, is_clone: bool) {
+        self.context
+            .anywhere
+            .set_claim(is_clone.then_some(Claim::Refused))
+            .await;
     }
 
     fn tunnel_socket(&self) -> Option<tokio::net::TcpSocket> {
@@ -79,6 +102,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn configure(&self, node: &pb::Node) -> bool {
+        self.context.anywhere.set_claim(Some(Claim::Granted)).await;
         self.context.set_vxlan_port(node.vxlanudp_port);
         self.context
             .anywhere
@@ -91,11 +115,7 @@ impl Executor for NodeExecutor {
         if let Err(e) = &joined {
             error!(error = %e, "cannot join the ingress network: published ports are unavailable on this node");
         }
-        let annotations = node
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.annotations.as_ref());
-        let is_open = swarm::ipv6_clients::read(annotations) == Some(true);
+        let is_open = IPV6_CLIENTS.get(&node.spec) == Some(true);
         let switched = self.context.networks.set_ipv6_clients(is_open).await;
         if let Err(error) = &switched {
             error!(%error, is_open, "cannot switch the services' ports for IPv6 clients");

@@ -1,11 +1,12 @@
 //! Keeps a session open with one of the managers.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use retry::Backoff;
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::session;
 use super::shared::Shared;
@@ -19,16 +20,21 @@ const RETRY: Backoff = Backoff::new(SHORT_PAUSE, Duration::from_secs(8));
 /// is away for seconds, and the node has to be back before the leader replaces its tasks.
 const HURRY_TIME: Duration = Duration::from_secs(30);
 const HURRY_PAUSE: Duration = Duration::from_secs(1);
+/// The network may not be up yet after a boot, or an election may be under way.
+const ALONE_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(agent: &Shared) {
     let mut backoff = RETRY;
     let mut session_id = String::new();
     // Number of managers to try before the next long pause.
     let mut left = 0_usize;
+    // The heartbeats that the leader had counted for this node when it last refused this host as a clone.
+    let mut heartbeats_of_original = None;
     let mut last_session = Instant::now();
     loop {
         if agent.has_tunnel() {
             agent.remotes().add(agent.join_addrs.iter().cloned());
+            add_other_addresses(agent);
         }
         let Some(mut addr) = agent.remotes().select(rand::random_range(0.0..1.0)) else {
             agent.disconnected("no manager is known".into());
@@ -53,6 +59,23 @@ pub(super) async fn run(agent: &Shared) {
         if registered {
             backoff.reset();
             left = 0;
+            heartbeats_of_original = None;
+        } else if ended.code() == Code::AlreadyExists {
+            agent.worker.executor().session_failed(true).await;
+            let heartbeats = ended.details().try_into().map_or(0, u64::from_be_bytes);
+            if heartbeats_of_original
+                .replace(heartbeats)
+                .is_some_and(|former| heartbeats > former)
+            {
+                // Otherwise this host would take the original's place at its next outage.
+                warn!(
+                    reason = ended.message(),
+                    "this host is a clone: it stays out of the swarm until its daemon restarts"
+                );
+                return agent.disconnected(status_text(&ended));
+            }
+        } else if last_session.elapsed() > ALONE_AFTER {
+            agent.worker.executor().session_failed(false).await;
         }
         let (all_failed, managers) = {
             let mut remotes = agent.remotes();
@@ -78,6 +101,24 @@ pub(super) async fn run(agent: &Shared) {
         left = left.saturating_sub(1);
         // All agents lose their sessions at once, so they spread over the whole pause.
         tokio::time::sleep(pause.mul_f64(rand::random_range(0.0..1.0))).await;
+    }
+}
+
+/// Adds the addresses that managers have besides the advertised ones, which may be private.
+fn add_other_addresses(agent: &Shared) {
+    let directory = agent.directory.borrow().clone();
+    let mut remotes = agent.remotes();
+    for manager in remotes.peers() {
+        if let Some(member) = directory.members.get(&manager.node_id)
+            && let Ok(advertised) = manager.addr.parse::<SocketAddr>()
+        {
+            remotes.add_spares(
+                member
+                    .endpoints
+                    .iter()
+                    .map(|ip| SocketAddr::new(*ip, advertised.port()).to_string()),
+            );
+        }
     }
 }
 

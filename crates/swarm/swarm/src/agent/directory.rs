@@ -1,5 +1,6 @@
 //! This node's copy of the tunnel's directory. It is on disk unless the switch is off, so that a
-//! node that restarts without a manager sends nothing in the clear.
+//! node that restarts without a manager sends nothing in the clear. While the disk is full, it is in the exec root, which lasts as
+//! long as the containers do.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,14 +38,16 @@ impl disk::json::Record for Stored {
 
 pub(super) struct LocalDirectory {
     path: PathBuf,
+    /// The file in the exec root. If it exists, it is the newer one.
+    spare: Option<PathBuf>,
     stored: Stored,
     unsaved: bool,
     has_warned: bool,
 }
 
 /// Returns the directory that is stored in `dir`. Without one, its switch is off.
-pub fn stored_directory(dir: &Path) -> Result<Arc<Directory>, Error> {
-    Ok(LocalDirectory::load(dir)?.current())
+pub fn stored_directory(dir: &Path, exec_root: Option<&Path>) -> Result<Arc<Directory>, Error> {
+    Ok(LocalDirectory::load(dir, exec_root)?.current())
 }
 
 /// Removes the directory that is stored in `dir`.
@@ -55,8 +58,11 @@ pub fn remove_stored_directory(dir: &Path) -> Result<(), Error> {
 }
 
 impl LocalDirectory {
-    pub fn load(dir: &Path) -> Result<Self, Error> {
-        let path = dir.join(NAME);
+    pub fn load(dir: &Path, exec_root: Option<&Path>) -> Result<Self, Error> {
+        let spare = exec_root.map(|root| root.join(NAME));
+        let newer = spare.clone().filter(|spare| spare.exists());
+        let unsaved = newer.is_some();
+        let path = newer.unwrap_or_else(|| dir.join(NAME));
         let stored = disk::json::load(&path).map_err(|error| {
             Error::Other(format!(
                 "{}: {error}: restore the file, or leave the swarm and join again",
@@ -64,9 +70,10 @@ impl LocalDirectory {
             ))
         })?;
         Ok(Self {
-            path,
+            path: dir.join(NAME),
+            spare,
             stored: stored.unwrap_or_default(),
-            unsaved: false,
+            unsaved,
             has_warned: false,
         })
     }
@@ -122,6 +129,13 @@ impl LocalDirectory {
             disk::remove_file(&self.path, Survives::PowerCut)
         } else {
             disk::json::save(&self.path, &self.stored, Survives::PowerCut)
+        };
+        let saved = match (saved, &self.spare) {
+            (saved, None) => saved,
+            (Ok(()), Some(spare)) => disk::remove_file(spare, Survives::Crash),
+            (Err(error), Some(spare)) => {
+                disk::json::save(spare, &self.stored, Survives::Crash).and(Err(error))
+            }
         };
         if let Err(error) = &saved
             && !self.has_warned

@@ -12,9 +12,16 @@ use crate::anywhere::Directory;
 #[async_trait]
 pub trait Executor: Send + Sync + 'static {
     async fn describe(&self) -> pb::NodeDescription;
+    /// Returns when the description has changed in a way that cannot wait for the next regular check.
+    async fn description_changed(&self) {
+        std::future::pending().await
+    }
     /// Called before stored tasks resume, and whenever the tunnel's directory has changed. In a
     /// session it comes before `configure`, the keys and all tasks, which wait for it.
     async fn set_directory(&self, _directory: Arc<Directory>) {}
+    /// Called when no session could be opened for a while, or with `is_clone` when the leader has said that this node runs on another host.
+    async fn session_failed(&self, _is_clone: bool) {}
+
     /// Returns an IPv4 socket inside the tunnel, where each manager answers on port 2377.
     fn tunnel_socket(&self) -> Option<tokio::net::TcpSocket> {
         None

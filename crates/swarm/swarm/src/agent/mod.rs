@@ -62,6 +62,8 @@ pub fn known_managers(dir: &Path) -> Vec<String> {
 pub struct Config {
     /// `<data-root>/swarm`; tasks are stored in `worker/`.
     pub dir: PathBuf,
+    /// Takes the tunnel's directory while `dir` cannot be written.
+    pub exec_root: Option<PathBuf>,
     /// Known managers (`host:2377`).
     pub managers: Vec<String>,
     pub own_manager: Option<OwnManager>,
@@ -87,7 +89,7 @@ impl Agent {
         identity: Identity,
         executor: Arc<dyn Executor>,
     ) -> Result<Self, Error> {
-        let local_directory = LocalDirectory::load(&config.dir)?;
+        let local_directory = LocalDirectory::load(&config.dir, config.exec_root.as_deref())?;
         let directory = local_directory.current();
         let (database, stored, writer) = Database::open(&config.dir)?;
         let remotes = Remotes::load(&config.dir, &config.managers);

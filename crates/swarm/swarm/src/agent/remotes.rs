@@ -62,6 +62,16 @@ impl Remotes {
         }
     }
 
+    /// Adds addresses that are tried after the others.
+    pub fn add_spares(&mut self, addrs: impl IntoIterator<Item = String>) {
+        for addr in addrs {
+            self.known.entry(addr).or_insert(Remote {
+                failed: 1,
+                ..Remote::new(String::new(), DEFAULT_WEIGHT)
+            });
+        }
+    }
+
     /// Replaces the list with the one that a session message contains.
     pub fn replace(&mut self, managers: &[pb::WeightedPeer]) {
         let managers = managers.iter().filter_map(|manager| {

@@ -382,6 +382,7 @@ impl Session<'_> {
             tokio::select! {
                 () = sleep(DESCRIBE_INTERVAL) => {}
                 _ = credentials.changed() => {}
+                () = self.agent.worker.executor().description_changed() => {}
             }
         }
         Err(Status::ok("the node's description changed"))

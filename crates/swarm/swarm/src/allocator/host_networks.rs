@@ -7,25 +7,10 @@ use ipnet::IpNet;
 use raft_store::State;
 use swarm_wire::pb;
 
-/// The engine label in which a node reports them. It is no protobuf field, because a manager of an
-/// older release does not lead once it has seen a field that it does not know.
-pub const HOST_NETWORKS_LABEL: &str = "pontoon.host-networks";
-/// More than a node reports.
-const MAX_PER_NODE: usize = 256;
-
-pub fn host_networks_label(networks: &[IpNet]) -> (String, String) {
-    let networks: Vec<String> = networks.iter().map(IpNet::to_string).collect();
-    (HOST_NETWORKS_LABEL.to_owned(), networks.join(","))
-}
+use crate::labels::HOST_NETWORKS;
 
 pub(crate) fn reported_networks(node: &pb::Node) -> impl Iterator<Item = IpNet> {
-    let engine = node.description.as_ref().and_then(|d| d.engine.as_ref());
-    let label = engine.and_then(|engine| engine.labels.get(HOST_NETWORKS_LABEL));
-    label
-        .into_iter()
-        .flat_map(|text| text.split(','))
-        .take(MAX_PER_NODE)
-        .filter_map(|text| text.parse().ok())
+    HOST_NETWORKS.get(&node.description).into_iter().flatten()
 }
 
 /// Returns the networks that a node reports. Of Docker's nodes, only the address is known.

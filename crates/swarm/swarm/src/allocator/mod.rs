@@ -39,8 +39,8 @@ use subnets::{Holder, Networks};
 pub(crate) use address_check::check_addresses;
 pub(crate) use addresses::attachment_addresses;
 pub(crate) use fixed::reserved as reserved_addresses;
+pub use host_networks::host_networks;
 pub(crate) use host_networks::reported_networks;
-pub use host_networks::{HOST_NETWORKS_LABEL, host_networks, host_networks_label};
 pub(crate) use network_check::{check_first_network, check_network};
 pub(crate) use subnets::request as network_request;
 

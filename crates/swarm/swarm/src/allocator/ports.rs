@@ -17,6 +17,8 @@ pub struct Ports {
     used: BTreeMap<String, BTreeSet<Port>>,
     last: BTreeMap<i32, u32>,
     released: bool,
+    /// The ports of the tunnel.
+    pub reserved: Vec<Port>,
 }
 
 impl Ports {
@@ -97,7 +99,7 @@ impl Ports {
     fn next(&mut self, protocol: i32, mine: &BTreeSet<Port>) -> Result<u32, String> {
         let free = |number: &u32| {
             let port = (protocol, *number);
-            !mine.contains(&port) && self.holder(port).is_none()
+            !mine.contains(&port) && !self.reserved.contains(&port) && self.holder(port).is_none()
         };
         let after = self.last.get(&protocol).map_or(FIRST, |last| last + 1);
         let number = (after..=LAST)

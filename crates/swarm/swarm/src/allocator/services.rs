@@ -12,6 +12,7 @@ use crate::pass::Pass;
 
 impl Allocator {
     pub(super) fn allocate_services(&mut self, pass: &mut Pass) -> Result<(), Error> {
+        self.ports.reserved = crate::anywhere::Switch::of(pass.state()).reserved_ports();
         let pending = std::mem::take(&mut self.pending.services);
         // Reserve the fixed addresses of all services, also on new networks, before a service gets a free one.
         for service in pending

@@ -10,19 +10,29 @@ use sha2::{Digest as _, Sha256};
 use swarm_wire::pb;
 
 use super::numbers;
-use super::report::{Report, hex_key};
-use super::switch::Switch;
+use super::switch;
+use crate::labels::{Labelled as _, Phase, Report, Switch, hex_key};
 
 /// The node label that says whether a node relays: `true` or `false`. Without it, those nodes relay
 /// that are not behind NAT.
 pub const RELAY_LABEL: &str = "pontoon.relay";
+/// The node label with a public address that a manager cannot see itself, as behind a cloud's NAT.
+pub(super) const PUBLIC_LABEL: &str = "pontoon.public-addr";
 const MAX_NAME: usize = 64;
+/// The most public addresses of a manager.
+pub const MAX_PUBLIC: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directory {
     pub switch: Switch,
     /// All nodes by id, also those that are down. It is empty while the switch is off.
     pub members: BTreeMap<String, Member>,
+    /// When a command has last ended the phase On.
+    #[serde(default, skip_serializing_if = "is_never")]
+    pub(crate) last_off: u64,
+    /// On a node: it stays in the phase On although the managers have another, which no command has asked for.
+    #[serde(skip)]
+    pub is_kept_on: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,10 +54,17 @@ pub struct Member {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Difference {
     switch: Switch,
+    /// A leader of 0.4.0 does not send it.
+    last_off: Option<u64>,
     /// Whether `members` replaces all that the node knows.
     complete: bool,
     /// A removed member is `None`.
     members: BTreeMap<String, Option<Member>>,
+}
+
+/// Keeps the digest the same as in 0.4.0.
+fn is_never(time: &u64) -> bool {
+    *time == 0
 }
 
 impl Directory {
@@ -58,7 +75,12 @@ impl Directory {
             let nodes = state.nodes.values();
             members.extend(nodes.filter_map(|node| Some((node.id.clone(), Member::of(node)?))));
         }
-        Self { switch, members }
+        Self {
+            switch,
+            members,
+            last_off: switch::last_off(state),
+            is_kept_on: false,
+        }
     }
 
     /// Reads only the nodes that have changed. Most changes are of a node's state or networks.
@@ -88,6 +110,7 @@ impl Directory {
         }
         let difference = Difference {
             switch: self.switch,
+            last_off: Some(self.last_off),
             complete: known.is_none(),
             members,
         };
@@ -95,7 +118,18 @@ impl Directory {
     }
 
     pub(crate) fn apply(&mut self, difference: Difference) {
-        self.switch = difference.switch;
+        // The managers may have been restored from a backup that is older than the switch.
+        let is_commanded = difference.last_off.is_none_or(|time| time > self.last_off);
+        self.is_kept_on =
+            self.switch.phase == Phase::On && difference.switch.phase != Phase::On && !is_commanded;
+        if !self.is_kept_on {
+            self.switch = difference.switch;
+            self.last_off = self.last_off.max(difference.last_off.unwrap_or(0));
+        } else if difference.switch.is_off() {
+            return;
+        } else {
+            self.switch = difference.switch.in_phase(Phase::On);
+        }
         if difference.complete {
             self.members.clear();
         }
@@ -119,6 +153,13 @@ impl Member {
         if relay {
             // Its router forwards the ports. Other routers' addresses change too often to list.
             endpoints.extend(nat);
+        }
+        if node.role() == pb::NodeRole::Manager {
+            let named = node
+                .spec
+                .labels()
+                .and_then(|labels| labels.get(PUBLIC_LABEL)?.parse::<IpAddr>().ok());
+            endpoints.extend(named.iter().chain(&report.public).take(MAX_PUBLIC));
         }
         endpoints.dedup();
         endpoints.retain(|ip| !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast());

@@ -18,12 +18,7 @@ mod switch;
 mod tests;
 
 pub(crate) use self::directory::Difference;
-pub use self::directory::{Directory, Member, RELAY_LABEL};
-pub use self::report::Report;
+pub use self::directory::{Directory, MAX_PUBLIC, Member, RELAY_LABEL};
 pub use self::rules::check_members;
-pub use self::switch::{DEFAULT_PORT, Phase, Switch};
-
-/// Whether a label of the cluster or of an engine is one that clients neither see nor set.
-pub fn is_internal_label(name: &str) -> bool {
-    [switch::LABEL, report::LABEL, numbers::LABEL].contains(&name)
-}
+pub use self::switch::DEFAULT_PORT;
+pub use crate::labels::{Phase, Report, Switch};

@@ -8,34 +8,31 @@ use std::collections::BTreeSet;
 use raft_store::{Error, State, Tx};
 use swarm_wire::pb;
 
-/// On an engine, the node's number. On the cluster, where the search for a free one begins.
-pub(super) const LABEL: &str = "pontoon.anywhere.number";
+use crate::labels::{Labelled, NUMBER};
+
 const LAST: u16 = u16::MAX - 1;
 
-fn parse(text: &str) -> Option<u16> {
-    text.parse().ok().filter(|n| (1..=LAST).contains(n))
+fn read(object: &impl Labelled) -> Option<u16> {
+    NUMBER.get(object).filter(|n| (1..=LAST).contains(n))
 }
 
 pub(super) fn of(node: &pb::Node) -> Option<u16> {
-    let engine = node.description.as_ref()?.engine.as_ref()?;
-    parse(engine.labels.get(LABEL)?)
+    read(&node.description)
 }
 
 pub(super) fn set(description: &mut pb::NodeDescription, number: Option<u16>) {
-    let Some(engine) = &mut description.engine else {
-        return;
-    };
     match number {
-        Some(number) => engine.labels.insert(LABEL.to_owned(), number.to_string()),
-        None => engine.labels.remove(LABEL),
-    };
+        Some(number) => NUMBER.set(description, &number),
+        None => NUMBER.remove(description),
+    }
 }
 
 /// Returns the free numbers in the order in which they are given out.
 pub(super) fn free(state: &State) -> impl Iterator<Item = u16> + use<> {
-    let cluster = state.clusters.values().next();
-    let annotations = cluster.and_then(|cluster| cluster.spec.as_ref()?.annotations.as_ref());
-    let start = annotations.and_then(|annotations| parse(annotations.labels.get(LABEL)?));
+    let start = state
+        .clusters
+        .values()
+        .find_map(|cluster| read(&cluster.spec));
     let start = start.unwrap_or(1);
     let used: BTreeSet<_> = state.nodes.values().filter_map(|node| of(node)).collect();
     let circle = (start..=LAST).chain(1..start);
@@ -66,8 +63,6 @@ pub(crate) fn retire(state: &State, node: &pb::Node, cluster: &mut pb::Cluster) 
     if of(node).is_some()
         && let Some(next) = free(state).next()
     {
-        let spec = cluster.spec.get_or_insert_default();
-        let labels = &mut spec.annotations.get_or_insert_default().labels;
-        labels.insert(LABEL.to_owned(), next.to_string());
+        NUMBER.set(cluster, &next);
     }
 }

@@ -2,37 +2,48 @@
 //! node's certificate.
 
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
 
-use serde::{Deserialize, Serialize};
 use swarm_wire::pb;
 
-pub(super) const LABEL: &str = "pontoon.anywhere.tunnel";
-const MAX_LABEL: usize = 4096;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    /// The public X25519 key.
-    #[serde(with = "hex_key")]
-    pub key: [u8; 32],
-    pub advertise: IpAddr,
-    pub data_path: IpAddr,
-}
+use crate::labels::{Report, TUNNEL};
 
 impl Report {
+    pub fn new(key: [u8; 32], advertise: IpAddr, data_path: IpAddr) -> Self {
+        Self {
+            key,
+            advertise,
+            data_path,
+            problem: None,
+            is_starting: false,
+            public: Vec::new(),
+            boot: None,
+        }
+    }
+
+    /// Identifies this host until it reboots. Containers share their kernel's boot id, but not its network namespace.
+    pub fn own_boot() -> Option<String> {
+        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let namespace = std::fs::metadata("/proc/self/ns/net").ok()?;
+        Some(format!("{}/{}", id.trim(), namespace.ino()))
+    }
+
     /// Returns the engine label for the node's description.
     pub fn label(&self) -> (String, String) {
-        let text = serde_json::to_string(self).unwrap_or_default();
-        (LABEL.to_owned(), text)
+        TUNNEL.with(self)
     }
 
     /// Returns `None` for nodes of Docker and of releases without the tunnel.
     pub fn of(node: &pb::Node) -> Option<Self> {
-        Self::read(node.description.as_ref()?)
+        TUNNEL.get(&node.description)
     }
 
-    pub(super) fn read(description: &pb::NodeDescription) -> Option<Self> {
-        let text = description.engine.as_ref()?.labels.get(LABEL);
-        serde_json::from_str(text.filter(|text| text.len() <= MAX_LABEL)?).ok()
+    /// Returns the problem of a node that is ready, in a form that is safe to print.
+    pub fn problem_of(node: &pb::Node) -> Option<String> {
+        if node.status.as_ref()?.state() != pb::node_status::State::Ready {
+            return None;
+        }
+        Some(Self::of(node)?.problem?.replace(char::is_control, " "))
     }
 
     /// Returns the source address of a worker's session, if it is a router's.
@@ -45,18 +56,5 @@ impl Report {
         // The session may leave by another interface than the advertised one.
         let is_own = crate::allocator::reported_networks(node).any(|net| net.contains(&seen));
         (!is_own).then_some(seen)
-    }
-}
-
-pub(super) mod hex_key {
-    use serde::de::Error as _;
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(key: &[u8; 32], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&hex::encode(key))
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<[u8; 32], D::Error> {
-        hex::FromHex::from_hex(String::deserialize(from)?).map_err(D::Error::custom)
     }
 }

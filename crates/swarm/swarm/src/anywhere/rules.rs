@@ -2,14 +2,17 @@
 //! text for the user.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::UNIX_EPOCH;
 
 use raft_store::{State, Tx};
 use swarm_wire::pb;
 
-use super::directory::{RELAY_LABEL, name, relay_label};
+use super::directory::{PUBLIC_LABEL, RELAY_LABEL, name, relay_label};
 use super::numbers;
-use super::report::Report;
-use super::switch::{self, Phase, Switch};
+use super::switch;
+use crate::ext::NodeExt as _;
+use crate::labels::{LAST_OFF, Labelled as _, Phase, Report, SWITCH, Switch, TUNNEL};
 
 pub(crate) const NEEDS_TUNNEL: &str = "this swarm encrypts all traffic between its nodes \
     (`pontoon swarm anywhere`), which Docker and earlier releases of Pontoon cannot do: install the \
@@ -58,16 +61,11 @@ pub(crate) fn update_cluster(
     stored: &pb::Cluster,
     spec: &mut pb::ClusterSpec,
 ) -> Result<(), String> {
-    let wanted = Switch::read(spec).transpose();
-    let wanted = wanted.map_err(|error| format!("invalid label {}: {error}", switch::LABEL))?;
-    let former = stored.spec.as_ref().and_then(|s| s.annotations.as_ref());
-    let labels = &mut spec.annotations.get_or_insert_default().labels;
-    for label in [switch::LABEL, numbers::LABEL] {
-        match former.and_then(|former| former.labels.get(label)) {
-            Some(value) => labels.insert(label.to_owned(), value.clone()),
-            None => labels.remove(label),
-        };
+    let wanted = SWITCH.get(spec);
+    if wanted.is_none() && SWITCH.is_set(spec) {
+        return Err(format!("invalid label {}", SWITCH.name));
     }
+    crate::labels::carry_over(stored, spec);
     let present = Switch::of(tx.state());
     let Some(wanted) = wanted.filter(|wanted| *wanted != present) else {
         return Ok(());
@@ -79,7 +77,10 @@ pub(crate) fn update_cluster(
         check_members(tx.state())?;
         numbers::assign_all(tx).map_err(|error| error.to_string())?;
     }
-    wanted.write(spec);
+    if present.phase == Phase::On && wanted.phase != Phase::On {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        LAST_OFF.set(spec, &now.max(switch::last_off(tx.state()) + 1));
+    }
     Ok(())
 }
 
@@ -95,6 +96,15 @@ pub(crate) fn check_node_spec(
     {
         return Err(format!(
             "invalid label {RELAY_LABEL}={value:?}: want true or false"
+        ));
+    }
+    if let Some(value) = spec.labels().and_then(|labels| labels.get(PUBLIC_LABEL))
+        && !value
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| !ip.is_unspecified() && !ip.is_loopback())
+    {
+        return Err(format!(
+            "invalid label {PUBLIC_LABEL}={value:?}: want a public IP address"
         ));
     }
     if spec.desired_role() == pb::NodeRole::Manager
@@ -121,8 +131,15 @@ pub(crate) fn admit(
     let mut description = description.or(node.description.as_ref()).cloned();
     let mut number = numbers::of(node);
     if !Switch::of(state).is_off() {
-        let report = description.as_ref().and_then(Report::read);
-        let key = report.ok_or(NEEDS_TUNNEL)?.key;
+        let mut report = TUNNEL.get(&description).ok_or(NEEDS_TUNNEL)?;
+        let key = report.key;
+        // A node that joins learns of the tunnel only in this session.
+        if report.is_starting && Switch::of(state).phase == Phase::On {
+            report
+                .problem
+                .get_or_insert_with(|| "the tunnel is starting".into());
+            TUNNEL.set(&mut description, &report);
+        }
         let has_key = |node: &pb::Node| Report::of(node).is_some_and(|report| report.key == key);
         if !has_key(node)
             && let Some(owner) = state.nodes.values().find(|other| has_key(other))
@@ -138,4 +155,40 @@ pub(crate) fn admit(
         numbers::set(description, number);
     }
     Ok(description)
+}
+
+/// Refuses a host that has the certificate of a node that runs elsewhere. A node that has only rebooted with
+/// another name or address waits until it counts as down.
+pub(crate) fn check_clone(
+    node: &pb::Node,
+    request: &pb::SessionRequest,
+    from: IpAddr,
+) -> Result<(), String> {
+    // The store may be a backup from before the node's last boot. A refused clone has never had a session.
+    if node.state() == pb::node_status::State::Unknown && !request.session_id.is_empty() {
+        return Ok(());
+    }
+    let host = |description: &pb::NodeDescription| {
+        let report = TUNNEL.get(description)?;
+        Some((
+            report.boot?,
+            (description.hostname.clone(), report.advertise),
+        ))
+    };
+    if let Some((boot, place)) = request.description.as_ref().and_then(host)
+        && let Some((known_boot, known_place)) = node.description.as_ref().and_then(host)
+        && let Some(status) = &node.status
+        && node.state() != pb::node_status::State::Down
+        && boot != known_boot
+// The leader itself may have been restored on another server.
+&& Some(boot) != Report::own_boot()
+        && (place != known_place || status.addr != from.to_string())
+    {
+        return Err(format!(
+            "the host {} at {} has the same node id, and is up. If this host is its clone, run `docker swarm leave --force` here, and join again",
+            name(node),
+            status.addr
+        ));
+    }
+    Ok(())
 }

@@ -3,22 +3,12 @@
 use std::fmt;
 
 use raft_store::State;
-use serde::{Deserialize, Serialize};
 use swarm_wire::pb;
+use swarm_wire::pb::port_config::Protocol;
+
+use crate::labels::{LAST_OFF, Phase, SWITCH, Switch};
 
 pub const DEFAULT_PORT: u16 = 6783;
-pub(super) const LABEL: &str = "pontoon.anywhere.switch";
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Phase {
-    #[default]
-    Off,
-    /// Nodes run the tunnel and accept packets from it, but send outside of it.
-    Standby,
-    /// Overlay networks and gossip use only the tunnel.
-    On,
-}
 
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -28,16 +18,6 @@ impl fmt::Display for Phase {
             Self::On => "on",
         })
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Switch {
-    pub phase: Phase,
-    /// The tunnel's UDP port on every node.
-    pub port: u16,
-    /// The relays' port for nodes whose UDP is blocked.
-    pub tcp_port: u16,
 }
 
 impl Default for Switch {
@@ -52,22 +32,32 @@ impl Default for Switch {
 
 impl Switch {
     pub fn of(state: &State) -> Self {
-        let cluster = state.clusters.values().next();
-        let stored = cluster.and_then(|cluster| Self::read(cluster.spec.as_ref()?));
+        let Some(cluster) = state
+            .clusters
+            .values()
+            .find(|cluster| SWITCH.is_set(&cluster.spec))
+        else {
+            return Self::default();
+        };
         // A label that cannot be read must not end the encryption.
-        let unreadable = Self::default().in_phase(Phase::On);
-        stored.map_or_else(Self::default, |stored| stored.unwrap_or(unreadable))
-    }
-
-    pub(super) fn read(spec: &pb::ClusterSpec) -> Option<serde_json::Result<Self>> {
-        let text = spec.annotations.as_ref()?.labels.get(LABEL)?;
-        Some(serde_json::from_str(text))
+        SWITCH
+            .get(&cluster.spec)
+            .unwrap_or(Self::default().in_phase(Phase::On))
     }
 
     pub fn write(self, spec: &mut pb::ClusterSpec) {
-        let text = serde_json::to_string(&self).unwrap_or_default();
-        let labels = &mut spec.annotations.get_or_insert_default().labels;
-        labels.insert(LABEL.to_owned(), text);
+        SWITCH.set(spec, &self);
+    }
+
+    /// Lists the protocols and ports that services cannot publish.
+    pub fn reserved_ports(self) -> Vec<(i32, u32)> {
+        if self.is_off() {
+            return Vec::new();
+        }
+        vec![
+            (Protocol::Udp.into(), self.port.into()),
+            (Protocol::Tcp.into(), self.tcp_port.into()),
+        ]
     }
 
     pub fn in_phase(self, phase: Phase) -> Self {
@@ -77,4 +67,12 @@ impl Switch {
     pub fn is_off(self) -> bool {
         self.phase == Phase::Off
     }
+}
+
+pub(super) fn last_off(state: &State) -> u64 {
+    state
+        .clusters
+        .values()
+        .find_map(|cluster| LAST_OFF.get(&cluster.spec))
+        .unwrap_or(0)
 }

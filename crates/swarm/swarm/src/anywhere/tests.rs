@@ -20,11 +20,7 @@ struct Swarm {
 /// Describes a node that claims number 1. Without a key, it is Docker's.
 fn description(key: Option<u8>) -> pb::NodeDescription {
     let mut description = pb::NodeDescription::default();
-    let report = key.map(|key| Report {
-        key: [key; 32],
-        advertise: HOME.into(),
-        data_path: HOME.into(),
-    });
+    let report = key.map(|key| Report::new([key; 32], HOME.into(), HOME.into()));
     description
         .engine
         .get_or_insert_default()
@@ -91,7 +87,7 @@ impl Swarm {
         spec.set_desired_role(role);
         let labels = &mut spec.annotations.get_or_insert_default().labels;
         labels.insert(RELAY_LABEL.into(), relay.into());
-        labels.insert(numbers::LABEL.into(), "9".into());
+        labels.insert(crate::labels::NUMBER.name.into(), "9".into());
         let version = self.store.view().nodes[id].meta.unwrap().version.unwrap();
         self.control
             .update_node(id, version.index, spec)
@@ -199,4 +195,53 @@ async fn a_node_behind_nat_is_not_promoted_and_relays_only_by_its_label() {
             .endpoints
             .contains(&ROUTER.into())
     );
+}
+
+#[test]
+fn only_another_boot_at_another_place_is_a_clone_and_only_while_the_node_is_up() {
+    use pb::node_status::State::{Down, Ready, Unknown};
+    let host = |boot: &str| {
+        let ip = [10, 0, 0, 1].into();
+        let mut description: Option<pb::NodeDescription> = None;
+        crate::labels::TUNNEL.set(
+            &mut description,
+            &Report {
+                boot: Some(boot.into()),
+                ..Report::new([1; 32], ip, ip)
+            },
+        );
+        description
+    };
+    let leader = Report::own_boot().unwrap();
+    for (state, boot, from, session, is_clone) in [
+        (Ready, "second", 2, "", true),
+        (Unknown, "second", 2, "", true),
+        (Ready, "first", 2, "", false),
+        (Ready, "second", 1, "", false),
+        (Down, "second", 2, "", false),
+        (Unknown, "second", 2, "before the restore", false),
+        (Unknown, &leader, 2, "", false),
+    ] {
+        let status = pb::NodeStatus {
+            state: state.into(),
+            addr: "192.0.2.1".into(),
+            ..Default::default()
+        };
+        let node = pb::Node {
+            description: host("first"),
+            status: Some(status),
+            ..Default::default()
+        };
+        let request = pb::SessionRequest {
+            description: host(boot),
+            session_id: session.into(),
+            ..Default::default()
+        };
+        let checked = rules::check_clone(&node, &request, [192, 0, 2, from].into());
+        assert_eq!(
+            checked.is_err(),
+            is_clone,
+            "{state:?} {boot} {from} {session}"
+        );
+    }
 }

@@ -9,11 +9,6 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Label of a node whose certificate has expired: [`WAITING`] or [`APPROVED`].
-pub const LABEL: &str = "pontoon.expired-certificate";
-pub const WAITING: &str = "waiting";
-pub const APPROVED: &str = "approved";
-
 const PREFIX: &str = "PONTOON-EXPIRED-1-";
 
 /// Returns what the node sends in place of a join token.

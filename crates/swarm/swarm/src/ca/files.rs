@@ -11,7 +11,7 @@ use super::key_file::NodeKey;
 use super::unlock_key::{Lock, UnlockKey};
 
 const ROOT: &str = "swarm-root-ca.crt";
-const CERT: &str = "swarm-node.crt";
+pub(super) const CERT: &str = "swarm-node.crt";
 const KEY: &str = "swarm-node.key";
 
 pub(super) struct Stored {

@@ -51,6 +51,23 @@ impl Identity {
         })
     }
 
+    /// Returns the private key of this node's tunnel. It follows from the certificate's, so it is locked and replaced with that.
+    pub fn tunnel_key(&self) -> [u8; 32] {
+        *self.live.get().tunnel_key
+    }
+
+    /// Reads the node's id, which needs no unlock key.
+    pub fn stored_node_id(dir: &Path) -> Option<String> {
+        let pem = std::fs::read(dir.join("certificates").join(files::CERT)).ok()?;
+        Some(certificate::Leaf::parse(&pem).ok()?.subject.node_id)
+    }
+
+    /// Whether a join token names the root CA that this node trusts.
+    pub fn is_token_of_own_swarm(&self, token: &str) -> bool {
+        super::token::JoinToken::parse(token)
+            .is_ok_and(|token| token.check(&self.live.get().root_pem).is_ok())
+    }
+
     /// Reads the stored identity. Returns `None` if this node is not part of a swarm, and fails with [`Error::Locked`] if the files
     /// need an unlock key.
     pub fn load(dir: &Path) -> Result<Option<Self>, Error> {

@@ -12,8 +12,8 @@ use swarm_wire::pb;
 use super::token::{generate, hex, matches};
 use super::{MANAGER, WORKER};
 use crate::id::{base36, random};
+use crate::labels::JOIN_TOKEN;
 
-const PREFIX: &str = "pontoon.join-token.";
 const ID_DIGITS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub struct LimitedToken {
     pub expires: u64,
     pub uses_left: u32,
     digest: String,
+    /// The words that a later release has added.
+    rest: String,
 }
 
 impl LimitedToken {
@@ -45,6 +47,7 @@ impl LimitedToken {
             expires: now().saturating_add(lifetime.as_secs()),
             uses_left: uses,
             digest: digest(&text),
+            rest: String::new(),
         };
         labels.insert(token.label(), token.value());
         (token, text)
@@ -53,9 +56,9 @@ impl LimitedToken {
     /// Returns all tokens, the expired ones included.
     pub fn list(labels: &BTreeMap<String, String>) -> Vec<Self> {
         let tokens = labels.iter().filter_map(|(label, value)| {
-            let mut words = value.split(' ');
+            let mut words = value.splitn(5, ' ');
             Some(Self {
-                id: label.strip_prefix(PREFIX)?.to_owned(),
+                id: label.strip_prefix(JOIN_TOKEN)?.to_owned(),
                 role: match words.next()? {
                     MANAGER => pb::NodeRole::Manager,
                     WORKER => pb::NodeRole::Worker,
@@ -64,6 +67,10 @@ impl LimitedToken {
                 expires: words.next()?.parse().ok()?,
                 uses_left: words.next()?.parse().ok()?,
                 digest: words.next()?.to_owned(),
+                rest: words
+                    .next()
+                    .map(|rest| format!(" {rest}"))
+                    .unwrap_or_default(),
             })
         });
         tokens.collect()
@@ -71,12 +78,12 @@ impl LimitedToken {
 
     /// Removes a token from the labels. Returns whether there was one with this id.
     pub fn remove(labels: &mut BTreeMap<String, String>, id: &str) -> bool {
-        labels.remove(&format!("{PREFIX}{id}")).is_some()
+        labels.remove(&format!("{JOIN_TOKEN}{id}")).is_some()
     }
 
     /// Removes all tokens from the labels.
     pub(crate) fn clear(labels: &mut BTreeMap<String, String>) {
-        labels.retain(|label, _| !label.starts_with(PREFIX));
+        labels.retain(|label, _| !label.starts_with(JOIN_TOKEN));
     }
 
     /// Returns the valid token with this text.
@@ -102,7 +109,7 @@ impl LimitedToken {
     }
 
     fn label(&self) -> String {
-        format!("{PREFIX}{}", self.id)
+        format!("{JOIN_TOKEN}{}", self.id)
     }
 
     fn value(&self) -> String {
@@ -110,7 +117,10 @@ impl LimitedToken {
             pb::NodeRole::Manager => MANAGER,
             pb::NodeRole::Worker => WORKER,
         };
-        format!("{role} {} {} {}", self.expires, self.uses_left, self.digest)
+        format!(
+            "{role} {} {} {}{}",
+            self.expires, self.uses_left, self.digest, self.rest
+        )
     }
 }
 
@@ -160,7 +170,7 @@ mod tests {
         labels.insert(expired.label(), expired.value());
         assert_eq!(LimitedToken::find(&labels, &text), None);
         assert!(LimitedToken::remove(&mut labels, &expired.id));
-        labels.insert(format!("{PREFIX}x"), "nonsense".into());
+        labels.insert(format!("{JOIN_TOKEN}x"), "nonsense".into());
         assert!(LimitedToken::list(&labels).is_empty());
         LimitedToken::clear(&mut labels);
         assert_eq!(labels.into_keys().collect::<Vec<_>>(), ["other"]);

@@ -11,7 +11,6 @@ use super::refusal::Refusal;
 use super::{Control, nodes, root};
 use crate::anywhere::rules;
 use crate::ca::{UnlockKey, token};
-use crate::ipv6_clients;
 
 impl Control {
     pub async fn update_cluster(
@@ -40,12 +39,6 @@ impl Control {
             cluster.root_ca = Some(root.clone());
             let mut spec = spec.clone();
             rules::update_cluster(tx, &cluster, &mut spec).map_err(Refusal::precondition)?;
-            // Docker's clients do not see this label, and so do not send it.
-            if ipv6_clients::read(spec.annotations.as_ref()).is_none()
-                && let Some(is_on) = ipv6_clients::of_cluster(&cluster)
-            {
-                ipv6_clients::write(&mut spec.annotations, is_on);
-            }
             if let Some(ca) = &mut spec.ca_config {
                 // The CA's key is stored in `root_ca`. The spec is visible to users.
                 ca.signing_ca_cert.clear();

@@ -15,6 +15,7 @@ use tonic::Status;
 use super::refusal::Refusal;
 use super::{Control, spec};
 use crate::allocator::check_addresses;
+use crate::anywhere::Switch;
 use crate::ext::{NetworkExt, ServiceExt};
 use crate::id::new_id;
 
@@ -262,6 +263,21 @@ fn check_ports(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(), R
     );
     if wanted.is_empty() {
         return Ok(());
+    }
+    // A service that has such a port from an earlier release can still be updated.
+    let former = state
+        .services
+        .get(own)
+        .and_then(|service| service.endpoint_spec());
+    let former = published(former.map_or(&[], |endpoint| &endpoint.ports));
+    let reserved = Switch::of(state).reserved_ports();
+    if let Some((.., port)) = wanted
+        .difference(&former)
+        .find(|(_, protocol, port)| reserved.contains(&(*protocol, *port)))
+    {
+        return Err(Refusal::invalid(format!(
+            "port '{port}' is already in use by the swarm's tunnel: `pontoon swarm anywhere on` can move that to another port"
+        )));
     }
     for service in state.services.values().filter(|service| service.id != own) {
         let planned = service

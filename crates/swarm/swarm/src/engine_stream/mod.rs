@@ -18,11 +18,7 @@ pub(crate) use self::node::offer;
 pub use self::node::{Asker, Connections};
 pub use self::pipe::Stream;
 
-/// The engine label in which a node says whether managers may use its API: `true` or `false`.
-pub const LABEL: &str = "pontoon.manager-access";
-
 /// Whether a node offers its API. `None` for Docker's nodes and those of releases before 0.4.0.
 pub fn is_offered(node: &pb::Node) -> Option<bool> {
-    let engine = node.description.as_ref()?.engine.as_ref()?;
-    Some(engine.labels.get(LABEL)? == "true")
+    crate::labels::MANAGER_ACCESS.get(&node.description)
 }

@@ -6,7 +6,8 @@ use raft_store::Tx;
 use tonic::Status;
 use tracing::warn;
 
-use crate::ca::expired::{self, APPROVED, LABEL, WAITING};
+use crate::ca::expired;
+use crate::labels::{Approval, EXPIRED_CERTIFICATE};
 use crate::manager::access::removed;
 use crate::manager::grpc_store::{ClusterStore, store_status};
 
@@ -25,20 +26,14 @@ pub(super) async fn check_approval(
             "the request is not signed with the key of the last certificate of node {node_id}"
         )));
     }
-    let annotations = node.spec.as_ref().and_then(|s| s.annotations.as_ref());
-    match annotations.and_then(|a| a.labels.get(LABEL)).map(|s| &**s) {
-        Some(APPROVED) => return Ok(()),
-        Some(WAITING) => {}
-        _ => {
+    match EXPIRED_CERTIFICATE.get(&node.spec) {
+        Some(Approval::Approved) => return Ok(()),
+        Some(Approval::Waiting) => {}
+        None => {
             let wait = |tx: &mut Tx| {
                 let node = tx.state().nodes.get(node_id).cloned();
                 let mut node = Arc::unwrap_or_clone(node.ok_or_else(|| removed(node_id))?);
-                let annotations = node
-                    .spec
-                    .get_or_insert_default()
-                    .annotations
-                    .get_or_insert_default();
-                annotations.labels.insert(LABEL.into(), WAITING.into());
+                EXPIRED_CERTIFICATE.set(&mut node.spec, &Approval::Waiting);
                 tx.update(node).map_err(store_status)
             };
             cluster.update(wait).await?;

@@ -199,7 +199,9 @@ impl Certificates {
             }
             node.certificate = Some(certificate.clone());
             if let Some(annotations) = node.spec.as_mut().and_then(|s| s.annotations.as_mut()) {
-                annotations.labels.remove(expired::LABEL);
+                annotations
+                    .labels
+                    .remove(crate::labels::EXPIRED_CERTIFICATE.name);
             }
             let membership = node.spec.as_ref().map_or(0, |spec| spec.membership);
             tx.update(node).map_err(store_status)?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_store::Key;
 use swarm_wire::pb;
+use swarm_wire::pb::control_client::ControlClient;
 use swarm_wire::pb::raft_membership_client::RaftMembershipClient;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -16,7 +17,8 @@ use super::config::Config;
 use super::error::Error;
 use super::server::Server;
 use crate::ca::{Identity, MANAGER};
-use crate::tls::dial::connect;
+use crate::rpc::with_deadline;
+use crate::tls::dial::{Route, connect, race};
 
 /// SwarmKit's.
 const JOIN: Duration = Duration::from_secs(25);
@@ -40,6 +42,15 @@ pub(super) async fn join(
             "{external:?} does not contain this swarm's objects: start the daemon with the managers' --swarm-store, or without if they have none"
         )));
     }
+    // It would count for the quorum, but could answer the leader nowhere.
+    if let Some(leader) = leader_address(identity, managers).await
+        && let Err(status) = connect(&leader, identity.live.get().client.clone(), MANAGER).await
+    {
+        return Err(Error::Other(format!(
+            "a manager must reach the others at their advertised addresses, but the leader does not answer at {leader}: {}",
+            status.message()
+        )));
+    }
     let (listener, second) = duplicate(listener).map_err(|source| Error::Listen {
         addr: advertise,
         source: Arc::new(source),
@@ -60,6 +71,39 @@ pub(super) async fn join(
         })?)?;
     }
     Ok((listener, joined))
+}
+
+/// Returns the address that the leader advertises, if a manager tells it. Docker's may list an unspecified one.
+async fn leader_address(identity: &Identity, managers: &[String]) -> Option<String> {
+    let (index, _) = race(managers.iter().map(|addr| Route::to(addr)).collect())
+        .await
+        .ok()?;
+    let channel = connect(
+        &managers[index],
+        identity.live.get().client.clone(),
+        MANAGER,
+    )
+    .await
+    .ok()?;
+    let filters = pb::list_nodes_request::Filters {
+        roles: vec![pb::NodeRole::Manager.into()],
+        ..Default::default()
+    };
+    let request = with_deadline(pb::ListNodesRequest {
+        filters: Some(filters),
+    });
+    let nodes = ControlClient::new(channel)
+        .list_nodes(request)
+        .await
+        .ok()?
+        .into_inner()
+        .nodes;
+    let leader = nodes
+        .into_iter()
+        .filter_map(|node| node.manager_status)
+        .find(|status| status.leader)?;
+    let address: SocketAddr = leader.addr.parse().ok()?;
+    (!address.ip().is_unspecified()).then_some(leader.addr)
 }
 
 fn duplicate(listener: TcpListener) -> io::Result<(TcpListener, TcpListener)> {

@@ -120,7 +120,7 @@ fn cluster(id: &str, init: &Init, root: &RootCa) -> pb::Cluster {
 
 fn with_defaults(mut spec: pb::ClusterSpec) -> pb::ClusterSpec {
     spec.annotations.get_or_insert_default().name = "default".into();
-    crate::ipv6_clients::write(&mut spec.annotations, true);
+    crate::labels::IPV6_CLIENTS.set(&mut spec, &true);
     spec.orchestration.get_or_insert(pb::OrchestrationConfig {
         task_history_retention_limit: 5,
     });
@@ -146,7 +146,7 @@ fn with_defaults(mut spec: pb::ClusterSpec) -> pb::ClusterSpec {
 fn manager_node(id: &str, init: &Init, certificate: pb::Certificate) -> pb::Node {
     let description = pb::NodeDescription {
         engine: Some(pb::EngineDescription {
-            labels: [crate::allocator::host_networks_label(&init.host_networks)].into(),
+            labels: [crate::labels::HOST_NETWORKS.with(&init.host_networks)].into(),
             ..Default::default()
         }),
         ..Default::default()

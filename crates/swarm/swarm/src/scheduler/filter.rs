@@ -6,11 +6,15 @@ use swarm_wire::pb;
 
 use super::generic;
 use super::load::{self, Load};
+use crate::anywhere::Report;
 use crate::constraint::{self, Constraint};
 use crate::ext::{NetworkExt, NodeExt, TaskExt};
 use crate::images::{Pin, runs_architecture};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Each node may report another cause.
+const MAX_REASONS: usize = 10;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refusal {
     NotReady,
     Resources,
@@ -20,6 +24,8 @@ pub enum Refusal {
     Platform,
     HostPort,
     MaxReplicas,
+    /// With the cause that the node reports.
+    Tunnel(String),
 }
 
 /// The requirements of one task.
@@ -70,9 +76,21 @@ impl<'a> Filters<'a> {
             Some(Refusal::HostPort)
         } else if !self.max_replicas(load) {
             Some(Refusal::MaxReplicas)
+        } else if self.needs_tunnel() {
+            Report::problem_of(node).map(Refusal::Tunnel)
         } else {
             None
         }
+    }
+
+    /// The user has chosen the node of a standalone container.
+    fn needs_tunnel(&self) -> bool {
+        let mut networks = self
+            .task
+            .networks
+            .iter()
+            .filter_map(|attachment| attachment.network.as_deref());
+        !self.task.is_attachment() && networks.any(|network| !network.is_node_local())
     }
 
     fn ready(&self, node: &pb::Node) -> bool {
@@ -194,21 +212,22 @@ pub fn no_suitable_node(refusals: &[Refusal]) -> String {
 
 /// Lists the refusals with their numbers, the most frequent one first.
 pub fn explain(refusals: &[Refusal]) -> String {
-    let mut counts: BTreeMap<Refusal, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<&Refusal, usize> = BTreeMap::new();
     for refusal in refusals {
-        *counts.entry(*refusal).or_default() += 1;
+        *counts.entry(refusal).or_default() += 1;
     }
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     let texts: Vec<_> = counts
         .into_iter()
+        .take(MAX_REASONS)
         .map(|(refusal, count)| refusal.text(count))
         .collect();
     texts.join("; ")
 }
 
 impl Refusal {
-    fn text(self, count: usize) -> String {
+    fn text(&self, count: usize) -> String {
         let nodes = match count {
             1 => "1 node".to_owned(),
             count => format!("{count} nodes"),
@@ -221,6 +240,7 @@ impl Refusal {
             Self::Constraint => format!("scheduling constraints not satisfied on {nodes}"),
             Self::Platform => format!("unsupported platform on {nodes}"),
             Self::HostPort => format!("host-mode port already in use on {nodes}"),
+            Self::Tunnel(cause) => format!("no working tunnel on {nodes}: {cause:.400}"),
             Self::MaxReplicas => "max replicas per node limit exceed".into(),
         }
     }

@@ -187,13 +187,15 @@ impl Scheduler {
                 assign(pass, loads, task, node, "scheduler assigned task to node")?;
                 return Ok(true);
             };
-            obstacle = filter::explain(&[refusal]);
+            obstacle = filter::explain(std::slice::from_ref(&refusal));
             is_brief = match refusal {
                 // A new leader has yet to hear from it.
                 Refusal::NotReady => node.state() == pb::node_status::State::Unknown,
                 Refusal::Resources | Refusal::HostPort => state.node_tasks(home).any(|old| {
                     old.named_slot() == task.named_slot() && !old.should_run() && !old.ended()
                 }),
+                // The node is up, and may only have missed its managers for a while.
+                Refusal::Tunnel(_) => true,
                 _ => false,
             };
         }

@@ -9,6 +9,7 @@ pub(crate) mod listen;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use aws_lc_rs::hmac;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -19,6 +20,7 @@ use rustls::{
     SignatureScheme,
 };
 use tokio::sync::watch;
+use zeroize::Zeroizing;
 
 use crate::ca::Error;
 use crate::ca::certificate::{self, Leaf};
@@ -36,6 +38,8 @@ pub(crate) struct Credentials {
     pub server: Arc<ServerConfig>,
     pub root_pem: Vec<u8>,
     pub leaf: Leaf,
+    /// See `Identity::tunnel_key`.
+    pub tunnel_key: Zeroizing<[u8; 32]>,
     /// Subject and public key of the certificate's issuer.
     pub issuer: (Vec<u8>, Vec<u8>),
 }
@@ -91,7 +95,12 @@ impl Credentials {
             .with_single_cert(chain, key()?)
             .map_err(invalid)?;
         server.alpn_protocols = vec![ENGINE_PROTOCOL.into(), b"h2".to_vec()];
+        let derived = hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, b"pontoon tunnel key"),
+            key()?.secret_der(),
+        );
         Ok(Self {
+            tunnel_key: Zeroizing::new(derived.as_ref().try_into().map_err(invalid)?),
             client: Arc::new(client),
             server: Arc::new(server),
             root_pem: root_pem.to_vec(),

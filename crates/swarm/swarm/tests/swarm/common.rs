@@ -183,6 +183,7 @@ impl Node {
         executor: FakeExecutor,
     ) -> Self {
         let config = agent::Config {
+            exec_root: None,
             dir: dir.path().to_owned(),
             managers: vec![swarm.addr()],
             own_manager: None,

@@ -282,6 +282,7 @@ async fn root_rotation_finishes_when_every_node_has_a_new_certificate() {
     let swarm = Swarm::new().await;
     // The manager's own node has an agent, too.
     let own = agent::Config {
+        exec_root: None,
         dir: swarm.dir.path().to_owned(),
         managers: vec![swarm.addr()],
         own_manager: None,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::{Node, Position, Swarm};
+use crate::endpoints::Rank;
 use crate::local::is_underlay;
 use crate::member::message::{Message, Probe};
 use crate::member::punch::{Addresses, Distance};
@@ -25,7 +26,8 @@ impl Swarm {
         let mut homes = Vec::new();
         let mut silent = 0;
         let mut awaited = 0;
-        for node in self.relays.iter().filter_map(|relay| self.nodes.get(relay)) {
+        let relays = self.relays.iter().filter_map(|relay| self.nodes.get(relay));
+        for node in relays.filter(|node| node.is_open) {
             if homes.len() + awaited == HOMES {
                 break;
             }
@@ -38,6 +40,17 @@ impl Swarm {
                 continue;
             }
             node.want_link(now);
+        }
+        if homes.is_empty() {
+            // In a mesh, hosts behind NAT relay too. One at another site shows this host its outer address.
+            let relays = self.relays.iter().filter_map(|relay| self.nodes.get(relay));
+            let linked = relays.filter(|node| {
+                let paths = node.peer.paths();
+                !node.is_open
+                    && paths.has_responsive_link(now)
+                    && paths.link().is_some_and(|link| link.rank == Rank::Direct)
+            });
+            homes.extend(linked.take(HOMES));
         }
         homes.sort_by_cached_key(|node| {
             node.peer

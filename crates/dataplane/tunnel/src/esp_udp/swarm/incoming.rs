@@ -86,12 +86,22 @@ impl Swarm {
         endpoint: Endpoint,
         io: &Io,
     ) -> Result<Outcome, Reason> {
-        let keys = node.member.lasting(&self.key).ok_or(Reason::UnknownKey)?;
+        let keys = node
+            .member
+            .lasting(&self.key, &self.prologue)
+            .ok_or(Reason::UnknownKey)?;
         let opened = keys.ciphers.opener.open(packet).ok_or(Reason::Forged)?;
         // A path that leads through the tunnel itself would be a loop.
         let is_inside = device::is_inside(endpoint.address().ip());
         if opened.next_header != esp::NONE || is_inside {
             return Err(Reason::Forged);
+        }
+        // No path comes about without messages in both directions.
+        if io
+            .arrived_at
+            .is_some_and(|own| self.own.local.load().excluded.contains(&own))
+        {
+            return Ok(Outcome::default());
         }
         let from = Hop {
             endpoint,
@@ -116,6 +126,9 @@ impl Swarm {
             }
             Some(Message::Probe(probe)) => {
                 self.send(node, &Message::Probed(probe).encode(), from, io)
+            }
+            Some(Message::Probed(Probe::Train { trial, path })) => {
+                node.peer.paths().handle_train_answer(io.now, trial, path)
             }
             Some(Message::Probed(Probe::Ttl(ttl))) => {
                 node.member.contact().distance.handle_answer(ttl)
@@ -194,7 +207,7 @@ impl Swarm {
             return None;
         }
         let initiation = (arrival.number, ping.initiation?);
-        let pair = &node.member.lasting(&self.key)?.pair;
+        let pair = &node.member.lasting(&self.key, &self.prologue)?.pair;
         let ephemeral = HostKey::generate().ok()?;
         node.member
             .contact()
@@ -224,7 +237,7 @@ impl Swarm {
         node.peer.skip_used_numbers(answer.highest);
         sessions.handle_unknown(answer.unknown_session);
         if let Some(response) = &answer.response
-            && let Some(keys) = node.member.lasting(&self.key)
+            && let Some(keys) = node.member.lasting(&self.key, &self.prologue)
             && let Some(session) = sessions.handle_response(&keys.pair, response)
         {
             // The responder may use the session once it has a packet under it.

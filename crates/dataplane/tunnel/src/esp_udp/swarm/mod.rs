@@ -1,4 +1,4 @@
-//! What a swarm adds to a mesh: the process itself agrees on keys, finds addresses and measures
+//! The protocol of swarms and meshes: the process itself agrees on keys, finds addresses and measures
 //! paths, and only for the peers that it needs.
 //!
 //! Messages between the tunnels are encrypted with a lasting key of the two nodes, so a stranger
@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use arc_swap::ArcSwap;
+use zeroize::Zeroizing;
 
 use crate::config;
 use crate::counter::Counters;
@@ -44,6 +45,8 @@ pub const TICK: Duration = Duration::from_millis(100);
 pub struct Swarm {
     address: Ipv4Addr,
     key: HostKey,
+    prologue: Zeroizing<Vec<u8>>,
+    pub excluded_interfaces: Vec<String>,
     port: u16,
     tcp_port: u16,
     /// This node takes packets from anywhere.
@@ -103,16 +106,18 @@ pub struct Way {
 
 impl Swarm {
     /// `port` is that of the UDP socket. A node keeps its state from the `former` configuration
-    /// only if the addresses and keys of both sides are the same.
+    /// only if the addresses and the prologue are the same.
     pub fn new(
         config: &config::Swarm,
+        prologue: &[u8],
         port: u16,
         counters: Arc<Counters>,
         former: Option<&Self>,
     ) -> Result<Self> {
         let own = former.map_or_else(Arc::default, |former| former.own.clone());
-        let former =
-            former.filter(|former| former.address == config.address && former.key == config.key);
+        let former = former
+            .filter(|former| former.address == config.address && *former.prologue == prologue);
+        let has_same_key = former.is_some_and(|former| former.key == config.key);
         let mut nodes = BTreeMap::new();
         let mut relays = BTreeSet::new();
         for other in config
@@ -122,10 +127,14 @@ impl Swarm {
         {
             let known = former.and_then(|former| former.nodes.get(&other.address));
             let (peer, member) = match known {
-                Some(node) if node.member.public_key == other.public_key => {
+                Some(node) if has_same_key && node.member.public_key == other.public_key => {
                     (node.peer.clone(), node.member.clone())
                 }
-                _ => (
+                Some(node) => (
+                    node.peer.clone(),
+                    Arc::new(node.member.with_new_key(other.public_key)),
+                ),
+                None => (
                     Arc::new(Peer::lazy(other.address, &counters)?),
                     Arc::new(Member::new(
                         [config.address, other.address],
@@ -147,7 +156,7 @@ impl Swarm {
             peer.paths().configure(routes);
             relays.extend(other.relay_rank.map(|rank| (rank, other.address)));
             let is_relay = other.relay_rank.is_some();
-            let is_open = is_relay || other.accepts_tcp;
+            let is_open = other.accepts_tcp;
             nodes.insert(
                 other.address,
                 Node {
@@ -161,9 +170,11 @@ impl Swarm {
         Ok(Self {
             address: config.address,
             key: config.key.clone(),
+            prologue: prologue.to_vec().into(),
+            excluded_interfaces: config.excluded_interfaces.clone(),
             port,
             tcp_port: config.tcp_port,
-            is_open: config.relay_rank.is_some() || config.accepts_tcp,
+            is_open: config.accepts_tcp,
             nodes,
             relays: relays.into_iter().map(|(_, address)| address).collect(),
             probed: config.probed.clone(),
@@ -177,6 +188,12 @@ impl Swarm {
             .iter()
             .map(|(address, node)| (*address, node.peer.clone()))
             .collect()
+    }
+
+    pub fn forget_mtus(&self) {
+        for node in self.nodes.values() {
+            node.member.contact().measured_route = None;
+        }
     }
 
     pub fn local(&self) -> &ArcSwap<Local> {
@@ -243,7 +260,11 @@ impl Swarm {
 
     /// Encrypts a message. Returns its packet number and the datagram.
     fn seal(&self, node: &Node, message: &[u8], is_relayed: bool) -> Option<(u64, Vec<u8>)> {
-        let key = &node.member.lasting(&self.key)?.ciphers.sealer;
+        let key = &node
+            .member
+            .lasting(&self.key, &self.prologue)?
+            .ciphers
+            .sealer;
         self.seal_with(
             node,
             key,

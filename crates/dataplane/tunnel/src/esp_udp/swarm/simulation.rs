@@ -111,7 +111,19 @@ pub struct Host {
     pub bytes: usize,
 }
 
+/// A fault of the direct path between hosts 1 and 2.
+#[derive(Clone, Copy, Debug)]
+pub enum Flaw {
+    DelayMs(u64),
+    LossPercent(u64),
+    Mtu(usize),
+    BytesPerMs(u64),
+}
+
 pub struct World {
+    pub flaw: Option<Flaw>,
+    /// By sender: when the flawed path has passed all that waits.
+    drained: [u64; 3],
     pub hosts: Vec<Host>,
     nats: BTreeMap<usize, Nat>,
     /// By arrival. Those on a LAN have the number of its NAT.
@@ -169,6 +181,7 @@ impl World {
                 relay_rank: (site == Site::Relay).then_some(0),
                 peers: Vec::new(),
                 probed: BTreeSet::new(),
+                excluded_interfaces: Vec::new(),
             };
             peers.push(SwarmPeer {
                 address: config.address,
@@ -196,6 +209,8 @@ impl World {
             nats,
             flying: BTreeMap::new(),
             cuts: Vec::new(),
+            flaw: None,
+            drained: [0; 3],
             delay_ms: 0,
             loss_percent: 0,
             mtu: 1500,
@@ -230,8 +245,9 @@ impl World {
     /// Applies a host's configuration. That starts its tunnel if it has none.
     pub fn configure(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        host.esp =
-            Some(EspUdp::of_swarm(&host.config, PORT, Some(VXLAN), host.esp.as_ref()).unwrap());
+        host.esp = Some(
+            EspUdp::of_swarm(&host.config, b"", PORT, Some(VXLAN), host.esp.as_ref()).unwrap(),
+        );
         let addresses = host
             .addresses
             .iter()
@@ -240,6 +256,7 @@ impl World {
         self.swarm(at).local().store(Arc::new(Local {
             addresses,
             mtu: 1500,
+            excluded: Vec::new(),
         }));
     }
 
@@ -311,6 +328,7 @@ impl World {
         let random_port = 10_000 + self.random(50_000) as u16;
         let to = endpoint.address();
         let is_tcp = endpoint.is_tcp();
+        let departure = self.pass_flaw(at, to.ip(), data.len())?;
         let is_cut = self
             .cuts
             .iter()
@@ -336,7 +354,7 @@ impl World {
         };
         if matches!(to.ip(), IpAddr::V4(ip) if ip.is_private()) {
             self.flying
-                .entry(self.ms + 1)
+                .entry(departure + 1)
                 .or_default()
                 .push((datagram, Some(host.nat?)));
             return None;
@@ -349,11 +367,28 @@ impl World {
         let is_dropped = !is_tcp && (is_lost || host.blocks_udp || len > self.mtu);
         if !is_dropped && datagram.from.ip() != to.ip() {
             self.flying
-                .entry(self.ms + self.delay_ms)
+                .entry(departure + self.delay_ms)
                 .or_default()
                 .push((datagram, None));
         }
         None
+    }
+
+    /// Returns when a datagram has passed, unless it is lost.
+    fn pass_flaw(&mut self, from: usize, to: IpAddr, len: usize) -> Option<u64> {
+        let (Some(flaw), 1 | 2) = (self.flaw, from) else {
+            return Some(self.ms);
+        };
+        match flaw {
+            _ if !self.hosts[3 - from].addresses.contains(&to) => Some(self.ms),
+            Flaw::DelayMs(delay) => Some(self.ms + delay),
+            Flaw::LossPercent(loss) => (self.random(100) >= loss).then_some(self.ms),
+            Flaw::Mtu(mtu) => (len <= mtu).then_some(self.ms),
+            Flaw::BytesPerMs(rate) => {
+                self.drained[from] = self.drained[from].max(self.ms) + len as u64 / rate;
+                Some(self.drained[from])
+            }
+        }
     }
 
     fn arrive(&mut self, mut datagram: Datagram, mut lan: Option<usize>) -> Option<()> {

@@ -57,6 +57,7 @@ impl Swarm {
         path.why_not_direct = match current.rank {
             Rank::Lan | Rank::Direct => None,
             Rank::Tcp | Rank::RelayedOverTcp => Some(NotDirect::PeerUdpBlocked),
+            _ if node.peer.paths().has_poor_path(now) => Some(NotDirect::PoorPath),
             _ if contact.punch.has_failed(now) => Some(obstacle(
                 &self.own.position.load().addresses,
                 &contact.punch,

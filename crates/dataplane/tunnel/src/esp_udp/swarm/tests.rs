@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::simulation::Site::{self, *};
-use super::simulation::{GOSSIP, VXLAN, World, address};
+use super::simulation::{Flaw, GOSSIP, VXLAN, World, address};
 use crate::config::{NotDirect, PathKind, SwarmPeer};
 use crate::esp::{Esp, IPV4, Marks};
 use crate::esp_udp::put_header_back;
@@ -229,15 +229,11 @@ fn a_relay_that_reaches_both_is_found_outside_the_home_relays() {
 fn a_changed_configuration_shuts_out_at_once() {
     type Change = fn(&mut crate::config::Swarm);
     let remove: Change = |config| config.peers.retain(|peer| peer.address != address(1));
-    let replace: Change =
-        |config| config.peers[1].public_key = HostKey::from([99; 32]).public().unwrap();
     let stop_relaying: Change = |config| config.relay_rank = None;
     let harmless: Change = |config| config.peers.reverse();
     for (at, change, count) in [
         (2, remove, 0),
-        (2, replace, 0),
         (0, remove, 0),
-        (0, replace, 0),
         (0, stop_relaying, 0),
         (2, harmless, 100),
     ] {
@@ -478,4 +474,84 @@ fn a_path_to_a_former_tcp_port_is_given_up_at_once() {
         world.configure(at);
         assert_eq!(world.path(at, 1 - at).kind, PathKind::Unreachable);
     }
+}
+
+#[test]
+fn a_poor_path_is_left_until_it_has_recovered() {
+    for flaw in [
+        Flaw::DelayMs(50),
+        Flaw::LossPercent(25),
+        Flaw::Mtu(400),
+        Flaw::BytesPerMs(250),
+    ] {
+        for (sites, best) in [
+            ([Relay, Public, Public], PathKind::Direct),
+            ([Relay, Symmetric, Neighbour], PathKind::Lan),
+        ] {
+            let world = &mut World::new(1, &sites);
+            world.flaw = Some(flaw);
+            talk(world, [1, 2], 15);
+            for _ in 0..200 {
+                assert_eq!(
+                    world.path(1, 2).why_not_direct,
+                    Some(NotDirect::PoorPath),
+                    "{flaw:?}"
+                );
+                talk(world, [1, 2], 1);
+            }
+            world.flaw = Some(Flaw::DelayMs(2));
+            talk(world, [1, 2], 70);
+            assert_eq!(world.path(1, 2).kind, best, "{flaw:?}");
+        }
+    }
+}
+
+#[test]
+fn an_excluded_interface_carries_no_path() {
+    let world = &mut World::new(1, &[Relay, Relay]);
+    let mut local = crate::local::Local::clone(&world.swarm(0).local().load());
+    for excluded in world.hosts[0].addresses.clone() {
+        local.excluded = vec![excluded];
+        world.swarm(0).local().store(local.clone().into());
+        assert_recovers(world, [0, 1]);
+        for at in [0, 1] {
+            let endpoint = world.swarm(at).status(world.now())[0].endpoint.unwrap();
+            assert_ne!(endpoint.is_ipv4(), excluded.is_ipv4());
+        }
+    }
+}
+
+#[test]
+fn a_new_static_key_loses_no_packet_and_shuts_out_the_former_one() {
+    let key = HostKey::from([99; 32]);
+    for (seed, has_new_key) in [(0, true), (1, true), (2, true), (1, false)] {
+        let world = &mut World::new(seed, &[Relay, Symmetric, Symmetric]);
+        assert_recovers(world, [1, 2]);
+        if has_new_key {
+            world.hosts[1].config.key = key.clone();
+        }
+        for at in 0..3 {
+            world.hosts[at].config.peers[1].public_key = key.public().unwrap();
+            world.configure(at);
+            talk(world, [1, 2], 1);
+        }
+        talk(world, [1, 2], 25);
+        assert_eq!(arrived(world, [1, 2]) == [280; 2], has_new_key);
+        talk(world, [1, 2], 1);
+        assert_eq!(arrived(world, [1, 2]), [10 * usize::from(has_new_key); 2]);
+    }
+}
+
+#[test]
+fn a_key_is_replaced_after_64_gibibytes() {
+    let world = &mut World::new(1, &[Relay, Public]);
+    assert_recovers(world, [0, 1]);
+    let session = |world: &World| world.swarm(0).way(address(1)).unwrap().session;
+    let first = session(world);
+    for (bytes, is_kept) in [(63 << 30, true), (1 << 30, false)] {
+        first.count_sent(bytes);
+        talk(world, [0, 1], 1);
+        assert_eq!(session(world).terms.id == first.terms.id, is_kept);
+    }
+    assert_eq!(arrived(world, [0, 1]), [20; 2]);
 }

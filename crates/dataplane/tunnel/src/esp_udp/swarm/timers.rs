@@ -1,15 +1,17 @@
 //! Sends the messages that are due: pings, handshakes, offers of addresses and MTU probes.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::{Node, Swarm};
+use super::{Hop, Node, Swarm};
 use crate::endpoints::lazy::Surroundings;
+use crate::endpoints::trial::TRAIN;
 use crate::endpoints::{Current, Origin, Rank, Route};
 use crate::esp::Esp;
 use crate::host_key::HostKey;
 use crate::member::Contact;
 use crate::member::message::{Message, Ping, Probe};
+use crate::member::mtu;
 use crate::member::noise::Handshake;
 use crate::wire::{Endpoint, Io};
 
@@ -49,13 +51,16 @@ impl Swarm {
             uptime: self.uptime(now),
             is_open: self.is_open || node.is_open,
         };
+        let bytes = node.peer.bytes();
         let mut paths = node.peer.paths();
         let needs_key = paths.demand.is_needed(now) && contact.sessions.is_due(now);
         if needs_key {
             paths.check();
         }
         let due = paths.poll_lazily(now, &around);
+        let trial = paths.poll_trial(now, &around, bytes);
         let current = paths.current();
+        let has_traffic = paths.demand.has_traffic(now);
         let is_busy = paths.demand.is_busy(now);
         let is_responsive = current.is_some_and(|current| paths.is_responsive(now, current.route));
         node.member
@@ -71,14 +76,34 @@ impl Swarm {
             };
             self.ping(node, route, contact.sessions.current_id(), initiation, io);
         }
+        if let Some((trial, routes)) = trial {
+            self.send_trains(node, trial, &routes, io);
+        }
         let is_direct = current.is_some_and(|current| current.rank <= Rank::Direct);
         contact.punch.observe(is_direct, position.moves);
         if let Some(current) = current {
-            contact.mtu(current.route).is_watched = is_busy;
+            contact.mtu(current.route).is_watched = has_traffic;
             if is_busy && is_responsive {
                 self.improve(node, &mut contact, current, io);
             }
         }
+    }
+
+    /// The trains are interleaved, so that a stall of either host delays them alike.
+    fn send_trains(&self, node: &Node, trial: u8, routes: &[Route], io: &Io) {
+        for _ in 0..TRAIN {
+            for (route, path) in routes.iter().zip(1..) {
+                if let Some(hop) = self.hop(*route) {
+                    self.send_padded(node, Probe::Train { trial, path }, mtu::BASE, hop, io);
+                }
+            }
+        }
+    }
+
+    fn send_padded(&self, node: &Node, probe: Probe, size: u16, hop: Hop, io: &Io) {
+        let mut message = Message::Probe(probe).encode();
+        message.resize(Esp::room_in(size.into()), 0);
+        self.send(node, &message, hop, io);
     }
 
     /// Gives up the relay in use if it is gone, or if it is silent while others answer.
@@ -103,7 +128,7 @@ impl Swarm {
     }
 
     fn initiate(&self, node: &Node, contact: &mut Contact, now: Instant) -> Option<Handshake> {
-        let pair = &node.member.lasting(&self.key)?.pair;
+        let pair = &node.member.lasting(&self.key, &self.prologue)?.pair;
         contact
             .sessions
             .initiate(now, pair, HostKey::generate().ok()?)
@@ -154,7 +179,10 @@ impl Swarm {
         let Some(hop) = self.hop(current.route) else {
             return;
         };
-        if current.rank != Rank::Lan
+        // A VPN looks like a LAN.
+        let may_have_better =
+            current.rank != Rank::Lan || node.peer.paths().could_lose_to(Duration::ZERO);
+        if may_have_better
             && self.own.position.load().is_known(hop.is_relay)
             && contact.punch.poll(io.now, current.round_trip)
         {
@@ -163,13 +191,11 @@ impl Swarm {
         let mtu = contact.mtu(current.route);
         let device = self.own.local.load().mtu;
         for size in mtu.poll(io.now, current.round_trip, device, hop.endpoint.headers()) {
-            let mut probe = Message::Probe(Probe::Size {
+            let probe = Probe::Size {
                 epoch: mtu.epoch,
                 size,
-            })
-            .encode();
-            probe.resize(Esp::room_in(size.into()), 0);
-            self.send(node, &probe, hop, io);
+            };
+            self.send_padded(node, probe, size, hop, io);
         }
     }
 }

@@ -35,7 +35,7 @@ use self::sessions::Sessions;
 use self::status_reports::Reports;
 use super::background::{Background, end_stream};
 use crate::allocator::attachment_addresses;
-use crate::anywhere::rules::admit;
+use crate::anywhere::rules::{admit, check_clone};
 use crate::ext::{NodeExt, TaskExt};
 use crate::id::new_id;
 use crate::manager::access::{Caller, caller};
@@ -96,6 +96,7 @@ impl Dispatcher {
         });
         Self {
             cluster,
+
             directory,
             sessions,
             ready_nodes,
@@ -140,6 +141,20 @@ impl Dispatcher {
         // The transaction checks again. A refused attempt must not count as a heartbeat.
         admit(&state, stored, request.description.as_ref()).map_err(Status::failed_precondition)?;
         let addr = self.node_addr(caller);
+        if let Err(error) = check_clone(stored, &request, addr) {
+            warn!(node.id = caller.node_id, %addr, "refused a host that has the id of a running node: it may be a clone");
+            // If this number grows, the host knows that it has not just rebooted.
+            let heartbeats = self
+                .sessions
+                .lock()
+                .heartbeats(&caller.node_id)
+                .to_be_bytes();
+            return Err(Status::with_details(
+                tonic::Code::AlreadyExists,
+                error,
+                heartbeats.to_vec().into(),
+            ));
+        }
         let session_id = {
             let mut nodes = self.sessions.lock();
             match nodes.check(&caller.node_id, &request.session_id) {

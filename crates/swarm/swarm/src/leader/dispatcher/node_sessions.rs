@@ -32,6 +32,7 @@ struct Entry {
     deadline: Instant,
     registered: Instant,
     attempts: u32,
+    heartbeats: u64,
 }
 
 #[derive(PartialEq)]
@@ -67,6 +68,7 @@ impl NodeSessions {
             deadline: now + patience,
             registered: now,
             attempts: 0,
+            heartbeats: 0,
         };
         self.nodes.insert(node_id.to_owned(), entry);
     }
@@ -86,6 +88,7 @@ impl NodeSessions {
                 deadline,
                 registered: now,
                 attempts: 0,
+                heartbeats: 0,
             };
             self.nodes.insert(node_id.to_owned(), entry);
             return Ok(());
@@ -137,6 +140,7 @@ impl NodeSessions {
         self.check(node_id, session_id)?;
         if let Some(entry) = self.nodes.get_mut(node_id) {
             entry.deadline = now + period * GRACE;
+            entry.heartbeats += 1;
         }
         Ok(())
     }
@@ -154,6 +158,11 @@ impl NodeSessions {
         self.nodes.remove(node_id);
         self.addresses.remove(node_id);
         self.stand_ins.remove(node_id);
+    }
+
+    /// Counts the heartbeats of a node since this leader started.
+    pub fn heartbeats(&self, node_id: &str) -> u64 {
+        self.nodes.get(node_id).map_or(0, |entry| entry.heartbeats)
     }
 
     pub fn is_away(&self, node_id: &str) -> bool {

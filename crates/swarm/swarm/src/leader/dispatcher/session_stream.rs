@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::directory::Subscription;
 use super::sessions::Sessions;
-use crate::ipv6_clients;
+use crate::labels::IPV6_CLIENTS;
 use crate::manager::access;
 use crate::manager::grpc_store::ClusterStore;
 
@@ -112,8 +112,8 @@ impl Contents {
     fn message(&self, session_id: &str, directory: Vec<u8>) -> pb::SessionMessage {
         let root_ca = self.cluster.root_ca.as_ref();
         let mut node = pb::Node::clone(&self.node);
-        if let Some(is_on) = ipv6_clients::of_cluster(&self.cluster) {
-            ipv6_clients::write(&mut node.spec.get_or_insert_default().annotations, is_on);
+        if let Some(is_on) = IPV6_CLIENTS.get(&self.cluster.spec) {
+            IPV6_CLIENTS.set(&mut node.spec, &is_on);
         }
         pb::SessionMessage {
             session_id: session_id.to_owned(),

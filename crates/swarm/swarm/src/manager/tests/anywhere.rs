@@ -16,11 +16,7 @@ struct Recorder {
 #[async_trait::async_trait]
 impl Executor for Recorder {
     async fn describe(&self) -> pb::NodeDescription {
-        let report = Report {
-            key: [self.key; 32],
-            advertise: LOOPBACK.ip(),
-            data_path: LOOPBACK.ip(),
-        };
+        let report = Report::new([self.key; 32], LOOPBACK.ip(), LOOPBACK.ip());
         let mut description = pb::NodeDescription::default();
         description.engine.get_or_insert_default().labels = [report.label()].into();
         description
@@ -52,6 +48,18 @@ async fn switch(swarm: &Swarm, phase: Phase) {
         Switch::default()
             .in_phase(phase)
             .write(cluster.spec.get_or_insert_default());
+        if phase == Phase::Off {
+            let labels = &mut cluster
+                .spec
+                .get_or_insert_default()
+                .annotations
+                .get_or_insert_default()
+                .labels;
+            labels.insert(
+                "pontoon.anywhere.last-off".into(),
+                tx.state().version.to_string(),
+            );
+        }
         tx.update(cluster)
     };
     swarm.manager.store().update(write).await.unwrap();
@@ -72,6 +80,7 @@ async fn start(swarm: &Swarm, dir: &TempDir, key: u8) -> (Agent, Vec<String>) {
             .unwrap(),
     };
     let config = agent::Config {
+        exec_root: None,
         dir: dir.path().to_owned(),
         managers,
         own_manager: None,
@@ -126,7 +135,13 @@ async fn members_get_the_directory_first_and_keep_it_and_a_removed_node_gets_no_
             .await
             .unwrap();
         wait_for_members(&first, 1).await;
-        assert_eq!(stored_directory(dirs[0].path()).unwrap().members.len(), 1);
+        assert_eq!(
+            stored_directory(dirs[0].path(), None)
+                .unwrap()
+                .members
+                .len(),
+            1
+        );
         timeout(TIMEOUT, status.wait_for(|status| !status.connected))
             .await
             .unwrap()
@@ -138,7 +153,7 @@ async fn members_get_the_directory_first_and_keep_it_and_a_removed_node_gets_no_
         let file = dirs[0].path().join("directory.json");
         assert!(!file.exists());
         fs::write(file, "{").unwrap();
-        stored_directory(dirs[0].path()).unwrap_err();
+        stored_directory(dirs[0].path(), None).unwrap_err();
         first.stop(true).await;
         second.stop(true).await;
         swarm.manager.stop().await;

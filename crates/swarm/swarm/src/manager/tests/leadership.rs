@@ -64,6 +64,7 @@ async fn join(swarm: &Swarm, dir: &TempDir) -> Agent {
         .await
         .unwrap();
     let config = agent::Config {
+        exec_root: None,
         dir: dir.path().to_owned(),
         managers: vec![swarm.addr()],
         own_manager: None,

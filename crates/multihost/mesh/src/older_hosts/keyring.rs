@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | session | a TLS connection through the tunnel (`rekey`) | everything |
 //! | bootstrap | X25519 with the public key in the other's record | those connections |
-//! | password | the password alone | everything, but only while a host of protocol 1 is a member |
 //!
 //! The password is mixed into all, so that a new password ends them all. The tunnel gets all keys
 //! and finds out itself which ones the other host has.
@@ -24,8 +23,6 @@ use crate::secret::{HostKey, PublicKey, Secret};
 const OVERLAP: Duration = Duration::from_secs(10);
 /// A session key that gets no answer for so long is one that the other host has lost.
 const UNANSWERED: Duration = Duration::from_secs(8);
-/// A host that is unreachable for so long has no packets to lose.
-const UNREACHABLE: Duration = Duration::from_secs(60);
 const MAX_SESSIONS: usize = 4;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -43,9 +40,9 @@ impl disk::json::Record for Keyring {
 struct PeerKeys {
     /// The newest comes first, in the same order on both hosts.
     sessions: Vec<Session>,
-    /// Its public key, and the secret that follows. It stays if an older host passes the record on
-    /// without the key.
+    /// Its public key, and the secret that follows.
     bootstrap: Option<(PublicKey, [u8; 32])>,
+    /// Older releases read no file without it.
     uses_password: bool,
     /// The session keys in the tunnel's configuration.
     #[serde(skip)]
@@ -56,8 +53,6 @@ struct PeerKeys {
     /// It is reachable, but answers under no session key.
     #[serde(skip)]
     lacks_session: bool,
-    #[serde(skip)]
-    unreachable_since: Option<Instant>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -78,6 +73,10 @@ impl Keyring {
         let stored = stored.filter(|stored| stored.owner == owner);
         let peers = stored.unwrap_or_default().peers;
         Self { owner, peers }
+    }
+
+    pub fn clear(&mut self) {
+        self.peers.clear();
     }
 
     /// The highest generation of the session keys with a host.
@@ -107,7 +106,7 @@ impl Keyring {
 
     pub fn needs_session(&self, now: Instant, host: HostId, lifetime: Duration) -> bool {
         let Some(keys) = self.peers.get(&host) else {
-            return true;
+            return false;
         };
         let lifetime = if keys.lacks_session {
             lifetime.min(UNANSWERED)
@@ -125,20 +124,21 @@ impl Keyring {
         password: &Secret,
         records: &Records,
     ) -> BTreeMap<HostId, Vec<PairKey>> {
-        let has_old_hosts = records.has_old_hosts();
         let address = |id| {
             let host = records.hosts.get(&id);
             crate::address::address(host.map_or(0, |host| host.number))
         };
         self.peers.retain(|id, _| !records.is_removed(*id));
-        let others = records.members().filter(|(id, _)| *id != own);
+        let others = records
+            .members()
+            .filter(|(id, host)| *id != own && host.public_key.is_some());
         let all = others.map(|(id, host)| {
             let keys = self.peers.entry(id).or_default();
-            keys.uses_password |= has_old_hosts;
+
             if let Some(public) = host.public_key
                 && keys.bootstrap.is_none_or(|(known, _)| known != public)
             {
-                keys.bootstrap = own_key.agree(&public).ok().map(|shared| (public, shared));
+                keys.bootstrap = own_key.agree(&public).ok().map(|shared| (public, *shared));
             }
             keys.configured = keys.sessions.iter().map(|key| key.secret).collect();
             let pair = |kind, secret: &Secret| {
@@ -156,7 +156,7 @@ impl Keyring {
                 keys.bootstrap
                     .map(|(_, key)| mixed(KeyKind::Bootstrap, &key)),
             );
-            all.extend(keys.uses_password.then(|| pair(KeyKind::Shared, password)));
+
             (id, all)
         });
         all.collect()
@@ -171,11 +171,6 @@ impl Keyring {
         keys.in_use = position.and_then(|at| keys.configured.get(at).copied());
         let is_answered = keys.in_use.is_some() && status.key.is_some_and(|key| key.is_answered);
         keys.lacks_session = status.endpoint.is_some() && !is_answered;
-        if status.endpoint.is_some() {
-            keys.unreachable_since = None;
-        } else if now >= *keys.unreachable_since.get_or_insert(now) + UNREACHABLE {
-            keys.uses_password = false;
-        }
         let in_use = |session: &Session| Some(session.secret) == keys.in_use;
         let Some(at) = keys
             .sessions
@@ -189,7 +184,6 @@ impl Keyring {
         let is_settled = |key: &Session| key.first_answer.is_some_and(|at| now >= at + OVERLAP);
         if let Some(older) = keys.sessions[at..].iter().position(is_settled) {
             keys.sessions.truncate(at + older + 1);
-            keys.uses_password = false;
         }
     }
 }
@@ -203,7 +197,7 @@ mod tests {
 
     const IDS: [HostId; 2] = [HostId(1), HostId(2)];
     const LIFETIME: Duration = Duration::from_secs(600);
-    use KeyKind::{Bootstrap, Session, Shared};
+    use KeyKind::{Bootstrap, Session};
 
     struct Pair {
         keys: [HostKey; 2],
@@ -279,6 +273,7 @@ mod tests {
     #[test]
     fn session_key_is_replaced_when_it_is_old_and_dropped_when_the_next_one_works() {
         let (mut pair, mut now) = (Pair::new(), Instant::now());
+        assert_eq!(pair.kinds(), [Bootstrap]);
         assert!(pair.rings[0].needs_session(now, IDS[1], LIFETIME));
         pair.rings[0].add(now, IDS[1], [0, 0], [9; 32]);
         pair.answers(now, 0);
@@ -303,25 +298,5 @@ mod tests {
         pair.rings[0].add(now, IDS[1], [20, 0], [20; 32]);
         pair.answers(now, 2);
         assert!(pair.rings[0].needs_session(now + UNANSWERED, IDS[1], LIFETIME));
-    }
-
-    #[test]
-    fn key_of_the_password_goes_after_the_last_old_host() {
-        for is_reachable in [true, false] {
-            let (mut pair, now) = (Pair::new(), Instant::now());
-            pair.records.hosts.insert(HostId(3), Host::default());
-            assert_eq!(pair.kinds(), [Bootstrap, Shared]);
-            pair.records.hosts.get_mut(&HostId(3)).unwrap().removed = true;
-            pair.rings[0].add(now, IDS[1], [0, 0], [9; 32]);
-            for now in [now, now + UNREACHABLE] {
-                assert_eq!(pair.kinds(), [Session, Bootstrap, Shared]);
-                if is_reachable {
-                    pair.answers(now, 0);
-                } else {
-                    pair.rings[0].observe(now, IDS[1], &PeerStatus::new([0; 4].into()));
-                }
-            }
-            assert_eq!(pair.kinds(), [Session, Bootstrap]);
-        }
     }
 }
