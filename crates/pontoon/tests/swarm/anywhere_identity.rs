@@ -63,6 +63,9 @@ fn the_tunnels_key_is_locked_and_replaced_with_the_certificates() {
         key(h1) != former[0] && key(h2) != former[1]
     });
 
+    // A rotation renews each certificate twice.
+    assert_none_lost(pings);
+    let pings = monitor(h1, h2);
     let unlock = format!(
         "echo {} | docker swarm unlock",
         h1.ok("docker swarm unlock-key -q")
