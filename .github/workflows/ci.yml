@@ -86,3 +86,23 @@ jobs:
         with:
           name: dist
           path: target/dist
+
+  # A job of its own, so that no build script runs with these rights.
+  publish:
+    needs: release
+    runs-on: ubuntu-24.04
+    permissions:
+      attestations: write
+      contents: write
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+      - uses: actions/attest-build-provenance@v2
+        with:
+          subject-checksums: SHA256SUMS
+      - name: Publish the files
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --notes "See CHANGELOG.md." ./*
