@@ -9,7 +9,7 @@ Summary: Docker-compatible container engine with multi-host networking
 License: Apache-2.0 AND MIT
 Requires: ca-certificates, conmon, procps-ng, (runc or crun), systemd
 Requires(pre): shadow-utils
-Recommends: buildah, git-core, xz
+Recommends: buildah, catatonit, git-core, xz
 
 %description
 Pontoon runs containers, their networks and services on one host or many. The
@@ -32,10 +32,6 @@ cd %{_sourcedir}
 mkdir -p %{buildroot}
 cp -a root/. %{buildroot}
 install -Dm644 -t %{buildroot}/usr/share/doc/pontoon *.md docs/*.md LICENSE debian/copyright
-units=%{buildroot}/usr/lib/systemd/system
-install -Dm644 -t $units/pontoon.socket.d host/docker.conf
-ln -s pontoon.service $units/docker.service
-ln -s pontoon.socket $units/docker.socket
 
 %pre
 #include before-package.sh
@@ -59,16 +55,18 @@ fi
 if [ "$1" = 0 ]; then
 	systemctl disable --quiet --now pontoon.socket pontoon.service
 #include end-containers.sh
-#include remove-aliases.sh
+#include dockers-place.sh
+	leave_dockers_place
 fi
 
 %post docker
-#include rename-units.sh
+#include dockers-place.sh
+take_dockers_place
 
-%postun docker
+%preun docker
+#include dockers-place.sh
 if [ "$1" = 0 ]; then
-#include rename-units.sh
-	rm -f /run/docker.sock
+	leave_dockers_place
 fi
 
 %files
@@ -84,6 +82,3 @@ fi
 /usr/share/zsh/site-functions/*
 
 %files docker
-/usr/lib/systemd/system/docker.service
-/usr/lib/systemd/system/docker.socket
-/usr/lib/systemd/system/pontoon.socket.d

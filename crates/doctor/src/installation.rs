@@ -24,6 +24,7 @@ pub struct Settings {
     pub exec_root: PathBuf,
     /// The program of the default runtime.
     pub runtime: Option<String>,
+    pub containers: engine::Defaults,
     /// Whether the daemon accepts containers' packets in iptables' chain FORWARD.
     pub accepts_forwarding: bool,
     pub mistakes: Vec<String>,

@@ -40,6 +40,38 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
             report.warning(CHECK, text, &format!("install {package}"));
         }
     }
+    if settings.is_none_or(|settings| settings.containers.init_path.is_none())
+        && engine::find_init().is_none()
+    {
+        report.warning(
+            CHECK,
+            "an init program is missing: --init and init: true need it",
+            "install tini or catatonit",
+        );
+    }
+    match settings.map(|settings| engine::has_seccomp_filter(&settings.containers.seccomp)) {
+        Some(Err(error)) => report.problem(
+            CHECK,
+            format!("no container starts with the default seccomp profile: {error}"),
+            "mend its file, or remove the setting seccomp-profile",
+        ),
+        Some(Ok(false)) => report.warning(
+            CHECK,
+            "containers have no seccomp filter",
+            "remove the setting seccomp-profile",
+        ),
+        Some(Ok(true)) | None => {}
+    }
+    if engine::has_systemd()
+        && Path::new("/etc/systemd/system/pontoon.socket.d/docker.conf").exists()
+        && !Path::new("/etc/systemd/system/docker.service").is_symlink()
+    {
+        report.warning(
+            CHECK,
+            "docker.service is not a name of Pontoon's unit: units that require it do not start",
+            "install Pontoon again, which takes the name or says why it cannot",
+        );
+    }
     report.otherwise_ok(
         CHECK,
         format!("{runtime}, conmon, ps, buildah, git and xz are installed"),

@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
-use crate::host::{self, Journal, Manual, OWN_PROGRAM, packages};
+use crate::host::{self, Journal, Manual, OWN_PROGRAM, Step, packages};
 use crate::protocol::{ApiCall, Installed, Reply, Request, release, text};
-use crate::run::call;
+use crate::run::{call, is_installed, run};
 
 struct Agent {
     manual: Manual,
@@ -105,6 +105,12 @@ impl Agent {
         match request {
             Request::Api(call) => return ask(call).await,
             Request::Install => self.install().await?,
+            Request::AddBuilder if is_installed("buildah") => {}
+            Request::AddBuilder => self.journal.apply(&[Step::TryPackage("buildah")])?,
+            Request::HasAddress(ip) => {
+                return Ok(std::net::UdpSocket::bind((ip, 0)).is_ok().into());
+            }
+            Request::FirewallCommands(ports) => return Ok(firewall_commands(&ports).into()),
             Request::JoinSwarm(call) => {
                 self.has_joined = true;
                 ask(call).await?;
@@ -112,7 +118,7 @@ impl Agent {
             Request::Keep => self.is_pending = false,
             Request::Undo => self.undo().await?,
             Request::Inspect => return Ok(json!(self.inspect().await?)),
-            Request::Upgrade => Journal::new(progress).apply(&host::plan(&self.manual)?)?,
+            Request::Upgrade => self.upgrade().await?,
             Request::UpgradePackage { format, length } => {
                 // All of it is read first: what stayed in the pipe would be taken for requests.
                 let mut bytes = Vec::new();
@@ -153,6 +159,7 @@ impl Agent {
             );
             if info["Swarm"]["LocalNodeState"] == "inactive" {
                 check(|_| true).await?;
+                self.journal.apply(host::plan_user().as_slice())?;
             }
             return Ok(());
         }
@@ -166,6 +173,29 @@ impl Agent {
         self.journal.apply(&steps)?;
         self.was_empty = check_unused().await.is_ok();
         check(|name| name == "programs").await
+    }
+
+    /// Puts the former program back if the new one does not start. A release refuses newer formats without changing anything, so
+    /// trying it shows whether it can still open the data.
+    async fn upgrade(&self) -> Result<()> {
+        let steps = host::plan(&self.manual)?;
+        let mut journal = Journal::new(progress);
+        let Err(error) = journal.apply(&steps) else {
+            return Ok(());
+        };
+        let restored = journal
+            .undo()
+            .and_then(|()| journal.apply(&[Step::Restart]));
+        if restored.is_ok()
+            && info()
+                .await
+                .is_ok_and(|info| info["Swarm"]["LocalNodeState"] != "error")
+        {
+            bail!("{error:#}\nThe former program runs again");
+        }
+        // The first error is the one that counts.
+        let _ = journal.apply(&steps);
+        bail!("{error:#}\nThe former program does not start either, so the new one stays")
     }
 
     async fn inspect(&mut self) -> Result<Installed> {
@@ -235,4 +265,19 @@ async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn firewall_commands(ports: &[String]) -> Option<String> {
+    if run("ufw", &["status"]).is_ok_and(|status| status.starts_with("Status: active")) {
+        let commands = ports.iter().map(|port| {
+            format!(
+                "ufw allow from NODES to any port {}",
+                port.replace('/', " proto ")
+            )
+        });
+        return Some(Vec::from_iter(commands).join("\n"));
+    }
+    run("firewall-cmd", &["--state"]).ok()?;
+    let commands = ports.iter().map(|port| format!("firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address=NODES port port={} accept'\n", port.replace('/', " protocol=")));
+    Some(commands.collect::<String>() + "firewall-cmd --reload")
 }

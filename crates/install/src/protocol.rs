@@ -1,5 +1,6 @@
 //! What passes through ssh: one line of JSON for each message. Both ends are of one release.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -11,6 +12,12 @@ pub enum Request {
     Api(ApiCall),
     /// Checks the host, and installs Pontoon unless it runs.
     Install,
+    /// Installs what `docker build` needs.
+    AddBuilder,
+    /// Answered by whether the host has this address.
+    HasAddress(IpAddr),
+    /// Answered by the commands that open these ports, if the host runs ufw or firewalld.
+    FirewallCommands(Vec<String>),
     /// A call that makes the host a node.
     JoinSwarm(ApiCall),
     /// The changes stay when the connection ends.

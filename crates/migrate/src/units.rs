@@ -1,6 +1,5 @@
 //! Stops and starts both engines with systemd, and puts one in the other's place.
 
-use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,22 +11,30 @@ use subprocess::Call;
 use crate::planner::inventory::Side;
 
 const LOCAL: &str = "/etc/systemd/system";
-const DROP_IN: &str = "/etc/systemd/system/pontoon.socket.d/docker.conf";
+const DOCKERS_PLACE: &str = include_str!("../../../packaging/host/dockers-place.sh");
 /// The limit for one call of `systemctl`. Both engines' units may wait for ever.
 /// At the deadline, only `systemctl` is killed: systemd goes on starting or stopping the unit.
 const DEADLINE: Duration = Duration::from_secs(15 * 60);
 
 fn systemctl(arguments: &[&str]) -> Result<String> {
-    let mut command = Command::new("systemctl");
+    run("systemctl", arguments).with_context(|| format!("systemctl {}", arguments.join(" ")))
+}
+
+/// Calls a function of `dockers-place.sh`.
+fn script(function: &'static str) -> Result<()> {
+    run("sh", &["-ec", &format!("{DOCKERS_PLACE}{function}")])
+        .map(drop)
+        .context(function)
+}
+
+fn run(program: &str, arguments: &[&str]) -> Result<String> {
+    let mut command = Command::new(program);
     // The end of the user's terminal must not end the call.
     command.args(arguments).process_group(0);
-    let output = Call::new(command, DEADLINE)
-        .blocking_output()
-        .with_context(|| format!("cannot run systemctl {}", arguments.join(" ")))?;
+    let output = Call::new(command, DEADLINE).blocking_output()?;
     if !output.status.success() {
         bail!(
-            "systemctl {}: {}: {}",
-            arguments.join(" "),
+            "{}: {}",
             output.status,
             String::from_utf8_lossy(&output.stderr).trim()
         );
@@ -136,28 +143,14 @@ pub fn start(side: Side) -> Result<()> {
 
 /// Gives our units Docker's names and socket, as the package `pontoon-docker` does.
 fn add_aliases() -> Result<()> {
-    if property("docker.service", "Id") != "pontoon.service" {
-        disk::create_dirs(
-            Path::new(DROP_IN).parent().unwrap_or(Path::new(LOCAL)),
-            0o755,
-        )?;
-        let text = include_bytes!("../../../packaging/host/docker.conf");
-        disk::replace_file(Path::new(DROP_IN), text, 0o644, disk::Survives::PowerCut)?;
-        for kind in ["socket", "service"] {
-            let alias = PathBuf::from(format!("{LOCAL}/docker.{kind}"));
-            disk::remove_file(&alias, disk::Survives::PowerCut)?;
-            symlink(property(&format!("pontoon.{kind}"), "FragmentPath"), alias)?;
-        }
-    }
     // A dockerd that was killed leaves it, and our unit takes it for a running one.
     disk::remove_file(Path::new("/run/docker.pid"), disk::Survives::Crash)?;
-    systemctl(&["daemon-reload"]).map(drop)
+    script("take_dockers_place")
 }
 
 /// Gives Docker's units their names back.
 pub fn remove_aliases() -> Result<()> {
-    disk::remove_file(Path::new(DROP_IN), disk::Survives::PowerCut)?;
+    script("leave_dockers_place")?;
     systemctl(&["unmask", "docker.socket", "docker.service"])?;
-    // This removes the other names, too.
     systemctl(&["disable", "pontoon.socket", "pontoon.service"]).map(drop)
 }

@@ -80,9 +80,10 @@ pub use runtime::cgroup::{
     default_parent as default_cgroup_parent, is_managed as is_systemd_cgroup,
     provides as has_cgroup_controller, unified as unified_cgroup,
 };
-pub use runtime::programs::find_program;
+pub use runtime::programs::{find_init, find_program};
 pub use runtime::systemd::is_booted as has_systemd;
 pub use size::parse_size;
 pub use sockets::{hung_up, unread};
+pub use spec::seccomp::has_seccomp_filter;
 pub use streams::{Attached, StdStream};
 pub use user_namespace::in_user_namespace;

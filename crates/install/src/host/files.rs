@@ -11,7 +11,6 @@ const SERVICE: &str = include_str!("../../../../packaging/host/pontoon.service")
 const SOCKET: &str = include_str!("../../../../packaging/host/pontoon.socket");
 const SCOPE: &str = include_str!("../../../../packaging/host/scope.conf");
 const FLAGS: &str = include_str!("../../../../packaging/host/pontoon.default");
-const DOCKERS_SOCKET: &str = include_str!("../../../../packaging/host/docker.conf");
 
 /// Manual pages and completions, by their paths below `share`.
 pub type Manual = Vec<(String, Vec<u8>)>;
@@ -81,14 +80,6 @@ pub fn units(prefix: &str) -> [File; 3] {
 /// The administrator may change this file.
 pub fn flags() -> File {
     File::text("/etc/default/pontoon", FLAGS)
-}
-
-/// `pontoon migrate` writes and removes the same file.
-pub fn dockers_socket() -> File {
-    File::text(
-        "/etc/systemd/system/pontoon.socket.d/docker.conf",
-        DOCKERS_SOCKET,
-    )
 }
 
 /// Writes the files of the package `pontoon` below `dir`.

@@ -12,8 +12,8 @@ use anyhow::{Result, bail, ensure};
 
 pub(crate) use self::files::OWN_PROGRAM;
 pub use self::files::{Manual, stage};
+use self::steps::{DOCKERS_SOCKET, SERVICE, property};
 pub use self::steps::{Journal, Step};
-use self::steps::{SERVICE, property};
 use crate::run::{is_installed, run};
 
 const PREFIX: &str = "/usr/local";
@@ -100,6 +100,9 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     );
 
     let mut steps = Vec::new();
+    if packages::has_former() {
+        steps.push(Step::PurgeFormerPackage);
+    }
     let missing = packages::missing()?;
     if !missing.is_empty() {
         steps.push(Step::AddPackages(missing));
@@ -107,14 +110,14 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     if run("getent", &["group", "docker"]).is_err() {
         steps.push(Step::AddGroup);
     }
+    if is_new {
+        steps.extend(packages::missing_init().map(Step::TryPackage));
+        steps.extend(plan_user());
+    }
     let mut wanted = vec![files::program(PREFIX)?];
     wanted.extend(files::manual(PREFIX, manual));
     if is_new && !files::flags().path.exists() {
         wanted.push(files::flags());
-    }
-    // Podman may have a link there.
-    if is_new && !has_docker() && !Path::new("/run/docker.sock").is_symlink() {
-        wanted.push(files::dockers_socket());
     }
     let is_custom = custom_unit().is_some();
     if !is_custom {
@@ -126,13 +129,37 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     }
 
     let is_stopped = property(SERVICE, "ActiveState") == "inactive";
-    if is_stopped && !is_custom && !has_docker() {
-        steps.push(Step::Start);
-    } else if !is_stopped && !runs_this_program() {
+    // Podman may have a link there.
+    let is_free = is_new && !Path::new("/run/docker.sock").is_symlink();
+    let is_outdated = !runs_this_program();
+    if !is_stopped && is_outdated {
         check_restart()?;
         steps.push(Step::Restart);
     }
+    // Earlier releases took only the socket.
+    let may_lack_part = is_outdated || property("docker.service", "Id") != SERVICE;
+    if !has_docker() && (is_free || (Path::new(DOCKERS_SOCKET).exists() && may_lack_part)) {
+        if !is_stopped {
+            check_restart()?;
+        }
+        steps.push(Step::TakeDockersPlace);
+    }
+    if is_stopped && !is_custom && !has_docker() {
+        steps.push(Step::Start);
+    }
     Ok(steps)
+}
+
+/// Lets the user who has called sudo use the API.
+pub(crate) fn plan_user() -> Option<Step> {
+    let user = std::env::var("SUDO_USER")
+        .ok()
+        .filter(|user| user != "root")?;
+    let groups = run("id", &["-Gn", "--", &user]).ok()?;
+    groups
+        .split(' ')
+        .all(|group| group != "docker")
+        .then_some(Step::AddUser(user))
 }
 
 /// Returns the steps that remove the program. Data, changed settings and others' packages stay.
@@ -143,7 +170,7 @@ pub fn plan_removal(manual: &Manual) -> Result<Vec<Step>> {
     }
     let mut all = files::manual(PREFIX, manual);
     all.extend(files::units(PREFIX));
-    all.push(files::dockers_socket());
+
     if files::flags().is_in_place() {
         all.push(files::flags());
     }
@@ -161,7 +188,7 @@ pub fn plan_removal(manual: &Manual) -> Result<Vec<Step>> {
 
     let mut steps = Vec::new();
     if has_unit() {
-        steps.extend([Step::Stop, Step::EndContainers]);
+        steps.extend([Step::Stop, Step::EndContainers, Step::LeaveDockersPlace]);
     }
     if paths.iter().any(|path| path.is_file()) {
         steps.push(Step::Remove(paths));

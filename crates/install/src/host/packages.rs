@@ -1,9 +1,10 @@
 //! Gets the programs that the daemon needs from apt or dnf.
 
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 
 use crate::run::{is_installed, run};
 
@@ -54,6 +55,29 @@ pub fn missing() -> Result<Vec<&'static str>> {
     Ok(names)
 }
 
+/// Returns the package with an init program for containers, unless the host has it.
+pub fn missing_init() -> Option<&'static str> {
+    let name = if has_apt() { "tini" } else { "catatonit" };
+    (!is_installed(name)).then_some(name)
+}
+
+/// Whether Pontoon's .deb was removed, but not purged.
+pub fn has_former() -> bool {
+    run("dpkg-query", &["-W", "-f=${db:Status-Status}", "pontoon"])
+        .is_ok_and(|status| status == "config-files")
+}
+
+pub fn purge_former() -> Result<()> {
+    run_when_unlocked(
+        "sh",
+        &[
+            "-ec",
+            include_str!("../../../../packaging/host/purge-package.sh"),
+        ],
+    )
+    .map(drop)
+}
+
 /// Installs packages. `new` gets those that were not there before, also if this fails.
 pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
     if !has_apt() {
@@ -72,7 +96,9 @@ pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
         .map(drop);
     }
     // One broken source need not be the one that has these packages.
-    let updated = run_when_unlocked("apt-get", &["update", "-q", "--error-on=any"]);
+    static UPDATED: OnceLock<Result<String>> = OnceLock::new();
+    let updated =
+        UPDATED.get_or_init(|| run_when_unlocked("apt-get", &["update", "-q", "--error-on=any"]));
     let install = [
         &[
             "install",
@@ -86,7 +112,7 @@ pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
     .concat();
     let plan = run("apt-get", &[&install[..], &["--simulate"]].concat());
     if let (Err(_), Err(cause)) = (&plan, updated) {
-        return Err(cause).context("cannot read the package lists");
+        bail!("cannot read the package lists: {cause:#}");
     }
     new.extend(new_in_plan(&plan?));
     run("apt-get", &install).map(drop)

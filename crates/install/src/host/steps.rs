@@ -1,6 +1,7 @@
 //! The changes that install or remove Pontoon, and how each is taken back.
 
 use std::fmt::{self, Display};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -8,17 +9,26 @@ use disk::Survives;
 
 use super::files::File;
 use super::packages;
-use crate::run::run;
+use crate::run::{call, run};
 
 pub const SERVICE: &str = "pontoon.service";
 const SOCKET: &str = "pontoon.socket";
 const DATA_ROOT: &str = "/var/lib/pontoon";
 const EXEC_ROOT: &str = "/run/pontoon";
 const END_CONTAINERS: &str = include_str!("../../../../packaging/host/end-containers.sh");
+const DOCKERS_PLACE: &str = include_str!("../../../../packaging/host/dockers-place.sh");
+pub const DOCKERS_SOCKET: &str = "/etc/systemd/system/pontoon.socket.d/docker.conf";
 
 pub enum Step {
     AddPackages(Vec<&'static str>),
+    /// A package without which the daemon still works.
+    TryPackage(&'static str),
     RemovePackages(Vec<String>),
+    PurgeFormerPackage,
+    TakeDockersPlace,
+    LeaveDockersPlace,
+    AddUser(String),
+    RemoveUser(String),
     AddGroup,
     RemoveGroup,
     Write(Vec<File>),
@@ -36,6 +46,20 @@ impl Display for Step {
         match self {
             Self::AddPackages(names) => write!(f, "install the packages {}", names.join(", ")),
             Self::RemovePackages(names) => write!(f, "remove the packages {}", names.join(", ")),
+            Self::TryPackage(name) => write!(f, "install the package {name}"),
+            Self::PurgeFormerPackage => write!(
+                f,
+                "purge the removed package pontoon, but keep its data and settings"
+            ),
+            Self::TakeDockersPlace => write!(f, "take Docker's socket and the name docker.service"),
+            Self::LeaveDockersPlace => {
+                write!(f, "give up Docker's socket and the name docker.service")
+            }
+            Self::AddUser(user) => write!(
+                f,
+                "add {user} to the group docker, which gives root's rights from the next login on"
+            ),
+            Self::RemoveUser(user) => write!(f, "remove {user} from the group docker"),
             Self::AddGroup => write!(f, "add the group docker"),
             Self::RemoveGroup => write!(f, "remove the group docker"),
             Self::Write(_) => write!(f, "write Pontoon's files"),
@@ -69,6 +93,21 @@ impl Step {
                 }
                 result
             }
+            Self::TryPackage(name) => Self::AddPackages(vec![name]).apply(undo),
+            Self::PurgeFormerPackage => packages::purge_former(),
+            Self::TakeDockersPlace => {
+                if is_absent(DOCKERS_SOCKET) {
+                    undo.push(Self::LeaveDockersPlace);
+                }
+                dockers_place("take_dockers_place")
+            }
+            Self::LeaveDockersPlace => dockers_place("leave_dockers_place"),
+            Self::AddUser(user) => {
+                run("gpasswd", &["--add", user, "docker"])?;
+                undo.push(Self::RemoveUser(user.clone()));
+                Ok(())
+            }
+            Self::RemoveUser(user) => run("gpasswd", &["--delete", user, "docker"]).map(drop),
             Self::RemovePackages(names) => packages::remove(names),
             Self::AddGroup => {
                 run("groupadd", &["--system", "docker"])?;
@@ -117,6 +156,18 @@ impl Step {
             }
         }
     }
+}
+
+/// Calls a function of `dockers-place.sh`, and passes its warnings on.
+fn dockers_place(function: &str) -> Result<()> {
+    let output = call("sh", &["-ec", &format!("{DOCKERS_PLACE}{function}")]).blocking_output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    let _ = std::io::stderr().write_all(&output.stderr);
+    Ok(())
 }
 
 fn is_absent(path: impl AsRef<Path>) -> bool {
@@ -174,8 +225,16 @@ impl Journal {
     pub fn apply(&mut self, steps: &[Step]) -> Result<()> {
         for step in steps {
             (self.report)(step.to_string());
-            step.apply(&mut self.undo)
-                .with_context(|| format!("cannot {step}"))?;
+            match (
+                step,
+                step.apply(&mut self.undo)
+                    .with_context(|| format!("cannot {step}")),
+            ) {
+                (Step::TryPackage(_) | Step::AddUser(_), Err(error)) => {
+                    (self.report)(format!("warning: {error:#}"))
+                }
+                (_, result) => result?,
+            }
         }
         Ok(())
     }

@@ -3,12 +3,15 @@
 //! A host joins as a paused worker. So it has neither tasks nor a vote until its network is known to
 //! work, and can be taken out again without harm.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
+use super::context;
+use super::logins::Login;
 use super::manager::{ELECTION, Manager, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
@@ -16,6 +19,8 @@ use crate::protocol::{ApiCall, Request, text};
 
 const AT_ONCE: usize = 32;
 const LISTEN: &str = "0.0.0.0:2377";
+/// Clocks that differ by more make certificates and logs misleading.
+const MAX_SKEW_SECONDS: i64 = 60;
 const BEHIND_NAT: &str = "behind NAT, first run pontoon swarm anywhere on";
 
 pub struct Add {
@@ -23,6 +28,8 @@ pub struct Add {
     /// Without a manager, the first host starts a swarm.
     pub manager: Option<String>,
     pub as_managers: bool,
+    /// Switches the tunnel of a new swarm on.
+    pub anywhere: bool,
     /// If this is empty, each host chooses.
     pub advertise_addr: String,
     pub timeout: Duration,
@@ -33,9 +40,23 @@ struct Swarm<'a> {
     manager: &'a Manager,
     nodes: Vec<Value>,
     has_ingress: bool,
+    /// The host names of its nodes, and of the hosts that have been looked at.
+    names: tokio::sync::Mutex<BTreeSet<String>>,
 }
 
 impl Swarm<'_> {
+    /// Whether a worker still takes itself for a node, by the swarm's section of its `docker info`. A swarm that was restored from
+    /// this one's backup has the same managers at other addresses.
+    fn has_removed(&self, own: &Value) -> bool {
+        let mut managers = own["RemoteManagers"].as_array().into_iter().flatten();
+        let is_ours = |manager: &Value| {
+            self.nodes.iter().any(|node| {
+                node["ID"] == manager["NodeID"] && node["ManagerStatus"]["Addr"] == manager["Addr"]
+            })
+        };
+        own["ControlAvailable"] != true && !self.had(text(&own["NodeID"])) && managers.any(is_ours)
+    }
+
     fn had(&self, id: &str) -> bool {
         self.nodes.iter().any(|node| node["ID"] == id)
     }
@@ -55,7 +76,10 @@ impl Add {
                 )
             }
         };
-        let result = self.add_all(&manager, hosts, access).await;
+        let mut result = self.add_all(&manager, hosts, access).await;
+        if result.is_ok() && self.manager.is_none() {
+            result = say_next_command(&manager, &self.hosts[0], access).await;
+        }
         manager.close().await;
         result
     }
@@ -68,9 +92,7 @@ impl Add {
             check_interrupt()?;
             if remote.membership().await?["LocalNodeState"] == "inactive" {
                 report(host, "start a swarm");
-                let init = json!({"ListenAddr": LISTEN, "AdvertiseAddr": self.advertise_addr});
-                remote
-                    .ask(Request::JoinSwarm(ApiCall::post("/swarm/init", &init)))
+                self.init(&mut remote, access)
                     .await
                     .context("cannot start a swarm (--advertise-addr chooses its address)")?;
             }
@@ -78,6 +100,13 @@ impl Add {
                 remote.membership().await?["ControlAvailable"] == true,
                 "it is in a swarm already, and no manager of it"
             );
+            if self.anywhere {
+                report(host, "switch pontoon swarm anywhere on");
+                remote
+                    .ask(Request::Api(ApiCall::new("POST", "/pontoon/anywhere/on")))
+                    .await?;
+            }
+            remote.ask(Request::AddBuilder).await?;
             remote.ask(Request::Keep).await
         };
         if let Err(error) = start.await {
@@ -85,8 +114,29 @@ impl Add {
             remote.close().await;
             return Err(error);
         }
+        remember(&mut remote, access).await;
         report(host, "ready, as a manager");
         Ok(Manager::Ssh(Box::new(remote.into())))
+    }
+
+    /// A daemon does not choose among several addresses. The one that the user has typed is taken then.
+    async fn init(&self, remote: &mut Remote, access: &Access) -> Result<Value> {
+        let init = |address: &str| {
+            Request::JoinSwarm(ApiCall::post(
+                "/swarm/init",
+                &json!({"ListenAddr": LISTEN, "AdvertiseAddr": address}),
+            ))
+        };
+        let started = remote.ask(init(&self.advertise_addr)).await;
+        if started.is_err()
+            && self.advertise_addr.is_empty()
+            && let Some(typed) = context::typed_address(&remote.name, &access.ssh_arguments).await
+            && remote.ask(Request::HasAddress(typed)).await? == true
+        {
+            report(&remote.name, &format!("advertise {typed}"));
+            return remote.ask(init(&typed.to_string())).await;
+        }
+        started
     }
 
     async fn add_all(&self, manager: &Manager, hosts: &[String], access: &Access) -> Result<()> {
@@ -96,9 +146,16 @@ impl Add {
             bail!("{error:#}: {advice}");
         }
 
+        let nodes = manager.list("/nodes").await?;
+        let names = BTreeSet::from_iter(
+            nodes
+                .iter()
+                .map(|node| text(&node["Description"]["Hostname"]).to_owned()),
+        );
         let swarm = Swarm {
             manager,
-            nodes: manager.list("/nodes").await?,
+            nodes,
+            names: names.into(),
             has_ingress: manager.has_ingress().await?,
         };
         let outcomes = stream::iter(hosts)
@@ -119,7 +176,9 @@ impl Add {
         let (mut remote, _) = access.connect(host).await?;
         let mut new_id = None;
         let result = self.add(swarm, &mut remote, &mut new_id).await;
-        if result.is_err() {
+        if result.is_ok() {
+            remember(&mut remote, access).await;
+        } else {
             if let Some(id) = new_id {
                 if let Err(error) = remove_node(swarm.manager, &mut remote, &id).await {
                     report(host, &format!("node {id} stays in the swarm: {error:#}"));
@@ -142,8 +201,16 @@ impl Add {
         check_interrupt()?;
         remote.ask(Request::Install).await?;
         check_interrupt()?;
-        let before = remote.membership().await?;
+        let mut before = remote.membership().await?;
+        if swarm.has_removed(&before) {
+            report(&remote.name, "leave the swarm, which has removed this node");
+            remote
+                .ask(Request::Api(ApiCall::new("POST", "/swarm/leave")))
+                .await?;
+            before = remote.membership().await?;
+        }
         if before["LocalNodeState"] == "inactive" {
+            compare_with_swarm(swarm, remote).await?;
             let joined = self.join(swarm.manager, remote).await;
             let after = remote.membership().await?;
             let id = text(&after["NodeID"]);
@@ -151,22 +218,27 @@ impl Add {
                 *new_id = Some(id.into());
             }
             // A node whose tunnel does not work yet has joined, and is checked below over the ingress network.
-            if after["LocalNodeState"] != "active" || !swarm.has_ingress {
-                joined?;
+            if joined.is_err() && (after["LocalNodeState"] != "active" || !swarm.has_ingress) {
+                name_ports(swarm.manager, remote).await;
+                return joined;
             }
         } else if !swarm.had(text(&before["NodeID"])) {
             let state = text(&before["LocalNodeState"]);
             bail!(
-                "it is in another swarm, or was removed from this one (its state is {state}): run docker swarm leave on it first, or curl -X POST --unix-socket /run/pontoon.sock localhost/swarm/leave"
+                "it is in another swarm, or was removed from this one (its state is {state}): install Pontoon on it, and run docker swarm leave there, or curl -X POST --unix-socket /run/pontoon.sock localhost/swarm/leave"
             );
         }
         let id = new_id.as_deref().unwrap_or(text(&before["NodeID"]));
-        self.check_overlay(swarm, remote, id).await?;
+        if let Err(error) = self.check_overlay(swarm, remote, id).await {
+            name_ports(swarm.manager, remote).await;
+            return Err(error);
+        }
 
         // From here on, a broken connection must not make the host leave: it may have a vote or tasks.
         remote.ask(Request::Keep).await?;
         if self.as_managers {
             self.promote(swarm.manager, &remote.name, id).await?;
+            remote.ask(Request::AddBuilder).await?;
         }
         let spec = &swarm.manager.node(id).await?["Spec"];
         if new_id.is_some() {
@@ -290,6 +362,117 @@ async fn check_tunnel(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()> {
         "no packet crosses an overlay: open {}/udp and {}/tcp on the managers",
         own["Port"],
         own["TcpPort"]
+    );
+    Ok(())
+}
+
+/// Warns of a host name that is taken, and of a wrong clock.
+async fn compare_with_swarm(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()> {
+    let theirs = swarm.manager.ask(ApiCall::new("GET", "/info")).await?;
+    let own = remote
+        .ask(Request::Api(ApiCall::new("GET", "/info")))
+        .await?;
+    let name = text(&own["Name"]);
+    if !swarm.names.lock().await.insert(name.into()) {
+        report(
+            &remote.name,
+            &format!(
+                "warning: another node has the host name {name} too: change it with hostnamectl set-hostname"
+            ),
+        );
+    }
+    let seconds = |info: &Value| {
+        text(&info["SystemTime"])
+            .parse()
+            .map(jiff::Timestamp::as_second)
+    };
+    let skew = (seconds(&own)? - seconds(&theirs)?).abs();
+    if skew > MAX_SKEW_SECONDS {
+        report(
+            &remote.name,
+            &format!(
+                "warning: its clock differs from the manager's by {skew} s: run timedatectl set-ntp true on both"
+            ),
+        );
+    }
+    Ok(())
+}
+
+/// A failure shows only the first closed port. This names all ports, with the commands for each of the two hosts that runs a firewall.
+async fn name_ports(manager: &Manager, remote: &mut Remote) {
+    let switch = manager
+        .ask(ApiCall::new("GET", "/pontoon/anywhere"))
+        .await
+        .unwrap_or_default();
+    let swarm = manager
+        .ask(ApiCall::new("GET", "/swarm"))
+        .await
+        .unwrap_or_default();
+    let mut ports = vec!["2377/tcp".to_owned()];
+    if switch["Phase"] == "on" {
+        ports.extend([
+            format!("{}/udp", switch["Port"]),
+            format!("{}/tcp", switch["TcpPort"]),
+        ]);
+    } else {
+        ports.extend([
+            "7946/tcp".into(),
+            "7946/udp".into(),
+            format!("{}/udp", swarm["DataPathPort"].as_u64().unwrap_or(4789)),
+            "4500/udp".into(),
+        ]);
+    }
+    report(
+        &remote.name,
+        &format!(
+            "the nodes need these ports open to each other, also at the provider: {}",
+            ports.join(", ")
+        ),
+    );
+    let advise = async |remote: &mut Remote| {
+        if let Ok(Value::String(commands)) =
+            remote.ask(Request::FirewallCommands(ports.clone())).await
+        {
+            report(
+                &remote.name,
+                &format!(
+                    "it has a firewall. These commands open the swarm's ports, with the nodes' subnet in place of NODES:\n{commands}"
+                ),
+            );
+        }
+    };
+    advise(remote).await;
+    if let Manager::Ssh(manager) = manager {
+        advise(&mut *manager.lock().await).await;
+    }
+}
+
+async fn remember(remote: &mut Remote, access: &Access) {
+    let login = Login::with_options(&remote.name, &access.ssh_arguments);
+    if let Err(error) = remote
+        .membership()
+        .await
+        .and_then(|own| login.save(text(&own["NodeID"])))
+    {
+        report(
+            &remote.name,
+            &format!("warning: pontoon node upgrade will not remember this login: {error:#}"),
+        );
+    }
+}
+
+async fn say_next_command(manager: &Manager, host: &str, access: &Access) -> Result<()> {
+    let info = manager.ask(ApiCall::new("GET", "/info")).await?;
+    let flag = context::create(text(&info["Name"]), host, &access.ssh_arguments).await;
+    if !access.ssh_arguments.is_empty() {
+        report(
+            "pontoon",
+            "docker takes the options of ssh from ~/.ssh/config: put yours there",
+        );
+    }
+    report(
+        "pontoon",
+        &format!("the swarm is ready. Next: docker {flag} stack deploy -c compose.yml app"),
     );
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! The side of `pontoon node` that runs where the user types it.
 
 mod add;
+mod context;
+mod logins;
 mod manager;
 mod release;
 mod remote;

@@ -13,6 +13,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
+use super::logins::Login;
 use super::release::{Platform, Release};
 use super::terminal::{self, report};
 use crate::protocol::{ApiCall, Reply, Request};
@@ -28,10 +29,14 @@ pub const THIS_HOST: &str = "this host";
 pub struct Access {
     pub ssh_arguments: Vec<String>,
     pub release: Release,
+    /// The last password that sudo has taken. It is tried before the user is asked again.
+    pub password: tokio::sync::Mutex<Option<String>>,
 }
 
 impl Access {
-    fn command(&self, host: &str) -> Command {
+    fn command(&self, login: &Login) -> Command {
+        let host = &login.host;
+        let options = [&self.ssh_arguments[..], &login.ssh_arguments].concat();
         // Any login shell understands this line.
         let loader = format!(
             r#"sh -c 's=$(head -c {}); exec sh -c "$s" sh "$s"'"#,
@@ -45,7 +50,7 @@ impl Access {
         } else {
             command
                 .arg("ssh")
-                .args(api_client::ssh::arguments(host, &self.ssh_arguments));
+                .args(api_client::ssh::arguments(host, &options));
         }
         command.arg(loader).kill_on_drop(true);
         command
@@ -57,10 +62,23 @@ impl Access {
 
     /// Logs in, and starts this release's agent.
     pub(super) async fn connect(&self, host: &str) -> Result<(Remote, &Platform)> {
+        self.connect_as(&Login::at(host)).await
+    }
+
+    pub(super) async fn connect_as(&self, login: &Login) -> Result<(Remote, &Platform)> {
+        let host = &login.host;
         let prompt = terminal::reserve().await;
         terminal::check_interrupt()?;
-        let mut remote = Remote::start(host, self.command(host))?;
-        let machine = remote.log_in().await?;
+        let mut password = self.password.lock().await.clone();
+        let had_password = password.is_some();
+        let mut remote = Remote::start(host, self.command(login))?;
+        let mut machine = remote.log_in(&mut password).await;
+        if had_password && password.is_none() {
+            remote = Remote::start(host, self.command(login))?;
+            machine = remote.log_in(&mut password).await;
+        }
+        let machine = machine?;
+        *self.password.lock().await = password;
         drop(prompt);
 
         let platform = self.release.platform(&machine)?;
@@ -129,18 +147,22 @@ impl Remote {
         })
     }
 
-    /// Returns the host's system and architecture.
-    async fn log_in(&mut self) -> Result<String> {
+    /// Returns the host's system and architecture. A `known` password that sudo refuses is cleared.
+    async fn log_in(&mut self, known: &mut Option<String>) -> Result<String> {
         self.send(LOGIN.as_bytes()).await?;
         let mut reply = self.receive().await.context("cannot log in")?;
         if let Reply::WantsPassword = reply {
             let name = self.name.clone();
-            let password = spawn_blocking(move || terminal::ask_password(&name)).await??;
+            let password = match known.take() {
+                Some(password) => password,
+                None => spawn_blocking(move || terminal::ask_password(&name)).await??,
+            };
             // The script tries the password before it uses it.
             for _ in 0..2 {
                 self.send(password.as_bytes()).await?;
                 reply = self.receive().await.context("sudo has refused")?;
             }
+            *known = Some(password);
         }
         let Reply::Machine(machine) = reply else {
             bail!("the host does not name its architecture");

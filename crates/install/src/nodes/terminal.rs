@@ -39,7 +39,10 @@ pub fn ask_password(host: &str) -> Result<String> {
     silent.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
     silent.special_codes[SpecialCodeIndex::VEOL] = usual.special_codes[SpecialCodeIndex::VINTR];
     tcsetattr(&terminal, OptionalActions::Now, &silent)?;
-    let _ = write!(terminal, "{host}: password for sudo: ");
+    let _ = write!(
+        terminal,
+        "{host}: password for sudo, also tried on the next hosts: "
+    );
     let typed = BufReader::new(&terminal).fill_buf().map(<[u8]>::to_vec);
     tcsetattr(&terminal, OptionalActions::Now, &usual)?;
     writeln!(terminal)?;

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 
+use super::logins::Login;
 use super::manager::{Manager, wait};
 use super::remote::{Access, Remote, THIS_HOST};
 use super::terminal::{check_interrupt, report};
@@ -133,7 +134,7 @@ impl Upgrade {
         for (host, node) in hosts.iter().zip(prepared) {
             match node {
                 Ok(node) => nodes.push(node),
-                Err(error) => report(host, &format!("failed: {error:#}")),
+                Err(error) => report(&host.host, &format!("failed: {error:#}")),
             }
         }
         ensure!(
@@ -173,7 +174,7 @@ impl Upgrade {
         Ok(())
     }
 
-    async fn hosts(&self, manager: &Manager) -> Result<Vec<String>> {
+    async fn hosts(&self, manager: &Manager) -> Result<Vec<Login>> {
         let own = match manager.membership().await {
             Ok(own) => own,
             Err(error) => {
@@ -181,7 +182,7 @@ impl Upgrade {
             }
         };
         if !self.hosts.is_empty() {
-            return Ok(self.hosts.clone());
+            return Ok(self.hosts.iter().map(|host| Login::at(host)).collect());
         }
         let mut hosts = Vec::new();
         for node in manager.list("/nodes").await? {
@@ -192,11 +193,13 @@ impl Upgrade {
                     "left alone, because it does not run Pontoon",
                 );
             } else if is_asked && self.manager.starts_with("unix://") {
-                hosts.push(THIS_HOST.into());
+                hosts.push(Login::at(THIS_HOST));
             } else if is_asked && self.manager.starts_with("ssh://") {
-                hosts.push(self.manager.clone());
+                hosts.push(Login::at(&self.manager));
             } else {
-                hosts.push(address(&node));
+                hosts.push(
+                    Login::load(text(&node["ID"]))?.unwrap_or_else(|| Login::at(&address(&node))),
+                );
             }
         }
         Ok(hosts)
@@ -229,8 +232,8 @@ fn address(node: &Value) -> String {
     }
 }
 
-async fn prepare(manager: &Manager, host: &str, access: &Access) -> Result<Node> {
-    let (mut remote, platform) = access.connect(host).await?;
+async fn prepare(manager: &Manager, login: &Login, access: &Access) -> Result<Node> {
+    let (mut remote, platform) = access.connect_as(login).await?;
     let action = match serde_json::from_value(remote.ask(Request::Inspect).await?)? {
         Installed::Current => Action::Nothing,
         Installed::Program => Action::ReplaceProgram,

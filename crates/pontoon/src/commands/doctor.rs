@@ -77,6 +77,7 @@ fn installation(settings: Result<Settings>) -> Installation {
         settings: settings.map(|settings| doctor::Settings {
             exec_root: settings.exec_root,
             runtime: settings.runtimes.get(&settings.default_runtime).cloned(),
+            containers: settings.container_defaults,
             accepts_forwarding: settings.firewall.ipv4 && settings.firewall_accept,
             mistakes: settings.mistakes,
             warnings: settings.warnings,

@@ -15,8 +15,9 @@ pub fn command() -> Command {
         .about("Install this program as a systemd service, or upgrade to it")
         .long_about(
             "Install this program as a systemd service, or upgrade to it.\n\n\
-             Puts the program, its units and its manual into /usr/local, gets runc and conmon from apt or dnf, and starts \
-             the daemon, also on Docker's socket. On a host with Docker, it starts nothing: pontoon migrate does. \
+             Puts the program, its units and its manual into /usr/local, gets runc, conmon and an init program from apt or dnf, and starts \
+             the daemon, also on Docker's socket and as docker.service. Under sudo, the user joins the group docker, which gives root's rights. \
+             On a host with Docker, it starts nothing: pontoon migrate does. \
              An upgrade restarts the daemon, and containers keep running.",
         )
         .arg(flag("dry-run").help("Only show what would be done"))

@@ -26,11 +26,12 @@ pub fn command() -> Command {
              Logs in with the system's ssh, and becomes root with sudo. Checks each host with pontoon doctor, installs this \
              program, joins with a token for one use, and waits until a packet has crossed an overlay. If a step fails, that \
              host's changes are taken back. A host with Docker is left alone, and a node of the swarm is only checked.\n\n\
-             For hosts behind NAT, run pontoon swarm anywhere on first.",
+             For hosts behind NAT, use --init --anywhere, or run pontoon swarm anywhere on first.",
         )
         .arg(hosts.clone().required(true).help("Servers, as ssh names them; HOST:PORT for another port"))
         .arg(flag("manager").help("Make them managers"))
-        .arg(flag("init").help("Start a new swarm, with the first host as its manager"))
+        .arg(flag("init").help("Start a new swarm, with the first host as its manager, and create a Docker context for it"))
+        .arg(flag("anywhere").requires("init").help("Switch pontoon swarm anywhere on in the new swarm"))
         .arg(
             Arg::new("advertise-addr")
                 .long("advertise-addr")
@@ -44,7 +45,7 @@ pub fn command() -> Command {
              Checks all nodes first. Then upgrades one after the other, managers last, and stops at the first that does not \
              come back. Containers keep running. A node with a .deb or .rpm gets the new package, which needs --from.",
         )
-        .arg(hosts.help("Nodes, as ssh names them [default: all, at their addresses in the swarm]"));
+        .arg(hosts.help("Nodes, as ssh names them [default: all, as node add has reached them, or else at their addresses in the swarm]"));
     Command::new("node")
         .about("Add and upgrade the nodes of a swarm over ssh, and list their paths")
         .subcommand_required(true)
@@ -101,6 +102,7 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
             .flat_map(|option| ["-o".into(), option.clone()])
             .collect(),
         release: Release::new(from)?,
+        password: Default::default(),
     };
     let hosts = Vec::from_iter(strings("hosts").cloned());
     let manager = client::host(m);
@@ -130,6 +132,7 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     let add = Add {
         hosts,
         manager: (!is_new).then_some(manager),
+        anywhere: m.get_flag("anywhere"),
         as_managers: m.get_flag("manager"),
         advertise_addr,
         timeout,

@@ -18,6 +18,7 @@ cgroup=$1/sys/fs/cgroup$2
 mount --bind $1 $1
 mount -t sysfs -o ro sysfs $1/sys
 mount -t cgroup2 cgroup2 $1/sys/fs/cgroup
+[ ! -d $cgroup ] || find $cgroup -depth -type d -delete
 mkdir -p $cgroup
 echo $$ >$cgroup/cgroup.procs
 exec unshare --mount --pid --fork --uts --ipc --cgroup sh -ec '
@@ -40,15 +41,17 @@ exec unshare --mount --pid --fork --uts --ipc --cgroup sh -ec '
   exec env -i container=lxc PATH=/usr/sbin:/usr/bin /lib/systemd/systemd' $1
 "#;
 
-/// Makes the archive `$1` with the script `$0`. apt's only source is a folder with runc and conmon.
+/// Makes the archive `$1` with the script `$0`. apt's only source is a folder with what Pontoon installs, and docker.io.
 const BOOTSTRAP: &str = r#"
 exec 9>$1.lock
 flock 9
 [ ! -e $1 ] || exit 0
 repo=$(mktemp -d)
 trap 'rm -r $repo' EXIT
-(cd $repo && apt-get download -qq runc conmon && dpkg-scanpackages . >Packages)
+(cd $repo && apt-get download -qq runc conmon && mkdir partial)
 $0 $1.new.tar --include=systemd-sysv,openssh-server,sudo,rpm,ca-certificates,conmon,passwd,procps,runc \
+  --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install -qqdy -oDir::Cache::Archives=$repo tini buildah docker.io" \
+  --customize-hook="cd $repo && for file in *%3a*; do mv \$file \$(echo \$file | tr % -); done && dpkg-scanpackages . >Packages" \
   --customize-hook="cp -r $repo \$1/repo && chmod 755 \$1/repo" \
   --customize-hook='rm -f $1/etc/apt/sources.list.d/* && echo "deb [trusted=yes] file:/repo ./" >$1/etc/apt/sources.list'
 mv $1.new.tar $1
@@ -56,7 +59,7 @@ mv $1.new.tar $1
 
 pub struct Machine {
     pub host: Host,
-    _process: Background,
+    process: Background,
     pub pid: String,
 }
 
@@ -64,7 +67,8 @@ impl Machine {
     pub fn boot(host: &Host) -> Self {
         let root = host.dir().join("system");
         create_dir_all(&root).unwrap();
-        let (tar, dir) = (bare_system(), root.display());
+        let tar = bare_system();
+        let dir = root.display();
         host.ok(&format!("tar -C {dir} -xf {}", tar.display()));
         std::fs::write(root.join("etc/hostname"), &host.name).unwrap();
         std::fs::write(
@@ -72,6 +76,20 @@ impl Machine {
             format!("127.0.0.1 localhost {}\n", host.name),
         )
         .unwrap();
+        Self::start(host)
+    }
+
+    /// Shuts the system down in order, and starts it again. The host's network namespace stays as it is.
+    pub fn reboot(&mut self) {
+        self.sh("systemctl poweroff");
+        wait_until(120, "the system is off", || self.process.status().is_some());
+        std::fs::remove_file(self.root().with_extension("pid")).unwrap();
+        *self = Self::start(&self.host);
+    }
+
+    fn start(host: &Host) -> Self {
+        let root = host.dir().join("system");
+        let dir = root.display();
         let script = host.dir().join("boot");
         std::fs::write(&script, BOOT).unwrap();
         let boot = format!(
@@ -84,11 +102,14 @@ impl Machine {
         wait_until(60, "systemd starts", || read_pid().ends_with('\n'));
         let machine = Self {
             host: host.clone(),
-            _process: process,
+            process,
             pid: read_pid().trim().to_owned(),
         };
         wait_until(120, "the system has booted", || {
-            machine.sh("systemctl is-system-running --wait").status == 0
+            let state = machine
+                .sh("test -d /repo && systemctl is-system-running --wait")
+                .stdout;
+            ["running", "degraded"].contains(&state.trim())
         });
         machine
     }
@@ -159,7 +180,7 @@ pub fn run_patiently(host: &Host, command: &[&str]) -> lab::Output {
 
 /// The archive is kept for later runs.
 fn bare_system() -> PathBuf {
-    let archive = Path::new(env!("CARGO_TARGET_TMPDIR")).join("server-with-sshd.tar");
+    let archive = Path::new(env!("CARGO_TARGET_TMPDIR")).join("server-with-packages.tar");
     let mut command = Command::new("timeout");
     command.args([
         "480",

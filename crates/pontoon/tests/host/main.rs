@@ -14,6 +14,7 @@ mod migrate_blockers;
 mod migrate_checks;
 mod migrate_random;
 mod nodes_by_ssh;
+mod ownership;
 mod packages;
 mod restarts;
 mod server;

@@ -38,7 +38,7 @@ impl Admin {
 
     fn line(&self, program: &Path, arguments: &str) -> String {
         format!(
-            "{} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
+            "env DOCKER_CONFIG={dir}/docker XDG_STATE_HOME={dir}/state {} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
             program.display(),
             dir = self.0.dir().display()
         )
@@ -111,6 +111,13 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
         newer.display()
     ));
     let upgrade = format!("upgrade {manager}");
+    machines[2].ok("cp /usr/local/bin/pontoon /former && printf '[Service]\\nExecStartPre=cmp /former /usr/local/bin/pontoon' >/etc/systemd/system/pontoon.service.d/test.conf");
+    assert!(
+        admin
+            .node(&newer, &upgrade, 1)
+            .contains("The former program runs again")
+    );
+    machines[2].ok("cmp /former /proc/$(cat /run/pontoon.pid)/exe && rm /etc/systemd/system/pontoon.service.d/test.conf");
     machines[2].ok("echo PONTOON_OPTS=--nonsense >/etc/default/pontoon");
     assert!(
         admin
@@ -149,7 +156,10 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
     let output = admin.node(&newer, &upgrade, 0);
     assert!(
         order
-            .map(|host| output.find(&format!("{}: ready", host.addr)).unwrap())
+            .map(|host| output
+                .replace(":22:", ":")
+                .find(&format!("{}: ready", host.addr))
+                .unwrap())
             .is_sorted()
     );
     assert_eq!(pings.lost(), Vec::<String>::new());
@@ -157,6 +167,72 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
         let size = machine.ok("stat -Lc %s /proc/$(cat /run/pontoon.pid)/exe");
         assert_eq!(size, newer.metadata().unwrap().len().to_string());
     }
+    lab.assert_clean();
+}
+
+/// The laptop has only `docker`, `curl`, and ssh as `admin`, under names that only its own configuration knows.
+#[lab::test(full, busy)]
+fn three_bare_servers_run_an_application_that_outlasts_reboots_and_an_upgrade() {
+    if skip_on_docker("node add is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[3]);
+    let admin = Admin::new(lab.outside());
+    let hosts: [Host; 3] = lab.hosts();
+    let mut machines = hosts.each_ref().map(|host| admin.boot(host));
+    let dir = admin.0.dir().display().to_string();
+    let mut config = String::new();
+    for machine in &machines {
+        machine.ok("dpkg -P runc conmon && : >/home/admin/.bashrc");
+        config += &format!(
+            "Host server-{}\nHostName {}\nIdentityFile {dir}/key\nUserKnownHostsFile {dir}/known\nStrictHostKeyChecking accept-new\n",
+            machine.host.name, machine.host.addr
+        );
+    }
+    hosts[0].ok("ip address add 172.30.0.1/24 dev eth0");
+    let laptop = |line: &str| {
+        let line = format!(
+            "cd {dir} && unset DOCKER_HOST DOCKER_CONFIG XDG_STATE_HOME && export HOME=$PWD PATH=$PWD/bin:$PATH && {line}"
+        );
+        let output = run_patiently(&admin.0, &["sh", "-c", &line]);
+        assert_eq!(
+            output.status, 0,
+            "{line}\n{}{}",
+            output.stdout, output.stderr
+        );
+        output.stdout
+    };
+    laptop(&format!(
+        "mkdir bin app && cp {} bin && printf '#!/bin/sh\\nexec /usr/bin/ssh -F {dir}/ssh_config \"$@\"' >bin/ssh && chmod +x bin/ssh",
+        binary().display()
+    ));
+    let write = |name: &str, bytes: &[u8]| std::fs::write(admin.0.dir().join(name), bytes).unwrap();
+    write("ssh_config", config.as_bytes());
+    write("app/root.tar", &lab::busybox_tar().unwrap());
+    write("app/Dockerfile", b"FROM scratch\nADD root.tar /\nRUN mkdir /data\nCMD test -s /data/index.html || hostname >/data/index.html; exec httpd -f -h /data\n");
+    write("compose.yml", b"version: '3.8'\nvolumes: {data: {}}\nservices: {web: {image: shop, init: true, ports: ['8080:80'], volumes: ['data:/data'], deploy: {placement: {constraints: [node.hostname==h3]}}}}\n");
+    let page = || {
+        laptop(&format!(
+            "curl -fs -m 2 --retry 90 --retry-delay 1 --retry-all-errors http://{}:8080",
+            hosts[1].addr
+        ))
+    };
+
+    let begin = std::time::Instant::now();
+    let said = laptop("pontoon node add --init admin@server-h1 admin@server-h2 admin@server-h3");
+    assert!(said.contains("root's rights"), "{said}");
+    laptop("DOCKER_BUILDKIT=0 docker --context pontoon-h1 build -t shop app");
+    laptop(said.rsplit_once("Next: ").unwrap().1);
+    let data = page();
+    println!("the application answers after {:?}", begin.elapsed());
+
+    for machine in &mut machines {
+        machine.reboot();
+        machine.use_socket("/run/docker.sock");
+    }
+    assert_eq!(page(), data);
+    laptop("echo >>bin/pontoon && pontoon node upgrade -H ssh://admin@server-h1");
+    assert_eq!(page(), data);
     lab.assert_clean();
 }
 

@@ -46,6 +46,10 @@ mount -n --rbind . ".$SERVER_DIR"
 mount -n --rbind run /run
 mount -n -t tmpfs -o mode=755 none /mnt
 mount -n -t tmpfs -o mode=755 none /opt
+for dir in /usr/sbin /usr/local; do
+  mkdir -p /opt/.layers$dir/upper /opt/.layers$dir/work
+  mount -n -t overlay -o lowerdir=$dir,upperdir=/opt/.layers$dir/upper,workdir=/opt/.layers$dir/work none $dir
+done
 disk /var/lib 512
 cp -a /etc /var/lib/etc
 cd /var/lib/etc

@@ -19,6 +19,24 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
         .find(|program| program.exists())
 }
 
+/// Finds an init program where Docker's packages or a distribution keep one. `tini` is last, because it needs the image's libc.
+pub fn find_init() -> Option<PathBuf> {
+    [
+        "/usr/local/libexec/docker/docker-init",
+        "/usr/libexec/docker/docker-init",
+        "/usr/local/lib/docker/docker-init",
+        "/usr/lib/docker/docker-init",
+        "docker-init",
+        "tini-static",
+        "catatonit",
+        "/usr/libexec/catatonit/catatonit",
+        "/usr/libexec/podman/catatonit",
+        "tini",
+    ]
+    .into_iter()
+    .find_map(find_program)
+}
+
 /// Finds the init program for `--init`.
 pub(crate) fn init_program(defaults: &Defaults) -> Result<PathBuf> {
     if let Some(path) = &defaults.init_path {
@@ -30,9 +48,7 @@ pub(crate) fn init_program(defaults: &Defaults) -> Result<PathBuf> {
         };
         return path.exists().then(|| path.clone()).ok_or_else(missing);
     }
-    ["docker-init", "tini-static", "tini", "catatonit"]
-        .iter()
-        .find_map(|name| find_program(name))
+    find_init()
         .ok_or_else(|| {
             Error::invalid("--init needs an init program on the host (docker-init, tini or catatonit): install one")
         })

@@ -28,6 +28,11 @@ pub(crate) fn filter(
     }
 }
 
+/// Whether containers get a filter from this default profile. Fails if it is invalid.
+pub fn has_seccomp_filter(default: &str) -> Result<bool> {
+    Ok(filter(&HostConfig::default(), &[], default)?.is_some())
+}
+
 /// Whether the container has a user's profile. These are written for runc, which answers new calls with `ENOSYS` by itself.
 pub(crate) fn is_custom(host: &HostConfig, default: &str) -> bool {
     !matches!(profile_of(host, default), "builtin" | "unconfined")

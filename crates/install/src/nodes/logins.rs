@@ -1,0 +1,73 @@
+//! Remembers how this user has reached each node. That is not stored in the swarm, because an alias of ssh works only here.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Login {
+    pub host: String,
+    pub ssh_arguments: Vec<String>,
+}
+
+impl disk::json::Record for Login {
+    const FORMAT: u32 = 1;
+}
+
+impl Login {
+    pub fn at(host: &str) -> Self {
+        Self {
+            host: host.into(),
+            ssh_arguments: Vec::new(),
+        }
+    }
+
+    /// The next command may run in another folder, so files in the options get their whole paths.
+    pub fn with_options(host: &str, ssh_arguments: &[String]) -> Self {
+        let absolute = |argument: &str| {
+            let (key, file) = argument
+                .split_once('=')
+                .filter(|(key, _)| key.to_lowercase().ends_with("file"))?;
+            Some(format!(
+                "{key}=\"{}\"",
+                std::fs::canonicalize(file).ok()?.display()
+            ))
+        };
+        Self {
+            host: host.into(),
+            ssh_arguments: ssh_arguments
+                .iter()
+                .map(|argument| absolute(argument).unwrap_or_else(|| argument.clone()))
+                .collect(),
+        }
+    }
+
+    pub fn load(node_id: &str) -> Result<Option<Self>> {
+        let Some(path) = path(node_id) else {
+            return Ok(None);
+        };
+        disk::json::load(&path).with_context(|| format!("cannot read {}", path.display()))
+    }
+
+    pub fn save(&self, node_id: &str) -> Result<()> {
+        let path = path(node_id).context("HOME is not set")?;
+        let save = || {
+            disk::create_dirs(path.parent().unwrap_or(&path), 0o700)?;
+            disk::json::save(&path, self, disk::Survives::PowerCut)
+        };
+        save().with_context(|| format!("cannot write {}", path.display()))
+    }
+}
+
+fn path(node_id: &str) -> Option<PathBuf> {
+    let folder = |name| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|folder| folder.is_absolute())
+    };
+    let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
+    // The id comes from the node, and must not lead into another folder.
+    let name = node_id.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    Some(state.join(format!("pontoon/nodes/{name}.json")))
+}

@@ -1,0 +1,64 @@
+//! Seeded random sequences of installations, apt's verbs, settings and reboots, none of which may harm the host.
+
+use crate::common::random::Random;
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker};
+use crate::machine::Machine;
+
+const APT: &str = "DEBIAN_FRONTEND=noninteractive apt-get -qy --no-install-recommends";
+const STEPS: usize = 12;
+
+#[lab::test(full, busy)]
+fn no_package_command_takes_a_host_from_pontoon() {
+    if skip_on_docker("the packages are Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let mut machine = Machine::boot(&h1);
+    machine.add_packages("deb");
+    std::fs::copy(binary(), machine.root().join("pontoon")).unwrap();
+    machine.ok("apt-get update -q && /pontoon install && mkdir /etc/docker");
+    machine.use_socket("/run/docker.sock");
+    h1.import_busybox().unwrap();
+    h1.ok("docker run --rm -v data:/data busybox sh -c 'echo orders >/data/table'");
+
+    let mut random = Random::seeded();
+    for _ in 0..STEPS {
+        let has = |path: &str| machine.root().join(path).exists();
+        let line = match (
+            random.below(8),
+            has("usr/bin/pontoon"),
+            has("usr/sbin/dockerd"),
+        ) {
+            (0, false, _) => "pontoon install --undo && APT install /*.deb",
+            // pontoon install leaves a host with Docker to pontoon migrate.
+            (0, true, false) => "APT remove pontoon && /pontoon install",
+            (1, false, _) => "echo >>/pontoon && /pontoon install",
+            (1, true, _) => "dpkg -i /*.deb",
+            (2 | 3, _, false) => "APT install docker.io",
+            (0 | 2, _, true) => "APT remove docker.io",
+            (3, _, true) => "APT reinstall docker.io",
+            (4, ..) => "APT autoremove && APT purge '~c'",
+            (5, ..) => {
+                "systemctl disable pontoon.socket pontoon && systemctl enable pontoon.socket pontoon"
+            }
+            (6, ..) => {
+                r#"mkdir -p /etc/docker && echo '{"log-driver": "local", "live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker"#
+            }
+            _ => "reboot",
+        };
+        println!("{line}");
+        if line == "reboot" {
+            machine.reboot();
+            machine.use_socket("/run/docker.sock");
+        } else {
+            machine.ok(&line.replace("APT", APT));
+        }
+        machine.ok("systemctl is-active pontoon && ! pgrep -x dockerd && systemctl is-active docker.socket && systemctl show -P Id docker | grep pontoon");
+        assert_eq!(
+            h1.ok("docker run --rm --init -v data:/data busybox cat /data/table"),
+            "orders"
+        );
+    }
+    lab.assert_clean();
+}

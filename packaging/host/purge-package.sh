@@ -1,0 +1,10 @@
+# shellcheck shell=sh
+# Clears out what a removed .deb has left. A later purge would delete the data root, the flags and the links that start the units.
+flags=/etc/default/pontoon
+script=$(dpkg-query --control-path pontoon postrm)
+[ -z "$script" ] || rm "$script"
+[ ! -e $flags ] || cp -p $flags $flags.kept
+trap '[ ! -e $flags.kept ] || mv $flags.kept $flags' EXIT
+dpkg --purge pontoon
+# With these, a later package would not enable its units.
+find /var/lib/systemd -path '*/deb-systemd-helper-enabled/*' -name 'pontoon.s*' -delete
