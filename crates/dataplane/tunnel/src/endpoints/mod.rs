@@ -7,7 +7,7 @@
 //! * all other addresses of the peer while none of its own is in use;
 //! * some hosts that could pass packets on, while no address answers.
 //!
-//! That is the schedule of encrypted networks and of mesh protocol 2. The others have the one in `lazy`.
+//! Encrypted networks and mesh protocol 2 use this schedule. `lazy` has the one for `anywhere` and mesh protocol 3.
 
 mod demand;
 pub mod lazy;
