@@ -1,8 +1,9 @@
 //! Stops and starts both engines with systemd, and puts one in the other's place.
 
+use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -17,17 +18,20 @@ const DOCKERS_PLACE: &str = include_str!("../../../packaging/host/dockers-place.
 const DEADLINE: Duration = Duration::from_secs(15 * 60);
 
 fn systemctl(arguments: &[&str]) -> Result<String> {
-    run("systemctl", arguments).with_context(|| format!("systemctl {}", arguments.join(" ")))
+    let output = run("systemctl", arguments)
+        .with_context(|| format!("systemctl {}", arguments.join(" ")))?;
+    Ok(String::from_utf8_lossy(&output.stdout).trim().into())
 }
 
 /// Calls a function of `dockers-place.sh`.
 fn script(function: &'static str) -> Result<()> {
-    run("sh", &["-ec", &format!("{DOCKERS_PLACE}{function}")])
-        .map(drop)
-        .context(function)
+    let output = run("sh", &["-ec", &format!("{DOCKERS_PLACE}{function}")]).context(function)?;
+    // These are its warnings. The user's terminal may be gone.
+    let _ = std::io::stderr().write_all(&output.stderr);
+    Ok(())
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<String> {
+fn run(program: &str, arguments: &[&str]) -> Result<Output> {
     let mut command = Command::new(program);
     // The end of the user's terminal must not end the call.
     command.args(arguments).process_group(0);
@@ -39,7 +43,7 @@ fn run(program: &str, arguments: &[&str]) -> Result<String> {
             String::from_utf8_lossy(&output.stderr).trim()
         );
     }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    Ok(output)
 }
 
 fn property(unit: &str, name: &str) -> String {

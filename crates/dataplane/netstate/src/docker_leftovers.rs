@@ -187,7 +187,7 @@ fn links(socket: &mut Socket, own: &str, bridges: &[String]) -> io::Result<Vec<(
 /// Lists the tables of Docker's nftables back end.
 fn tables() -> io::Result<Vec<Table>> {
     let mut tables = host_tables()?;
-    tables.retain(|table| table.name == "docker-bridges");
+    tables.retain(|table| ["docker-bridges", "docker-overlay"].contains(&table.name.as_str()));
     Ok(tables)
 }
 

@@ -91,7 +91,9 @@ fn convert(docker: &docker::Network) -> Result<Network> {
         })
     };
     let pools: Option<_> = docker.subnets.iter().map(pool).collect();
-    let requested = docker.requested.iter().filter(|r| !r.pool.is_empty());
+    // Since Docker 29, a subnet such as 0.0.0.0/24 asks only for a size.
+    let is_chosen = |r: &&Subnet| address(&r.pool).is_some_and(|ip| !ip.is_unspecified());
+    let requested = docker.requested.iter().filter(is_chosen);
     let requested = requested.map(|r| IPAMConfig {
         subnet: r.pool.clone(),
         ip_range: r.sub_pool.clone(),
@@ -130,4 +132,27 @@ fn convert(docker: &docker::Network) -> Result<Network> {
         },
         ..Network::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subnet_that_was_requested_by_size_moves_as_it_was_allocated() {
+        let subnet = |pool: &str| {
+            vec![Subnet {
+                pool: pool.into(),
+                ..Subnet::default()
+            }]
+        };
+        let network = convert(&docker::Network {
+            requested: subnet("0.0.0.0/24"),
+            subnets: subnet("172.19.0.0/24"),
+            ..docker::Network::default()
+        })
+        .unwrap();
+        assert_eq!(network.pools[0].subnet.to_string(), "172.19.0.0/24");
+        assert!(network.ipam.config.unwrap().is_empty());
+    }
 }
