@@ -4,6 +4,7 @@
 #   1. It listens on /run/docker.sock.
 #   2. Its units have the names docker.service and docker.socket, which hide those of Docker's packages.
 #   3. The scripts of Docker's .deb packages neither start nor stop these units, and apt keeps the programs that Pontoon runs.
+#      Those of its .rpm packages cannot be kept from disabling the units, so dnf refuses to remove these packages.
 #   4. docker -H ssh:// finds a docker command.
 units=/etc/systemd/system
 # systemctl disable removes the names in /etc. Those here stay, so that the running units keep them.
@@ -115,6 +116,7 @@ take_dockers_place() {
 	[ -n "$obstacle" ] || take_dockers_names
 	start_units
 	[ ! -d /var/lib/dpkg ] || tell_apt
+	[ ! -d /etc/dnf ] || printf '%s\n' "$mark" docker-ce moby-engine | put 644 /etc/dnf/protected.d/pontoon.conf
 	if ! command -v docker >/dev/null; then
 		put 755 /usr/local/bin/docker <<-END
 			#!/bin/sh
@@ -131,7 +133,7 @@ take_dockers_place() {
 leave_dockers_place() {
 	[ -e $units/pontoon.socket.d/docker.conf ] || has_dockers_name || return 0
 	stop_units
-	for file in /usr/sbin/policy-rc.d /usr/local/bin/docker; do
+	for file in /usr/sbin/policy-rc.d /etc/dnf/protected.d/pontoon.conf /usr/local/bin/docker; do
 		if grep -qsxF "$mark" $file; then rm $file; fi
 	done
 	for kind in socket service; do

@@ -8,8 +8,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
 use crate::host::{self, Journal, Manual, OWN_PROGRAM, Step, packages};
+use crate::ports;
 use crate::protocol::{ApiCall, Installed, Reply, Request, release, text};
-use crate::run::{call, is_installed, run};
+use crate::run::{call, is_installed};
 
 struct Agent {
     manual: Manual,
@@ -110,7 +111,8 @@ impl Agent {
             Request::HasAddress(ip) => {
                 return Ok(std::net::UdpSocket::bind((ip, 0)).is_ok().into());
             }
-            Request::FirewallCommands(ports) => return Ok(firewall_commands(&ports).into()),
+            Request::AddressTowards(peer) => return Ok(json!(ports::address_towards(peer)?)),
+            Request::Probe(probe) => return Ok(json!(ports::probe(&probe)?)),
             Request::JoinSwarm(call) => {
                 self.has_joined = true;
                 ask(call).await?;
@@ -265,19 +267,4 @@ async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
         );
     }
     Ok(())
-}
-
-fn firewall_commands(ports: &[String]) -> Option<String> {
-    if run("ufw", &["status"]).is_ok_and(|status| status.starts_with("Status: active")) {
-        let commands = ports.iter().map(|port| {
-            format!(
-                "ufw allow from NODES to any port {}",
-                port.replace('/', " proto ")
-            )
-        });
-        return Some(Vec::from_iter(commands).join("\n"));
-    }
-    run("firewall-cmd", &["--state"]).ok()?;
-    let commands = ports.iter().map(|port| format!("firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address=NODES port port={} accept'\n", port.replace('/', " protocol=")));
-    Some(commands.collect::<String>() + "firewall-cmd --reload")
 }

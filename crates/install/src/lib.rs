@@ -14,5 +14,6 @@
 pub mod agent;
 pub mod host;
 pub mod nodes;
+mod ports;
 mod protocol;
 mod run;

@@ -1,5 +1,7 @@
 //! What passes through ssh: one line of JSON for each message. Both ends are of one release.
 
+use std::collections::BTreeSet;
+use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -16,8 +18,10 @@ pub enum Request {
     AddBuilder,
     /// Answered by whether the host has this address.
     HasAddress(IpAddr),
-    /// Answered by the commands that open these ports, if the host runs ufw or firewalld.
-    FirewallCommands(Vec<String>),
+    /// Answered by the address from which the host sends to this one.
+    AddressTowards(IpAddr),
+    /// Answered by a [`Closed`].
+    Probe(Probe),
     /// A call that makes the host a node.
     JoinSwarm(ApiCall),
     /// The changes stay when the connection ends.
@@ -40,6 +44,38 @@ pub enum Installed {
     Current,
     Program,
     Package { format: String },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Port {
+    Tcp(u16),
+    Udp(u16),
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::Tcp(number) => write!(f, "{number}/tcp"),
+            Self::Udp(number) => write!(f, "{number}/udp"),
+        }
+    }
+}
+
+/// One host's half of a trial of the ports between two hosts.
+#[derive(Serialize, Deserialize)]
+pub struct Probe {
+    pub peer: IpAddr,
+    /// Packets of any source count then.
+    pub may_be_behind_nat: bool,
+    pub own_ports: Vec<Port>,
+    pub peer_ports: Vec<Port>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Closed {
+    pub ports: BTreeSet<Port>,
+    /// They open the ports, if the host runs ufw or firewalld.
+    pub commands: Vec<String>,
 }
 
 /// `login.sh` sends the first three.

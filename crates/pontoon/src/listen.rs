@@ -106,6 +106,10 @@ pub fn unix_sockets(listeners: &[Listener]) -> Result<Vec<Arc<net::UnixListener>
 
 /// Removes the files of the daemon's own sockets, except those that containers have mounted.
 pub fn remove_files(hosts: &[String], exec_root: &Path) {
+    // The settings may also name a socket of systemd's, which would not create the file again.
+    if hosts.iter().any(|host| host.starts_with("fd://")) {
+        return;
+    }
     let held = engine::held_sockets(exec_root);
     for path in hosts.iter().filter_map(|host| host.strip_prefix("unix://")) {
         if !held.iter().any(|socket| is_at(socket, path)) {

@@ -10,11 +10,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use super::context;
 use super::logins::Login;
 use super::manager::{ELECTION, Manager, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
+use super::{closed_ports, context};
 use crate::protocol::{ApiCall, Request, text};
 
 const AT_ONCE: usize = 32;
@@ -219,7 +219,7 @@ impl Add {
             }
             // A node whose tunnel does not work yet has joined, and is checked below over the ingress network.
             if joined.is_err() && (after["LocalNodeState"] != "active" || !swarm.has_ingress) {
-                name_ports(swarm.manager, remote).await;
+                closed_ports::name(swarm.manager, remote, self.as_managers).await;
                 return joined;
             }
         } else if !swarm.had(text(&before["NodeID"])) {
@@ -230,7 +230,7 @@ impl Add {
         }
         let id = new_id.as_deref().unwrap_or(text(&before["NodeID"]));
         if let Err(error) = self.check_overlay(swarm, remote, id).await {
-            name_ports(swarm.manager, remote).await;
+            closed_ports::name(swarm.manager, remote, self.as_managers).await;
             return Err(error);
         }
 
@@ -396,55 +396,6 @@ async fn compare_with_swarm(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()
         );
     }
     Ok(())
-}
-
-/// A failure shows only the first closed port. This names all ports, with the commands for each of the two hosts that runs a firewall.
-async fn name_ports(manager: &Manager, remote: &mut Remote) {
-    let switch = manager
-        .ask(ApiCall::new("GET", "/pontoon/anywhere"))
-        .await
-        .unwrap_or_default();
-    let swarm = manager
-        .ask(ApiCall::new("GET", "/swarm"))
-        .await
-        .unwrap_or_default();
-    let mut ports = vec!["2377/tcp".to_owned()];
-    if switch["Phase"] == "on" {
-        ports.extend([
-            format!("{}/udp", switch["Port"]),
-            format!("{}/tcp", switch["TcpPort"]),
-        ]);
-    } else {
-        ports.extend([
-            "7946/tcp".into(),
-            "7946/udp".into(),
-            format!("{}/udp", swarm["DataPathPort"].as_u64().unwrap_or(4789)),
-            "4500/udp".into(),
-        ]);
-    }
-    report(
-        &remote.name,
-        &format!(
-            "the nodes need these ports open to each other, also at the provider: {}",
-            ports.join(", ")
-        ),
-    );
-    let advise = async |remote: &mut Remote| {
-        if let Ok(Value::String(commands)) =
-            remote.ask(Request::FirewallCommands(ports.clone())).await
-        {
-            report(
-                &remote.name,
-                &format!(
-                    "it has a firewall. These commands open the swarm's ports, with the nodes' subnet in place of NODES:\n{commands}"
-                ),
-            );
-        }
-    };
-    advise(remote).await;
-    if let Manager::Ssh(manager) = manager {
-        advise(&mut *manager.lock().await).await;
-    }
 }
 
 async fn remember(remote: &mut Remote, access: &Access) {

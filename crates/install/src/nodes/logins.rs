@@ -43,6 +43,28 @@ impl Login {
         }
     }
 
+    /// Returns the options with which a host of this name was last added.
+    pub fn named(host: &str) -> Self {
+        let mut files = Vec::from_iter(
+            folder()
+                .into_iter()
+                .flat_map(std::fs::read_dir)
+                .flatten()
+                .flatten(),
+        );
+        files.sort_by_key(|file| file.metadata().and_then(|file| file.modified()).ok());
+        let mut saved = files
+            .iter()
+            .filter_map(|file| disk::json::load::<Self>(&file.path()).ok()?);
+        let last = saved.rfind(|login| {
+            login.host.trim_start_matches("ssh://") == host.trim_start_matches("ssh://")
+        });
+        Self {
+            host: host.into(),
+            ssh_arguments: last.map(|login| login.ssh_arguments).unwrap_or_default(),
+        }
+    }
+
     pub fn load(node_id: &str) -> Result<Option<Self>> {
         let Some(path) = path(node_id) else {
             return Ok(None);
@@ -60,14 +82,18 @@ impl Login {
     }
 }
 
-fn path(node_id: &str) -> Option<PathBuf> {
+fn folder() -> Option<PathBuf> {
     let folder = |name| {
         std::env::var_os(name)
             .map(PathBuf::from)
             .filter(|folder| folder.is_absolute())
     };
     let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
+    Some(state.join("pontoon/nodes"))
+}
+
+fn path(node_id: &str) -> Option<PathBuf> {
     // The id comes from the node, and must not lead into another folder.
     let name = node_id.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    Some(state.join(format!("pontoon/nodes/{name}.json")))
+    Some(folder()?.join(format!("{name}.json")))
 }

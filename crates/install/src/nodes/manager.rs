@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
+use super::logins::Login;
 use super::remote::{Access, Remote, THIS_HOST};
 use super::terminal::check_interrupt;
 use crate::protocol::{ApiCall, Request, release};
@@ -25,7 +26,10 @@ impl Manager {
         if host != THIS_HOST && !host.starts_with("ssh://") {
             return Ok(Self::Socket(host.into()));
         }
-        let (remote, _) = access.connect(host).await.context(host.to_owned())?;
+        let (remote, _) = access
+            .connect_as(&Login::named(host))
+            .await
+            .context(host.to_owned())?;
         Ok(Self::Ssh(Box::new(remote.into())))
     }
 

@@ -1,6 +1,7 @@
 //! The side of `pontoon node` that runs where the user types it.
 
 mod add;
+mod closed_ports;
 mod context;
 mod logins;
 mod manager;

@@ -182,7 +182,7 @@ impl Upgrade {
             }
         };
         if !self.hosts.is_empty() {
-            return Ok(self.hosts.iter().map(|host| Login::at(host)).collect());
+            return Ok(self.hosts.iter().map(|host| Login::named(host)).collect());
         }
         let mut hosts = Vec::new();
         for node in manager.list("/nodes").await? {
@@ -195,7 +195,7 @@ impl Upgrade {
             } else if is_asked && self.manager.starts_with("unix://") {
                 hosts.push(Login::at(THIS_HOST));
             } else if is_asked && self.manager.starts_with("ssh://") {
-                hosts.push(Login::at(&self.manager));
+                hosts.push(Login::named(&self.manager));
             } else {
                 hosts.push(
                     Login::load(text(&node["ID"]))?.unwrap_or_else(|| Login::at(&address(&node))),

@@ -376,6 +376,54 @@ fn a_server_with_the_package_and_a_password_for_sudo() {
     lab.assert_clean();
 }
 
+#[lab::test(full, busy)]
+fn one_run_names_every_obstacle_and_asks_for_one_password() {
+    if skip_on_docker("node add is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let admin = Admin::new(lab.outside());
+    let [h1, h2] = lab.hosts();
+    let machines = [&h1, &h2].map(|host| admin.boot(host));
+    for machine in &machines {
+        machine.ok("hostname clone && echo 127.0.0.1 clone >>/etc/hosts && echo admin:secret | chpasswd && echo 'admin ALL=(ALL) ALL' >/etc/sudoers.d/admin");
+    }
+    h1.ok("iptables -A INPUT -i eth0 -p udp --dport 4789 -j DROP");
+    h2.ok("iptables -A INPUT -i eth0 -p tcp --dport 7946 -j REJECT && iptables -A INPUT -i eth0 -p udp --dport 4500 -j DROP");
+    let type_password = |line: &str| {
+        let typed = format!("echo secret | script -qc '{line}' /dev/null");
+        let said = run_patiently(&admin.0, &["sh", "-c", &typed]).stdout;
+        println!("{said}");
+        assert_eq!(said.matches("password for sudo").count(), 1);
+        said
+    };
+    let (one, two) = (h1.addr, h2.addr);
+    let said =
+        type_password(&admin.line(&binary(), &format!("add --init --timeout 10s {one} {two}")));
+    assert!(said.contains("another node has the host name clone"));
+    assert!(said.contains(&format!("{one}: nothing arrives from {two} at 4789/udp:")));
+    assert!(said.contains(&format!(
+        "{two}: nothing arrives from {one} at 7946/tcp, 4500/udp:"
+    )));
+
+    // The tunnel needs none of these ports.
+    type_password(&admin.line(
+        &binary(),
+        &format!("add --init --anywhere --timeout 2m {one} {two}"),
+    ));
+    assert_eq!(h1.ok(NODES), "clone Ready Active clone Ready Active Leader");
+
+    let upgrade = admin.line(&binary(), &format!("upgrade -H ssh://{one}"));
+    let (without_options, _) = upgrade.split_once(" -o ").unwrap();
+    assert_eq!(
+        type_password(without_options)
+            .matches("ready, with")
+            .count(),
+        2
+    );
+    lab.assert_clean();
+}
+
 #[test]
 #[ignore = "`make upgrade-test` runs it"]
 fn a_swarm_of_an_earlier_release_with_its_own_units_is_upgraded() {

@@ -6,9 +6,23 @@ use crate::machine::Machine;
 
 const APT: &str = "DEBIAN_FRONTEND=noninteractive apt-get -qy --no-install-recommends";
 const STEPS: usize = 12;
+const USERS_UNIT: &str = "[Unit]\nRequires=docker.service\nAfter=docker.service\n[Service]\nExecStart=sleep 1d\n[Install]\nWantedBy=multi-user.target\n";
 
 #[lab::test(full, busy)]
-fn no_package_command_takes_a_host_from_pontoon() {
+fn no_package_command_takes_a_new_host_from_pontoon() {
+    play("/pontoon install", "true");
+}
+
+#[lab::test(full, busy)]
+fn no_package_command_takes_a_migrated_host_from_pontoon() {
+    play(
+        &format!("{APT} install docker.io"),
+        "/pontoon install && pontoon migrate --apply",
+    );
+}
+
+/// The volume is written between the two lines.
+fn play(start_engine: &str, take_over: &str) {
     if skip_on_docker("the packages are Pontoon's") {
         return;
     }
@@ -17,10 +31,17 @@ fn no_package_command_takes_a_host_from_pontoon() {
     let mut machine = Machine::boot(&h1);
     machine.add_packages("deb");
     std::fs::copy(binary(), machine.root().join("pontoon")).unwrap();
-    machine.ok("apt-get update -q && /pontoon install && mkdir /etc/docker");
+    machine.ok(&format!("apt-get update -q && {start_engine}"));
     machine.use_socket("/run/docker.sock");
     h1.import_busybox().unwrap();
     h1.ok("docker run --rm -v data:/data busybox sh -c 'echo orders >/data/table'");
+    machine.ok(take_over);
+    std::fs::write(
+        machine.root().join("etc/systemd/system/shop.service"),
+        USERS_UNIT,
+    )
+    .unwrap();
+    machine.ok("systemctl enable --now shop");
 
     let mut random = Random::seeded();
     for _ in 0..STEPS {
@@ -30,9 +51,9 @@ fn no_package_command_takes_a_host_from_pontoon() {
             has("usr/bin/pontoon"),
             has("usr/sbin/dockerd"),
         ) {
-            (0, false, _) => "pontoon install --undo && APT install /*.deb",
+            (0, false, _) => "pontoon install --undo && APT install /*.deb && systemctl start shop",
             // pontoon install leaves a host with Docker to pontoon migrate.
-            (0, true, false) => "APT remove pontoon && /pontoon install",
+            (0, true, false) => "APT remove pontoon && /pontoon install && systemctl start shop",
             (1, false, _) => "echo >>/pontoon && /pontoon install",
             (1, true, _) => "dpkg -i /*.deb",
             (2 | 3, _, false) => "APT install docker.io",
@@ -43,7 +64,8 @@ fn no_package_command_takes_a_host_from_pontoon() {
                 "systemctl disable pontoon.socket pontoon && systemctl enable pontoon.socket pontoon"
             }
             (6, ..) => {
-                r#"mkdir -p /etc/docker && echo '{"log-driver": "local", "live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker"#
+                r#"mkdir -p /etc/docker && echo '{"log-driver": "local", "live-restore": true, "hosts": ["unix:///var/run/docker.sock", "tcp://127.0.0.1:2375"]}' >/etc/docker/daemon.json && systemctl restart docker &&
+                   rm /etc/docker/daemon.json && systemctl restart docker && systemctl reset-failed"#
             }
             _ => "reboot",
         };
@@ -55,6 +77,7 @@ fn no_package_command_takes_a_host_from_pontoon() {
             machine.ok(&line.replace("APT", APT));
         }
         machine.ok("systemctl is-active pontoon && ! pgrep -x dockerd && systemctl is-active docker.socket && systemctl show -P Id docker | grep pontoon");
+        machine.ok("timeout 60 sh -c 'until systemctl is-active shop; do sleep 0.2; done'");
         assert_eq!(
             h1.ok("docker run --rm --init -v data:/data busybox cat /data/table"),
             "orders"
