@@ -9,6 +9,7 @@
 units=/etc/systemd/system
 # systemctl disable removes the names in /etc. Those here stay, so that the running units keep them.
 lasting=/usr/local/lib/systemd/system
+aside=.before-pontoon
 mark="# Written by Pontoon, which is in Docker's place."
 
 property() { systemctl show --value --property "$2" "$1" 2>/dev/null || true; }
@@ -56,11 +57,25 @@ start_units() {
 	done
 }
 
+# Lists the administrator's files that start dockerd.
+overrides() {
+	for file in $(grep -ls '^ *ExecStart=' $units/docker.service.d/*.conf || true) $units/docker.service $units/docker.socket; do
+		if [ -f "$file" ] && [ ! -L "$file" ]; then echo "$file"; fi
+	done
+}
+
+# Those of a Docker that is gone would bring the next one up in Pontoon's place.
+set_overrides_aside() {
+	for file in $(overrides); do
+		echo "$file is left from Docker, and is renamed to $file$aside." >&2
+		mv "$file" "$file$aside"
+	done
+	[ ! -d /run/systemd/system ] || systemctl daemon-reload
+}
+
 # Prints why the units cannot get Docker's names.
 obstacle() {
-	for file in $(grep -ls '^ *ExecStart=' $units/docker.service.d/*.conf || true) $units/docker.service $units/docker.socket; do
-		if [ -f "$file" ] && [ ! -L "$file" ]; then echo "$file would start dockerd under it"; fi
-	done
+	for file in $(overrides); do echo "$file would start dockerd under it"; done
 	if [ -e $units/pontoon.socket.d/docker.conf ] && [ "$(property docker.service Id)" != pontoon.service ] &&
 		grep -qsE ' /(docker|pontoon)\.sock ' /proc/[0-9]*/mountinfo; then
 		echo "a container would lose the socket that it has mounted: stop it, and run pontoon install"
@@ -98,6 +113,7 @@ tell_apt() {
 
 take_dockers_place() {
 	stopped=
+	command -v dockerd >/dev/null || [ -e /run/docker.pid ] || [ -z "$(overrides)" ] || set_overrides_aside
 	obstacle=$(obstacle)
 	if [ -n "$obstacle" ]; then
 		echo "Pontoon does not take the name docker.service, because $obstacle" >&2
@@ -141,6 +157,9 @@ leave_dockers_place() {
 			if is_alias "$link"; then rm "$link"; fi
 		done
 		rm -f $units/pontoon.$kind.d/docker-name.conf
+	done
+	for file in "$units"/docker.s*"$aside" "$units"/docker.service.d/*"$aside"; do
+		[ ! -e "$file" ] || mv -n "$file" "${file%"$aside"}"
 	done
 	rm -f $units/pontoon.socket.d/docker.conf
 	rmdir $units/pontoon.socket.d $units/pontoon.service.d 2>/dev/null || true

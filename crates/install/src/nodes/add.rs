@@ -21,6 +21,7 @@ const AT_ONCE: usize = 32;
 const LISTEN: &str = "0.0.0.0:2377";
 /// Clocks that differ by more make certificates and logs misleading.
 const MAX_SKEW_SECONDS: i64 = 60;
+const LEAVE: &str = "install Pontoon on it, and run docker swarm leave there, or curl -X POST --unix-socket /run/pontoon.sock localhost/swarm/leave";
 const BEHIND_NAT: &str = "behind NAT, first run pontoon swarm anywhere on";
 
 pub struct Add {
@@ -98,7 +99,7 @@ impl Add {
             }
             ensure!(
                 remote.membership().await?["ControlAvailable"] == true,
-                "it is in a swarm already, and no manager of it"
+                "it is in a swarm already, and no manager of it: {LEAVE}"
             );
             if self.anywhere {
                 report(host, "switch pontoon swarm anywhere on");
@@ -225,7 +226,7 @@ impl Add {
         } else if !swarm.had(text(&before["NodeID"])) {
             let state = text(&before["LocalNodeState"]);
             bail!(
-                "it is in another swarm, or was removed from this one (its state is {state}): install Pontoon on it, and run docker swarm leave there, or curl -X POST --unix-socket /run/pontoon.sock localhost/swarm/leave"
+                "it is in another swarm, or was removed from this one (its state is {state}): {LEAVE}"
             );
         }
         let id = new_id.as_deref().unwrap_or(text(&before["NodeID"]));
@@ -428,7 +429,7 @@ async fn say_next_command(manager: &Manager, host: &str, access: &Access) -> Res
     Ok(())
 }
 
-async fn undo(remote: &mut Remote) {
+pub async fn undo(remote: &mut Remote) {
     if let Err(error) = remote.ask(Request::Undo).await {
         report(
             &remote.name,

@@ -20,15 +20,23 @@ async fn ask(program: &str, arguments: &[&str]) -> Option<String> {
         .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
+async fn ssh(flags: &[&str], host: &str, options: &[String]) -> Option<String> {
+    let arguments = api_client::ssh::arguments(host, options);
+    ask(
+        "ssh",
+        &Vec::from_iter(
+            flags
+                .iter()
+                .copied()
+                .chain(arguments.iter().map(String::as_str)),
+        ),
+    )
+    .await
+}
+
 /// Returns a setting with which ssh would log in.
 async fn ssh_setting(host: &str, options: &[String], name: &str) -> Option<String> {
-    let arguments = api_client::ssh::arguments(host, options);
-    let arguments = Vec::from_iter(
-        ["-G"]
-            .into_iter()
-            .chain(arguments.iter().map(String::as_str)),
-    );
-    let settings = ask("ssh", &arguments).await?;
+    let settings = ssh(&["-G"], host, options).await?;
     settings
         .lines()
         .find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(' ')?.to_owned()))
@@ -47,10 +55,16 @@ pub async fn typed_address(host: &str, options: &[String]) -> Option<IpAddr> {
 /// Returns the flag with which `docker` reaches the host. The context does not become the current one, and replaces no other.
 pub async fn create(name: &str, host: &str, options: &[String]) -> String {
     let host = host.trim_start_matches("ssh://");
-    let url = match ssh_setting(host, options, "user").await {
+    let mut url = match ssh_setting(host, options, "user").await {
         Some(user) if !host.contains('@') => format!("ssh://{user}@{host}"),
         _ => format!("ssh://{host}"),
     };
+    let port = ssh_setting(host, options, "port").await;
+    if port != ssh_setting(host, &[], "port").await && !host.contains(':') {
+        url.extend(port.map(|port| format!(":{port}")));
+    }
+    // A shared connection still has the user's former groups. It keeps its sessions, and takes no new ones.
+    ssh(&["-O", "stop"], host, &[]).await;
     let name = format!(
         "pontoon-{}",
         name.replace(|c: char| !c.is_ascii_alphanumeric(), "-")

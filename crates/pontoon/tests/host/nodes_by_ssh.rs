@@ -185,7 +185,7 @@ fn three_bare_servers_run_an_application_that_outlasts_reboots_and_an_upgrade() 
     for machine in &machines {
         machine.ok("dpkg -P runc conmon && : >/home/admin/.bashrc");
         config += &format!(
-            "Host server-{}\nHostName {}\nIdentityFile {dir}/key\nUserKnownHostsFile {dir}/known\nStrictHostKeyChecking accept-new\n",
+            "Host server-{}\nHostName {}\nIdentityFile {dir}/key\nUserKnownHostsFile {dir}/known\nStrictHostKeyChecking accept-new\nControlMaster auto\nControlPath {dir}/%n\nControlPersist 5\n",
             machine.host.name, machine.host.addr
         );
     }

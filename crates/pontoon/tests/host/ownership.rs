@@ -10,7 +10,8 @@ const USERS_UNIT: &str = "[Unit]\nRequires=docker.service\nAfter=docker.service\
 
 #[lab::test(full, busy)]
 fn no_package_command_takes_a_new_host_from_pontoon() {
-    play("/pontoon install", "true");
+    let leftover = r"mkdir /etc/systemd/system/docker.service.d && printf '[Service]\nExecStart=\nExecStart=/usr/sbin/dockerd -H fd://' >/etc/systemd/system/docker.service.d/old.conf";
+    play(&format!("{leftover} && /pontoon install"), "true");
 }
 
 #[lab::test(full, busy)]
