@@ -47,7 +47,7 @@ help:
 	@echo "make histories SEEDS=20 random histories of commands from the seed FIRST=1 on, with an audit after each step"
 	@echo "make compose-histories  the same for Compose on the swarm's endpoint, with absent nodes"
 	@echo "make twin      the same beside dockerd; also records Docker's answers for the tests"
-	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel\"); SEED repeats them"
+	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel beside_docker\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
 	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
@@ -166,14 +166,14 @@ twin:
 	target/clients/dockerd/bin/dockerd --version
 	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo test --locked --workspace --test histories -- --ignored --nocapture --test-threads=1 answers:: twin::
 
-ALL_MODES := swarm anywhere mesh external_store flannel
+ALL_MODES := swarm anywhere mesh external_store flannel beside_docker
 MODES ?= $(ALL_MODES)
 soak:
 	$(if $(filter-out $(ALL_MODES),$(or $(MODES),none)),$(error set MODES to some of: $(ALL_MODES)))
 	$(MAKE) build
 	@scripts/setup full
 	cargo build --locked --release -p pontoon --example probe
-	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --locked --workspace --test failures -- --ignored --nocapture --test-threads=1 $(MODES:%=soak::%)
+	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --locked --workspace --test failures --test host -- --ignored --nocapture --test-threads=1 $(MODES:%=soak::%)
 
 vm: build
 	@scripts/setup vm
@@ -192,6 +192,7 @@ bench:
 	scripts/bench target/release/pontoon
 	scripts/bench one-engine target/release/pontoon
 	scripts/bench anywhere target/release/pontoon
+	scripts/bench beside-docker target/release/pontoon
 	cargo bench --quiet -p netstate --bench services
 	cargo bench --quiet -p drivers --bench ingress
 	cargo test --quiet --release -p swarm --lib -- --ignored --nocapture reconciler::speed::

@@ -15,6 +15,8 @@ pub struct Installation {
     pub kernel_mark: &'static str,
     pub is_daemon_running: bool,
     pub is_dockerd_running: bool,
+    /// Whether `pontoon mesh add` has installed its service.
+    pub is_beside_docker: bool,
     /// The warnings of `docker info` about security modules. Advice follows the last colon.
     pub confinement_warnings: Vec<&'static str>,
 }

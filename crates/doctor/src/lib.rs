@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod anywhere;
+mod beside_docker;
 mod daemon;
 mod flannel;
 mod host;
@@ -30,6 +31,18 @@ pub async fn check(installation: &Installation, address: &str, agent: Option<Str
     let mut report = Report::default();
     if flannel::is_socket_of_agent(address) {
         flannel::check(&mut report, address).await;
+        return report;
+    }
+    if installation.is_daemon_running && beside_docker::check(&mut report, address).await {
+        nodes::check(&mut report, address).await;
+        return report;
+    }
+    if !installation.is_daemon_running && installation.is_beside_docker {
+        report.problem(
+            "daemon",
+            "it is stopped",
+            "systemctl start pontoon-mesh; if that fails, journalctl -u pontoon-mesh says why",
+        );
         return report;
     }
     if installation.is_daemon_running || agent.is_none() {

@@ -118,6 +118,25 @@ pub async fn check(report: &mut Report, host: &str) {
             MeshHostState::Own => {}
         }
     }
+    let reached = mesh
+        .iter()
+        .filter(|other| matches!(other.state, MeshHostState::Direct | MeshHostState::Relayed));
+    let try_gossip = async |other: &MeshHost| {
+        let why = connect(SocketAddr::new(other.address.parse().ok()?, GOSSIP))
+            .await
+            .err()?;
+        Some(format!(
+            "{} of the mesh does not answer inside the tunnel: {why}",
+            other.name
+        ))
+    };
+    for text in join_all(reached.map(try_gossip))
+        .await
+        .into_iter()
+        .flatten()
+    {
+        report.problem(CHECK, text, "start its daemon, and let its firewall accept 6783/tcp, 6784/udp and 7946 on the interface mesh0");
+    }
     let addresses: Vec<IpAddr> = ports.keys().copied().collect();
     let count = addresses.len();
     let targets = ports

@@ -43,6 +43,7 @@ mod tls;
 mod version;
 mod websocket;
 mod whole_swarm;
+mod without_engine;
 
 pub use backend::Backend;
 pub use metrics::serve_metrics;
@@ -52,3 +53,4 @@ pub use system::SystemInfo;
 pub use tls::TlsListener;
 pub use version::{MAX_VERSION, MIN_VERSION};
 pub use whole_swarm::keep_index;
+pub use without_engine::WithoutEngine;

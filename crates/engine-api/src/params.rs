@@ -38,6 +38,11 @@ impl Params {
         Some(self.text(key)).filter(|v| !v.is_empty())
     }
 
+    pub fn required(&self, key: &str) -> Result<&str, Error> {
+        self.optional(key)
+            .ok_or_else(|| Error::invalid(format!("parameter {key} is missing")))
+    }
+
     /// Returns false if the value is missing, `0`, `no`, `false` or `none`, else true.
     pub fn flag(&self, key: &str) -> bool {
         let value = self.text(key).trim().to_ascii_lowercase();

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
-use crate::host::{self, Journal, Manual, OWN_PROGRAM, Step, packages};
+use crate::host::{self, Journal, Manual, OWN_PROGRAM, Step, beside_docker, packages};
 use crate::ports;
 use crate::protocol::{ApiCall, Installed, Reply, Request, release, text};
 use crate::run::{call, is_installed};
@@ -16,6 +16,7 @@ struct Agent {
     manual: Manual,
     journal: Journal,
     has_joined: bool,
+    is_new_in_mesh: bool,
     /// This agent has started a daemon that had no containers and volumes.
     was_empty: bool,
     /// There may be changes, and nobody has said yet that they stay.
@@ -29,6 +30,7 @@ pub async fn serve(manual: Manual) -> Result<()> {
         manual,
         journal: Journal::new(progress),
         has_joined: false,
+        is_new_in_mesh: false,
         was_empty: false,
         is_pending: false,
         lock: None,
@@ -116,6 +118,21 @@ impl Agent {
             Request::JoinSwarm(call) => {
                 self.has_joined = true;
                 ask(call).await?;
+            }
+            Request::CheckDocker => {
+                self.lock()?;
+                let membership = beside_docker::check().await?;
+                check(|name| name == "kernel").await?;
+                return Ok(json!(membership));
+            }
+            Request::JoinMesh(membership) => {
+                self.is_new_in_mesh = !beside_docker::is_installed();
+                self.is_pending = self.is_new_in_mesh;
+                beside_docker::install(&membership, progress)?;
+            }
+            Request::LeaveMesh { force } => {
+                self.lock()?;
+                beside_docker::remove(force, progress).await?;
             }
             Request::Keep => self.is_pending = false,
             Request::Undo => self.undo().await?,
@@ -211,7 +228,7 @@ impl Agent {
             host::is_running(),
             "this node's daemon does not run as pontoon.service"
         );
-        if host::runs_this_program() {
+        if host::runs_this_program(host::SERVICE) {
             return Ok(Installed::Current);
         }
         host::check_restart()?;
@@ -226,6 +243,9 @@ impl Agent {
 
     async fn undo(&mut self) -> Result<()> {
         self.is_pending = false;
+        if std::mem::take(&mut self.is_new_in_mesh) {
+            return beside_docker::remove(false, progress).await;
+        }
         if self.was_empty {
             check_unused().await.context("Pontoon stays on this host")?;
         }

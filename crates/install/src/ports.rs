@@ -31,6 +31,9 @@ pub fn address_towards(peer: IpAddr) -> io::Result<Option<IpAddr>> {
 pub fn probe(probe: &Probe) -> io::Result<Closed> {
     let tcp = open(probe.peer, Type::RAW, Some(Protocol::TCP))?;
     let udp = open(probe.peer, Type::RAW, Some(Protocol::UDP))?;
+    for socket in [&tcp, &udp] {
+        socket.bind_device(probe.tunnel.as_ref().map(String::as_bytes))?;
+    }
     if !probe.may_be_behind_nat {
         for socket in [&tcp, &udp] {
             socket.connect(&SocketAddr::new(probe.peer, 0).into())?;
@@ -88,15 +91,15 @@ fn firewall_commands(ports: &BTreeSet<Port>, probe: &Probe) -> Vec<String> {
     let ports = ports.iter().map(Port::to_string);
     let peer = probe.peer;
     if run("ufw", &["status"]).is_ok_and(|status| status.starts_with("Status: active")) {
-        let from = if probe.may_be_behind_nat {
-            "any".into()
-        } else {
-            peer.to_string()
+        let from = match &probe.tunnel {
+            Some(interface) => format!("in on {interface}"),
+            None if probe.may_be_behind_nat => "from any".into(),
+            None => format!("from {peer}"),
         };
         return ports
             .map(|port| {
                 format!(
-                    "ufw allow from {from} to any port {}",
+                    "ufw allow {from} to any port {}",
                     port.replace('/', " proto ")
                 )
             })
@@ -106,6 +109,7 @@ fn firewall_commands(ports: &BTreeSet<Port>, probe: &Probe) -> Vec<String> {
         return Vec::new();
     }
     let source = match peer {
+        _ if probe.tunnel.is_some() => " family=ipv4 destination address=240.67.0.0/16".into(),
         _ if probe.may_be_behind_nat => String::new(),
         IpAddr::V4(_) => format!(" family=ipv4 source address={peer}"),
         IpAddr::V6(_) => format!(" family=ipv6 source address={peer}"),

@@ -24,6 +24,14 @@ pub enum Request {
     Probe(Probe),
     /// A call that makes the host a node.
     JoinSwarm(ApiCall),
+    /// Checks that the host can join a mesh beside Docker. Answered by its [`Membership`], if it has one.
+    CheckDocker,
+    /// Installs or upgrades the service for that.
+    JoinMesh(Membership),
+    /// Removes it.
+    LeaveMesh {
+        force: bool,
+    },
     /// The changes stay when the connection ends.
     Keep,
     /// Takes the changes back.
@@ -61,10 +69,20 @@ impl fmt::Display for Port {
     }
 }
 
+/// The settings of a host in a mesh.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Membership {
+    pub password: String,
+    /// The hosts that it connects to.
+    pub via: BTreeSet<String>,
+}
+
 /// One host's half of a trial of the ports between two hosts.
 #[derive(Serialize, Deserialize)]
 pub struct Probe {
     pub peer: IpAddr,
+    /// The interface of a mesh's tunnel, which only its hosts can send to.
+    pub tunnel: Option<String>,
     /// Packets of any source count then.
     pub may_be_behind_nat: bool,
     pub own_ports: Vec<Port>,

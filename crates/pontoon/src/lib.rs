@@ -8,6 +8,7 @@
 //!   pontoon forward           lead a port on loopback to a task                                       commands::forward
 //!   pontoon doctor            check the host, and the paths to the other nodes                        commands::doctor
 //!   pontoon drift             ask a running daemon what differs in the kernel                         commands::drift
+//!   pontoon network           create shared networks, and give the host an address on them            commands::network
 //!   pontoon network explain   ask a running daemon why two containers (do not) reach each other       commands::explain
 //!   pontoon network clear     remove what a stopped daemon left in the kernel                         commands::clear
 //!   pontoon flows             list who talks to whom                                                  commands::flows
@@ -15,7 +16,7 @@
 //!   pontoon policy ls         list the rules of each service                                          commands::policy_ls
 //!   pontoon ui                show it as a map in a browser                                           commands::ui
 //!   pontoon attach, detach    connect a container to a bridge or interface of the host                commands::attach
-//!   pontoon mesh              list the hosts of a mesh, and remove one                                commands::mesh
+//!   pontoon mesh              make a mesh of Docker hosts, list and remove its hosts                  commands::mesh
 //!   pontoon migrate           move the host from Docker to Pontoon, or back                           commands::migrate
 //!   pontoon swarm             expiring join tokens, key rotation, approval of expired nodes           commands::swarm
 //!   pontoon swarm anywhere    move all traffic between nodes into a tunnel that passes NAT            commands::anywhere
@@ -89,7 +90,7 @@ pub fn run() -> ExitCode {
         Some(("dial-stdio", m)) => commands::dial_stdio::run(m).map(|()| true),
         Some(("doctor", m)) => commands::doctor::run(m),
         Some(("drift", m)) => commands::drift::run(m),
-        Some(("network", m)) => commands::explain::run(m),
+        Some(("network", m)) => commands::network::run(m),
         Some(("flows", m)) => commands::flows::run(m).map(|()| true),
         Some(("policy", m)) => commands::policy::run(m).map(|()| true),
         Some(("ui", m)) => commands::ui::run(m).map(|()| true),
@@ -134,7 +135,7 @@ pub fn command_line() -> Command {
         .subcommand(commands::dial_stdio::command())
         .subcommand(commands::doctor::command())
         .subcommand(commands::drift::command())
-        .subcommand(commands::explain::command())
+        .subcommand(commands::network::command())
         .subcommand(commands::flows::command())
         .subcommand(commands::policy::command())
         .subcommand(commands::ui::command())

@@ -211,7 +211,7 @@ fn group_id(name: &str) -> Result<Option<u32>> {
 }
 
 /// Takes over sockets from systemd (socket activation).
-fn from_systemd() -> Result<Vec<Listener>> {
+pub fn from_systemd() -> Result<Vec<Listener>> {
     let mut fds = listenfd::ListenFd::from_env();
     let mut listeners = Vec::new();
     for i in 0..fds.len() {

@@ -159,6 +159,18 @@ pub fn mount(ns: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
     Ok(rustix::mount::mount_bind(source, path)?)
 }
 
+/// Gives another program's namespace a second file, so that rows can name it. Removing its row leaves it to that program.
+pub fn borrow_netns(theirs: &Path, ours: &Path) -> Result<(), Error> {
+    let borrow = || {
+        if !is_namespace(theirs) {
+            return Err(io::Error::other("no namespace is mounted there"));
+        }
+        fs::File::create_new(ours)?;
+        mount(open(theirs)?.as_fd(), ours)
+    };
+    borrow().map_err(|e| Error::new(format!("cannot use {}", theirs.display()), e))
+}
+
 /// Removes all mounts of namespaces on this file, but not the file itself.
 pub fn unmount(path: &Path) -> io::Result<()> {
     while is_namespace(path) {

@@ -254,6 +254,7 @@ impl Network {
 #[serde(default, rename_all = "PascalCase")]
 pub struct Ipam {
     pub config: Vec<Pool>,
+    pub options: Labels,
 }
 
 #[derive(Default, Deserialize)]

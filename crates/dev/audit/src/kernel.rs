@@ -46,7 +46,7 @@ struct Route {
 
 /// A container's network namespace.
 pub struct Namespace {
-    pid: u32,
+    process: PathBuf,
     pub path: PathBuf,
     pub links: Vec<Link>,
     /// The gateways of the main table's default routes.
@@ -56,8 +56,9 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    pub fn read(pid: u32) -> Result<Self> {
-        let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
+    /// `process` is a folder of `/proc`.
+    pub fn read(process: PathBuf) -> Result<Self> {
+        let path = process.join("ns/net");
         let routes: Vec<Route> = ip(&path, "route show table all")?;
         let defaults = routes
             .iter()
@@ -71,7 +72,7 @@ impl Namespace {
             }
         }
         Ok(Self {
-            pid,
+            process,
             links: links(&path)?,
             gateways: defaults.filter_map(|route| route.gateway).collect(),
             listeners,
@@ -90,7 +91,7 @@ impl Namespace {
 
     /// Counts the TCP connections that have arrived here. So the audit learns who has answered, whatever the server is.
     pub fn accepted(&self) -> Result<u64> {
-        let text = std::fs::read_to_string(format!("/proc/{}/net/snmp", self.pid))?;
+        let text = std::fs::read_to_string(self.process.join("net/snmp"))?;
         let values = text.lines().rfind(|line| line.starts_with("Tcp:"));
         let passive_opens = values.and_then(|line| line.split(' ').nth(6));
         Ok(passive_opens.context("no TCP counters")?.parse()?)

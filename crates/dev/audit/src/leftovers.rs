@@ -34,6 +34,7 @@ pub fn check(node: &Node, faults: &mut Vec<String>) -> Result<()> {
         .map(|(_, network)| network);
     let overlays = BTreeSet::from_iter(
         used.chain(ingress)
+            .chain(node.exposed())
             .map(|network| format!("ov-{:.10}", network.id)),
     );
     let mut unclaimed = Vec::new();

@@ -7,6 +7,7 @@
 //! repeat it until it finds none, or their time is up.
 #![forbid(unsafe_code)]
 
+mod beside_docker;
 pub mod claims;
 mod connections;
 mod kernel;
@@ -27,9 +28,13 @@ impl Site<'_> {
         processes::check_tasks(self, &mut faults);
         links::check_owners(self, &mut faults);
         for node in self.pontoon_nodes() {
-            processes::check_containers(node, &mut faults);
             links::check(node, &mut faults);
-            leftovers::check(node, &mut faults)?;
+            if let Some(root) = &node.beside_docker {
+                beside_docker::check_leftovers(node, root, &mut faults)?;
+            } else {
+                processes::check_containers(node, &mut faults);
+                leftovers::check(node, &mut faults)?;
+            }
         }
         // Lost packets take time, and would only repeat those faults.
         if faults.is_empty() {

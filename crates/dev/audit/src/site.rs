@@ -2,10 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use lab::{Host, Lab};
 
+use crate::beside_docker;
 use crate::claims::{
     Container, Drift, Endpoint, Info, Listed, Membership, Network, Service, SwarmNode, Task, get,
     steers_traffic,
@@ -43,6 +45,8 @@ pub struct Node {
     pub(crate) membership: Membership,
     /// `None` for Docker's daemon.
     pub(crate) drift: Option<Drift>,
+    /// The `/` of a host whose containers are Docker's, on Pontoon's networks.
+    pub(crate) beside_docker: Option<PathBuf>,
     namespaces: BTreeMap<String, Namespace>,
 }
 
@@ -66,7 +70,9 @@ impl<'a> Site<'a> {
         for name in lab.hosts() {
             let host = lab.host(name)?;
             if host.daemon_pid().is_some() {
-                site.nodes.push(Node::observe(host)?);
+                site.nodes.push(Node::observe(host, Path::new("/"))?);
+            } else if let Some(node) = beside_docker::observe(&host)? {
+                site.nodes.push(node);
             } else if host.log().exists() {
                 site.is_whole = false;
             }
@@ -143,7 +149,7 @@ impl<'a> Site<'a> {
 }
 
 impl Node {
-    fn observe(host: Host) -> Result<Self> {
+    pub(crate) fn observe(host: Host, root: &Path) -> Result<Self> {
         let version: serde_json::Value = get(&host, "/version")?;
         let is_pontoon = version.to_string().to_lowercase().contains("pontoon");
         let mut node = Self {
@@ -153,6 +159,7 @@ impl Node {
             membership: get::<Info>(&host, "/info")?.swarm,
             networks: get(&host, "/networks")?,
             containers: Vec::new(),
+            beside_docker: None,
             namespaces: BTreeMap::new(),
             host,
         };
@@ -161,12 +168,22 @@ impl Node {
             let is_shared = container.host_config.network_mode.starts_with("container:")
                 || container.network_settings.networks.contains_key("host");
             if container.runs() && !is_shared {
-                node.namespaces
-                    .insert(id, Namespace::read(container.state.pid)?);
+                node.namespaces.insert(
+                    id,
+                    Namespace::read(root.join(format!("proc/{}", container.state.pid)))?,
+                );
             }
             node.containers.push(container);
         }
         Ok(node)
+    }
+
+    /// Lists the networks on which the host itself has an address. Older releases lack that route.
+    pub(crate) fn exposed(&self) -> impl Iterator<Item = &Network> {
+        let own: Vec<Endpoint> = get(&self.host, "/pontoon/exposed").unwrap_or_default();
+        self.networks
+            .iter()
+            .filter(move |network| own.iter().any(|own| own.network_id == network.id))
     }
 
     pub(crate) fn is_in_swarm(&self) -> bool {

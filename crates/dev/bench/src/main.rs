@@ -10,7 +10,7 @@
 //! `bench --help` has the options. `bench dns-load SERVER NAME`, `tcp-serve HOW PORT`,
 //! `tcp-load ADDRESS CLIENTS` and `tcp-connects ADDRESS CLIENTS` are this program inside a container's network namespace.
 //! `bench scale --help` lists the measurements of large hosts and swarms,
-//! `bench anywhere --help` those of a swarm behind NATs, and
+//! `bench anywhere --help` those of a swarm behind NATs, `bench beside-docker --help` those of a mesh of Docker's hosts, and
 //! `bench one-engine --help` those of the whole swarm as one engine.
 
 #![forbid(unsafe_code)]
@@ -19,6 +19,7 @@ mod anywhere;
 mod api;
 mod balance;
 mod bare_tunnel;
+mod beside_docker;
 mod bridge;
 mod commands;
 mod compare;
@@ -60,6 +61,7 @@ fn main() -> Result<()> {
     match words[..] {
         ["scale", ..] => scale::run(&args),
         ["anywhere", ..] => anywhere::run(&args),
+        ["beside-docker", ..] => beside_docker::run(&args),
         ["one-engine", ..] => one_engine::run(&args),
         ["dns-load", server, name] => dns::load(server, name).map(|load| load.print()),
         ["tcp-serve", how, port] => balance::serve(how, port),

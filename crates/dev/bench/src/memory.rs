@@ -16,7 +16,7 @@ pub fn resident(world: &World) -> Result<f64> {
 }
 
 pub fn resident_on(host: &Host) -> Result<f64> {
-    sum(host, "status", &["VmRSS:"])
+    sum(host, None, "status", &["VmRSS:"])
 }
 
 /// Resident MiB of a manager's daemon and its helpers that has started with a thousand services without tasks.
@@ -42,15 +42,28 @@ pub fn thousand_services(world: &World) -> Result<f64> {
 
 /// MiB that only these processes use, without program code that several share.
 pub fn private(host: &Host) -> Result<f64> {
-    sum(host, "smaps_rollup", &["Private_Clean:", "Private_Dirty:"])
+    sum(
+        host,
+        None,
+        "smaps_rollup",
+        &["Private_Clean:", "Private_Dirty:"],
+    )
 }
 
-/// Adds up lines like `VmRSS:  1234 kB` in a file of each process.
-fn sum(host: &Host, file: &str, keys: &[&str]) -> Result<f64> {
+/// Adds up lines like `VmRSS:  1234 kB` in a file of each process, or of those of one program.
+pub fn sum(
+    host: &Host,
+    program: Option<&std::path::Path>,
+    file: &str,
+    keys: &[&str],
+) -> Result<f64> {
     let netns = std::fs::metadata(host.netns())?.ino();
     let mut kib = 0;
     for entry in std::fs::read_dir("/proc")? {
         let path = entry?.path();
+        if program.is_some() && path.join("exe").read_link().ok().as_deref() != program {
+            continue;
+        }
         // A process may end meanwhile. It is not counted.
         if std::fs::metadata(path.join("ns/net")).is_ok_and(|m| m.ino() == netns) {
             let text = std::fs::read_to_string(path.join(file)).unwrap_or_default();

@@ -15,16 +15,19 @@ const ADDRESSES: [&str; 2] = ["10.211.0.1", "10.211.0.2"];
 const PORT: u16 = 4242;
 
 /// All hosts share the directory of the control sockets, which are named after the devices.
-fn device(host: &Host) -> String {
+pub fn device(host: &Host) -> String {
     format!("wg{}{}", std::process::id(), host.name)
 }
 
 pub fn wireguard_go(world: &World, take: Take) -> Result<f64> {
-    let hosts = [&world.h1, &world.h2];
+    with_wireguard_go([&world.h1, &world.h2], || take(world))
+}
+
+pub fn with_wireguard_go(hosts: [&Host; 2], take: impl Fn() -> Result<f64>) -> Result<f64> {
     let start =
         |host: &Host| Running::start(host.command("wireguard-go").args(["-f", &device(host)]));
     let running = [start(hosts[0])?, start(hosts[1])?];
-    let figure = through_wireguard(world, take);
+    let figure = through_wireguard(hosts, take);
     drop(running);
     for host in hosts {
         shell(
@@ -43,15 +46,14 @@ pub fn kernel_wireguard(world: &World, take: Take) -> Result<f64> {
             &format!("ip link add {} type wireguard", device(host)),
         )?;
     }
-    let figure = through_wireguard(world, take);
+    let figure = through_wireguard(hosts, || take(world));
     for host in hosts {
         shell(host, &format!("ip link delete {}", device(host)))?;
     }
     figure
 }
 
-fn through_wireguard(world: &World, take: Take) -> Result<f64> {
-    let hosts = [&world.h1, &world.h2];
+fn through_wireguard(hosts: [&Host; 2], take: impl Fn() -> Result<f64>) -> Result<f64> {
     let key = |host: &Host| host.dir().join("wireguard.key").display().to_string();
     let mut public = Vec::new();
     for host in hosts {
@@ -63,10 +65,9 @@ fn through_wireguard(world: &World, take: Take) -> Result<f64> {
     for (own, other) in [(0, 1), (1, 0)] {
         let (host, device) = (hosts[own], device(hosts[own]));
         let set = format!(
-            "wg set {device} listen-port {PORT} private-key {} peer {} allowed-ips {} endpoint {}:{PORT}",
+            "wg set {device} listen-port {PORT} private-key {} peer {} allowed-ips 0.0.0.0/0 endpoint {}:{PORT}",
             key(host),
             public[other].trim(),
-            ADDRESSES[other],
             hosts[other].addr
         );
         sharing::wait(10, "WireGuard has its device", || {
@@ -80,7 +81,7 @@ fn through_wireguard(world: &World, take: Take) -> Result<f64> {
             ),
         )?;
     }
-    once_connected(world, take)
+    once_connected(hosts[0], take)
 }
 
 pub fn nebula(world: &World, take: Take) -> Result<f64> {
@@ -116,20 +117,20 @@ pub fn nebula(world: &World, take: Take) -> Result<f64> {
                 .arg(file),
         )?);
     }
-    let figure = once_connected(world, take);
+    let figure = once_connected(&world.h1, || take(world));
     std::fs::remove_dir_all(&dir)?;
     figure
 }
 
-fn shell(host: &Host, line: &str) -> Result<String> {
+pub fn shell(host: &Host, line: &str) -> Result<String> {
     host.exec(&["sh", "-c", line])?.ok()
 }
 
-fn once_connected(world: &World, take: Take) -> Result<f64> {
+fn once_connected(first: &Host, take: impl Fn() -> Result<f64>) -> Result<f64> {
     sharing::wait(20, "the tunnel works", || {
-        Ok(world.h1.exec(&["ping", "-c1", "-W1", ADDRESSES[1]])?.status == 0)
+        Ok(first.exec(&["ping", "-c1", "-W1", ADDRESSES[1]])?.status == 0)
     })?;
-    take(world)
+    take()
 }
 
 pub fn throughput(world: &World) -> Result<f64> {

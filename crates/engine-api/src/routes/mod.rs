@@ -9,6 +9,7 @@ mod exec;
 mod forward;
 mod images;
 pub mod inventory;
+pub mod networking;
 mod networks;
 mod pontoon;
 mod secrets;
@@ -37,6 +38,7 @@ pub fn router() -> Router<Api> {
         .merge(forward::routes())
         .merge(images::routes())
         .merge(inventory::routes())
+        .merge(networking::routes())
         .merge(networks::routes())
         .merge(pontoon::routes())
         .merge(secrets::routes())

@@ -1,8 +1,5 @@
-//! `/pontoon`: additions to Docker's API, for `pontoon drift`, `pontoon network explain`, `pontoon swarm`
-//! and `pontoon mesh`.
+//! `/pontoon`: additions to Docker's API that need the engine or the swarm. `networking.rs` has the others.
 //!
-//! * `GET /pontoon/drift`: differences between desired and actual kernel state, and counters
-//! * `POST /pontoon/drift/hold?seconds=N`: stops repairs for that time; 0 resumes them
 //! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS&port=PORT&node=HOSTNAME`: diagnosis of the connectivity between them
 //! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm
 //! * `GET /pontoon/containers?all=1&filters=JSON`: the containers of all nodes
@@ -19,13 +16,11 @@
 //! * `POST /pontoon/release?slot=SERVICE[.SLOT]&to=NODE`: lets waiting slots start without their volumes
 //! * `POST /pontoon/rotate-keys`: replaces the keys for gossip and for encrypted networks
 //! * `POST /pontoon/approve-node?node=NODE`: lets a node come back whose certificate has expired
-//! * `GET /pontoon/mesh`: the hosts of the mesh, and how each is reached
-//! * `DELETE /pontoon/mesh/HOST`: removes a host that is gone for good
 
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{RawQuery, State};
 use axum::http::header;
 use axum::response::IntoResponse as _;
 use engine_types::traffic::Traffic;
@@ -41,19 +36,16 @@ use crate::client::FromManager;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::{Reply, no_content, ok};
-use crate::routing::{delete, get, post};
+use crate::routing::{get, post};
 
 pub fn routes() -> Router<Api> {
     Router::new()
-        .route("/pontoon/drift", get(drift))
-        .route("/pontoon/drift/hold", post(hold))
         .route("/pontoon/explain", get(explain))
         .route("/pontoon/traffic", get(traffic))
         .route("/pontoon/policies", get(policies))
         .route("/pontoon/containers", get(containers))
         .route("/pontoon/question", post(question))
         .route("/pontoon/fetch-image", post(fetch_image))
-        .route("/pontoon/tunnels", get(tunnels))
         .route("/pontoon/attach", post(attach))
         .route("/pontoon/detach", post(detach))
         .route(
@@ -73,45 +65,16 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/release", post(release))
         .route("/pontoon/rotate-keys", post(rotate_keys))
         .route("/pontoon/approve-node", post(approve_node))
-        .route("/pontoon/mesh", get(mesh_hosts))
-        .route("/pontoon/mesh/{host}", delete(remove_mesh_host))
-}
-
-async fn drift(State(api): State<Api>) -> Reply {
-    ok(&api.backend.networks.drift().await?)
-}
-
-async fn hold(State(api): State<Api>, params: Params) -> Reply {
-    let seconds = params.number("seconds")?.unwrap_or_default();
-    let time = Duration::from_secs(seconds);
-    api.backend.networks.hold_healing(time).await?;
-    no_content()
-}
-
-fn mesh(api: &Api) -> engine_types::Result<&mesh::Mesh> {
-    let missing = || Error::unavailable("this host is in no mesh: start the daemon with --mesh");
-    api.backend.mesh.as_ref().ok_or_else(missing)
-}
-
-async fn mesh_hosts(State(api): State<Api>) -> Reply {
-    ok(&mesh(&api)?.hosts().await)
-}
-
-async fn remove_mesh_host(State(api): State<Api>, Path(host): Path<String>) -> Reply {
-    mesh(&api)?.remove_host(&host).await?;
-    no_content()
 }
 
 async fn explain(State(api): State<Api>, params: Params) -> Reply {
-    let wanted = |key: &str| {
-        let missing = || Error::invalid(format!("parameter {key} is missing"));
-        params.optional(key).ok_or_else(missing)
-    };
-    let (from, to) = (wanted("from")?, wanted("to")?);
+    let from = params.required("from")?;
+    let to = params.required("to")?;
     let (backend, port) = (&api.backend, params.optional("port"));
-    ok(&match params.optional("node") {
-        Some(node) => backend.cluster.explain(node, from, to, port).await?,
-        None => backend.engine.explain(from, to, port).await?,
+    ok(&match (params.optional("node"), &backend.mesh) {
+        (Some(host), Some(mesh)) => mesh.explain(host, from, to, port).await?,
+        (Some(node), None) => backend.cluster.explain(node, from, to, port).await?,
+        (None, _) => backend.engine.explain(from, to, port).await?,
     })
 }
 
@@ -125,23 +88,21 @@ struct TrafficReport {
 }
 
 async fn traffic(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
-    let traffic = api.backend.cluster.traffic(params.number("seconds")?);
+    let seconds = params.number("seconds")?;
+    if let Some(mesh) = &api.backend.mesh {
+        return ok(&mesh.traffic(seconds).await?);
+    }
+    let traffic = api.backend.cluster.traffic(seconds);
     let (traffic, anywhere) = tokio::join!(traffic, brief_paths(&api, &nodes));
     let mut traffic = traffic?;
     replace_paths(&mut traffic, &anywhere);
-    // A mesh encrypts below the networks.
-    if let Some(mesh) = &api.backend.mesh {
-        let hosts = mesh.hosts().await;
-        for path in traffic.nodes.iter_mut().flat_map(|node| &mut node.paths) {
-            path.is_encrypted |= hosts
-                .iter()
-                .any(|host| host.address == path.address && !host.keys.is_empty());
-        }
-    }
     ok(&TrafficReport { traffic, anywhere })
 }
 
 async fn policies(State(api): State<Api>) -> Reply {
+    if let Some(mesh) = &api.backend.mesh {
+        return ok(&mesh.policies().await?);
+    }
     ok(&api.backend.cluster.policies().await?)
 }
 
@@ -168,10 +129,6 @@ async fn containers(nodes: Nodes, RawQuery(query): RawQuery) -> Reply {
 async fn question(_: FromManager, State(api): State<Api>, Json(question): Json<Value>) -> Reply {
     let answer = api.backend.cluster.answer(&question.to_string()).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], answer).into_response())
-}
-
-async fn tunnels(State(api): State<Api>) -> Reply {
-    ok(&api.backend.networks.try_tunnels().await?)
 }
 
 async fn attach(State(api): State<Api>, params: Params) -> Reply {

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use disk::Survives;
 
+pub const PREFIX: &str = "/usr/local";
+pub const PROGRAM: &str = "/usr/local/bin/pontoon";
 pub const OWN_PROGRAM: &str = "/proc/self/exe";
 
 const SERVICE: &str = include_str!("../../../../packaging/host/pontoon.service");
@@ -22,7 +24,14 @@ pub struct File {
 }
 
 impl File {
-    fn text(path: impl Into<PathBuf>, bytes: impl Into<Vec<u8>>) -> Self {
+    pub fn secret(path: &str, text: &str) -> Self {
+        Self {
+            mode: 0o600,
+            ..Self::text(path, text)
+        }
+    }
+
+    pub fn text(path: impl Into<PathBuf>, bytes: impl Into<Vec<u8>>) -> Self {
         Self {
             path: path.into(),
             bytes: bytes.into(),

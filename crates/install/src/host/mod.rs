@@ -1,8 +1,10 @@
 //! Plans the installation on this host, and its removal.
 
+pub mod beside_docker;
 mod files;
 pub(crate) mod packages;
 mod steps;
+mod versions;
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
@@ -12,12 +14,12 @@ use anyhow::{Result, bail, ensure};
 
 pub(crate) use self::files::OWN_PROGRAM;
 pub use self::files::{Manual, stage};
-use self::steps::{DOCKERS_SOCKET, SERVICE, property};
+use self::files::{PREFIX, PROGRAM};
+pub(crate) use self::steps::SERVICE;
+use self::steps::{DOCKERS_SOCKET, property};
 pub use self::steps::{Journal, Step};
+pub(crate) use self::versions::{refuse_downgrade, runs_this_program};
 use crate::run::{is_installed, run};
-
-const PREFIX: &str = "/usr/local";
-const PROGRAM: &str = "/usr/local/bin/pontoon";
 
 /// Whether Docker is installed, and `pontoon migrate` has not put Pontoon in its place.
 pub fn has_docker() -> bool {
@@ -35,12 +37,6 @@ pub fn is_running() -> bool {
     !["", "0"].contains(&property(SERVICE, "MainPID").as_str())
 }
 
-/// Whether the unit runs a copy of this very program.
-pub(crate) fn runs_this_program() -> bool {
-    let running = std::fs::read(format!("/proc/{}/exe", property(SERVICE, "MainPID")));
-    running.is_ok_and(|running| std::fs::read(OWN_PROGRAM).is_ok_and(|own| own == running))
-}
-
 /// Returns the unit's file, if the administrator has written one.
 fn custom_unit() -> Option<String> {
     let path = property(SERVICE, "FragmentPath");
@@ -55,6 +51,10 @@ fn check_host() -> Result<()> {
     ensure!(
         Path::new("/run/systemd/system").exists(),
         "systemd does not run on this host: have its init system run pontoon daemon"
+    );
+    ensure!(
+        !beside_docker::is_installed(),
+        "this host runs Pontoon's networks beside Docker: pontoon mesh add upgrades them, and pontoon mesh leave removes them"
     );
     // A daemon listens on this name, whatever its flags are.
     let daemon = UnixStream::connect_addr(&SocketAddr::from_abstract_name("pontoon")?);
@@ -76,23 +76,10 @@ pub(crate) fn check_restart() -> Result<()> {
     Ok(())
 }
 
-/// Fails if a release, such as `0.4.0`, is later than this one.
-pub(crate) fn refuse_downgrade(installed: &str) -> Result<()> {
-    let own = env!("CARGO_PKG_VERSION");
-    let numbers =
-        |version: &str| Vec::from_iter(version.split('.').map_while(|n| n.parse::<u32>().ok()));
-    ensure!(
-        numbers(installed) <= numbers(own),
-        "Pontoon {installed} is installed, whose data {own} may not be able to open"
-    );
-    Ok(())
-}
-
 /// Returns the steps that install this program, or replace an installed one.
 pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     check_host()?;
-    let version = run(PROGRAM, &["--version"]).unwrap_or_default();
-    refuse_downgrade(version.split(' ').nth(1).unwrap_or_default())?;
+    versions::check_installed()?;
     let is_new = !has_unit();
     ensure!(
         is_new || property(SERVICE, "ExecStart").contains(PROGRAM),
@@ -131,7 +118,7 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     let is_stopped = property(SERVICE, "ActiveState") == "inactive";
     // Podman may have a link there.
     let is_free = is_new && !Path::new("/run/docker.sock").is_symlink();
-    let is_outdated = !runs_this_program();
+    let is_outdated = !runs_this_program(SERVICE);
     if !is_stopped && is_outdated {
         check_restart()?;
         steps.push(Step::Restart);

@@ -146,9 +146,9 @@ impl Step {
                     undo.push(Self::EndContainers);
                 }
                 undo.push(Self::Stop);
-                start(&["enable", "--now", SOCKET, SERVICE])
+                start([SOCKET, SERVICE], &["enable", "--now", SOCKET, SERVICE])
             }
-            Self::Restart => start(&["restart", SERVICE]),
+            Self::Restart => start([SOCKET, SERVICE], &["restart", SERVICE]),
             Self::Stop => stop(),
             Self::EndContainers => run("sh", &["-c", END_CONTAINERS]).map(drop),
             Self::RemoveData => {
@@ -174,7 +174,7 @@ fn is_absent(path: impl AsRef<Path>) -> bool {
     path.as_ref().symlink_metadata().is_err()
 }
 
-fn systemctl(arguments: &[&str]) -> Result<()> {
+pub fn systemctl(arguments: &[&str]) -> Result<()> {
     run("systemctl", arguments).map(drop)
 }
 
@@ -183,11 +183,12 @@ pub fn property(unit: &str, name: &str) -> String {
     run("systemctl", &["show", "--value", "--property", name, unit]).unwrap_or_default()
 }
 
-fn start(arguments: &[&str]) -> Result<()> {
+/// Runs a command of `systemctl` that starts the service, and adds the service's log to its error.
+pub fn start([socket, service]: [&str; 2], arguments: &[&str]) -> Result<()> {
     // Earlier starts must not count against the units' limits.
-    let _ = systemctl(&["reset-failed", SOCKET, SERVICE]);
+    let _ = systemctl(&["reset-failed", socket, service]);
     systemctl(arguments).map_err(|error| {
-        let log = run("journalctl", &["-q", "-n", "8", "-o", "cat", "-u", SERVICE]);
+        let log = run("journalctl", &["-q", "-n", "8", "-o", "cat", "-u", service]);
         anyhow::anyhow!("{error}\n{}", log.unwrap_or_default())
     })
 }

@@ -56,6 +56,7 @@ async fn try_ports(manager: &Manager, remote: &mut Remote, is_manager: bool) -> 
     let node_ip = from_value(remote.ask(Request::AddressTowards(manager_ip)).await?)?;
     let probe = |peer, own_ports: &[Port], peer_ports: &[Port]| Probe {
         peer,
+        tunnel: None,
         may_be_behind_nat: is_anywhere,
         own_ports: own_ports.into(),
         peer_ports: peer_ports.into(),
@@ -70,7 +71,7 @@ async fn try_ports(manager: &Manager, remote: &mut Remote, is_manager: bool) -> 
                 probe_on(remote, at_node),
                 probe_on(&mut manager, at_manager)
             );
-            first.and(second)
+            first.and(second).map(drop)
         }
         Manager::Socket(host) => {
             ensure!(
@@ -91,11 +92,12 @@ async fn try_ports(manager: &Manager, remote: &mut Remote, is_manager: bool) -> 
     }
 }
 
-async fn probe_on(remote: &mut Remote, probe: Probe) -> Result<()> {
+/// Returns whether all ports are open.
+pub async fn probe_on(remote: &mut Remote, probe: Probe) -> Result<bool> {
     let peer = probe.peer;
-    let closed = from_value(remote.ask(Request::Probe(probe)).await?)?;
+    let closed: Closed = from_value(remote.ask(Request::Probe(probe)).await?)?;
     say(&remote.name, peer, &closed);
-    Ok(())
+    Ok(closed.ports.is_empty())
 }
 
 fn say(host: &str, peer: IpAddr, closed: &Closed) {

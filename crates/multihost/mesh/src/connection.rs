@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::bytes::Bytes;
@@ -41,15 +42,24 @@ pub enum Message {
     TakeOver,
     /// The answer to the last two, with all records that the receiver does not have yet.
     Answer { granted: bool, records: Records },
+    /// One of the questions in `answers.rs`.
+    Ask(Value),
+    /// The answer to that, likewise with records.
+    Reply {
+        result: Result<Value, String>,
+        records: Records,
+    },
 }
 
 impl Message {
-    const KINDS: [&str; 6] = ["Hello", "Refused", "Records", "Give", "TakeOver", "Answer"];
+    const KINDS: [&str; 8] = [
+        "Hello", "Refused", "Records", "Give", "TakeOver", "Answer", "Ask", "Reply",
+    ];
 
     /// Returns `None` for a kind of message that only newer releases know.
     pub fn decode(bytes: &[u8]) -> serde_json::Result<Option<Self>> {
         serde_json::from_slice(bytes).map(Some).or_else(|error| {
-            let message: serde_json::Value = serde_json::from_slice(bytes)?;
+            let message: Value = serde_json::from_slice(bytes)?;
             let is_kind = |kind: &&str| message == *kind || message.get(kind).is_some();
             if Self::KINDS.iter().any(is_kind) {
                 return Err(error);

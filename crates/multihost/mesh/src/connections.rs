@@ -9,14 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Clients, Limit, Strangers};
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use retry::Backoff;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use crate::address::{HostId, PORT, address};
+use crate::answers::{Question, answer};
 use crate::connection::{CONNECT_TIMEOUT, Connection, Hello, Message};
 use crate::known::Known;
 use crate::node::{Direction, Node};
@@ -161,6 +164,12 @@ async fn exchange(node: &Arc<Node>, mut connection: Connection, peer: &Hello) ->
                         continue;
                     }
                     Message::Give(wanted) => node.change(|own| own.give(&wanted, peer.id)).await?,
+                    Message::Ask(question) => {
+                        let result = answer(node, peer.id, question).await;
+                        let records = known.take_news(&records.borrow_and_update());
+                        connection.send(&Message::Reply { result, records }).await?;
+                        continue;
+                    }
                     Message::TakeOver => node.change(|own| own.agree()).await?,
                     _ => bail!("unexpected message"),
                 };
@@ -173,6 +182,31 @@ async fn exchange(node: &Arc<Node>, mut connection: Connection, peer: &Hello) ->
 
 /// Asks another host a question, and learns what it knows. Returns whether it grants what was asked for.
 pub async fn ask(node: &Node, host: HostId, question: &Message) -> Result<bool> {
+    Ok(request(node, host, question).await? == Ok(Value::Bool(true)))
+}
+
+/// Asks any host a question, also this one.
+pub async fn consult<T: DeserializeOwned>(
+    node: &Node,
+    host: HostId,
+    question: &Question,
+) -> Result<T> {
+    let question = json!(question);
+    let reply = if host == node.id {
+        answer(node, host, question).await
+    } else {
+        let is_current = node
+            .records()
+            .hosts
+            .get(&host)
+            .is_some_and(|host| host.tunnel().is_some());
+        ensure!(is_current, "it runs an older release");
+        request(node, host, &Message::Ask(question)).await?
+    };
+    Ok(serde_json::from_value(reply.map_err(anyhow::Error::msg)?)?)
+}
+
+async fn request(node: &Node, host: HostId, question: &Message) -> Result<Result<Value, String>> {
     let records = node.records();
     let number = records.hosts.get(&host).context("unknown host")?.number;
     let (mut connection, peer) = connect(node, (address(number), PORT).into()).await?;
@@ -188,7 +222,11 @@ pub async fn ask(node: &Node, host: HostId, question: &Message) -> Result<bool> 
             Message::Records(news) => node.learn(host, news).await?,
             Message::Answer { granted, records } => {
                 node.learn(host, records).await?;
-                return Ok(granted);
+                return Ok(Ok(granted.into()));
+            }
+            Message::Reply { result, records } => {
+                node.learn(host, records).await?;
+                return Ok(result);
             }
             _ => bail!("unexpected message"),
         }

@@ -10,17 +10,19 @@ use cnm::model::Scope;
 use cnm::{ControlPlane, SharedNetwork};
 use engine_types::network::{CreateOptions, Inspect, PeerInfo};
 use engine_types::{Error, Result};
+use futures_util::future::join_all;
 use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::address::address;
+use crate::answers::Question;
 use crate::connection::Message;
-use crate::connections::ask;
+use crate::connections::{ask, consult};
 use crate::data_path::MTU;
 use crate::member::{Denied, Wanted};
-use crate::new_network::new_network;
+use crate::new_network::Request;
 use crate::node::Node;
 use crate::records::Records;
 use crate::running::Running;
@@ -119,12 +121,28 @@ impl ControlPlane for MeshControlPlane {
         let node = self.node()?;
         let mut hosts = node.connected();
         hosts.insert(node.id);
-        let hosts: Vec<_> = hosts.into_iter().collect();
-        let network = new_network(name, options, &node.records(), &self.excluded, MTU)?;
-        let id = network.id.clone();
-        let added = node.change(|own| own.add_network(network, &hosts));
-        added.await.map_err(failed)?;
-        Ok(id)
+        let request = Request {
+            name: name.into(),
+            options,
+            avoid: self.excluded.clone(),
+            routes: cnm::routes(),
+        };
+        // This finds the user's mistakes, with their kinds.
+        request.plan(&node.records(), MTU)?;
+        // Hosts that create a network of one name at the same time all ask the same host.
+        let records = node.records();
+        let first = records
+            .members()
+            .find(|(id, host)| hosts.contains(id) && host.tunnel().is_some());
+        let question = Question::Create(Box::new(request), hosts);
+        let mut created =
+            consult::<Option<String>>(&node, first.map_or(node.id, |(id, _)| id), &question).await;
+        if created.is_err() {
+            created = consult(&node, node.id, &question).await;
+        }
+        created
+            .map_err(failed)?
+            .ok_or_else(|| Error::conflict(format!("network with name {name} already exists")))
     }
 
     async fn remove(&self, id: &str) -> Result<()> {
@@ -132,9 +150,13 @@ impl ControlPlane for MeshControlPlane {
         let records = node.records();
         let network = records.find_network(id).ok_or_else(|| not_found(id))?;
         let name = records.network_name(id);
-        let users = self.peers(id).await;
-        if !users.is_empty() {
-            let hosts: Vec<_> = users.into_iter().map(|host| host.name).collect();
+        let users = self
+            .peers(id)
+            .await
+            .into_iter()
+            .map(|peer| name_if_it_needs(&node, peer, id));
+        let hosts = Vec::from_iter(join_all(users).await.into_iter().flatten());
+        if !hosts.is_empty() {
             return Err(Error::forbidden(format!(
                 "error while removing network: network {name} id {} has active endpoints on {}",
                 network.network.id,
@@ -222,6 +244,19 @@ impl ControlPlane for MeshControlPlane {
         });
         peers.collect()
     }
+}
+
+/// A host beside Docker has an anchor on each network, which is no reason to keep one.
+async fn name_if_it_needs(node: &Node, peer: PeerInfo, network: &str) -> Option<String> {
+    let records = node.records();
+    let found = records
+        .members()
+        .find(|(_, host)| address(host.number).to_string() == peer.ip);
+    let Some((host, _)) = found else {
+        return Some(peer.name);
+    };
+    let needs = consult::<bool>(node, host, &Question::Needs(network.into())).await;
+    needs.unwrap_or(true).then_some(peer.name)
 }
 
 /// Asks other hosts for free addresses until one gives some.

@@ -44,6 +44,8 @@ impl Host {
             }
             Message::Give(wanted) => drop(self.member.give(&wanted, peer)),
             Message::TakeOver => drop(self.member.agree()),
+            // These change no record.
+            Message::Ask(_) | Message::Reply { .. } => {}
             Message::Hello(_) | Message::Refused(_) => bail!("unexpected message"),
         }
         self.known.take_news(self.member.records());

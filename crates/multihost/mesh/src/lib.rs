@@ -30,7 +30,7 @@
 //!
 //! # Where to start reading
 //!
-//! * **A new network**: `control_plane.rs`, then `change` in `node.rs`, which writes it to the disk
+//! * **A new network**: `control_plane.rs` asks the connected host with the lowest id (`answers.rs`), then `change` in `node.rs`, which writes it to the disk
 //!   before `connections.rs` tells the others.
 //! * **A container's address**: `attach` in `control_plane.rs`, then `allocate` in `member.rs`. If
 //!   none is free, `ask` in `connections.rs` reaches `give` in another host's `member.rs`.
@@ -42,6 +42,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod answers;
 mod check;
 mod connection;
 mod connections;
@@ -53,6 +54,7 @@ mod extensible;
 pub mod fuzzing;
 mod handshake;
 mod known;
+mod local;
 mod maintenance;
 mod member;
 mod mesh;
@@ -62,6 +64,7 @@ mod offsets;
 mod older_hosts;
 mod password;
 mod records;
+mod reports;
 mod ring;
 mod running;
 mod secret;
@@ -72,4 +75,5 @@ mod state_file;
 mod tests;
 
 pub use address::PORT;
+pub use local::{Containers, Inventory};
 pub use mesh::{Config, Mesh};

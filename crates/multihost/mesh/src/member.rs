@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Result, bail};
 use cnm::SharedNetwork;
+use cnm::model::{ANCHOR_SANDBOX, HOST_SANDBOX};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -182,10 +183,12 @@ impl Member {
         wanted: &[IpAddr],
     ) -> Result<Vec<IpNet>, Denied> {
         self.release(network, container);
+        // Users choose low addresses for their containers.
+        let is_of_host = container == HOST_SANDBOX || container.starts_with(ANCHOR_SANDBOX);
         let mut given = Vec::new();
         for v6 in [false, true] {
             let wanted = wanted.iter().copied().find(|ip| ip.is_ipv6() == v6);
-            given.extend(self.choose(network, v6, wanted)?);
+            given.extend(self.choose(network, v6, wanted, is_of_host)?);
         }
         let addresses = given.iter().map(IpNet::addr).collect();
         let containers = self.in_use.entry(network.to_owned()).or_default();
@@ -194,7 +197,13 @@ impl Member {
     }
 
     /// `None` if the network has no subnet of this family.
-    fn choose(&self, id: &str, v6: bool, wanted: Option<IpAddr>) -> Result<Option<IpNet>, Denied> {
+    fn choose(
+        &self,
+        id: &str,
+        v6: bool,
+        wanted: Option<IpAddr>,
+        from_end: bool,
+    ) -> Result<Option<IpNet>, Denied> {
         let mut others = Vec::new();
         let layouts = self.layouts(id);
         let of_family = |(_, layout): &(usize, Layout)| {
@@ -213,6 +222,7 @@ impl Member {
             };
             let free = match address {
                 Some(offset) => Some(offset).filter(|at| self.owns(id, subnet, *at)),
+                None if from_end => self.free(id, subnet).last().map(|free| *free.end()),
                 None => self.free(id, subnet).next().map(|free| *free.start()),
             };
             if let Some(free) = free {

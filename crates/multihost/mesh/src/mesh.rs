@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -10,19 +10,24 @@ use cnm::ControlPlane;
 use cnm::model::Scope;
 use engine_types::Error;
 use engine_types::pontoon::{MeshHost, MeshHostState};
+use futures_util::future::join_all;
 use netstate::NetState;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::address::address;
+use crate::answers::Question;
+use crate::connections::consult;
 use crate::control_plane::{Attached, MeshControlPlane};
+use crate::local::{Containers, Local};
 use crate::password;
 use crate::running::{Running, Surroundings, Tasks};
 use crate::state_file::{self, Identity};
 
 const RETRY: Duration = Duration::from_secs(5);
+const FAREWELL: Duration = Duration::from_secs(5);
 
 pub struct Config {
     /// `<data-root>/mesh`
@@ -36,6 +41,8 @@ pub struct Config {
     pub excluded_interfaces: Vec<String>,
     pub tunnel: tunnel::Supervisor,
     pub stand_in: stand_in::StandIn,
+    /// Other hosts may ask for flows, policies and diagnoses.
+    pub is_open: bool,
 }
 
 /// This host's part in a mesh.
@@ -43,7 +50,9 @@ pub struct Config {
 pub struct Mesh {
     /// `None` while this host has to join as a new one and cannot yet.
     running: watch::Receiver<Option<Running>>,
-    _task: Arc<JoinSet<()>>,
+    local: Arc<Local>,
+    plane: Arc<dyn ControlPlane>,
+    task: Arc<Mutex<JoinSet<()>>>,
 }
 
 impl Mesh {
@@ -60,6 +69,11 @@ impl Mesh {
         let secret = password::read(path, known.is_some(), &config.hosts).await;
         let secret = secret
             .with_context(|| format!("cannot use --mesh-password-file {}", path.display()))?;
+        let local = Arc::new(Local {
+            networks,
+            containers: OnceLock::new(),
+            is_open: config.is_open,
+        });
         let around = Surroundings {
             dir: config.dir,
             hosts: config.hosts,
@@ -68,7 +82,7 @@ impl Mesh {
             secret,
             tunnel: Arc::new(config.tunnel),
             stand_in: config.stand_in,
-            networks,
+            local: local.clone(),
             kernel,
         };
         let identity = known.unwrap_or_else(Identity::generate);
@@ -87,12 +101,13 @@ impl Mesh {
         let plane = MeshControlPlane {
             attached: attach,
             running: running.clone(),
-            excluded: around.networks.excluded_subnets().to_vec(),
+            excluded: around.local.networks.excluded_subnets().to_vec(),
         };
         let plane: Arc<dyn ControlPlane> = Arc::new(plane);
         around
+            .local
             .networks
-            .set_control_plane(Scope::Global, Some(plane));
+            .set_control_plane(Scope::Global, Some(plane.clone()));
         sender.send_replace(current.as_ref().map(|(running, _)| running.clone()));
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -103,8 +118,64 @@ impl Mesh {
         });
         Ok(Self {
             running,
-            _task: Arc::new(task),
+            local,
+            plane,
+            task: Arc::new(task.into()),
         })
+    }
+
+    /// Names the engine, once it runs.
+    pub fn set_containers(&self, containers: Arc<dyn Containers>) {
+        self.local.containers.get_or_init(|| containers);
+    }
+
+    pub fn control_plane(&self) -> &dyn ControlPlane {
+        self.plane.as_ref()
+    }
+
+    pub(crate) fn running(&self) -> engine_types::Result<Running> {
+        self.running
+            .borrow()
+            .clone()
+            .ok_or_else(|| Error::unavailable("this host is not in the mesh now"))
+    }
+
+    /// Whether a user has removed the network. One that this host has not heard of does not count.
+    pub fn is_removed(&self, network: &str) -> bool {
+        let is_removed = |running: Running| {
+            running
+                .node
+                .records()
+                .networks
+                .get(network)
+                .is_some_and(|record| record.removed)
+        };
+        self.running().is_ok_and(is_removed)
+    }
+
+    /// Ends this host's part in the mesh. Fails if there are other hosts, and none has heard of that.
+    pub async fn leave(&self) -> engine_types::Result<()> {
+        let Running {
+            node, data_path, ..
+        } = self.running()?;
+        let connected = node.connected();
+        // Otherwise this host would join as a new one.
+        self.task.lock().await.shutdown().await;
+        if let Some(gossip) = data_path.gossip.lock().await.take() {
+            gossip.leave().await;
+        }
+        if connected.is_empty() && node.records().members().count() > 1 {
+            return Err(Error::unavailable(format!(
+                "no other host is connected: run pontoon mesh rm {} on one of them",
+                node.id
+            )));
+        }
+        // Each host closes its tunnel to this one at once, so the replies may be lost.
+        let told = connected
+            .into_iter()
+            .map(|host| consult::<bool>(&node, host, &Question::Leave));
+        let _ = timeout(FAREWELL, join_all(told)).await;
+        Ok(())
     }
 
     /// All hosts of the mesh, and how this one reaches them.
@@ -151,10 +222,7 @@ impl Mesh {
 
     /// Removes a host that is gone for good. The others take over its addresses.
     pub async fn remove_host(&self, term: &str) -> engine_types::Result<()> {
-        let running = self.running.borrow().clone();
-        let Some(Running { node, .. }) = running else {
-            return Err(Error::unavailable("this host is not in the mesh now"));
-        };
+        let node = self.running()?.node;
         let records = node.records();
         let named = records
             .members()
@@ -184,7 +252,7 @@ async fn renew_identity(
     running: watch::Sender<Option<Running>>,
     mut attached: watch::Receiver<Attached>,
 ) {
-    let mut endpoints = around.networks.local_endpoints();
+    let mut endpoints = around.local.networks.local_endpoints();
     loop {
         let reason = match &current {
             Some((running, _)) => running.node.wait_for_lost_identity().await,
@@ -223,14 +291,14 @@ async fn keep_starting(
     loop {
         match Running::start(around, identity.clone()).await {
             Ok(started) => {
-                around.networks.set_waiting("--mesh", None);
+                around.local.networks.set_waiting("--mesh", None);
                 running.send_replace(Some(started.0.clone()));
                 return started;
             }
             Err(error) => {
                 let error = format!("{error:#}");
                 warn!(error, "cannot join the mesh: trying again");
-                around.networks.set_waiting("--mesh", Some(error));
+                around.local.networks.set_waiting("--mesh", Some(error));
                 sleep(retry::jittered(RETRY)).await;
             }
         }

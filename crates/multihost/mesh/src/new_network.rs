@@ -6,6 +6,7 @@ use engine_types::network::CreateOptions;
 use engine_types::{Result, id};
 use ipam::{DefaultPool, Policy, vxlan};
 use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
 
 use crate::address::VXLAN_PORT;
 use crate::records::Records;
@@ -13,40 +14,47 @@ use crate::records::Records;
 /// Prefix length of subnets that the user has not chosen: enough for each of a hundred hosts to have a part.
 const SUBNET_SIZE: u8 = 20;
 
-/// `avoid`: subnets that the administrator excludes. `mtu`: that of the tunnel between hosts.
-pub fn new_network(
-    name: &str,
-    options: CreateOptions,
-    records: &Records,
-    avoid: &[IpNet],
-    mtu: u32,
-) -> Result<SharedNetwork> {
-    let id = id::random()?;
-    let all = DefaultPool {
-        size: SUBNET_SIZE,
-        ..DefaultPool::swarm()
-    };
-    // Hosts that are separated should choose differently, so the searches begin at random places.
-    let base = Ipv4Net::new_assert([10, rand::random(), 0, 0].into(), 16).into();
-    let anywhere = DefaultPool { base, ..all };
-    let mut host_networks = cnm::routes();
-    let endpoints = records.members().flat_map(|(_, host)| &host.endpoints);
-    host_networks.extend(endpoints.map(|endpoint| IpNet::from(endpoint.ip())));
-    let policy = Policy {
-        pools: &[anywhere, all, DefaultPool::unique_local(&id)],
-        avoid,
-        host_networks: &host_networks,
-        first_vni: rand::random_range(vxlan::VNIS),
-    };
-    let existing = records.live_networks().map(|(_, record)| &record.network);
-    let mut network = SharedNetwork::plan(&id, name, options, existing, &policy)?;
-    network.vxlan_port = VXLAN_PORT;
-    // Everything between the hosts of a mesh is encrypted.
-    network.options.remove(ENCRYPTED);
-    for (key, value) in [(MTU, mtu.to_string()), (MULTICAST, "true".to_owned())] {
-        network.options.entry(key.to_owned()).or_insert(value);
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Request {
+    pub name: String,
+    pub options: CreateOptions,
+    /// Subnets that the administrator excludes.
+    pub avoid: Vec<IpNet>,
+    /// Those of the host on which the user has asked.
+    pub routes: Vec<IpNet>,
+}
+
+impl Request {
+    /// `mtu` is that of the tunnel between hosts.
+    pub fn plan(&self, records: &Records, mtu: u32) -> Result<SharedNetwork> {
+        let id = id::random()?;
+        let all = DefaultPool {
+            size: SUBNET_SIZE,
+            ..DefaultPool::swarm()
+        };
+        // Hosts that are separated should choose differently, so the searches begin at random places.
+        let base = Ipv4Net::new_assert([10, rand::random(), 0, 0].into(), 16).into();
+        let anywhere = DefaultPool { base, ..all };
+        let mut host_networks = [cnm::routes(), self.routes.clone()].concat();
+        let endpoints = records.members().flat_map(|(_, host)| &host.endpoints);
+        host_networks.extend(endpoints.map(|endpoint| IpNet::from(endpoint.ip())));
+        let policy = Policy {
+            pools: &[anywhere, all, DefaultPool::unique_local(&id)],
+            avoid: &self.avoid,
+            host_networks: &host_networks,
+            first_vni: rand::random_range(vxlan::VNIS),
+        };
+        let existing = records.live_networks().map(|(_, record)| &record.network);
+        let mut network =
+            SharedNetwork::plan(&id, &self.name, self.options.clone(), existing, &policy)?;
+        network.vxlan_port = VXLAN_PORT;
+        // Everything between the hosts of a mesh is encrypted.
+        network.options.remove(ENCRYPTED);
+        for (key, value) in [(MTU, mtu.to_string()), (MULTICAST, "true".to_owned())] {
+            network.options.entry(key.to_owned()).or_insert(value);
+        }
+        Ok(network)
     }
-    Ok(network)
 }
 
 #[cfg(test)]
@@ -69,7 +77,12 @@ mod tests {
             }),
             ..CreateOptions::default()
         };
-        new_network("net", options, records, &[], 1400)
+        Request {
+            name: "net".into(),
+            options,
+            ..Request::default()
+        }
+        .plan(records, 1400)
     }
 
     #[test]

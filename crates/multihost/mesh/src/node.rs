@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 use crate::address::{HostId, address, is_inside};
 use crate::connection::{Hello, PROTOCOL};
 use crate::handshake::Tls;
+use crate::local::Local;
 use crate::member::Member;
 use crate::older_hosts::OlderHosts;
 use crate::records::{Host, Records};
@@ -23,6 +24,7 @@ pub struct Node {
     pub private_key: HostKey,
     pub tls: Tls,
     pub older_hosts: OlderHosts,
+    pub local: Arc<Local>,
     dir: PathBuf,
     member: Arc<tokio::sync::Mutex<Member>>,
     records: watch::Sender<Arc<Records>>,
@@ -50,6 +52,7 @@ impl Node {
         secret: &Secret,
         private_key: HostKey,
         older_hosts: OlderHosts,
+        local: Arc<Local>,
     ) -> Result<Self> {
         let (records, _) = watch::channel(Arc::new(member.records().clone()));
         Ok(Self {
@@ -57,6 +60,7 @@ impl Node {
             tls: Tls::new(secret)?,
             private_key,
             older_hosts,
+            local,
             secret: secret.clone(),
             dir,
             member: Arc::new(member.into()),

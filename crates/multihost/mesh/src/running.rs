@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use crate::address::PORT;
 use crate::data_path::DataPath;
+use crate::local::Local;
 use crate::member::Member;
 use crate::node::Node;
 use crate::older_hosts::OlderHosts;
@@ -34,7 +35,7 @@ pub struct Surroundings {
     pub secret: Secret,
     pub tunnel: Arc<tunnel::Supervisor>,
     pub stand_in: stand_in::StandIn,
-    pub networks: cnm::Controller,
+    pub local: Arc<Local>,
     pub kernel: NetState,
 }
 
@@ -51,13 +52,20 @@ pub type Tasks = JoinSet<()>;
 
 impl Running {
     pub async fn start(around: &Surroundings, identity: Identity) -> Result<(Self, Tasks)> {
-        let networks = &around.networks;
+        let networks = &around.local.networks;
         let mut member = Member::new(identity.id, identity.records);
         add_containers(&mut member, networks).await;
         let (dir, key) = (around.dir.clone(), identity.private_key);
         let public_key = key.public()?;
         let older_hosts = OlderHosts::load(around.key_file.clone(), public_key);
-        let node = Arc::new(Node::new(dir, member, &around.secret, key, older_hosts)?);
+        let node = Arc::new(Node::new(
+            dir,
+            member,
+            &around.secret,
+            key,
+            older_hosts,
+            around.local.clone(),
+        )?);
         let random = rand::random();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let introduce = |own: &mut Member| {

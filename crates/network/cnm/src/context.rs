@@ -3,6 +3,7 @@
 //! `locks.rs` lists the order of all locks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use engine_types::{Error, Result};
@@ -48,6 +49,8 @@ pub(crate) struct Context {
     pub network_locks: NetworkLocks,
     /// Held while this host creates `docker_gwbridge`.
     pub creating_gateway_bridge: tokio::sync::Mutex<()>,
+    /// Held while the host joins or leaves networks. It has the links that systemd-resolved was told of, by index.
+    pub exposing: tokio::sync::Mutex<BTreeSet<u32>>,
     /// Held from the check of a new network against the others until it is one of them.
     pub installing: tokio::sync::Mutex<()>,
     /// Networks for which the kernel has refused rows, with the destinations of refused peers.
@@ -101,6 +104,7 @@ impl Context {
             sandbox_locks: PerId::default(),
             network_locks: NetworkLocks::default(),
             creating_gateway_bridge: tokio::sync::Mutex::default(),
+            exposing: tokio::sync::Mutex::default(),
             installing: tokio::sync::Mutex::default(),
             refused: Backlog::default(),
             changed_names: Backlog::default(),
@@ -201,6 +205,14 @@ impl Context {
     pub fn store_sandbox(&self, container: &str) -> Result<()> {
         let sandbox = self.state().sandboxes.get(container).cloned();
         self.store.set(SANDBOXES, container, sandbox.as_ref())
+    }
+
+    /// Returns the file by which side processes find a namespace, also after this process has ended.
+    pub fn lasting_netns_path(&self, ns: &Ns) -> PathBuf {
+        match ns {
+            Ns::Host => "/proc/self/ns/net".into(),
+            Ns::Named(_) => self.kernel.netns_path(ns),
+        }
     }
 
     /// Runs `f` inside a network namespace and returns its result.

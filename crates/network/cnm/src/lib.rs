@@ -74,6 +74,7 @@ mod sandbox;
 mod service;
 mod state;
 mod store;
+mod systemd_resolved;
 mod userland_proxy;
 mod watching;
 mod zone;
@@ -81,9 +82,10 @@ mod zone;
 pub use config::{Config, DefaultBridge};
 pub use control_plane::{ControlPlane, SharedNetwork, Subnet};
 pub use controller::{
-    AttachRequest, ConnectRequest, Controller, Interface, Metrics, SandboxInfo, Traffic, drift,
-    hold_healing, overlap_warning,
+    AttachRequest, ConnectRequest, Controller, Description, Exposure, Interface, Metrics,
+    SandboxInfo, Traffic, drift, hold_healing, overlap_warning,
 };
+pub use desired::redirect_rows;
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;
 pub use host_name::host_name;

@@ -42,6 +42,8 @@ pub struct Resolver {
     pub networks: Vec<(String, BTreeMap<String, String>)>,
     pub upstreams: Vec<Upstream>,
     pub ndots_set: bool,
+    /// Docker's resolver has the same address. The process then redirects the queries itself, so that they go there again when it dies.
+    pub is_before_docker: bool,
     /// The policy filter's ids of the sandbox's endpoints, by which its flows are found.
     #[serde(skip)]
     pub endpoints: Vec<u64>,

@@ -7,7 +7,7 @@ use rand::seq::SliceRandom;
 
 use crate::failures;
 use crate::gate::Permission;
-use crate::view::View;
+use crate::view::{SUFFIX, View};
 use crate::wire::{self, Malformed, Query, Resolution, Response, qtype, rcode, service_owner};
 
 /// TTL of our own answers, in seconds. Docker uses 600, so that its users may get dead addresses for ten minutes. Our names
@@ -151,8 +151,11 @@ fn own_records(query: &Query<'_>, view: &View) -> Option<Records> {
 
 /// Asks the view's gate about an outside name. Returns the rcode if the query must not be forwarded.
 fn refusal(query: &Query<'_>, view: &View) -> Option<u8> {
-    let gate = view.gate.as_ref()?;
     let mut name = query.name.as_deref().unwrap_or_default();
+    if name.ends_with(SUFFIX) {
+        return Some(rcode::NXDOMAIN);
+    }
+    let gate = view.gate.as_ref()?;
     if query.qtype == qtype::SRV && gate.permit(name) != Permission::Allowed {
         name = wire::srv_domain(name).unwrap_or(name);
     }

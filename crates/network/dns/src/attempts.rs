@@ -45,6 +45,11 @@ impl Attempts {
         }
     }
 
+    /// Waits long enough for Docker's resolver, which gives its first server four seconds before it asks the second.
+    pub fn wait_for_docker(&mut self) {
+        self.give_up += Duration::from_millis(900);
+    }
+
     /// Asks all upstreams at the same time.
     pub fn all_at_once(mut self) -> Self {
         self.next_after = Duration::ZERO;

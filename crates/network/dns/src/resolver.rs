@@ -177,7 +177,7 @@ impl Server {
                     Decision::Forward(query) => query,
                     Decision::Ignore => return,
                 };
-                let shared = query.write_forwarded(question);
+                let shared = query.write_forwarded(question) && !view.is_before_docker;
                 let limit = query.udp_limit();
                 if shared && view.cache.answer(now, question, &query, limit, response) {
                     admit(&view, response);

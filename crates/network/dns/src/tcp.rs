@@ -49,7 +49,7 @@ pub(crate) async fn serve(
 async fn forward(query: &Query<'_>, view: &View, dial: &Arc<dyn Dial>, out: &mut Vec<u8>) {
     let limit = Transport::Tcp.limit(query);
     let mut question = Vec::new();
-    let shared = query.write_forwarded(&mut question);
+    let shared = query.write_forwarded(&mut question) && !view.is_before_docker;
     if shared && view.cache.answer(now(), &question, query, limit, out) {
         return;
     }

@@ -1,7 +1,7 @@
 //! Upstream servers, and how to open sockets to them.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
@@ -43,26 +43,18 @@ impl Interface {
 
 /// Opens sockets to upstreams in the right namespace. The methods are called on threads that may block, several at a time.
 pub trait Dial: Send + Sync + 'static {
-    /// Runs [`open_udp`] in the upstream's namespace.
+    /// Runs [`connect`] in the upstream's namespace.
     fn udp(&self, upstream: Upstream) -> io::Result<UdpSocket>;
-    /// Runs [`open_tcp`] in the upstream's namespace.
+    /// Runs [`connect`] in the upstream's namespace.
     fn tcp(&self, upstream: Upstream) -> io::Result<TcpStream>;
 }
 
-/// Opens a UDP socket in the calling thread's namespace that receives only from `addr`.
-pub fn open_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
-    let any: SocketAddr = match addr {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-    };
-    let socket = UdpSocket::bind(any)?;
-    socket.connect(addr)?;
-    Ok(socket)
-}
-
-/// Starts a TCP connection from the calling thread's namespace, without waiting until it is established.
-pub fn open_tcp(addr: SocketAddr) -> io::Result<TcpStream> {
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), None)?;
+/// Starts to connect a socket in the calling thread's namespace. Its packets get the firewall mark.
+pub fn connect<T: From<Socket>>(addr: SocketAddr, kind: Type, mark: Option<u32>) -> io::Result<T> {
+    let socket = Socket::new(Domain::for_address(addr), kind.nonblocking(), None)?;
+    if let Some(mark) = mark {
+        socket.set_mark(mark)?;
+    }
     match socket.connect(&addr.into()) {
         Err(e) if e.raw_os_error() != Some(EINPROGRESS) => Err(e),
         _ => Ok(socket.into()),

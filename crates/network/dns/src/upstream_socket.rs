@@ -14,7 +14,7 @@ use crate::upstream::{Dial, Upstream};
 /// is easier to guess for an attacker.
 const MAX_AGE: Duration = Duration::from_secs(2);
 /// How long the old socket then still waits for replies: longer than any query takes.
-const LINGER: Duration = Duration::from_secs(4);
+const LINGER: Duration = Duration::from_secs(5);
 /// Maximum number of queries that wait until the socket is open. More are lost, like any datagram may be.
 const QUEUE: usize = 256;
 

@@ -9,6 +9,14 @@ use crate::gate::Gate;
 use crate::upstream::Upstream;
 use crate::zone::{SharedZone, Zone};
 
+/// All names also resolve with this at their end. A host sends only such names to its resolver.
+pub const SUFFIX: &str = ".pontoon.internal";
+
+/// Returns the entry in a zone by which a container of this host's Docker hides those of the same name on other hosts.
+pub fn local_name(container: &str) -> String {
+    format!("/{container}")
+}
+
 /// Everything that one sandbox can resolve.
 #[derive(Clone, Debug, Default)]
 pub struct View {
@@ -22,6 +30,9 @@ pub struct View {
     /// Whether the user set `ndots`. If so, single-label names are not forwarded.
     pub ndots_set: bool,
     pub gate: Option<Arc<dyn Gate>>,
+    /// The upstream is Docker's resolver, at the same address as this one. It gives its containers' names ten minutes to live, so its
+    /// replies are not cached.
+    pub is_before_docker: bool,
 }
 
 /// One network of a sandbox.
@@ -39,6 +50,16 @@ impl View {
     /// `a.b.c` is looked up as a name, then as `a.b` in network `c`, then as `a` in network `b.c`, each time first among the
     /// links. The first match counts, even if it has no address of the wanted family.
     pub fn lookup(&self, name: &str) -> Option<Vec<IpAddr>> {
+        let name = name.strip_suffix(SUFFIX).unwrap_or(name);
+        if self.is_before_docker
+            && let Some(addresses) = self.search(&local_name(name))
+        {
+            return Some(addresses);
+        }
+        self.search(name)
+    }
+
+    fn search(&self, name: &str) -> Option<Vec<IpAddr>> {
         let dots = name.rmatch_indices('.');
         let qualified = dots.map(|(dot, _)| (&name[..dot], Some(&name[dot + 1..])));
         for (host, network) in std::iter::once((name, None)).chain(qualified) {
@@ -73,7 +94,9 @@ impl View {
 
     /// Lists the upstreams except this resolver itself.
     pub(crate) fn usable_upstreams(&self) -> Vec<Upstream> {
-        let own = |upstream: &&Upstream| upstream.from_host || upstream.addr.ip() != OWN_ADDRESS;
+        let own = |upstream: &&Upstream| {
+            self.is_before_docker || upstream.from_host || upstream.addr.ip() != OWN_ADDRESS
+        };
         self.upstreams.iter().filter(own).copied().collect()
     }
 }

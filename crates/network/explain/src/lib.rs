@@ -106,6 +106,16 @@ async fn run_steps(
         return Ok(());
     };
     let route = networks.route(from.id, address);
+    if route.is_none() && networks.is_dockers(from.id) {
+        report.skipped(
+            "endpoint",
+            format!(
+                "{address} is on none of the mesh's networks of {}: Docker carries these packets",
+                source.name
+            ),
+        );
+        return Ok(());
+    }
     let Some(route) = route::check_endpoint(report, &source.name, address, route) else {
         return Ok(());
     };

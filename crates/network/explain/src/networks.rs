@@ -13,6 +13,11 @@ use peers::RemoteEndpoint;
 /// What the network controller knows that a diagnosis needs.
 #[async_trait]
 pub trait Networks: Send + Sync {
+    /// Whether the container also has links and routes of Docker's, which are unknown here.
+    fn is_dockers(&self, _container: &str) -> bool {
+        false
+    }
+
     /// The sandbox that a container's packets leave from: its own, or the one that it shares. `None` if it does not run.
     fn sandbox(&self, container: &str) -> Option<Sandbox>;
     /// The route from that sandbox to an address, by the network that the address is on, else by the one that gives the default

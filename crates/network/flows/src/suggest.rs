@@ -298,7 +298,7 @@ fn who(peer: &Party, stack: &str) -> String {
         };
         policy::name_service(&identity, stack)
     } else if is_plain(&peer.container) {
-        format!("container {}", peer.container)
+        policy::name_container(&peer.container)
     } else if has_domain(peer) {
         peer.domain.clone()
     } else {

@@ -14,7 +14,36 @@ use plugin_client::wire::network::{
 };
 use plugin_client::wire::network::{GwAllocCheck, NetworkRequest};
 
-pub(super) enum Answer {
+/// The drivers behind one socket.
+pub trait Plugin: Send + Sync + 'static {
+    fn call(&self, method: &str, body: &[u8]) -> impl Future<Output = Answer> + Send;
+
+    /// Waits for calls that are still running.
+    fn finish(&self) -> impl Future<Output = ()> + Send;
+}
+
+impl Plugin for Server {
+    async fn call(&self, method: &str, body: &[u8]) -> Answer {
+        call(self, method, body).await
+    }
+
+    async fn finish(&self) {
+        self.close().await;
+    }
+}
+
+/// Reads a request from its body, and answers with the result of a method.
+#[macro_export]
+macro_rules! with {
+    ($body:expr, $method:expr) => {
+        match $crate::read($body) {
+            Ok(request) => $crate::answer_with($method(request).await),
+            Err(why) => $crate::Answer::Malformed(why),
+        }
+    };
+}
+
+pub enum Answer {
     Done(Value),
     Refused(Error),
     /// The request is malformed.
@@ -23,65 +52,83 @@ pub(super) enum Answer {
 }
 
 pub(super) async fn call(server: &Server, method: &str, body: &[u8]) -> Answer {
-    macro_rules! with {
-        ($call:expr) => {
-            match read(body) {
-                Ok(request) => answer($call(request).await),
-                Err(why) => Answer::Malformed(why),
-            }
-        };
-    }
     match method {
         "Plugin.Activate" => {
             server.leases.handle_activation().await;
             Answer::Done(json!({ "Implements": ["NetworkDriver", "IpamDriver"] }))
         }
-        "IpamDriver.GetCapabilities" => answer(Ok(Leases::capabilities())),
-        "IpamDriver.GetDefaultAddressSpaces" => answer(Ok(Leases::address_spaces())),
-        "IpamDriver.RequestPool" => with!(async |request: RequestPool| {
+        "IpamDriver.GetCapabilities" => answer_with(Ok(Leases::capabilities())),
+        "IpamDriver.GetDefaultAddressSpaces" => answer_with(Ok(Leases::address_spaces())),
+        "IpamDriver.RequestPool" => with!(body, async |request: RequestPool| {
             server.leases.request_pool(&request, &cnm::routes()).await
         }),
         "IpamDriver.ReleasePool" => {
-            with!(async |request: ReleasePool| server.leases.release_pool(&request.id).await)
+            with!(body, async |request: ReleasePool| server
+                .leases
+                .release_pool(&request.id)
+                .await)
         }
         "IpamDriver.RequestAddress" => {
-            with!(async |request: AddressRequest| server.leases.request_address(&request).await)
+            with!(body, async |request: AddressRequest| server
+                .leases
+                .request_address(&request)
+                .await)
         }
         "IpamDriver.ReleaseAddress" => {
-            with!(async |request: AddressRequest| server.leases.release_address(&request).await)
+            with!(body, async |request: AddressRequest| server
+                .leases
+                .release_address(&request)
+                .await)
         }
-        "NetworkDriver.GetCapabilities" => answer(Ok(Capabilities {
+        "NetworkDriver.GetCapabilities" => answer_with(Ok(Capabilities {
             scope: "local".into(),
             connectivity_scope: "local".into(),
             gw_alloc_checker: true,
         })),
         "NetworkDriver.GwAllocCheck" => {
-            with!(async |request: GwAllocCheck| server.check_gateway(&request))
+            with!(body, async |request: GwAllocCheck| server
+                .check_gateway(&request))
         }
         "NetworkDriver.CreateNetwork" => {
-            with!(async |request: CreateNetwork| server.create_network(&request).await)
+            with!(body, async |request: CreateNetwork| server
+                .create_network(&request)
+                .await)
         }
         "NetworkDriver.DeleteNetwork" => {
-            with!(async |request: NetworkRequest| server.delete_network(&request.network).await)
+            with!(body, async |request: NetworkRequest| server
+                .delete_network(&request.network)
+                .await)
         }
         "NetworkDriver.CreateEndpoint" => {
-            with!(async |request: CreateEndpoint| server.create_endpoint(&request).await)
+            with!(body, async |request: CreateEndpoint| server
+                .create_endpoint(&request)
+                .await)
         }
         "NetworkDriver.DeleteEndpoint" => {
-            with!(async |request: EndpointRequest| server.delete_endpoint(&request.endpoint).await)
+            with!(body, async |request: EndpointRequest| server
+                .delete_endpoint(&request.endpoint)
+                .await)
         }
         "NetworkDriver.EndpointOperInfo" => {
-            with!(async |request: EndpointRequest| server.endpoint_info(&request.endpoint).await)
+            with!(body, async |request: EndpointRequest| server
+                .endpoint_info(&request.endpoint)
+                .await)
         }
-        "NetworkDriver.Join" => with!(async |request: Join| server.join(&request).await),
+        "NetworkDriver.Join" => with!(body, async |request: Join| server.join(&request).await),
         "NetworkDriver.Leave" => {
-            with!(async |request: EndpointRequest| server.leave(&request.endpoint).await)
+            with!(body, async |request: EndpointRequest| server
+                .leave(&request.endpoint)
+                .await)
         }
         "NetworkDriver.ProgramExternalConnectivity" => {
-            with!(async |request: EndpointRequest| server.publish_ports(&request).await)
+            with!(body, async |request: EndpointRequest| server
+                .publish_ports(&request)
+                .await)
         }
         "NetworkDriver.RevokeExternalConnectivity" => {
-            with!(async |request: EndpointRequest| server.revoke_ports(&request.endpoint).await)
+            with!(body, async |request: EndpointRequest| server
+                .revoke_ports(&request.endpoint)
+                .await)
         }
         // About other nodes, which do not concern networks with local scope.
         "NetworkDriver.DiscoverNew" | "NetworkDriver.DiscoverDelete" => Answer::Done(json!({})),
@@ -92,11 +139,11 @@ pub(super) async fn call(server: &Server, method: &str, body: &[u8]) -> Answer {
     }
 }
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> std::result::Result<T, String> {
+pub fn read<T: DeserializeOwned>(body: &[u8]) -> std::result::Result<T, String> {
     wire::parse_object(body).map_err(|e| format!("invalid request: {e}"))
 }
 
-fn answer<T: Serialize>(done: Result<T>) -> Answer {
+pub fn answer_with<T: Serialize>(done: Result<T>) -> Answer {
     match done.and_then(|answer| serde_json::to_value(answer).map_err(Error::system)) {
         Ok(Value::Null) => Answer::Done(json!({})),
         Ok(value) => Answer::Done(value),

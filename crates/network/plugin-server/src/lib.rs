@@ -20,7 +20,7 @@ mod leases;
 mod networks;
 mod object_dir;
 mod ports;
-mod requests;
+pub mod requests;
 mod rows;
 mod startup;
 mod state;
@@ -41,6 +41,8 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
 
+pub use dispatch::{Answer, Plugin, answer_with, read};
+pub use object_dir::ObjectDir;
 use plugin_client::wire::MIME;
 pub use rows::MARK;
 pub use state::{Config, Server};
@@ -56,7 +58,7 @@ const CONNECTIONS: Limit = Limit {
 /// Serves requests until `shutdown` completes.
 pub async fn serve(
     listener: UnixListener,
-    server: Arc<Server>,
+    server: Arc<impl Plugin>,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let mut shutdown = std::pin::pin!(shutdown);
@@ -70,12 +72,11 @@ pub async fn serve(
             boxed::spawn(connection(stream, server.clone(), permit));
         }
     }
-    // Waits for calls that are still running.
-    server.close().await;
+    server.finish().await;
     Ok(())
 }
 
-async fn connection(stream: UnixStream, server: Arc<Server>, _permit: Permit) {
+async fn connection(stream: UnixStream, server: Arc<impl Plugin>, _permit: Permit) {
     let service = service_fn(move |request| {
         let server = server.clone();
         async move { Ok::<_, Infallible>(answer(request, server).await) }
@@ -88,7 +89,7 @@ async fn connection(stream: UnixStream, server: Arc<Server>, _permit: Permit) {
     }
 }
 
-async fn answer(request: Request<Incoming>, server: Arc<Server>) -> Response<Full<Bytes>> {
+async fn answer(request: Request<Incoming>, server: Arc<impl Plugin>) -> Response<Full<Bytes>> {
     let method = request.uri().path().trim_start_matches('/').to_string();
     if request.method() != Method::POST {
         return response(
@@ -103,7 +104,7 @@ async fn answer(request: Request<Incoming>, server: Arc<Server>) -> Response<Ful
     };
     // In a task of its own, so that the call is completed even if the engine closes the connection.
     let called = boxed::spawn(async move {
-        let answer = dispatch::call(&server, &method, &body).await;
+        let answer = server.call(&method, &body).await;
         match &answer {
             dispatch::Answer::Refused(error) => tracing::info!(method, %error, "request refused"),
             _ => tracing::debug!(method, "request answered"),

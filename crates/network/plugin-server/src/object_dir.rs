@@ -9,7 +9,7 @@ use disk::json::{self, Record};
 use engine_types::{Error, Result};
 
 /// A directory with one object per file, named after the object's id. The caller must validate ids.
-pub(super) struct ObjectDir<T> {
+pub struct ObjectDir<T> {
     dir: PathBuf,
     survives: Survives,
     object: PhantomData<fn(T)>,

@@ -17,7 +17,7 @@ use plugin_client::wire::readable;
 
 /// Validates an id, which is also used as a file name. Docker's have 64 hexadecimal digits, the swarm's 25 digits and
 /// letters.
-fn check_id(text: &str) -> Result<String> {
+pub fn check_id(text: &str) -> Result<String> {
     let is_valid =
         (1..=64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric());
     let invalid = || Error::invalid(format!("{:?} is not an id", readable(text)));

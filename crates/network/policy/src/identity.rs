@@ -9,6 +9,7 @@ pub(crate) const STACK: &str = "com.docker.stack.namespace";
 const SERVICE: &str = "com.docker.swarm.service.name";
 const PROJECT: &str = "com.docker.compose.project";
 const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+const HOST: &str = "host:";
 /// So that an identity fits into a packet of gossip.
 const MAX_LABELS: usize = 48;
 
@@ -36,6 +37,19 @@ pub(crate) fn stack(labels: &BTreeMap<String, String>) -> &str {
         .get(STACK)
         .or(labels.get(PROJECT))
         .map_or("", String::as_str)
+}
+
+/// Returns what stands for a container's name in the identity of a host. No container's name has a colon.
+pub fn host_endpoint(host: &str) -> String {
+    format!("{HOST}{host}")
+}
+
+/// Returns the words by which a rule names a container or a host.
+pub fn name_container(container: &str) -> String {
+    match container.strip_prefix(HOST) {
+        Some(host) => format!("host {host}"),
+        None => format!("container {container}"),
+    }
 }
 
 /// Describes a container by its name and labels.

@@ -8,14 +8,13 @@ use packet_types::Ports;
 use peers::Identity;
 
 use crate::domain::{looks_like_domain, parse_domain};
-use crate::identity::{id, is_selectable};
+use crate::identity::{host_endpoint, id, is_selectable};
 use crate::service_name::ServiceName;
 
 const MAX_RULES: usize = 4096;
 const PROTOCOLS: [(&str, u8); 3] = [("tcp", 6), ("udp", 17), ("sctp", 132)];
 pub(crate) const ICMP: u8 = 1;
-const WANT_WHO: &str =
-    "want service NAME, container NAME, label KEY=VALUE, a subnet, a DNS name, outside or any";
+const WANT_WHO: &str = "want service NAME, container NAME, host NAME, label KEY=VALUE, a subnet, a DNS name, outside or any";
 
 /// Rules for one direction. A connection is allowed if any of them allows it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -193,6 +192,7 @@ fn parse_who<'a>(words: &mut impl Iterator<Item = &'a str>, stack: &str) -> Resu
         "none" => Err("none has to be the whole value".into()),
         "service" => Ok(Who::Service(ServiceName::new(&name()?, stack))),
         "container" => name().map(Who::Container),
+        "host" => Ok(Who::Container(host_endpoint(&name()?))),
         "label" => match words.next().and_then(|label| label.split_once('=')) {
             Some((key, _)) if !is_selectable(key) => Err(format!(
                 "rules cannot ask for the label {key}: name the service"

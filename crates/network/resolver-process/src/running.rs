@@ -8,9 +8,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use cnm::resolvers::{Ports, Resolver as Settings, Served};
 use dns::{Caches, NetworkView, Resolver, SharedZone, View, Zone};
+use netstate::OwnedTable;
 
 use crate::gates::Gates;
-use crate::sockets::{Dialer, Inherited};
+use crate::sockets::{Dialer, Inherited, redirect};
 use crate::update::Parts;
 
 #[derive(Default)]
@@ -25,6 +26,8 @@ pub struct Running {
 }
 
 struct Sandbox {
+    /// It ends before the resolver does.
+    _redirect: Option<OwnedTable>,
     resolver: Resolver,
     ports: Ports,
     settings: Arc<Settings>,
@@ -138,9 +141,16 @@ impl Running {
                     tcp: tcp.local_addr()?.port(),
                 };
                 let view = Arc::new(ArcSwap::new(view));
-                let dialer = Arc::new(Dialer(settings.netns.clone()));
+                let dialer = Arc::new(Dialer {
+                    netns: settings.netns.clone(),
+                    is_before_docker: settings.is_before_docker,
+                });
                 let resolver = Resolver::serve(udp, tcp, view.clone(), dialer)?;
                 Sandbox {
+                    _redirect: settings
+                        .is_before_docker
+                        .then(|| redirect(&settings.netns, ports))
+                        .transpose()?,
                     resolver,
                     ports,
                     settings,
@@ -178,6 +188,7 @@ impl Running {
             upstreams: settings.upstreams.clone(),
             cache: cache.unwrap_or_default(),
             ndots_set: settings.ndots_set,
+            is_before_docker: settings.is_before_docker,
             gate: self.gates.get(container),
         }
     }

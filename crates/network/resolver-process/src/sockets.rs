@@ -8,9 +8,13 @@ use std::path::{Path, PathBuf};
 
 use cnm::resolvers::{Ports, RESOLVER};
 use dns::{Dial, Upstream};
-use netstate::{netns_cookie, run_in_netns};
+use netstate::nft::Unsupported;
+use netstate::{Ns, OwnedTable, netns_cookie, run_in_netns};
 use rustix::net::netdevice::name_to_index;
 use socket2::{Domain, Socket, Type};
+
+/// The firewall mark of the queries that are passed on to Docker's resolver.
+const FOR_DOCKER: u32 = 0x646e_7300;
 
 /// The sockets of the process that this one replaces, by the cookie of their namespace.
 #[derive(Debug, Default)]
@@ -55,20 +59,45 @@ impl Inherited {
     }
 }
 
+/// Takes the queries of a sandbox away from Docker's resolver, for as long as this process keeps the result.
+pub fn redirect(netns: &Path, ports: Ports) -> io::Result<OwnedTable> {
+    // A successor has a table of its own. The daemon would take one whose name begins with "pontoon" for a leftover.
+    let name = format!("dns-of-pontoon-{}", std::process::id());
+    let add = |payload_writes| {
+        let unsupported = Unsupported {
+            payload_writes,
+            ..Unsupported::default()
+        };
+        OwnedTable::add(&cnm::redirect_rows(
+            ports,
+            &Ns::Host,
+            name.clone(),
+            Some(FOR_DOCKER),
+            unsupported,
+        ))
+    };
+    run_in_netns(netns, || add(false).or_else(|_| add(true))).map_err(io::Error::other)?
+}
+
 /// Connects to name servers from this sandbox's namespace, or from the host's.
-pub struct Dialer(pub PathBuf);
+pub struct Dialer {
+    pub netns: PathBuf,
+    pub is_before_docker: bool,
+}
 
 impl Dialer {
-    fn open<T: Send>(
-        &self,
-        upstream: Upstream,
-        open: fn(SocketAddr) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let open = || open(scoped_address(upstream)?);
+    fn open<T: From<Socket> + Send>(&self, upstream: Upstream, kind: Type) -> io::Result<T> {
+        let open = || {
+            dns::connect(
+                scoped_address(upstream)?,
+                kind,
+                self.is_before_docker.then_some(FOR_DOCKER),
+            )
+        };
         if upstream.from_host {
             return open();
         }
-        run_in_netns(&self.0, open).map_err(io::Error::other)?
+        run_in_netns(&self.netns, open).map_err(io::Error::other)?
     }
 }
 
@@ -87,9 +116,9 @@ fn scoped_address(upstream: Upstream) -> io::Result<SocketAddr> {
 
 impl Dial for Dialer {
     fn udp(&self, upstream: Upstream) -> io::Result<UdpSocket> {
-        self.open(upstream, dns::open_udp)
+        self.open(upstream, Type::DGRAM)
     }
     fn tcp(&self, upstream: Upstream) -> io::Result<TcpStream> {
-        self.open(upstream, dns::open_tcp)
+        self.open(upstream, Type::STREAM)
     }
 }

@@ -87,6 +87,7 @@ fn installation(settings: Result<Settings>) -> Installation {
         dockers_root: dockers_root(),
         kernel_mark: KERNEL_MARK,
         is_daemon_running: is_daemon_running(KERNEL_MARK),
+        is_beside_docker: install::host::beside_docker::is_installed(),
         is_dockerd_running: check_dockerd().is_err(),
         confinement_warnings: confinement_warnings().collect(),
     }

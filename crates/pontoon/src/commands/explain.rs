@@ -4,18 +4,12 @@ use anyhow::Result;
 use clap::{Arg, ArgMatches, Command};
 use engine_types::pontoon::{Explanation, StepState};
 
-use super::clear;
 use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
 use super::table::Table;
 
 pub fn command() -> Command {
     let arg = |name: &'static str, help: &'static str| Arg::new(name).required(true).help(help);
-    Command::new("network")
-        .about("Network commands that docker network does not have")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(
-            Command::new("explain")
+    Command::new("explain")
                 .about("Diagnose connectivity between two containers")
                 .long_about(
                     "Diagnose connectivity between two containers.\n\n\
@@ -30,18 +24,12 @@ pub fn command() -> Command {
                 ))
                 .arg(Arg::new("port").help("Try this port instead of a ping: 80, 80/tcp or 53/udp"))
                 .arg(host_arg())
-                .arg(format_arg()),
-        )
-        .subcommand(clear::command())
+                .arg(Arg::new("node").long("node").value_name("HOST").help("Host of the swarm or mesh that has the first container [default: this one]"))
+                .arg(format_arg())
 }
 
 /// Returns whether no problem was found.
 pub fn run(matches: &ArgMatches) -> Result<bool> {
-    let matches = match matches.subcommand() {
-        Some(("explain", matches)) => matches,
-        Some(("clear", matches)) => return clear::run(matches).map(|()| true),
-        _ => return Ok(true),
-    };
     let arg = |name| {
         matches
             .get_one::<String>(name)
@@ -49,8 +37,10 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
             .unwrap_or_default()
     };
     let mut path = format!("/pontoon/explain?from={}&to={}", arg("from"), arg("to"));
-    if matches.contains_id("port") {
-        path += &format!("&port={}", arg("port"));
+    for name in ["port", "node"] {
+        if matches.contains_id(name) {
+            path += &format!("&{name}={}", arg(name));
+        }
     }
     let body = request(matches, "GET", &path)?;
     let explanation: Explanation = serde_json::from_slice(&body)?;

@@ -1,17 +1,26 @@
-//! `pontoon mesh`: lists the hosts of the mesh that the running daemon is in, and removes hosts that are gone.
+//! `pontoon mesh`: makes a mesh of hosts that run Docker, and lists and removes the hosts of any mesh.
 
-use anyhow::Result;
-use clap::{Arg, ArgMatches, Command};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use engine_types::pontoon::{MeshHost, MeshHostState};
+use install::nodes::{MeshAdd, interruptible, leave_mesh};
 
 use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::node::{access, hosts_arg, ssh_args, strings, timeout_arg};
 use super::table::Table;
+use crate::daemon::without_engine;
 
 pub fn command() -> Command {
     Command::new("mesh")
-        .about("Show and remove the hosts of a mesh (see `pontoon daemon --mesh`)")
+        .about("Connect hosts that run Docker, and list and remove the hosts of a mesh")
         .subcommand_required(true)
         .arg_required_else_help(true)
+        .subcommand(add_command())
+        .subcommand(leave_command())
+        .subcommand(without_engine::command())
         .subcommand(
             Command::new("ls")
                 .about("List the hosts, and how this one reaches them")
@@ -36,8 +45,68 @@ pub fn command() -> Command {
         )
 }
 
+fn add_command() -> Command {
+    Command::new("add")
+        .about("Make a mesh of hosts that run Docker 28 or later, over ssh")
+        .long_about(
+            "Make a mesh of hosts that run Docker 28 or later, over ssh.\n\n\
+             Installs this program as the service pontoon-mesh, and waits until the hosts reach each other. It restarts neither \
+             dockerd nor a container. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
+             To add a host to a mesh, name one of its hosts too. Those that have the service already are upgraded to this program.",
+        )
+        .arg(hosts_arg().required(true).help("Hosts, as ssh names them; localhost for this one"))
+        .arg(Arg::new("via").long("via").value_name("ADDRESS").action(ArgAction::Append).help("Name or address at which the others reach a host of the mesh [default: the addresses that ssh uses]"))
+        .arg(Arg::new("password-file").long("password-file").value_name("FILE").value_parser(value_parser!(PathBuf)).help("File with the password of a mesh that exists [default: that of a named host, or a new one]"))
+        .args(ssh_args())
+        .arg(timeout_arg())
+}
+
+fn leave_command() -> Command {
+    Command::new("leave")
+        .about("Remove all that pontoon mesh add has put on hosts")
+        .arg(
+            hosts_arg()
+                .default_value("localhost")
+                .help("Hosts, as ssh names them"),
+        )
+        .arg(
+            Arg::new("force")
+                .long("force")
+                .action(ArgAction::SetTrue)
+                .help("Disconnect the containers that are on the mesh's networks"),
+        )
+        .args(ssh_args())
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn add(matches: &ArgMatches) -> Result<()> {
+    let read = |file: &PathBuf| {
+        std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
+    };
+    let add = MeshAdd {
+        hosts: strings(matches, "hosts"),
+        via: strings(matches, "via"),
+        password: matches.get_one("password-file").map(read).transpose()?,
+        timeout: Duration::from_secs(matches.get_one("timeout").copied().unwrap_or_default()),
+    };
+    interruptible(add.run(&access(matches)?)).await
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn leave(matches: &ArgMatches) -> Result<()> {
+    interruptible(leave_mesh(
+        &strings(matches, "hosts"),
+        matches.get_flag("force"),
+        &access(matches)?,
+    ))
+    .await
+}
+
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
+        Some(("add", matches)) => add(matches)?,
+        Some(("leave", matches)) => leave(matches)?,
+        Some(("serve", matches)) => without_engine::run(matches)?,
         Some(("ls", matches)) => {
             let body = request(matches, "GET", "/pontoon/mesh")?;
             let hosts: Vec<MeshHost> = serde_json::from_slice(&body)?;

@@ -14,6 +14,7 @@ pub mod install;
 pub mod lab;
 pub mod mesh;
 pub mod migrate;
+pub mod network;
 pub mod node;
 mod node_ls;
 pub mod plugin;

@@ -14,10 +14,7 @@ use super::node_ls;
 use super::swarm::seconds;
 
 pub fn command() -> Command {
-    let hosts = Arg::new("hosts")
-        .value_name("[USER@]HOST")
-        .num_args(1..)
-        .value_parser(destination);
+    let hosts = hosts_arg();
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
     let add = Command::new("add")
         .about("Install Pontoon on servers over ssh, and join them to the swarm")
@@ -46,19 +43,26 @@ pub fn command() -> Command {
              come back. Containers keep running. A node with a .deb or .rpm gets the new package, which needs --from.",
         )
         .arg(hosts.help("Nodes, as ssh names them [default: all, as node add has reached them, or else at their addresses in the swarm]"));
+    let manager = host_arg().help("Manager to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon]");
     Command::new("node")
         .about("Add and upgrade the nodes of a swarm over ssh, and list their paths")
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommand(add.args(shared_args()))
+        .subcommand(add.arg(&manager).args(ssh_args()).arg(timeout_arg()))
         .subcommand(node_ls::command())
-        .subcommand(upgrade.args(shared_args()))
+        .subcommand(upgrade.arg(manager).args(ssh_args()).arg(timeout_arg()))
         .subcommand(Command::new("agent").hide(true))
 }
 
-fn shared_args() -> [Arg; 4] {
+pub(super) fn hosts_arg() -> Arg {
+    Arg::new("hosts")
+        .value_name("[USER@]HOST")
+        .num_args(1..)
+        .value_parser(destination)
+}
+
+pub(super) fn ssh_args() -> [Arg; 2] {
     [
-        host_arg().help("Manager to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon]"),
         Arg::new("from")
             .long("from")
             .value_name("DIR")
@@ -70,13 +74,34 @@ fn shared_args() -> [Arg; 4] {
             .value_name("KEY=VALUE")
             .action(ArgAction::Append)
             .help("Option for ssh, such as User=admin or IdentityFile=key"),
-        Arg::new("timeout")
-            .long("timeout")
-            .value_name("DURATION")
-            .default_value("60s")
-            .value_parser(seconds)
-            .help("How long to wait until a node works"),
     ]
+}
+
+pub(super) fn timeout_arg() -> Arg {
+    Arg::new("timeout")
+        .long("timeout")
+        .value_name("DURATION")
+        .default_value("60s")
+        .value_parser(seconds)
+        .help("How long to wait until a node works")
+}
+
+pub(super) fn strings(matches: &ArgMatches, name: &str) -> Vec<String> {
+    matches
+        .get_many(name)
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect()
+}
+
+pub(super) fn access(matches: &ArgMatches) -> Result<Access> {
+    let options = strings(matches, "ssh-option").into_iter();
+    Ok(Access {
+        ssh_arguments: options.flat_map(|option| ["-o".into(), option]).collect(),
+        release: Release::new(matches.get_one("from").cloned())?,
+        password: Default::default(),
+    })
 }
 
 fn destination(text: &str) -> Result<String, &'static str> {
@@ -94,17 +119,8 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     let Some((name @ ("add" | "upgrade"), m)) = matches.subcommand() else {
         return install::agent::serve(crate::manual::files(command_line)?).await;
     };
-    let strings = |name| m.get_many::<String>(name).into_iter().flatten();
-    let from = m.get_one::<PathBuf>("from").cloned();
-
-    let access = Access {
-        ssh_arguments: strings("ssh-option")
-            .flat_map(|option| ["-o".into(), option.clone()])
-            .collect(),
-        release: Release::new(from)?,
-        password: Default::default(),
-    };
-    let hosts = Vec::from_iter(strings("hosts").cloned());
+    let access = access(m)?;
+    let hosts = strings(m, "hosts");
     let manager = client::host(m);
     let timeout = Duration::from_secs(m.get_one("timeout").copied().unwrap_or_default());
     if name == "upgrade" {

@@ -72,7 +72,9 @@ async fn serve(setup: Setup) -> Result<()> {
     let kernel = setup.start_kernel().await?;
     // Whoever has stopped the daemon may want to change the kernel by hand.
     kernel.pause_healing(FOR_EVER).await?;
-    super::flannel::follow(&setup.exec_root, &config.firewall, &kernel).await?;
+    if !setup.is_beside_docker {
+        super::flannel::follow(&setup.exec_root, &config.firewall, &kernel).await?;
+    }
     let plugins = Arc::new(plugin_client::Plugins::new(setup.plugin_dirs.clone()));
     let (events, _) = mpsc::unbounded_channel();
     let networks =

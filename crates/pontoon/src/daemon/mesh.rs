@@ -1,6 +1,8 @@
 //! Starts this host's part in a mesh, if the settings name one.
 
 use anyhow::{Context as _, Result};
+use async_trait::async_trait;
+use engine_types::pontoon::Explanation;
 use mesh::Mesh;
 use netstate::NetState;
 
@@ -37,7 +39,26 @@ pub async fn start(
         excluded_interfaces: settings.tunnel_excluded_interfaces.clone(),
         tunnel: tunnel::supervise(socket, arguments),
         stand_in: stand_in.clone(),
+        is_open: settings.manager_access,
     };
     let mesh = Mesh::start(config, networks.clone(), kernel).await;
     mesh.context("cannot start the mesh").map(Some)
+}
+
+pub struct OwnContainers(pub engine::Engine);
+
+#[async_trait]
+impl mesh::Containers for OwnContainers {
+    async fn explain(
+        &self,
+        from: &str,
+        to: &str,
+        port: Option<&str>,
+    ) -> engine_types::Result<Explanation> {
+        self.0.explain(from, to, port).await
+    }
+
+    fn policy_inventory(&self) -> mesh::Inventory {
+        self.0.policy_inventory()
+    }
 }

@@ -41,6 +41,7 @@ mod network_setup;
 mod reload;
 mod signals;
 mod subnet_lease;
+pub mod without_engine;
 
 use self::api_servers::ApiServers;
 pub use self::engine_config::engine_config;
@@ -192,6 +193,9 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
     let engine = engine.context("cannot restore the containers")?;
     stand_in.start_following(networks.clone());
+    if let Some(joined) = &mesh {
+        joined.set_containers(Arc::new(mesh::OwnContainers(engine.clone())));
+    }
     let builder = builder::Builder::start(&engine);
     let swarm_labels = Arc::new(ArcSwap::from_pointee(settings.labels.clone()));
     let (manager_connections, managers) = engine_api::ManagerListener::new();
@@ -208,6 +212,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     if mesh.is_none() && cluster_store.is_none() && !cluster.has_membership() {
         stand_in.relieve().await;
     }
+    boxed::spawn(networks.clone().keep_host_exposed());
     if let Some(settings) = &settings.discovery {
         discovery::start(settings.clone(), cluster.clone())?;
     }

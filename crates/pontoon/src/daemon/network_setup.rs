@@ -19,6 +19,8 @@ pub struct Setup {
     pub exec_root: PathBuf,
     pub plugin_dirs: Vec<PathBuf>,
     pub is_in_mesh: bool,
+    /// Docker has the bridges, and decides what the host forwards.
+    pub is_beside_docker: bool,
     /// Where to attach the programs that balance connections of containers to services.
     balanced_cgroup: Option<PathBuf>,
     firewall_accept: bool,
@@ -35,6 +37,7 @@ impl Setup {
             exec_root: settings.exec_root.clone(),
             plugin_dirs: settings.plugin_dirs.clone(),
             is_in_mesh: settings.mesh.is_some(),
+            is_beside_docker: false,
             balanced_cgroup,
             firewall_accept: settings.firewall_accept,
             userland_proxy: settings.userland_proxy,
@@ -75,6 +78,9 @@ impl Setup {
         };
         let kernel = NetState::start(config).await;
         let kernel = kernel.context("cannot manage the kernel's network state")?;
+        if self.is_beside_docker {
+            return Ok(kernel);
+        }
         let firewall = &self.networks.firewall;
         let restrictions = drivers::forwarding_restrictions(firewall, drivers::Engine::Pontoon);
         let restricted = kernel.restrict_forwarding(restrictions).await;

@@ -43,6 +43,8 @@ pub const OPTIONS: &[[&str; 4]] = &[
      "The rules and `NODE/VOLUME` names of its request, which the swarm's endpoint shows in their place."],
     ["pontoon.requested-driver", "label of a network, set by Pontoon", "none; `bridge` or empty",
      "The driver that a client of the swarm's endpoint has asked for."],
+    ["pontoon.mesh.on-demand", "label of a mesh's network, set by Pontoon", "none; `true`",
+        "The network was [created through Docker](beside-docker.md#let-compose-create-the-network), so only the hosts that ask for it have it."],
     ["pontoon.relay", "label of a node", "`true` for managers and nodes that are not behind NAT; `false`",
      "Whether the node [relays other nodes' packets](anywhere.md#paths). Behind NAT, `true` needs forwarded ports."],
     ["pontoon.public-addr", "label of a manager", "none; an IP address",

@@ -105,3 +105,20 @@ pub fn unclaimed_datagrams(host: &Host, container: &str) -> String {
         "docker exec {container} sh -c '{counter}' | tail -1 | cut -d' ' -f3"
     ))
 }
+
+/// Makes images from the machine's nginx and Redis, with busybox, that start like the official ones.
+pub fn import_servers(host: &Host) {
+    for (name, program, arguments) in [
+        ("nginx", "nginx", r#""-g", "daemon off;""#),
+        ("redis", "redis-server", r#""--protected-mode", "no""#),
+    ] {
+        host.ok(&format!(
+            "set -e; mkdir {dir}/{name}; cd {dir}/{name}; mkdir -p bin etc run var/lib/nginx var/log/nginx; \
+             cp $(which {program} busybox) bin; ln -s busybox bin/nc; \
+             cp --parents $(ldd bin/{program} | grep -o '/[^ ]*') .; \
+             echo nobody:x:65534:65534::/: >etc/passwd; printf 'nobody:x:65534:\\nnogroup:x:65534:\\n' >etc/group; \
+             tar -c . | docker import -c 'CMD [\"{program}\", {arguments}]' - {name}:alpine",
+            dir = host.dir().display()
+        ));
+    }
+}

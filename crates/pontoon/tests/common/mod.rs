@@ -20,6 +20,7 @@ pub mod etcd;
 pub mod flannel;
 pub mod http_service;
 pub mod many_containers;
+pub mod markdown;
 pub mod mesh;
 pub mod mixed_swarm;
 pub mod plugin;

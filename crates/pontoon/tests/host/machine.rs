@@ -41,7 +41,7 @@ exec unshare --mount --pid --fork --uts --ipc --cgroup sh -ec '
   exec env -i container=lxc PATH=/usr/sbin:/usr/bin /lib/systemd/systemd' $1
 "#;
 
-/// Makes the archive `$1` with the script `$0`. apt's only source is a folder with what Pontoon installs, and docker.io.
+/// Makes the archive `$1` with the script `$0`. apt's only source is a folder with what Pontoon and the tests install.
 const BOOTSTRAP: &str = r#"
 exec 9>$1.lock
 flock 9
@@ -50,7 +50,7 @@ repo=$(mktemp -d)
 trap 'rm -r $repo' EXIT
 (cd $repo && apt-get download -qq runc conmon && mkdir partial)
 $0 $1.new.tar --include=systemd-sysv,openssh-server,sudo,rpm,ca-certificates,conmon,passwd,procps,runc \
-  --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install -qqdy -oDir::Cache::Archives=$repo tini buildah docker.io" \
+  --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install -qqdy -oDir::Cache::Archives=$repo tini buildah docker.io systemd-resolved ufw" \
   --customize-hook="cd $repo && for file in *%3a*; do mv \$file \$(echo \$file | tr % -); done && dpkg-scanpackages . >Packages" \
   --customize-hook="cp -r $repo \$1/repo && chmod 755 \$1/repo" \
   --customize-hook='rm -f $1/etc/apt/sources.list.d/* && echo "deb [trusted=yes] file:/repo ./" >$1/etc/apt/sources.list'
@@ -97,7 +97,7 @@ impl Machine {
             script.display(),
             host.cgroup()
         );
-        let process = Background::start_for(1200, host, &boot);
+        let process = Background::start_for(1200 + 60 * soak_minutes(), host, &boot);
         let read_pid = || std::fs::read_to_string(root.with_extension("pid")).unwrap_or_default();
         wait_until(60, "systemd starts", || read_pid().ends_with('\n'));
         let machine = Self {
@@ -133,8 +133,7 @@ impl Machine {
             "{line}\n{}{}{}",
             output.stderr,
             output.stdout,
-            self.sh("journalctl -n 30 -u pontoon -u pontoon.socket")
-                .stdout
+            self.sh("journalctl -n 30 -u 'pontoon*'").stdout
         );
         output.stdout.trim_end().to_owned()
     }
@@ -178,9 +177,13 @@ pub fn run_patiently(host: &Host, command: &[&str]) -> lab::Output {
     }
 }
 
+pub fn soak_minutes() -> u32 {
+    std::env::var("MINUTES").map_or(60, |minutes| minutes.parse().unwrap())
+}
+
 /// The archive is kept for later runs.
 fn bare_system() -> PathBuf {
-    let archive = Path::new(env!("CARGO_TARGET_TMPDIR")).join("server-with-packages.tar");
+    let archive = Path::new(env!("CARGO_TARGET_TMPDIR")).join("server-with-repository.tar");
     let mut command = Command::new("timeout");
     command.args([
         "480",

@@ -17,6 +17,18 @@ use tokio::net::{TcpStream, UnixStream};
 
 const NO_ANSWER: &str = "no answer from the daemon";
 
+/// The daemon's message about an object that it does not have.
+#[derive(Debug)]
+pub struct NotFound(String);
+
+impl std::fmt::Display for NotFound {
+    fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for NotFound {}
+
 /// Returns the address of this host's daemon. Beside Docker, Pontoon has a socket of its own.
 pub fn local_daemon() -> String {
     if std::path::Path::new("/run/pontoon.sock").exists() {
@@ -119,6 +131,7 @@ async fn exchange(
         Some("page not found") => {
             bail!("the daemon has no {path}: it is not a pontoon daemon, or an older one")
         }
+        Some(message) if head.status == 404 => Err(NotFound(message.into()).into()),
         Some(message) => bail!("{message}"),
         None => bail!("the daemon answered with status {}", head.status.as_u16()),
     }

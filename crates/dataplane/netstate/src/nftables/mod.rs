@@ -12,6 +12,7 @@ mod expressions;
 mod fields;
 pub mod inspection;
 pub mod messages;
+pub mod owned;
 pub mod plan;
 pub mod probe;
 pub mod read;

@@ -223,6 +223,7 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
         interfaces: record.interfaces.clone(),
         labels: record.own_labels(),
         takes_ipv6_clients: false,
+        role: cnm::model::Role::Own,
         // The controller knows them.
         service_labels: BTreeMap::new(),
     })

@@ -9,13 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::Controller;
 use super::control_plane::add_shared;
 use super::gateway_bridge::{ensure_gateway_bridge, ensure_gateway_bridge_has_ipv6};
+use super::host_networks::check_exposable;
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
 use crate::control_plane::ControlPlane;
 use crate::driver::Gateway;
 use crate::endpoint_settings::{fail_if_any, faults, static_addresses, with_addresses};
 use crate::locks::NetworkHold;
-use crate::model::{GATEWAY_BRIDGE, Network, Sandbox, Scope, is_predefined};
+use crate::model::{GATEWAY_BRIDGE, HOST_SANDBOX, Network, Sandbox, Scope, is_predefined};
 use crate::network::inspect;
 use crate::plugin;
 use crate::sandbox::announce::announce_endpoint;
@@ -214,11 +215,15 @@ async fn join(
     attached: bool,
 ) -> Result<()> {
     let gateway = context.state().gateway(network);
-    if gateway == Gateway::GatewayBridge {
+    let is_own = context.state().sandbox(container)?.spec.role.is_own();
+    if gateway == Gateway::GatewayBridge && is_own {
         ensure_gateway_bridge(context).await?;
         if network.ingress && network.enable_ipv6 {
             ensure_gateway_bridge_has_ipv6(context).await?;
         }
+    }
+    if container == HOST_SANDBOX {
+        check_exposable(context, network)?;
     }
     let mut networks = vec![network.id.clone()];
     let bridge = context

@@ -105,6 +105,11 @@ impl Controller {
 
 #[async_trait]
 impl Networks for Controller {
+    fn is_dockers(&self, container: &str) -> bool {
+        find_sandbox(&self.0.state(), container)
+            .is_some_and(|sandbox| sandbox.spec.role.is_borrowed())
+    }
+
     fn sandbox(&self, container: &str) -> Option<explain::Sandbox> {
         let state = self.0.state();
         let sandbox = find_sandbox(&state, container)?;

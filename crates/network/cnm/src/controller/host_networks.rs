@@ -6,10 +6,12 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
+use engine_types::Error;
 use ipnet::IpNet;
 
 use super::Controller;
-use crate::model::GATEWAY_BRIDGE;
+use crate::context::Context;
+use crate::model::{GATEWAY_BRIDGE, HOST_SANDBOX, Network};
 use crate::network::host_subnets::parse_route;
 
 /// A router may have a million routes.
@@ -25,14 +27,16 @@ impl Controller {
     /// only `docker_gwbridge` and those in the overlay networks' usual pool count: the others come and
     /// go too often to be reported.
     pub fn host_networks(&self) -> Vec<IpNet> {
-        let file = File::open("/proc/thread-self/net/route").into_iter();
-        let lines = file.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
-        let mut routes: BTreeSet<_> = lines
-            .take(MAX_ROUTES)
-            .filter_map(|line| parse_route(&line))
-            .filter(|route| PREFIX_LENGTHS.contains(&route.prefix_len()))
-            .collect();
+        let mut routes = host_routes();
         let state = self.0.state();
+        let exposed = state
+            .sandboxes
+            .get(HOST_SANDBOX)
+            .into_iter()
+            .flat_map(|host| state.own_networks(host));
+        for pool in exposed.flat_map(|network| &network.pools) {
+            routes.remove(&pool.subnet);
+        }
         let bridges = state
             .all_networks()
             .filter(|n| n.driver == "bridge" && n.name != GATEWAY_BRIDGE);
@@ -59,6 +63,43 @@ impl Controller {
         }
         warnings
     }
+}
+
+fn host_routes() -> BTreeSet<IpNet> {
+    let file = File::open("/proc/thread-self/net/route").into_iter();
+    let lines = file.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
+    lines
+        .take(MAX_ROUTES)
+        .filter_map(|line| parse_route(&line))
+        .filter(|route| PREFIX_LENGTHS.contains(&route.prefix_len()))
+        .collect()
+}
+
+/// Fails unless the host can have an address on the network without losing the way to other machines.
+pub(super) fn check_exposable(context: &Context, network: &Network) -> engine_types::Result<()> {
+    let name = &network.name;
+    if network.driver != "overlay" {
+        return Err(Error::invalid(format!(
+            "network {name} is no overlay network"
+        )));
+    }
+    let mut used = host_routes();
+    let state = context.state();
+    used.extend(
+        state
+            .nodes
+            .iter()
+            .chain(&state.host.vtep)
+            .map(|node| IpNet::from(*node)),
+    );
+    for subnet in network.pools.iter().map(|pool| pool.subnet) {
+        if let Some(other) = used.iter().find(|other| ipam::overlap(other, &subnet)) {
+            return Err(Error::conflict(format!(
+                "subnet {subnet} of network {name} overlaps {other}, which this host reaches in another way: use a network with another --subnet"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Warns if a network's subnet overlaps one of a host's `own`. `pontoon doctor` knows the warning by

@@ -11,7 +11,7 @@ use super::tunnels::has_bridge_netfilter;
 use crate::config::Config;
 use crate::driver::Host;
 use crate::host_name::host_name;
-use crate::model::{Network, Sandbox};
+use crate::model::{Network, Role, Sandbox};
 use crate::ports::Ports;
 use crate::state::{Drivers, IngressPorts, Networks, State};
 use crate::store::{
@@ -200,6 +200,12 @@ fn load_remote(state: &mut State, store: &Records) -> Result<()> {
 /// knows the sandbox, it is kept until the plugin has been told.
 fn is_lost(state: &State, sandbox: &Sandbox, kernel: &dyn KernelNetwork) -> bool {
     let exists = |ns| kernel.netns_path(&ns).exists();
+    if sandbox.spec.role == Role::Host {
+        return !state
+            .own_networks(sandbox)
+            .filter_map(|network| state.filtered_ns(network))
+            .any(exists);
+    }
     let has_plugin =
         |network: &Network| state.has_driver_plugin(network) || network.has_ipam_plugin();
     let networks = sandbox.endpoints.iter().map(|e| state.network(&e.network));

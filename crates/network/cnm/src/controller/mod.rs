@@ -1,12 +1,14 @@
 //! The public handle. It combines the operations in `network`, `sandbox`, `service` and `plugin`.
 
 mod attach;
+mod borrowed;
 mod connect;
 mod control_plane;
 mod create_network;
 mod diagnosis;
 mod drift;
 mod encryption;
+mod expose;
 mod flow_names;
 mod gateway_bridge;
 mod host_networks;
@@ -31,8 +33,10 @@ mod transition;
 mod tunnels;
 
 pub use attach::AttachRequest;
+pub use borrowed::Description;
 pub use connect::ConnectRequest;
 pub use drift::{drift, hold_healing};
+pub use expose::Exposure;
 pub use host_networks::overlap_warning;
 pub use metrics::{Interface, Metrics};
 pub use netstate::Traffic;

@@ -100,7 +100,7 @@ impl Controller {
         for sandbox in self.0.state().sandboxes.values() {
             let Some(ns) = sandbox.ns() else { continue };
             for endpoint in &sandbox.endpoints {
-                namespaces.insert(endpoint.id.clone(), self.0.kernel.netns_path(&ns));
+                namespaces.insert(endpoint.id.clone(), self.0.lasting_netns_path(&ns));
             }
         }
         namespaces

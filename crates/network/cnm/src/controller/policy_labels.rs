@@ -6,12 +6,13 @@ use peers::Protection;
 use policy::{Inventory, Labels, ListedNetwork, Policy, Subject};
 
 use super::Controller;
-use crate::model::Mode;
+use crate::model::{HOST_SANDBOX, Known, Mode, Role};
 
 impl Controller {
     /// Returns the running containers with their networks and peers. `image_keys` has the keys of
     /// the images' labels, by the id of the container.
     pub fn policy_inventory(&self, mut image_keys: BTreeMap<String, Vec<String>>) -> Inventory {
+        image_keys.insert(HOST_SANDBOX.into(), Vec::new());
         let state = self.0.state();
         let mut inventory = Inventory::default();
         for sandbox in state.sandboxes.values() {
@@ -25,6 +26,15 @@ impl Controller {
                 continue;
             };
             let mut subject = Subject::new(spec.name(), spec.all_labels(), image_keys);
+            if let Role::Borrowed {
+                known: Known::All { subnets, .. },
+                ..
+            } = &spec.role
+                && spec.has_policy()
+                && !subnets.is_empty()
+            {
+                subject.warnings.push("on Docker's own networks, only rules about subnets or any let its neighbours in".into());
+            }
             for network in state.own_networks(sandbox) {
                 subject.networks.push(network.id.clone());
                 inventory

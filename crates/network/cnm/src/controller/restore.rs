@@ -7,7 +7,7 @@ use super::encryption::update_encrypted_tunnel;
 use super::peers::apply_peers;
 use crate::context::Context;
 use crate::desired::{peer_rows, sandbox_rows};
-use crate::model::Sandbox;
+use crate::model::{Role, Sandbox};
 use crate::plugin;
 use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::ports::{reserve_again, update_port_relay};
@@ -26,7 +26,11 @@ impl Controller {
         plugin::replay_requests(context);
         plugin::remove_unfinished(context);
         let sandboxes: Vec<Sandbox> = context.state().sandboxes.values().cloned().collect();
-        let is_alive = |s: &Sandbox| s.is_ingress() || alive.contains(s.spec.container_id.as_str());
+        let is_alive = |s: &Sandbox| {
+            s.is_ingress()
+                || matches!(s.spec.role, Role::Anchor | Role::Host)
+                || alive.contains(s.spec.container_id.as_str())
+        };
         let (living, dead): (Vec<_>, Vec<_>) = sandboxes.into_iter().partition(is_alive);
         declare_rows(context, &living).await;
         for sandbox in dead {

@@ -11,7 +11,7 @@ use super::peer_exchange::announce_endpoints;
 use super::policy_filter::{hold_maps, keep_filters};
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
-use crate::model::{Endpoint, Mode, Network, Sandbox, SandboxSpec};
+use crate::model::{Endpoint, Mode, Network, Role, Sandbox, SandboxSpec};
 use crate::sandbox::files::write_files;
 use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::resolver::{tell_resolvers, update_resolver};
@@ -60,6 +60,10 @@ impl Controller {
                 &spec.all_labels(),
                 spec.mode == Mode::Private && spec.interfaces.is_empty(),
             )?;
+            if let (Role::Borrowed { netns, .. }, Some(ns)) = (&sandbox.spec.role, sandbox.ns()) {
+                netstate::borrow_netns(netns, &context.kernel.netns_path(&ns))
+                    .map_err(Error::system)?;
+            }
             Ok(Some(sandbox))
         })
         .await?;

@@ -16,7 +16,7 @@ use super::Controller;
 use super::flow_names::name_flows;
 use super::policy_filter::{collect, complete_filters};
 use crate::context::Context;
-use crate::model::Sandbox;
+use crate::model::{Role, Sandbox};
 use crate::sandbox::resolver::tell_resolvers;
 use crate::state::{State, party, policy_of};
 use crate::watching::now;
@@ -158,11 +158,12 @@ fn endpoint(state: &State, sandbox: &Sandbox) -> Option<Endpoint> {
         .iter()
         .map(|network| policy_of(state, sandbox, network).protection())
         .max();
-    let policy = match protection.filter(|_| !sandbox.is_ingress())? {
-        Protection::None => "",
-        Protection::Audit => "audit",
-        Protection::Enforce => "enforce",
-    };
+    let policy =
+        match protection.filter(|_| !sandbox.is_ingress() && sandbox.spec.role != Role::Anchor)? {
+            Protection::None => "",
+            Protection::Audit => "audit",
+            Protection::Enforce => "enforce",
+        };
     let identity = state.identity(sandbox);
     Some(Endpoint {
         party: party(&identity),

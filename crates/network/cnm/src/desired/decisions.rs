@@ -126,7 +126,7 @@ impl Connection<'_> {
         }
         let who = match peer.identity {
             Some(identity) if identity.service.is_empty() => {
-                format!("container {}", identity.container)
+                policy::name_container(&identity.container)
             }
             Some(identity) => policy::name_service(identity, &owner.stack),
             None => {

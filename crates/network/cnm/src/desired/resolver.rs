@@ -18,15 +18,29 @@ const DSTNAT_PRIORITY: i32 = -100;
 /// The ports of each packet are replaced on its way to loopback. This needs no connection tracking, neither for queries nor for
 /// the container's other packets. Where the kernel forbids that, the rules use NAT, as Docker's do.
 pub(super) fn resolver_rows(ports: Ports, ns: &Ns, unsupported: Unsupported) -> Vec<Row> {
+    redirect_rows(ports, ns, "pontoon-dns".into(), None, unsupported)
+}
+
+/// The same for a table of this name. Queries with the mark `for_docker` go on to Docker's resolver, whose rules come later.
+pub fn redirect_rows(
+    ports: Ports,
+    ns: &Ns,
+    name: String,
+    for_docker: Option<u32>,
+    unsupported: Unsupported,
+) -> Vec<Row> {
     let (kind, priority) = if unsupported.payload_writes {
-        (BaseKind::Nat, DSTNAT_PRIORITY)
+        (
+            BaseKind::Nat,
+            DSTNAT_PRIORITY - i32::from(for_docker.is_some()),
+        )
     } else {
         (BaseKind::Filter, RAW_PRIORITY)
     };
     let table = Table {
         ns: ns.clone(),
         family: Family::Ip,
-        name: "pontoon-dns".into(),
+        name,
     };
     let chain = Chain {
         table: table.clone(),
@@ -42,6 +56,12 @@ pub(super) fn resolver_rows(ports: Ports, ns: &Ns, unsupported: Unsupported) -> 
     let is = |field, not, value| Statement::Match { field, not, value };
     let not_loopback = is(Field::OifName, true, Value::Ifname("lo".into()));
     let mut rules = vec![vec![not_loopback, Statement::Verdict(Verdict::Accept)]];
+    rules.extend(for_docker.map(|mark| {
+        vec![
+            is(Field::MetaMark, false, Value::Mark(mark)),
+            Statement::Verdict(Verdict::Accept),
+        ]
+    }));
     for (protocol, port) in [(UDP, ports.udp), (TCP, ports.tcp)] {
         if unsupported.payload_writes {
             rules.push(vec![

@@ -2,6 +2,7 @@ use netstate::{Ns, Route, Row};
 
 use super::Rows;
 use super::attached::attached_rows;
+use super::guards::guard_rows;
 use super::ingress::ingress_task_rows;
 use super::interface::interface_rows;
 use super::resolver::resolver_rows;
@@ -16,7 +17,8 @@ pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
     let Some(ns) = sandbox.ns() else {
         return owners;
     };
-    let mut own = vec![Row::Netns(ns.clone())];
+    let mut own = Vec::from_iter((ns != Ns::Host).then(|| Row::Netns(ns.clone())));
+    own.extend(guard_rows(state, sandbox, &ns));
     let sysctls = sandbox.spec.sysctls.iter();
     own.extend(sysctls.map(|(key, value)| Row::Sysctl {
         ns: ns.clone(),
@@ -24,7 +26,9 @@ pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
         value: value.clone(),
     }));
     let resolver = state.resolvers.get(&sandbox.spec.container_id);
-    if let Some(ports) = resolver.and_then(|resolver| resolver.ports) {
+    if let Some(ports) = resolver.and_then(|resolver| resolver.ports)
+        && !sandbox.spec.role.is_borrowed()
+    {
         own.extend(resolver_rows(ports, &ns, state.host.unsupported));
     }
     owners.insert(format!("sandbox/{}", sandbox.id), own);
@@ -89,6 +93,9 @@ fn endpoint_rows(
     if let (true, Some(tunnels)) = (state.host.socket_balancing, driver.hosts()) {
         rows.extend(tunnels.service_client_rows(network, ns));
     }
+    if *ns == Ns::Host {
+        rows.retain(|row| !reaches_beyond_link(row));
+    }
     rows.extend(interface_rows(endpoint, ns));
     for v6 in [false, true] {
         rows.extend(gateway_rows(
@@ -96,6 +103,20 @@ fn endpoint_rows(
         ));
     }
     Some(rows)
+}
+
+/// Whether a row for a container's namespace would change more of the host than its new link.
+fn reaches_beyond_link(row: &Row) -> bool {
+    match row {
+        Row::Route(Route {
+            ns: Ns::Host, dst, ..
+        }) => dst.addr().is_multicast(),
+        Row::Sysctl {
+            ns: Ns::Host, key, ..
+        } => key.contains("/default/"),
+        Row::ServiceClients { ns, .. } | Row::Unreachable { ns, .. } => *ns == Ns::Host,
+        _ => false,
+    }
 }
 
 /// The default route and published ports, if this endpoint is the sandbox's gateway for the family.

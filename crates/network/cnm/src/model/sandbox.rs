@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::attached::AttachedInterface;
 use super::endpoint::Endpoint;
 use super::port::{Mapping, Publish};
+use super::role::Role;
 
 /// Takes the place of a container id for this node's own sandbox in the routing mesh. `docker network inspect` shows this name.
 pub const INGRESS_SANDBOX: &str = "ingress-sbox";
@@ -59,6 +60,8 @@ pub struct SandboxSpec {
     /// For the ingress sandbox: whether the port relay leads IPv6 clients to it, if the ingress network has only IPv4.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_ipv6_clients: bool,
+    #[serde(default, skip_serializing_if = "Role::is_own")]
+    pub role: Role,
 }
 
 impl SandboxSpec {
@@ -115,8 +118,11 @@ impl Sandbox {
         self.spec.container_id == INGRESS_SANDBOX
     }
 
-    /// The namespace, if the sandbox has its own.
+    /// The namespace of its interfaces, if it can have any.
     pub fn ns(&self) -> Option<Ns> {
+        if self.spec.role == Role::Host {
+            return Some(Ns::Host);
+        }
         (self.spec.mode == Mode::Private).then(|| Ns::Named(format!("{:.12}", self.id)))
     }
 

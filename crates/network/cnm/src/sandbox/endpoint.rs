@@ -6,7 +6,7 @@ use netstate::Mac;
 
 use crate::endpoint_settings::static_addresses;
 use crate::model::{
-    Endpoint, GATEWAY_BRIDGE, GivenAddresses, Mode, Network, Sandbox, endpoint_mac,
+    Endpoint, GATEWAY_BRIDGE, GivenAddresses, Mode, Network, Role, Sandbox, endpoint_mac,
     interface_options,
 };
 use crate::state::{State, dns_names};
@@ -175,7 +175,12 @@ fn interface_name(
             ))),
         };
     }
-    let prefix = network.option(INTERFACE_PREFIX).unwrap_or("eth");
+    let prefix = match sandbox.spec.role {
+        Role::Own | Role::Anchor => network.option(INTERFACE_PREFIX).unwrap_or("eth"),
+        // Docker numbers its own interfaces without a look at ours.
+        Role::Borrowed { .. } => "mesh",
+        Role::Host => "overlay",
+    };
     let mut names = (0..).map(|i: u32| format!("{prefix}{i}"));
     names
         .find(|name| !is_used(name))

@@ -28,7 +28,7 @@ ff02::2\tip6-allrouters
 
 /// Writes both files of a container.
 pub(crate) fn write_files(context: &Context, sandbox: &Sandbox) -> Result<()> {
-    if sandbox.is_ingress() {
+    if sandbox.is_ingress() || !sandbox.spec.role.is_own() {
         return Ok(());
     }
     let (hosts, conf) = {

@@ -11,7 +11,7 @@ use policy::{Peer, Rules};
 
 use super::files::resolv_conf;
 use crate::context::Context;
-use crate::model::{Sandbox, Scope};
+use crate::model::{Role, Sandbox, Scope};
 use crate::resolv_conf::{RESOLVER, ResolvConf};
 use crate::resolvers::{Names, Resolved, Resolver, Served};
 use crate::state::{State, parse_links, party};
@@ -224,12 +224,23 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
         interface: server.interface,
         from_host: conf.from_host || needs_host(server.ip),
     });
+    let dockers = Upstream {
+        addr: (RESOLVER, DNS).into(),
+        interface: None,
+        from_host: false,
+    };
+    let role = &sandbox.spec.role;
     Some(Resolver {
-        netns: context.kernel.netns_path(&sandbox.ns()?),
+        netns: context.lasting_netns_path(&sandbox.ns()?),
+        is_before_docker: role.is_borrowed(),
         ports: None,
         networks: networks.collect(),
-        upstreams: upstreams.collect(),
-        ndots_set: conf.ndots_set,
+        upstreams: match role {
+            Role::Own => upstreams.collect(),
+            Role::Borrowed { .. } => vec![dockers],
+            Role::Anchor | Role::Host => Vec::new(),
+        },
+        ndots_set: conf.ndots_set && role.is_own(),
         endpoints: sandbox
             .endpoints
             .iter()

@@ -76,6 +76,8 @@ impl State {
             let others = sandbox.endpoints.iter().filter(|e| !e.is_gateway);
             others.filter_map(|e| Some(self.endpoint_gateway(self.network(&e.network).ok()?, e)))
         };
-        gateways().any(|g| g == Gateway::GatewayBridge) && !gateways().any(Gateway::leads_out)
+        sandbox.spec.role.is_own()
+            && gateways().any(|g| g == Gateway::GatewayBridge)
+            && !gateways().any(Gateway::leads_out)
     }
 }

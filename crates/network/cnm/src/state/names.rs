@@ -9,11 +9,14 @@ use peers::{LocalEndpoint, LocalEndpoints, NameRecord};
 
 use super::State;
 use super::service_tracker::ServiceKey;
-use crate::model::{Endpoint, GATEWAY_BRIDGE, Network, Sandbox, SandboxSpec, Scope};
+use crate::model::{Endpoint, GATEWAY_BRIDGE, Network, Role, Sandbox, SandboxSpec, Scope};
 use crate::zone::Named;
 
 /// Container name, aliases, short id and host name, each once (moby, daemon/container_operations.go).
 pub(crate) fn dns_names(spec: &SandboxSpec, aliases: Option<&[String]>) -> Vec<String> {
+    if spec.role == Role::Host {
+        return vec![spec.hostname.clone()];
+    }
     let short = id::short(&spec.container_id);
     let aliases = aliases.unwrap_or_default().iter().map(String::as_str);
     let all = std::iter::once(spec.name()).chain(aliases);
@@ -35,7 +38,8 @@ impl State {
 
     pub fn needs_resolver(&self, sandbox: &Sandbox) -> bool {
         let mut networks = sandbox.endpoints.iter().map(|e| self.network(&e.network));
-        let may_have_one = sandbox.ns().is_some() && !sandbox.is_ingress();
+        let may_have_one =
+            sandbox.ns().is_some() && !sandbox.is_ingress() && sandbox.spec.role != Role::Anchor;
         let has_names = networks.any(|n| n.is_ok_and(|n| self.has_names(n)));
         may_have_one && (has_names || self.name_rules(sandbox).is_some())
     }
@@ -119,7 +123,13 @@ impl State {
         }
         let named = |id: &str| {
             let record = match local.endpoints.get(id) {
-                Some((sandbox, endpoint)) => Arc::new(self.name_record(sandbox, endpoint)?),
+                Some((sandbox, endpoint)) => {
+                    let mut record = self.name_record(sandbox, endpoint)?;
+                    if sandbox.spec.role.is_borrowed() {
+                        record.task_aliases.push(dns::local_name(&record.name));
+                    }
+                    Arc::new(record)
+                }
                 None => remote?.names().get(id)?.clone(),
             };
             let is_reached = |v6| {

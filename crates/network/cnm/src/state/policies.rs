@@ -40,6 +40,11 @@ pub(crate) fn policy_of(state: &State, sandbox: &Sandbox, network: &Network) -> 
     policy.beside(state.own_networks(sandbox).map(network_policy))
 }
 
+/// The policy of a sandbox on links that belong to none of its networks.
+pub(crate) fn outside_policy(state: &State, sandbox: &Sandbox) -> Policy {
+    own_policy(sandbox).beside(state.own_networks(sandbox).map(network_policy))
+}
+
 /// An endpoint as flows name it, without an address.
 pub(crate) fn party(identity: &Identity) -> Party {
     Party {

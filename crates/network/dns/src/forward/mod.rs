@@ -234,7 +234,10 @@ impl<C: Copy + Ord> Forwarder<C> {
         };
         let query = [&id.to_be_bytes(), question].concat();
         let (upstreams, all_at_once) = self.unresponsive.order(now, &view.usable_upstreams());
-        let attempts = Attempts::new(now, upstreams.len());
+        let mut attempts = Attempts::new(now, upstreams.len());
+        if view.is_before_docker {
+            attempts.wait_for_docker();
+        }
         let upstream_query = UpstreamQuery {
             query,
             attempts: if all_at_once {

@@ -46,10 +46,10 @@ struct CurrentNamespace;
 
 impl Dial for CurrentNamespace {
     fn udp(&self, upstream: Upstream) -> std::io::Result<UdpSocket> {
-        dns::open_udp(upstream.addr)
+        dns::connect(upstream.addr, socket2::Type::DGRAM, None)
     }
     fn tcp(&self, upstream: Upstream) -> std::io::Result<TcpStream> {
-        dns::open_tcp(upstream.addr)
+        dns::connect(upstream.addr, socket2::Type::STREAM, None)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::common::{Shell as _, binary};
+use crate::common::binary;
 use lab::Host;
 
 /// Where a host keeps what users find at the default places: the data of dockerd and of `pontoon daemon`.
@@ -32,23 +32,6 @@ pub fn install_compose(host: &Host) {
     let plugins = host.dir().join("cli/cli-plugins");
     std::fs::create_dir_all(&plugins).unwrap();
     std::os::unix::fs::symlink(compose, plugins.join("docker-compose")).unwrap();
-}
-
-/// Makes images from the machine's nginx and Redis, with busybox, that start like the official ones.
-pub fn import_servers(host: &Host) {
-    for (name, program, arguments) in [
-        ("nginx", "nginx", r#""-g", "daemon off;""#),
-        ("redis", "redis-server", r#""--protected-mode", "no""#),
-    ] {
-        host.ok(&format!(
-            "set -e; mkdir {dir}/{name}; cd {dir}/{name}; mkdir -p bin etc run var/lib/nginx var/log/nginx; \
-             cp $(which {program} busybox) bin; ln -s busybox bin/nc; \
-             cp --parents $(ldd bin/{program} | grep -o '/[^ ]*') .; \
-             echo nobody:x:65534:65534::/: >etc/passwd; printf 'nobody:x:65534:\\nnogroup:x:65534:\\n' >etc/group; \
-             tar -c . | docker import -c 'CMD [\"{program}\", {arguments}]' - {name}:alpine",
-            dir = host.dir().display()
-        ));
-    }
 }
 
 /// Writes `pontoon`, with the host's own directories as defaults, and `nc`.

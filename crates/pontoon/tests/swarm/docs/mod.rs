@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use self::machine::{
-    import_servers, install_compose, start_unit, systemctl, with_default_paths, with_own_paths,
-    write_programs,
+    install_compose, start_unit, systemctl, with_default_paths, with_own_paths, write_programs,
 };
-use self::markdown::{Command, Part};
 use crate::common::background::Background;
+use crate::common::container::import_servers;
+use crate::common::markdown::{self, Command, Part};
 use crate::common::{
     Shell as _, TestLab, add_ipv6_addresses, is_docker, repeat_if_overtaken, swarm_init,
     swarm_join_all, wait_until,
@@ -20,7 +20,6 @@ use crate::common::{
 use lab::{Host, Router};
 
 mod machine;
-mod markdown;
 
 /// How long a command that is marked as waiting is repeated.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,6 +46,7 @@ pages! {
     daemon(full): "docs/daemon.md" "docs/build.md";
     external_store(quick): "docs/external-store.md";
     flannel(quick): "docs/flannel-etcd.md";
+    host_on_overlay(full): "docs/host-on-overlay.md";
     ipv6(full): "docs/ipv6.md";
     mesh(quick): "docs/mesh.md";
     migrate(full): "docs/migrate.md";
@@ -81,7 +81,8 @@ fn every_page_is_run_and_no_link_is_broken() {
     pages.retain(|page| !page.ends_with(".png"));
     pages.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(String::from));
     for page in &pages {
-        let is_run = PAGES.contains(&page.as_str());
+        // That page needs systemd: see `host/keeps_docker`.
+        let is_run = PAGES.contains(&page.as_str()) || page == "docs/beside-docker.md";
         assert!(is_run || parse(page).is_empty(), "no test runs {page}");
     }
     pages.push("ARCHITECTURE.md".into());
@@ -386,4 +387,55 @@ fn only_commands_that_are_marked_as_waiting_are_repeated() {
     assert!(passes_at_second_try("marked", markdown::WAITS));
     assert!(!passes_at_second_try("unmarked", ""));
     reader.end_lab();
+}
+
+#[test]
+fn output_matches_with_wildcards() {
+    let cases = [
+        ("NAME  ID\nweb  …", "NAME ID\nweb  x1 up\n", true),
+        ("a … c … e", "a b c d e", true),
+        ("a … c", "a b d", false),
+        ("…\nlast", "first\nsecond\nlast", true),
+        ("…\nlast", "first\nlast\nmore", false),
+        ("one", "one\ntwo", false),
+    ];
+    for (expected, actual, fits) in cases {
+        let expected: Vec<_> = expected.lines().map(str::to_owned).collect();
+        assert_eq!(
+            markdown::matches(&expected, actual),
+            fits,
+            "{expected:?} {actual:?}"
+        );
+    }
+}
+
+#[test]
+fn page_with_an_unchecked_example_is_refused() {
+    for page in [
+        "```\ndocker ps\n```",
+        "```sh\ndocker ps\n```",
+        "```console\ndocker ps\n```",
+        "```text\n$ docker ps\n```",
+        "```text\ndocker ps\n```",
+        "```json daemon.json\n{}\n```",
+        "So:\n\n    docker ps",
+        "<!-- not run: -->\n```sh\ndocker ps\n```",
+    ] {
+        assert!(markdown::parse(page).is_err(), "{page}");
+    }
+    let page = "<!-- not run: no time -->\n```sh\nmake\n```\n```nft x.nft\ntable\n```\n```console\nh2$ nft \\\n  -f x.nft\nok\n```";
+    let file = Part::File {
+        path: "x.nft".into(),
+        text: "table\n".into(),
+    };
+    let command = Command {
+        line: 9,
+        host: "h2".into(),
+        text: "nft -f x.nft".into(),
+        output: vec!["ok".into()],
+    };
+    assert_eq!(
+        markdown::parse(page),
+        Ok(vec![file, Part::Command(command)])
+    );
 }

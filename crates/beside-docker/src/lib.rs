@@ -1,0 +1,28 @@
+//! Offers the networks of a mesh to Docker's own daemon, as the network and IPAM driver `pontoon-mesh`.
+//!
+//! ```text
+//!   dockerd ── plugin calls ──► dispatch ──► networks · addresses ──► mesh
+//!      ▲                                └──► endpoints ─────────────► cnm: a sandbox that borrows Docker's namespace
+//!      └────── public API ───── follow ────► identity ──────────────►      its names and labels
+//! ```
+//!
+//! Docker gets no interface and no gateway from `Join`. The controller puts its own link into the container, and Docker adds
+//! `docker_gwbridge` for the default route and published ports.
+//!
+//! Invariant: a plugin call needs neither other hosts nor Docker's API, which is silent until dockerd has started its containers.
+//!
+//! Invariant: Docker's API is not polled, because a request makes systemd start a dockerd that the user has stopped.
+
+#![forbid(unsafe_code)]
+
+mod addresses;
+mod commands;
+mod dispatch;
+mod docker;
+mod driver;
+mod endpoints;
+mod follow;
+mod identity;
+mod networks;
+
+pub use driver::{Config, Driver, NAME};

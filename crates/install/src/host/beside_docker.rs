@@ -1,0 +1,169 @@
+//! Installs and removes the service that gives Docker the networks of a mesh. It changes no file or unit of Docker's.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use super::files::{self, File, OWN_PROGRAM, PREFIX, PROGRAM};
+use super::steps::{self, Journal, Step, property, start, systemctl};
+use super::versions::{check_installed, numbers, runs_this_program};
+use crate::protocol::{ApiCall, Membership, release, text};
+use crate::run::run;
+
+pub const DATA_ROOT: &str = "/var/lib/pontoon-mesh";
+pub const EXEC_ROOT: &str = "/run/pontoon-mesh";
+const SETTINGS: &str = "/etc/pontoon-mesh";
+const PASSWORD: &str = "/etc/pontoon-mesh/password";
+const HOSTS: &str = "/etc/pontoon-mesh/hosts";
+/// Without this file, the program was there before the service, and stays after it.
+const BROUGHT_PROGRAM: &str = "/etc/pontoon-mesh/brought-program";
+const SOCKET: &str = "pontoon-mesh.socket";
+const SERVICE: &str = "pontoon-mesh.service";
+const DOCKER: &str = "unix:///run/docker.sock";
+const OLDEST_DOCKER: u32 = 28;
+
+fn unit_path(unit: &str) -> PathBuf {
+    Path::new("/etc/systemd/system").join(unit)
+}
+
+pub fn is_installed() -> bool {
+    Path::new(PASSWORD).exists()
+}
+
+/// Fails if the host cannot run the service. Returns its settings if it has it already.
+pub(crate) async fn check() -> Result<Option<Membership>> {
+    ensure!(
+        Path::new("/run/systemd/system").exists(),
+        "systemd does not run on this host: have its init system run pontoon mesh serve"
+    );
+    ensure!(
+        property(steps::SERVICE, "FragmentPath").is_empty(),
+        "Pontoon's engine is installed here: remove it, or join it with its settings mesh and mesh-password-file"
+    );
+    check_installed()?;
+    let info = ApiCall::new("GET", "/info")
+        .send(DOCKER)
+        .await
+        .context("this needs a Docker that runs as root")?;
+    let version = text(&info["ServerVersion"]);
+    ensure!(
+        release(&info["ServerVersion"]).is_none(),
+        "Pontoon's engine runs here"
+    );
+    ensure!(
+        numbers(version) >= vec![OLDEST_DOCKER],
+        "this host has Docker {version}, and needs {OLDEST_DOCKER} or later: older ones start a container before a driver can set up its names"
+    );
+    ensure!(
+        !text(&info["DockerRootDir"]).starts_with("/var/snap/"),
+        "Docker's snap hides its containers' namespaces from drivers: install Docker from a package"
+    );
+    ensure!(
+        info["Swarm"]["LocalNodeState"] == "inactive",
+        "this host is in a swarm, whose gossip needs the same port as a mesh's"
+    );
+    if !is_installed() {
+        return Ok(None);
+    }
+    let hosts = disk::read_text(HOSTS).unwrap_or_default();
+    let hosts = hosts.lines().filter_map(|line| line.strip_prefix("HOSTS="));
+    Ok(Some(Membership {
+        password: std::fs::read_to_string(PASSWORD)
+            .context(PASSWORD)?
+            .trim()
+            .into(),
+        via: BTreeSet::from_iter(
+            hosts
+                .flat_map(|all| all.split([',', '"', ' ']))
+                .filter(|host| !host.is_empty())
+                .map(Into::into),
+        ),
+    }))
+}
+
+/// Installs or upgrades the service. If an upgraded one does not start, the former files come back.
+pub(crate) fn install(membership: &Membership, report: fn(String)) -> Result<()> {
+    let was_installed = is_installed();
+    let hosts = Vec::from_iter(membership.via.iter().map(String::as_str)).join(",");
+    let mut wanted = vec![
+        File::secret(PASSWORD, &format!("{}\n", membership.password)),
+        File::text(HOSTS, format!("HOSTS={hosts}\n")),
+        File::text(
+            unit_path(SOCKET),
+            include_str!("../../../../packaging/host/pontoon-mesh.socket"),
+        ),
+        File::text(
+            unit_path(SERVICE),
+            include_str!("../../../../packaging/host/pontoon-mesh.service"),
+        ),
+        files::program(PREFIX)?,
+    ];
+    if !Path::new(PROGRAM).exists() {
+        wanted.push(File::text(BROUGHT_PROGRAM, ""));
+    }
+    wanted.retain(|file| !file.is_in_place());
+    if wanted.is_empty() && runs_this_program(SERVICE) {
+        return Ok(());
+    }
+    let restart = || start([SOCKET, SERVICE], &["restart", SERVICE]);
+    let mut journal = Journal::new(report);
+    let started = journal.apply(&[Step::Write(wanted)]).and_then(|()| {
+        report(format!("enable and start {SERVICE}"));
+        systemctl(&["enable", SOCKET, SERVICE])?;
+        restart()
+    });
+    if let Err(error) = &started
+        && was_installed
+        && journal.undo().and_then(|()| restart()).is_ok()
+    {
+        bail!("{error:#}\nThe former program runs again");
+    }
+    started
+}
+
+/// Docker's networks go first: without their driver, dockerd would wait for it at each start.
+pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
+    ensure!(
+        is_installed(),
+        "pontoon mesh add has installed nothing here"
+    );
+    if systemctl(&["start", SERVICE]).is_ok() {
+        report("take the mesh's networks away from Docker, and leave the mesh".into());
+        let warning = ApiCall::new("POST", &format!("/pontoon/leave?force={force}"))
+            .send("unix:///run/pontoon.sock")
+            .await?;
+        if let Some(warning) = warning.as_str() {
+            report(format!("warning: {warning}"));
+        }
+    } else {
+        let networks = ApiCall::new("GET", "/networks").send(DOCKER).await?;
+        let has_ours = networks
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|network| network["Driver"] == "pontoon-mesh");
+        ensure!(
+            !has_ours,
+            "{SERVICE} does not start, and Docker needs it to remove the mesh's networks: see journalctl -u pontoon-mesh"
+        );
+    }
+    report(format!("stop {SERVICE}, and remove its links and rules"));
+    if unit_path(SERVICE).exists() {
+        systemctl(&["disable", SOCKET, SERVICE])?;
+        // A stop would leave the side processes running.
+        let _ = systemctl(&["kill", "--signal=KILL", SERVICE]);
+        systemctl(&["stop", SOCKET, SERVICE])?;
+        let _ = systemctl(&["reset-failed", SOCKET, SERVICE]);
+    }
+    run(OWN_PROGRAM, &["network", "clear", "--exec-root", EXEC_ROOT])?;
+    run("umount", &["--lazy", &format!("{EXEC_ROOT}/netns")])?;
+    let mut files = vec![unit_path(SOCKET), unit_path(SERVICE)];
+    files.extend(Path::new(BROUGHT_PROGRAM).exists().then(|| PROGRAM.into()));
+    Journal::new(report).apply(&[Step::Remove(files)])?;
+    run(
+        "rm",
+        &["-rf", "--one-file-system", DATA_ROOT, EXEC_ROOT, SETTINGS],
+    )
+    .map(drop)
+}

@@ -1,0 +1,246 @@
+//! `pontoon mesh add` and `leave`, for hosts that keep Docker. All hosts are checked before the first one changes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use engine_types::pontoon::{MeshHost, MeshHostState};
+use futures_util::future::join_all;
+use serde_json::from_value;
+
+use super::add::undo;
+use super::closed_ports::probe_on;
+use super::context::typed_address;
+use super::manager::wait;
+use super::remote::{Access, Remote, THIS_HOST};
+use super::terminal::{check_interrupt, report};
+use crate::protocol::{ApiCall, Membership, Port, Probe, Request};
+
+/// The hosts' connections, VXLAN and gossip. They pass a host's firewall a second time, when they leave the tunnel.
+const IN_TUNNEL: [Port; 4] = [
+    Port::Tcp(6783),
+    Port::Udp(6784),
+    Port::Tcp(7946),
+    Port::Udp(7946),
+];
+
+pub struct MeshAdd {
+    pub hosts: Vec<String>,
+    /// If this is empty, the hosts connect to the addresses that ssh uses.
+    pub via: Vec<String>,
+    pub password: Option<String>,
+    pub timeout: Duration,
+}
+
+async fn connect(host: &str, access: &Access) -> Result<Remote> {
+    let (remote, _) = access
+        .connect(if host == "localhost" { THIS_HOST } else { host })
+        .await?;
+    Ok(remote)
+}
+
+async fn list(remote: &mut Remote) -> Result<Vec<MeshHost>> {
+    Ok(from_value(
+        remote
+            .ask(Request::Api(ApiCall::new("GET", "/pontoon/mesh")))
+            .await?,
+    )?)
+}
+
+async fn own_entry(remote: &mut Remote) -> Result<MeshHost> {
+    let own = list(remote)
+        .await?
+        .into_iter()
+        .find(|host| host.state == MeshHostState::Own);
+    own.with_context(|| {
+        format!(
+            "{} is not in the mesh now: see journalctl -u pontoon-mesh",
+            remote.name
+        )
+    })
+}
+
+impl MeshAdd {
+    pub async fn run(&self, access: &Access) -> Result<()> {
+        let mut remotes = Vec::new();
+        let result = self.add(access, &mut remotes).await;
+        for mut remote in remotes {
+            if result.is_err() {
+                undo(&mut remote).await;
+            }
+            remote.close().await;
+        }
+        result
+    }
+
+    async fn add(&self, access: &Access, remotes: &mut Vec<Remote>) -> Result<()> {
+        let checked = self.hosts.iter().map(async |host| {
+            let mut remote = connect(host, access).await?;
+            let membership: Option<Membership> =
+                from_value(remote.ask(Request::CheckDocker).await?)?;
+            anyhow::Ok((remote, membership))
+        });
+        let mut present = Vec::new();
+        for (host, checked) in self.hosts.iter().zip(join_all(checked).await) {
+            match checked {
+                Ok((remote, membership)) => {
+                    remotes.push(remote);
+                    present.extend(membership);
+                }
+                Err(error) => report(host, &format!("failed: {error:#}")),
+            }
+        }
+        ensure!(remotes.len() == self.hosts.len(), "no host was changed");
+
+        let has_new = present.len() < remotes.len();
+        let membership = self.membership(present, has_new, access).await?;
+        for remote in &mut *remotes {
+            check_interrupt()?;
+            remote
+                .ask(Request::JoinMesh(membership.clone()))
+                .await
+                .context(remote.name.clone())?;
+        }
+        report("pontoon", "wait until the hosts reach each other");
+        wait(self.timeout, async || self.check_paths(remotes).await)
+            .await
+            .with_context(|| {
+                format!(
+                    "open port 6783 for TCP and UDP at {}, or name another address with --via",
+                    Vec::from_iter(membership.via).join(" or ")
+                )
+            })?;
+        if has_new && remotes.len() > 1 {
+            check_firewalls(remotes).await?;
+        }
+        for remote in &mut *remotes {
+            remote.ask(Request::Keep).await?;
+            report(&remote.name, "ready");
+        }
+        report(
+            "pontoon",
+            "the mesh is ready. Next, on any of its hosts: pontoon network create NAME",
+        );
+        Ok(())
+    }
+
+    async fn membership(
+        &self,
+        present: Vec<Membership>,
+        has_new: bool,
+        access: &Access,
+    ) -> Result<Membership> {
+        let mut passwords = BTreeSet::from_iter(
+            self.password
+                .iter()
+                .map(|password| password.trim().to_owned()),
+        );
+        let mut via = BTreeSet::from_iter(self.via.iter().cloned());
+        if via.is_empty() && has_new {
+            for host in &self.hosts {
+                via.extend(
+                    typed_address(host, &access.ssh_arguments)
+                        .await
+                        .map(|address| address.to_string()),
+                );
+            }
+        }
+        for membership in present {
+            passwords.insert(membership.password);
+            via.extend(membership.via);
+        }
+        ensure!(
+            passwords.len() < 2,
+            "the passwords differ, so these are two meshes: run pontoon mesh leave on the hosts of one"
+        );
+        ensure!(
+            !via.is_empty(),
+            "name an address at which the hosts reach one of them, with --via"
+        );
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
+        if let Some(invalid) = via
+            .iter()
+            .find(|host| host.is_empty() || !host.chars().all(is_plain))
+        {
+            bail!("{invalid:?} is no host name or address");
+        }
+        let password = passwords
+            .pop_first()
+            .map_or_else(engine_types::id::random, Ok)?;
+        Ok(Membership { password, via })
+    }
+
+    async fn check_paths(&self, remotes: &mut [Remote]) -> Result<()> {
+        let mut named = Vec::new();
+        for remote in &mut *remotes {
+            named.push((own_entry(remote).await?.id, remote.name.clone()));
+        }
+        // A mesh that exists has at least one more host.
+        let is_joining = self.password.is_some() && !self.via.is_empty();
+        for remote in remotes {
+            let mut reached = list(remote).await?;
+            reached.retain(|host| host.state != MeshHostState::Unreachable);
+            for (id, name) in &named {
+                ensure!(
+                    reached.iter().any(|host| host.id == *id),
+                    "{} does not reach {name}",
+                    remote.name
+                );
+            }
+            ensure!(
+                !is_joining || reached.len() > 1,
+                "{} reaches no host with this password",
+                remote.name
+            );
+        }
+        Ok(())
+    }
+}
+
+async fn check_firewalls(remotes: &mut [Remote]) -> Result<()> {
+    let mut addresses = Vec::new();
+    for remote in &mut *remotes {
+        addresses.push(own_entry(remote).await?.address.parse()?);
+    }
+    // Each host sends to the next one.
+    addresses.rotate_left(1);
+    let probes = remotes.iter_mut().zip(addresses).map(|(remote, peer)| {
+        let probe = Probe {
+            peer,
+            tunnel: Some("mesh0".into()),
+            may_be_behind_nat: true,
+            own_ports: IN_TUNNEL.into(),
+            peer_ports: IN_TUNNEL.into(),
+        };
+        probe_on(remote, probe)
+    });
+    for is_open in join_all(probes).await {
+        ensure!(
+            is_open?,
+            "a firewall drops packets inside the tunnel: let it accept these ports on the interface mesh0"
+        );
+    }
+    Ok(())
+}
+
+pub async fn leave_mesh(hosts: &[String], force: bool, access: &Access) -> Result<()> {
+    let mut failed = Vec::new();
+    // One after the other, and the first one last: the others may know the mesh only through it.
+    for host in hosts.iter().rev() {
+        let leave = async {
+            let mut remote = connect(host, access).await?;
+            let left = remote.ask(Request::LeaveMesh { force }).await;
+            remote.close().await;
+            left
+        };
+        match leave.await {
+            Ok(_) => report(host, "it runs plain Docker again"),
+            Err(error) => {
+                report(host, &format!("failed: {error:#}"));
+                failed.push(host.as_str());
+            }
+        }
+    }
+    ensure!(failed.is_empty(), "not removed: {}", failed.join(", "));
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! What the mesh can ask of this host.
+
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use engine_types::Result;
+use engine_types::pontoon::Explanation;
+pub use policy::Inventory;
+
+/// The engine that runs this host's containers.
+#[async_trait]
+pub trait Containers: Send + Sync + 'static {
+    async fn explain(&self, from: &str, to: &str, port: Option<&str>) -> Result<Explanation>;
+
+    fn policy_inventory(&self) -> Inventory;
+
+    /// Whether this host's endpoints on a network keep it from being removed.
+    fn needs(&self, _network: &str) -> bool {
+        true
+    }
+
+    /// Returns when the engine has the mesh's present networks.
+    async fn settle(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+pub struct Local {
+    pub networks: cnm::Controller,
+    /// The engine starts after the mesh.
+    pub containers: OnceLock<Arc<dyn Containers>>,
+    /// Other hosts may ask for flows, policies and diagnoses.
+    pub is_open: bool,
+}

@@ -1,0 +1,245 @@
+//! Gives the host itself an address on shared networks: `pontoon network expose`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use engine_types::network::EndpointSettings;
+use engine_types::{Error, ErrorKind, Result};
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use super::Controller;
+use super::connect::ConnectRequest;
+use crate::endpoint_settings::with_addresses;
+use crate::host_name::host_name;
+use crate::model::{Endpoint, FORWARD, HOST_SANDBOX, INBOUND, Role, SandboxSpec};
+use crate::systemd_resolved;
+
+const FILE: &str = "exposed.json";
+const RETRY: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Exposure {
+    /// The network's name. A request may have its id instead.
+    pub network: String,
+    #[serde(rename = "NetworkID")]
+    pub network_id: String,
+    pub addresses: Vec<IpAddr>,
+    /// The user has chosen the addresses, so the host takes no others.
+    pub is_fixed: bool,
+    /// Containers may connect to the host's ports.
+    pub inbound: bool,
+    /// Other machines may reach the containers through the host.
+    pub forward: bool,
+}
+
+impl Exposure {
+    fn is_on(&self, network: &str) -> bool {
+        self.network == network || self.network_id == network
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Stored {
+    exposures: Vec<Exposure>,
+}
+
+impl disk::json::Record for Stored {
+    const FORMAT: u32 = 1;
+}
+
+impl Controller {
+    /// Lists the networks that the host is to be on.
+    pub fn exposures(&self) -> Result<Vec<Exposure>> {
+        let path = self.0.config.dir.join(FILE);
+        let stored = disk::json::load::<Stored>(&path);
+        let stored =
+            stored.map_err(|e| Error::system(format!("cannot read {}: {e}", path.display())))?;
+        Ok(stored.unwrap_or_default().exposures)
+    }
+
+    fn save_exposures(&self, exposures: Vec<Exposure>) -> Result<()> {
+        let path = self.0.config.dir.join(FILE);
+        disk::json::save(&path, &Stored { exposures }, disk::Survives::PowerCut)
+            .map_err(|e| Error::system(format!("cannot write {}: {e}", path.display())))
+    }
+
+    /// Puts the host on a network, or changes how it is there.
+    pub async fn expose(&self, mut wanted: Exposure) -> Result<Exposure> {
+        let mut told = self.0.exposing.lock().await;
+        let mut all = self.exposures()?;
+        wanted.is_fixed = !wanted.addresses.is_empty();
+        wanted.network_id.clone_from(&wanted.network);
+        let former = all
+            .extract_if(.., |former| former.is_on(&wanted.network))
+            .next();
+        if let Some(former) = former
+            && self.host_endpoint(&former.network_id).is_some()
+        {
+            if !wanted.is_fixed {
+                wanted.addresses.clone_from(&former.addresses);
+                wanted.is_fixed = former.is_fixed;
+            }
+            wanted.network.clone_from(&former.network);
+            wanted.network_id.clone_from(&former.network_id);
+            if wanted == former {
+                return Ok(former);
+            }
+            self.disconnect(HOST_SANDBOX, &former.network_id, false)
+                .await?;
+        }
+        let mut result = self.connect_host(&mut wanted).await;
+        if result.is_ok() {
+            all.push(wanted.clone());
+            result = self.save_exposures(all);
+        }
+        // After a failure, this brings the former state back.
+        self.settle_host(&mut told).await;
+        result.map(|()| wanted)
+    }
+
+    /// Takes the host off a network.
+    pub async fn hide(&self, network: &str) -> Result<()> {
+        let mut told = self.0.exposing.lock().await;
+        let mut all = self.exposures()?;
+        if all
+            .extract_if(.., |exposure| exposure.is_on(network))
+            .count()
+            == 0
+        {
+            return Err(Error::not_found(format!(
+                "this host has no address on network {network}"
+            )));
+        }
+        self.save_exposures(all)?;
+        self.settle_host(&mut told).await;
+        Ok(())
+    }
+
+    /// Puts the host on its networks again after a boot, as far as their control planes answer.
+    pub async fn restore_host(&self) {
+        self.settle_host(&mut *self.0.exposing.lock().await).await;
+    }
+
+    /// Repeats [`Self::restore_host`] for ever.
+    pub async fn keep_host_exposed(self) {
+        loop {
+            self.restore_host().await;
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn settle_host(&self, told: &mut BTreeSet<u32>) {
+        let error = self.apply_exposures(told).await.err();
+        self.set_waiting("pontoon network expose", error.map(|error| error.message));
+    }
+
+    async fn apply_exposures(&self, told: &mut BTreeSet<u32>) -> Result<()> {
+        let stored = self.exposures()?;
+        for endpoint in self.endpoints(HOST_SANDBOX).into_values() {
+            if stored
+                .iter()
+                .all(|wanted| wanted.network_id != endpoint.network_id)
+            {
+                self.disconnect(HOST_SANDBOX, &endpoint.network_id, true)
+                    .await?;
+            }
+        }
+        if stored.is_empty() {
+            return self
+                .sandbox_remove(HOST_SANDBOX)
+                .await
+                .pop()
+                .map_or(Ok(()), Err);
+        }
+        let mut result = Ok(());
+        let mut all = stored.clone();
+        for exposure in &mut all {
+            let applied = self.apply_exposure(exposure, told).await;
+            result = result.and(applied.map_err(|error| error.context(&exposure.network)));
+        }
+        if all != stored {
+            self.save_exposures(all)?;
+        }
+        result
+    }
+
+    async fn apply_exposure(
+        &self,
+        exposure: &mut Exposure,
+        told: &mut BTreeSet<u32>,
+    ) -> Result<()> {
+        if self.host_endpoint(&exposure.network_id).is_none()
+            && let Err(error) = self.connect_host(exposure).await
+        {
+            if exposure.is_fixed
+                || matches!(error.kind, ErrorKind::Unavailable | ErrorKind::NotFound)
+            {
+                return Err(error);
+            }
+            // A container may have got the address while the host was off.
+            let mut any = Exposure {
+                addresses: Vec::new(),
+                ..exposure.clone()
+            };
+            self.connect_host(&mut any).await?;
+            *exposure = any;
+        }
+        match self.host_endpoint(&exposure.network_id) {
+            Some(endpoint) => systemd_resolved::route(&endpoint.ifname, told).await,
+            None => Ok(()),
+        }
+    }
+
+    fn host_endpoint(&self, network: &str) -> Option<Endpoint> {
+        self.0
+            .state()
+            .sandboxes
+            .get(HOST_SANDBOX)?
+            .endpoint_on(network)
+            .cloned()
+    }
+
+    /// Completes `exposure` with the network's name and id, and with the addresses.
+    async fn connect_host(&self, exposure: &mut Exposure) -> Result<()> {
+        if self.sandbox(HOST_SANDBOX).is_none() {
+            let spec = SandboxSpec {
+                container_id: HOST_SANDBOX.into(),
+                container_name: policy::host_endpoint(&host_name()),
+                hostname: host_name(),
+                role: Role::Host,
+                ..SandboxSpec::default()
+            };
+            self.sandbox_create(spec).await?;
+        }
+        self.activate(HOST_SANDBOX).await?;
+        let options = [(INBOUND, exposure.inbound), (FORWARD, exposure.forward)].into_iter();
+        let options = options
+            .filter(|(_, is_on)| *is_on)
+            .map(|(name, _)| (name.into(), String::new()));
+        let request = ConnectRequest {
+            network: exposure.network_id.clone(),
+            settings: EndpointSettings {
+                ipam_config: Some(with_addresses(
+                    exposure.addresses.iter().copied().map(IpNet::from),
+                )),
+                driver_opts: Some(options.collect()),
+                ..EndpointSettings::default()
+            },
+            ..ConnectRequest::default()
+        };
+        let id = self.connect(HOST_SANDBOX, request).await?;
+        exposure.addresses = self
+            .host_endpoint(&id)
+            .iter()
+            .flat_map(Endpoint::ips)
+            .collect();
+        exposure
+            .network
+            .clone_from(&self.0.state().network(&id)?.name);
+        exposure.network_id = id;
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! Whose a sandbox is.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// Takes the place of a container id for the host's own sandbox.
+pub const HOST_SANDBOX: &str = "host-sbox";
+/// With a network's id behind it, this does so for an anchor.
+pub const ANCHOR_SANDBOX: &str = "anchor-";
+/// Options of the host's endpoints.
+pub(crate) const INBOUND: &str = "inbound";
+pub(crate) const FORWARD: &str = "forward";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Role {
+    /// A container of Pontoon's engine, or the ingress sandbox.
+    #[default]
+    Own,
+    /// A container of Docker's, which has created the namespace, and looks after its files, ports and default route.
+    Borrowed { netns: PathBuf, known: Known },
+    /// It keeps a network in the kernel and in gossip, so that the first container finds all names at once.
+    Anchor,
+    /// The host itself.
+    Host,
+}
+
+/// How much Docker has told about a container. It accepts no connection that the rest might forbid.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Known {
+    Nothing,
+    Labels,
+    /// Also its names, and the subnets and gateways of its other networks.
+    All {
+        subnets: Vec<IpNet>,
+        gateways: Vec<IpAddr>,
+    },
+}
+
+impl Role {
+    pub fn is_own(&self) -> bool {
+        *self == Self::Own
+    }
+
+    pub(crate) fn is_borrowed(&self) -> bool {
+        matches!(self, Self::Borrowed { .. })
+    }
+}

@@ -1,0 +1,287 @@
+//! `pontoon network`: shared networks, and the host's own addresses on them.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::{Result, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use cnm::Exposure;
+use engine_types::network::{CreateOptions, CreateRequest, IPAM, IPAMConfig, Inspect};
+use ipnet::IpNet;
+use serde::Serialize;
+
+use super::client::{TIMEOUT, format_arg, host, host_arg, percent_encode, request, wants_json};
+use super::table::Table;
+use super::{clear, explain};
+
+pub fn command() -> Command {
+    let named = |name: &'static str, about: &'static str| {
+        Command::new(name)
+            .about(about)
+            .arg(
+                Arg::new("network")
+                    .required(true)
+                    .help("Name of the network"),
+            )
+            .arg(host_arg())
+    };
+    let flag = |name: &'static str, help: &'static str| {
+        Arg::new(name)
+            .long(name)
+            .action(ArgAction::SetTrue)
+            .help(help)
+    };
+    let list = |name: &'static str, value: &'static str, help: &'static str| {
+        Arg::new(name)
+            .long(name)
+            .value_name(value)
+            .action(ArgAction::Append)
+            .help(help)
+    };
+    let create = named(
+        "create",
+        "Create an overlay network on all hosts, also on those that run Docker",
+    )
+    .arg(list("subnet", "CIDR", "Subnet [default: a free one]").value_parser(value_parser!(IpNet)))
+    .arg(
+        list(
+            "ip-range",
+            "CIDR",
+            "Part of a subnet for the containers that choose no address",
+        )
+        .value_parser(value_parser!(IpNet)),
+    )
+    .arg(
+        list(
+            "opt",
+            "KEY=VALUE",
+            "Option of the network, as in docker network create",
+        )
+        .short('o')
+        .value_parser(option),
+    )
+    .arg(flag("ipv6", "Give containers IPv6 addresses too"))
+    .arg(flag("internal", "Give containers no way out"));
+    let expose = named("expose", "Give this host an address on an overlay network")
+        .long_about(
+            "Give this host an address on an overlay network.\n\n\
+             The host's programs then reach its containers and services, also after a reboot. With systemd-resolved, they find \
+             them as NAME.NETWORK.pontoon.internal; the name server is 127.0.0.11. Policies name the host as \"host HOSTNAME\". \
+             A swarm's network has to be attachable. Prints the address.",
+        )
+        .arg(list("ip", "ADDRESS", "Address of the host [default: a free one]").value_parser(value_parser!(IpAddr)))
+        .arg(flag("inbound", "Let containers connect to the host's ports at that address"))
+        .arg(flag("forward", "Let other machines reach the network under that address, if the host forwards their packets"));
+    Command::new("network")
+        .about("Network commands that docker network does not have")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommand(create)
+        .subcommand(
+            Command::new("ls")
+                .about("List the overlay networks, with this host's addresses on them")
+                .arg(host_arg())
+                .arg(format_arg()),
+        )
+        .subcommand(named(
+            "rm",
+            "Remove an unused overlay network from all hosts",
+        ))
+        .subcommand(expose)
+        .subcommand(named(
+            "hide",
+            "Take this host's address on an overlay network away",
+        ))
+        .subcommand(explain::command())
+        .subcommand(clear::command())
+}
+
+fn option(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("want KEY=VALUE")?;
+    Ok((key.into(), value.into()))
+}
+
+/// Returns whether no problem was found.
+pub fn run(matches: &ArgMatches) -> Result<bool> {
+    match matches.subcommand() {
+        Some(("explain", matches)) => return explain::run(matches),
+        Some(("clear", matches)) => clear::run(matches)?,
+        Some(("create", matches)) => create(matches)?,
+        Some(("ls", matches)) => list(matches)?,
+        Some(("expose", matches)) => expose(matches)?,
+        Some(("rm", matches)) => {
+            refuse_docker(matches)?;
+            request(
+                matches,
+                "DELETE",
+                &format!("/networks/{}", percent_encode(&name(matches))),
+            )?;
+            settle(matches);
+        }
+        Some(("hide", matches)) => {
+            request(
+                matches,
+                "DELETE",
+                &format!("/pontoon/exposed/{}", percent_encode(&name(matches))),
+            )?;
+        }
+        _ => {}
+    }
+    Ok(true)
+}
+
+/// Docker's own socket has the routes for networks too, with another meaning.
+fn refuse_docker(matches: &ArgMatches) -> Result<()> {
+    request(matches, "GET", "/pontoon/exposed").map(drop)
+}
+
+fn name(matches: &ArgMatches) -> String {
+    matches.get_one("network").cloned().unwrap_or_default()
+}
+
+fn all<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, flag: &str) -> Vec<T> {
+    matches
+        .get_many(flag)
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect()
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn post(matches: &ArgMatches, path: &str, body: &impl Serialize) -> Result<Vec<u8>> {
+    api_client::ask_with_json(
+        &host(matches),
+        "POST",
+        path,
+        serde_json::to_string(body)?,
+        TIMEOUT,
+    )
+    .await
+}
+
+fn create(matches: &ArgMatches) -> Result<()> {
+    let mut ranges = all::<IpNet>(matches, "ip-range");
+    let config = Vec::from_iter(all::<IpNet>(matches, "subnet").iter().map(|subnet| {
+        IPAMConfig {
+            subnet: subnet.to_string(),
+            ip_range: ranges
+                .extract_if(.., |range| subnet.contains(&*range))
+                .next()
+                .map(|range| range.to_string())
+                .unwrap_or_default(),
+            ..IPAMConfig::default()
+        }
+    }));
+    ensure!(
+        ranges.is_empty(),
+        "each --ip-range needs a --subnet of its own that contains it"
+    );
+    let create_options = CreateOptions {
+        driver: "overlay".into(),
+        attachable: true,
+        enable_ipv6: Some(matches.get_flag("ipv6")),
+        internal: matches.get_flag("internal"),
+        ipam: Some(IPAM {
+            config: Some(config),
+            ..IPAM::default()
+        }),
+        options: Some(BTreeMap::from_iter(all::<(String, String)>(matches, "opt"))),
+        ..CreateOptions::default()
+    };
+    refuse_docker(matches)?;
+    post(
+        matches,
+        "/networks/create",
+        &CreateRequest {
+            create_options,
+            name: name(matches),
+            check_duplicate: None,
+        },
+    )?;
+    settle(matches);
+    Ok(())
+}
+
+/// Waits for the other hosts. Those that are away follow later.
+fn settle(matches: &ArgMatches) {
+    let warnings = request(matches, "POST", "/pontoon/settle")
+        .and_then(|body| Ok(serde_json::from_slice(&body)?));
+    for warning in warnings.unwrap_or_else(|error| vec![format!("{error:#}")]) {
+        eprintln!("warning: {}", warning.replace(char::is_control, " "));
+    }
+    println!("{}", name(matches));
+}
+
+fn expose(matches: &ArgMatches) -> Result<()> {
+    let wanted = Exposure {
+        network: name(matches),
+        addresses: all(matches, "ip"),
+        inbound: matches.get_flag("inbound"),
+        forward: matches.get_flag("forward"),
+        ..Exposure::default()
+    };
+    let exposure: Exposure = serde_json::from_slice(&post(matches, "/pontoon/exposed", &wanted)?)?;
+    for address in exposure.addresses {
+        println!("{address}");
+    }
+    Ok(())
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listed {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    subnets: Vec<String>,
+    host: Option<Exposure>,
+}
+
+fn list(matches: &ArgMatches) -> Result<()> {
+    let exposures: Vec<Exposure> =
+        serde_json::from_slice(&request(matches, "GET", "/pontoon/exposed")?)?;
+    let mut networks: Vec<Inspect> =
+        serde_json::from_slice(&request(matches, "GET", "/networks")?)?;
+    networks.retain(|network| network.driver == "overlay");
+    networks.sort_by(|a, b| a.name.cmp(&b.name));
+    let listed = networks.into_iter().map(|network| Listed {
+        host: exposures
+            .iter()
+            .find(|own| own.network_id == network.id)
+            .cloned(),
+        subnets: network
+            .ipam
+            .config
+            .into_iter()
+            .flatten()
+            .map(|config| config.subnet)
+            .collect(),
+        id: network.id,
+        name: network.name,
+    });
+    if wants_json(matches) {
+        println!("{}", serde_json::to_string(&Vec::from_iter(listed))?);
+        return Ok(());
+    }
+    let table = Table {
+        widths: [20, 20, 0],
+        gap: 2,
+    };
+    print!("{}", table.line(["NAME", "SUBNETS", "THIS HOST"]));
+    for network in listed {
+        let own = network.host.unwrap_or_default();
+        let mut words = Vec::from_iter(own.addresses.iter().map(IpAddr::to_string));
+        words.extend(own.inbound.then(|| "inbound".into()));
+        words.extend(own.forward.then(|| "forward".into()));
+        print!(
+            "{}",
+            table.line([
+                network.name.as_str(),
+                &network.subnets.join(", "),
+                &words.join(", ")
+            ])
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! The service, dockerd and the host stop and start.
+
+use super::{address, answer, assert_clean, lab, mesh, pings, server};
+use crate::common::{Shell as _, connect, eventually_eq};
+
+#[lab::test(full, busy)]
+fn restarts_lose_no_packet_and_a_crash_leaves_dockers_names() {
+    let Some(lab) = lab(2) else { return };
+    let [h1, h2] = lab.hosts();
+    let [m1, m2] = mesh([&h1, &h2]);
+    m1.ok(r#"echo '{"live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker && docker network create local"#);
+    h2.ok(&server("db", "--network net"));
+    h1.ok(&server("neighbour", "--network local"));
+    h1.ok(&server("app", "--network net --network local"));
+    let monitor = pings(&m1, "app", &address(&h2, "db"));
+    for command in [
+        "systemctl restart pontoon-mesh",
+        "systemctl kill --kill-who=main -s KILL pontoon-mesh",
+        "systemctl stop pontoon-mesh",
+        &format!(
+            "echo >>/usr/sbin/pontoon && /usr/sbin/pontoon mesh add localhost {}",
+            h2.addr
+        ),
+        "cmp /usr/sbin/pontoon /proc/$(systemctl show -P MainPID pontoon-mesh)/exe",
+        "systemctl restart docker",
+        // A request to its socket would start it again.
+        "systemctl stop docker && sleep 5 && ! systemctl is-active docker && systemctl reset-failed && systemctl start docker",
+    ] {
+        m1.ok(command);
+        assert_eq!(answer(&h1, "app", "db 80"), "db", "{command}");
+        assert_eq!(answer(&h1, "app", "neighbour 80"), "neighbour", "{command}");
+    }
+    assert_eq!(monitor.lost(), Vec::<String>::new());
+
+    h1.ok(&server("gone", "--network net"));
+    m1.ok("systemctl kill -s KILL pontoon-mesh; systemctl stop pontoon-mesh.socket pontoon-mesh");
+    assert_eq!(answer(&h1, "app", "neighbour 80"), "neighbour");
+    // Docker gives up on the driver, which has to find that out by itself.
+    m1.sh("docker kill gone; docker wait gone");
+    m1.ok("systemctl start pontoon-mesh");
+    eventually_eq(60, "db".to_owned(), || answer(&h1, "app", "db 80"));
+    assert_clean(lab, &[&m1, &m2]);
+}
+
+#[lab::test(full, busy)]
+fn a_host_boots_without_its_peers() {
+    let Some(mut lab) = lab(2) else { return };
+    let [h1, h2] = lab.hosts();
+    let [m1, mut m2] = mesh([&h1, &h2]);
+    h1.ok(&server("db", "--network net"));
+    h2.ok(&server("app", "--network net --restart always"));
+    // This address is in the other host's share.
+    let near = address(&h1, "db") + "0";
+    h2.ok(&server(
+        "fixed",
+        &format!("--network net --restart always --ip {near}"),
+    ));
+    let own = m2.ok("pontoon network expose net");
+
+    lab.network().partition(&["h2"]).unwrap();
+    m2.reboot();
+    m2.use_socket("/run/docker.sock");
+    eventually_eq(30, "fixed".to_owned(), || answer(&h2, "app", "fixed 80"));
+    h2.ok(&format!("ip address | grep {own}/"));
+    for host in [&h1, &h2] {
+        host.ok(&server(&format!("new-{}", host.name), "--network net"));
+    }
+    lab.network().heal().unwrap();
+    eventually_eq(90, "db".to_owned(), || answer(&h2, "app", "db 80"));
+    assert_eq!(connect(&h2, &format!("{} 80", address(&h1, "db"))), "db");
+    assert_clean(lab, &[&m1, &m2]);
+}

@@ -1,0 +1,110 @@
+//! From plain Docker to a mesh, and back.
+
+use lab::Router;
+
+use super::{answer, assert_clean, assert_refused, boot, lab, server};
+use crate::common::container::import_servers;
+use crate::common::markdown::{self, Part};
+use crate::common::{Shell as _, eventually_eq, wait_until};
+use crate::machine::Machine;
+
+/// The files, links, rules and processes that have to be the same afterwards.
+fn state(machine: &Machine) -> Vec<String> {
+    let inner = machine.ok(
+"find /etc /usr/local /run/docker/plugins /var/tmp | sort; ls /var/lib /run /tmp; grep pontoon /proc/mounts; pgrep -a pontoon
+         systemctl show -p MainPID docker; docker inspect -f {{.State.Pid}} old; docker network ls; iptables -S; iptables -t nat -S",
+);
+    let outer = machine.host.ok("ip -br link; ip -4 route show table all; ip rule; nft list tables; tc filter show dev eth0 ingress; tc qdisc; sysctl net.ipv4.conf net.ipv6.conf.all.forwarding");
+    inner.lines().chain(outer.lines()).map(Into::into).collect()
+}
+
+#[track_caller]
+fn assert_same(before: &[String], machine: &Machine) {
+    eventually_eq(20, Vec::<String>::new(), || {
+        let after = state(machine);
+        let all = before.iter().chain(&after);
+        all.filter(|line| before.contains(line) != after.contains(line))
+            .cloned()
+            .collect()
+    });
+}
+
+#[lab::test(full, busy)]
+fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
+    let Some(mut lab) = lab(2) else { return };
+    lab.network()
+        .put_behind(Router::Symmetric, &["h2"])
+        .unwrap();
+    let [h1, h2] = lab.hosts();
+    let machines = boot([&h2, &h1]);
+    let [home, cloud] = &machines;
+    import_servers(&h2);
+    cloud.ok("apt-get install -qqy systemd-resolved && systemctl start dbus systemd-resolved");
+    home.ok("ssh 198.18.1.11 true");
+    let before = machines.each_ref().map(|machine| {
+        machine.ok(&server("old", ""));
+        state(machine)
+    });
+    for part in markdown::parse(include_str!("../../../../../docs/beside-docker.md")).unwrap() {
+        if let Part::File { path, text } = &part {
+            for machine in &machines {
+                std::fs::write(machine.root().join("root").join(path), text).unwrap();
+            }
+        }
+        let Part::Command(command) = part else {
+            continue;
+        };
+        wait_until(60, &command.text, || {
+            let line = format!("exec 2>&1; cd /root; {}", command.text);
+            let output = match &*command.host {
+                "home" => home.sh(&line),
+                "cloud" => cloud.sh(&line),
+                _ => lab.outside().sh(&command.text),
+            };
+            println!("{}\n{}", command.text, output.stdout);
+            let fits = if command.output.is_empty() {
+                output.status == 0
+            } else {
+                markdown::matches(&command.output, &output.stdout)
+            };
+            assert!(fits || command.waits(), "line {}", command.line);
+            fits
+        });
+    }
+    for (before, machine) in before.iter().zip(&machines) {
+        assert_same(before, machine);
+    }
+    assert_clean(lab, &[home, cloud]);
+}
+
+#[lab::test(full, busy)]
+fn an_old_docker_or_a_closed_firewall_is_named_and_no_host_stays_changed() {
+    let Some(lab) = lab(2) else { return };
+    let [h1, h2] = lab.hosts();
+    let [m1, m2] = boot([&h1, &h2]);
+    m1.ok(&server("old", ""));
+    let before = state(&m1);
+    let add = format!("pontoon mesh add --timeout 20s {} localhost", h2.addr);
+    let swap = "cd / && mv old-dockerd x && mv usr/sbin/dockerd old-dockerd && mv x usr/sbin/dockerd && systemctl reset-failed && systemctl restart docker";
+    m2.ok(swap);
+    assert_refused(&m1, &add, "needs 28 or later");
+    m2.ok(swap);
+    m2.ok("apt-get install -qqy ufw && ufw logging off && ufw allow 22 && ufw --force enable");
+    assert_refused(&m1, &add, "open port 6783");
+    m2.ok("ufw allow 6783");
+    assert_refused(&m1, &add, "mesh0");
+    assert_same(&before, &m1);
+
+    m2.ok("ufw allow in on mesh0");
+    m1.ok(&format!(
+        "{add} && pontoon network create net && docker network connect net old"
+    ));
+    m2.ok(&server("db", "--network net"));
+    eventually_eq(20, "old".to_owned(), || answer(&h2, "db", "old 80"));
+    m1.ok("! journalctl | grep -Ff /etc/pontoon-mesh/password && test $(stat -c %a /etc/pontoon-mesh/password) = 600");
+    assert_refused(&m1, "pontoon mesh leave", "on the mesh: old");
+    m1.ok("pontoon mesh leave --force");
+    assert_same(&before, &m1);
+    m2.ok("! pontoon mesh ls | grep h1");
+    assert_clean(lab, &[&m1, &m2]);
+}

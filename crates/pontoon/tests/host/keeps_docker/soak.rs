@@ -1,0 +1,126 @@
+//! Random commands and faults under steady traffic, with an audit after each round. `SEED` repeats them.
+
+use std::time::{Duration, Instant};
+
+use super::{address, assert_clean, lab, mesh, on_all, pings, server};
+use crate::common::random::Random;
+use crate::common::{lasting_faults, wait_until};
+use crate::machine::soak_minutes;
+
+/// `small` has so few addresses that they are soon used again.
+const NETWORKS: [&str; 4] = ["net", "small", "small", "local"];
+/// Those of a /28, without the gateway and two anchors.
+const SMALL: usize = 11;
+/// Each fault has whether it may lose packets.
+const FAULTS: [(&str, bool); 6] = [
+    ("true", false),
+    ("systemctl restart pontoon-mesh", false),
+    ("systemctl kill --kill-who=main -s KILL pontoon-mesh", false),
+    ("systemctl kill -s KILL pontoon-mesh", true),
+    ("wait; systemctl restart docker", true),
+    (
+        "wait; systemctl kill --kill-who=main -s KILL docker; systemctl restart docker",
+        true,
+    ),
+];
+
+fn command(random: &mut Random, host: &str) -> String {
+    let name = format!("{host}-{}", random.below(3));
+    let network = random.pick(&NETWORKS);
+    let alias = format!("on-{network}");
+    match random.below(10) {
+        0..3 => server(
+            &name,
+            &format!(
+                "--network {network} --network-alias {alias} -p 80 --restart {}",
+                random.pick(&["no", "always"])
+            ),
+        ),
+        3 | 4 => format!("docker network connect --alias {alias} {network} {name}"),
+        5 => format!("docker network disconnect {network} {name}"),
+        6 => format!("docker rename {name} {host}-{}", random.below(3)),
+        7 => format!("pontoon network {} net", random.pick(&["expose", "hide"])),
+        _ => format!(
+            "docker {} {name}",
+            random.pick(&["stop", "restart", "rm -f", "rm -f"])
+        ),
+    }
+}
+
+fn play(duration: Duration) {
+    let Some(mut lab) = lab(2) else { return };
+    let [h1, h2] = lab.hosts();
+    let [m1, m2] = mesh([&h1, &h2]);
+    let machines = [&m1, &m2];
+    m1.ok(r#"echo '{"live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker"#);
+    m2.ok("pontoon network create small --subnet 10.9.0.0/28");
+    let mut scope = audit::Scope {
+        names: NETWORKS.map(|network| format!("on-{network}")).into(),
+        ..Default::default()
+    };
+    for machine in machines {
+        let host = &machine.host.name;
+        machine.ok("docker network create local");
+        machine.ok(&server(host, "--network net --restart always"));
+        scope
+            .names
+            .extend((0..3).map(|number| format!("{host}-{number}")));
+    }
+    let mut random = Random::seeded();
+    let begin = Instant::now();
+    while begin.elapsed() < duration {
+        let monitor = pings(&m1, "h1", &address(&h2, "h2"));
+        let is_parted = random.one_in(6);
+        if is_parted {
+            println!("partition");
+            lab.network().partition(&["h2"]).unwrap();
+        }
+        let mut may_lose = is_parted;
+        let scripts = machines.map(|machine| {
+            let commands = [(); 6]
+                .map(|()| command(&mut random, &machine.host.name))
+                .join("; ");
+            let (fault, is_lossy) = random.pick(&FAULTS);
+            may_lose |= is_lossy;
+            (
+                machine,
+                format!(
+                    "systemctl reset-failed; set -x; ({commands}) & sleep 0.{}; {fault}; wait",
+                    random.below(10)
+                ),
+            )
+        });
+        on_all(scripts, |(machine, script)| {
+            println!("--- {}\n{}", machine.host.name, machine.sh(script).stderr)
+        });
+        lab.network().heal().unwrap();
+        let faults = lasting_faults(|| audit::Site::observe(lab.network(), &scope)?.faults());
+        assert!(faults.is_empty(), "{faults:#?}");
+        if !may_lose {
+            assert_eq!(monitor.lost(), Vec::<String>::new());
+        }
+    }
+    // No lease has leaked if one host can get all addresses.
+    on_all(machines, |machine| {
+        machine.ok("docker rm -f $(docker ps -aq)")
+    });
+    for _ in 0..SMALL {
+        wait_until(90, "an address is free", || {
+            m1.sh("docker run -d --rm --network small busybox sleep 1d")
+                .status
+                == 0
+        });
+    }
+    assert_clean(lab, &machines);
+}
+
+#[lab::test(full, busy)]
+fn random_histories_pass_the_audit() {
+    play(Duration::from_secs(90));
+}
+
+#[test]
+#[ignore = "make soak runs it"]
+fn beside_docker() {
+    play(Duration::from_secs(60) * soak_minutes());
+}

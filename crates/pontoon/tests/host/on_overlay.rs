@@ -1,0 +1,89 @@
+//! `pontoon network expose` gives the host an address on an overlay, in every mode.
+
+use crate::common::background::Background;
+use crate::common::etcd::Etcd;
+use crate::common::mesh::mesh;
+use crate::common::{
+    Shell as _, TestLab, binary, connect, eventually_eq, skip_on_docker, start_daemon, wait_until,
+};
+
+fn check(lab: TestLab) {
+    let [h1, h2, neighbour] = lab.hosts();
+    let network = |arguments: &str| h2.ok(&format!("{} network {arguments}", binary().display()));
+    let state = || {
+        h2.ok("ip -br link | grep overlay; nft list tables | grep -E 'guard|dns'; ss -Hlnu src 127.0.0.11")
+    };
+    h1.ok(&format!(
+        "{} network create net --subnet 10.9.0.0/24",
+        binary().display()
+    ));
+    for (last, host) in [(101, "h2"), (102, "h3")] {
+        h1.ok(&format!("docker run -d --name for-{host} --network net --ip 10.9.0.{last} -l 'pontoon.allow.from=host {host}' busybox nc -ll -p 80 -e echo hello"));
+    }
+    let own = network("expose net");
+    let works = || {
+        eventually_eq(60, "hello".to_owned(), || connect(&h2, "10.9.0.101 80"));
+        wait_until(20, "the host finds the name", || {
+            h2.sh("busybox nslookup for-h2.net.pontoon.internal 127.0.0.11")
+                .stdout
+                .contains("10.9.0.101")
+        });
+        assert_eq!(connect(&h2, "10.9.0.102 80"), "");
+        h2.ok(&format!("ip address | grep {own}/"));
+    };
+    works();
+
+    let server = Background::start(&h2, "busybox nc -ll -p 99 -e echo host");
+    let inbound = || h1.sh(&format!("docker exec for-h2 nc -w1 {own} 99")).stdout;
+    let forwarded = || connect(&neighbour, "10.9.0.101 80");
+    neighbour.ok(&format!("ip route add 10.9.0.0/24 via {}", h2.addr));
+    assert_eq!((inbound(), forwarded()), Default::default());
+    assert_eq!(network("expose net --inbound --forward"), own);
+    eventually_eq(30, ("host\n".into(), "hello".into()), || {
+        (inbound(), forwarded())
+    });
+    drop(server);
+
+    h2.restart_daemon().unwrap();
+    works();
+    h2.power_off().unwrap();
+    h2.start_daemon().unwrap();
+    works();
+    network("hide net");
+    eventually_eq(10, String::new(), state);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn an_exposed_host_of_a_swarm_is_closed_until_it_is_opened() {
+    if !skip_on_docker("expose is Pontoon's") {
+        check(TestLab::swarm(&[3]));
+    }
+}
+
+#[lab::test(full)]
+fn in_a_mesh() {
+    if !skip_on_docker("expose is Pontoon's") {
+        check(mesh(&[3]));
+    }
+}
+
+#[lab::test(full)]
+fn with_an_external_store() {
+    if skip_on_docker("expose is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[3]);
+    let _etcd = Etcd::start(&lab.outside());
+    for host in &lab.all_hosts()[..2] {
+        start_daemon(
+            host,
+            &[
+                &format!("--cluster-store=etcd://{}:2379/lab", lab.outside().addr),
+                &format!("--cluster-advertise={}:2376", host.addr),
+            ],
+        );
+        host.import_busybox().unwrap();
+    }
+    check(lab);
+}
