@@ -66,7 +66,9 @@ impl Driver {
         let is_its = |held: &mut Reservation| {
             held.network == *network && endpoint.addresses.contains(&held.address)
         };
-        let its = reservations.extract_if(.., is_its).collect();
+        let its = Vec::from_iter(reservations.extract_if(.., is_its));
+        // A chosen address may have to come from a slow host, which must not hold up other containers.
+        let _passing = (!its.is_empty()).then_some(reservations);
         self.release(its).await?;
         let addresses = endpoint.addresses.iter().map(IpAddr::to_string).collect();
         self.mesh

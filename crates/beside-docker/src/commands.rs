@@ -81,9 +81,16 @@ impl Driver {
             .networks
             .borrowed()
             .values()
-            .any(|known| *known == Known::Nothing)
+            .any(|known| matches!(known, Known::Nothing | Known::Refused))
         {
             problems.push("a container accepts no connections, because its labels are unknown or wrong. See journalctl -u pontoon-mesh".into());
+        }
+        for network in self.docker.get::<Vec<Inspect>>("/networks").await? {
+            let is_ignored =
+                network.driver != NAME && network.options.iter().any(policy::has_policy);
+            if is_ignored || network.labels.iter().any(policy::has_policy) {
+                problems.push(format!("nothing enforces the policy of network {}. Give it to pontoon network create, with --opt", network.name));
+            }
         }
         for container in self.docker.get::<Vec<Summary>>("/containers/json").await? {
             let is_on_mesh = networks_of(&container)
@@ -96,7 +103,7 @@ impl Driver {
     }
 
     /// Takes all networks away from Docker, and this host out of the mesh. Returns a warning if the other hosts do not know that.
-    pub async fn leave(&self, force: bool) -> Result<Option<String>> {
+    pub async fn leave(&self, force: bool, is_dry_run: bool) -> Result<Option<String>> {
         self.check_docker()?;
         let mut settling = self.settling.lock().await;
         let dockers: Vec<Inspect> = self.docker.get("/networks").await?;
@@ -123,6 +130,9 @@ impl Driver {
                 "these containers are on the mesh: {}. Remove them, or disconnect them with --force",
                 names.join(", ")
             )));
+        }
+        if is_dry_run {
+            return Ok(None);
         }
         for (container, network) in users {
             let path = format!("/networks/{}/disconnect", network.id);

@@ -1,7 +1,7 @@
 //! Calls the method that a request of Docker's names.
 
 use engine_types::Error;
-use plugin_client::wire::ipam::{AddressRequest, RequestPool};
+use plugin_client::wire::ipam::{AddressRequest, ReleasePool, RequestPool};
 use plugin_client::wire::network::{
     CreateEndpoint, CreateNetwork, EndpointRequest, Join, NetworkRequest,
 };
@@ -28,6 +28,9 @@ impl Plugin for Driver {
             "IpamDriver.RequestPool" => with!(body, async |request: RequestPool| self
                 .request_pool(request)
                 .await),
+            "IpamDriver.ReleasePool" => with!(body, async |request: ReleasePool| self
+                .release_pool(&request.id)
+                .await),
             "IpamDriver.RequestAddress" => with!(body, async |request: AddressRequest| self
                 .request_address(request)
                 .await),
@@ -48,7 +51,6 @@ impl Plugin for Driver {
                 .await),
             // An address is free when its endpoint has left, and the ports are those of docker_gwbridge.
             "IpamDriver.GetCapabilities"
-            | "IpamDriver.ReleasePool"
             | "IpamDriver.ReleaseAddress"
             | "NetworkDriver.EndpointOperInfo"
             | "NetworkDriver.ProgramExternalConnectivity"

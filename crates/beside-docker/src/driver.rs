@@ -1,6 +1,6 @@
 //! The driver's state: which network and sandbox each of Docker's ids stands for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -93,6 +93,10 @@ pub struct Driver {
     pub(crate) reservations: tokio::sync::Mutex<Vec<Reservation>>,
     /// The mesh's network that each subnet was last requested for. `CreateNetwork` has only the subnet.
     pub(crate) requested: Mutex<BTreeMap<IpNet, String>>,
+    /// The mesh's networks that this host has created for a network that Docker does not have yet.
+    pub(crate) unbound: Mutex<BTreeSet<String>>,
+    /// When Docker was asked for each sandbox's description. An older answer must not replace it.
+    pub(crate) described: tokio::sync::Mutex<BTreeMap<String, Instant>>,
     /// By the image's id.
     pub(crate) image_labels: Mutex<BTreeMap<String, Labels>>,
     /// Plugin calls share it. Whoever removes endpoints without such a call has it alone.
@@ -130,6 +134,8 @@ impl Driver {
             )?,
             reservations: Default::default(),
             requested: Mutex::default(),
+            unbound: Mutex::default(),
+            described: Default::default(),
             image_labels: Mutex::default(),
             calls: RwLock::default(),
             settling: Default::default(),

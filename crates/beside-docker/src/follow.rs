@@ -140,13 +140,9 @@ impl Driver {
     /// Fails only if another attempt could succeed.
     async fn refresh(self: Arc<Self>, container: String) -> Result<()> {
         match self.describe(&container).await {
-            Err(error) if error.kind == ErrorKind::InvalidParameter => {
-                warn!(container, %error, "a container accepts no connections")
-            }
-            Err(error) if error.kind != ErrorKind::NotFound => return Err(error),
-            _ => {}
+            Err(error) if error.kind == ErrorKind::NotFound => Ok(()),
+            described => described,
         }
-        Ok(())
     }
 
     /// Makes up for the calls and events that this service has missed.

@@ -1,10 +1,11 @@
 //! Asks Docker for what it tells no plugin: a container's name, labels and aliases.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cnm::Description;
-use cnm::model::Known;
+use cnm::model::{GATEWAY_BRIDGE, Known};
 use engine_types::container::Summary;
 use engine_types::network::Inspect;
 use engine_types::{Error, ErrorKind, Result};
@@ -13,6 +14,7 @@ use policy::{Labels, Policy};
 
 use crate::docker::{Inspected, filter, name_of};
 use crate::driver::{Driver, Endpoint, lock, sandbox_of};
+use crate::networks::subnets;
 
 /// How long a container waits for a dockerd that may still be starting.
 const WHILE_STARTING: Duration = Duration::from_millis(300);
@@ -50,7 +52,9 @@ impl Driver {
         };
         match tokio::time::timeout(limit, self.find_joining(endpoint)).await {
             Ok(Ok(identity)) => Ok(identity),
-            Ok(Err(error)) if error.kind == ErrorKind::InvalidParameter => Err(error),
+            Ok(Err(error)) if is_answering || error.kind == ErrorKind::InvalidParameter => {
+                Err(error)
+            }
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
@@ -114,21 +118,30 @@ impl Driver {
 
     /// Brings the names of a container up to date, if it is on the mesh.
     pub(crate) async fn describe(&self, container: &str) -> Result<()> {
+        let asked = Instant::now();
         let inspected = self.docker.inspect(container).await?;
         let sandbox = sandbox_of(&inspected.network_settings.sandbox_key);
-        let Some(known) = self.networks.borrowed().remove(&sandbox) else {
-            return Ok(());
-        };
         let mut description = Description {
             name: inspected.name.clone(),
-            ..Description::default()
+            labels: None,
+            names: BTreeMap::new(),
+            known: Known::Refused,
         };
-        if known == Known::Nothing {
-            description.labels = Some(
-                self.checked_labels(inspected.labels(), &inspected.image)
-                    .await?,
-            );
+        match self.networks.borrowed().get(&sandbox) {
+            None | Some(Known::Refused) => return Ok(()),
+            Some(Known::Nothing) => match self
+                .checked_labels(inspected.labels(), &inspected.image)
+                .await
+            {
+                Err(error) if error.kind == ErrorKind::InvalidParameter => {
+                    tracing::warn!(container = inspected.name, %error, "a container is cut off");
+                    return self.networks.describe(&sandbox, description).await;
+                }
+                labels => description.labels = Some(labels?),
+            },
+            Some(_) => {}
         }
+        description.known = self.other_networks(&inspected).await?;
         for joined in inspected
             .network_settings
             .networks
@@ -136,30 +149,56 @@ impl Driver {
             .into_values()
         {
             if let Some(binding) = self.bindings.get(&joined.network_id) {
-                description
-                    .names
-                    .insert(binding.network, joined.dns_names.unwrap_or_default());
+                // The first name is the container's. After a rename, a restarted dockerd has the former one there.
+                let mut names = vec![inspected.name.trim_start_matches('/').to_owned()];
+                names.extend(joined.dns_names.into_iter().flatten().skip(1));
+                description.names.insert(binding.network, names);
+            }
+        }
+        let mut described = self.described.lock().await;
+        let present = self.networks.borrowed();
+        described.retain(|id, _| present.contains_key(id));
+        if described.get(&sandbox).is_none_or(|last| *last < asked) {
+            self.networks.describe(&sandbox, description).await?;
+            described.insert(sandbox, asked);
+        }
+        Ok(())
+    }
+
+    async fn other_networks(&self, inspected: &Inspected) -> Result<Known> {
+        let mut way_out = Vec::new();
+        if policy::has_policy(&inspected.labels()) {
+            let all: Vec<Inspect> = self.docker.get("/networks").await?;
+            let bridge = all.iter().filter(|network| network.name == GATEWAY_BRIDGE);
+            way_out.extend(bridge.flat_map(subnets).map(|(subnet, _)| subnet));
+        }
+        let mut subnets = Vec::new();
+        let mut gateways = Vec::new();
+        for (_, joined) in inspected.network_settings.networks.iter().flatten() {
+            if self.bindings.get(&joined.network_id).is_some() {
                 continue;
             }
             for (address, length, gateway) in [
-                (joined.ip_address, joined.ip_prefix_len, joined.gateway),
+                (&joined.ip_address, joined.ip_prefix_len, &joined.gateway),
                 (
-                    joined.global_ipv6_address,
+                    &joined.global_ipv6_address,
                     joined.global_ipv6_prefix_len,
-                    joined.ipv6_gateway,
+                    &joined.ipv6_gateway,
                 ),
             ] {
-                description.subnets.extend(
+                subnets.extend(
                     format!("{address}/{length}")
                         .parse()
                         .map(|own: IpNet| own.trunc()),
                 );
-                description
-                    .gateways
-                    .extend(gateway.parse::<std::net::IpAddr>());
+                gateways.extend(gateway.parse::<std::net::IpAddr>());
             }
         }
-        self.networks.describe(&sandbox, description).await
+        Ok(Known::All {
+            subnets,
+            gateways,
+            way_out,
+        })
     }
 }
 

@@ -9,7 +9,8 @@
 //! Docker gets no interface and no gateway from `Join`. The controller puts its own link into the container, and Docker adds
 //! `docker_gwbridge` for the default route and published ports.
 //!
-//! Invariant: a plugin call needs neither other hosts nor Docker's API, which is silent until dockerd has started its containers.
+//! Invariant: a container starts without Docker's API, which is silent until dockerd has started its containers.
+//! It needs other hosts only for addresses that this one does not own.
 //!
 //! Invariant: Docker's API is not polled, because a request makes systemd start a dockerd that the user has stopped.
 

@@ -27,7 +27,7 @@ fn is_on_demand(network: &Inspect) -> bool {
         .any(|labels| labels.contains_key(ON_DEMAND))
 }
 
-fn subnets(network: &Inspect) -> impl Iterator<Item = (IpNet, &IPAMConfig)> {
+pub fn subnets(network: &Inspect) -> impl Iterator<Item = (IpNet, &IPAMConfig)> {
     network
         .ipam
         .config
@@ -38,7 +38,7 @@ fn subnets(network: &Inspect) -> impl Iterator<Item = (IpNet, &IPAMConfig)> {
 
 fn differs(network: &Inspect, setting: &str) -> Error {
     Error::conflict(format!(
-        "the mesh's network {0} differs in {setting}. To change it, run pontoon network rm {0} and pontoon network create",
+        "the mesh's network {0} differs in {setting}. It takes its settings when it is created, from pontoon network create or from the IPAM options. If it is older, run pontoon network rm {0} first",
         network.name
     ))
 }
@@ -121,7 +121,19 @@ impl Driver {
             labels: Some([(ON_DEMAND.into(), "true".into())].into()),
             ..CreateOptions::default()
         };
-        self.networks.create(name, options).await.map(drop)
+        self.networks.create(name, options).await?;
+        let id = self.find_network(name).await?.id;
+        lock(&self.unbound).insert(id);
+        Ok(())
+    }
+
+    /// A network whose creation has failed would keep the user from correcting it.
+    pub(crate) async fn release_pool(&self, pool: &str) -> Result<()> {
+        let id = pool.split(' ').next().unwrap_or_default();
+        if !lock(&self.unbound).remove(id) {
+            return Ok(());
+        }
+        self.mesh.control_plane().remove(id).await
     }
 
     pub(crate) async fn bind(&self, request: &CreateNetwork) -> Result<()> {
@@ -155,15 +167,35 @@ impl Driver {
                 ));
             }
         }
+        lock(&self.unbound).remove(&id);
+        self.add_binding(wanted.id, &network, SystemTime::now())
+            .await
+    }
+
+    async fn add_binding(&self, id: String, network: &Inspect, created: SystemTime) -> Result<()> {
         self.bindings.put(Binding {
-            id: wanted.id,
-            network: id,
-            is_on_demand: is_on_demand(&network),
+            id,
+            network: network.id.clone(),
+            is_on_demand: is_on_demand(network),
             has_ipv6: network.enable_ipv6,
-            created: SystemTime::now(),
+            created,
         })?;
         self.keep_anchors().await;
         Ok(())
+    }
+
+    /// A network comes back if dockerd has run without its data for a while.
+    async fn bind_again(&self, own: &Inspect) -> Result<()> {
+        let ranges = |network| Vec::from_iter(subnets(network).map(|(subnet, _)| subnet));
+        let term = own.ipam.options.as_ref().and_then(|all| all.get(OPTION));
+        let found = self.find_network(term.map_or("", String::as_str)).await;
+        match &found {
+            Ok(network) if ranges(network) == ranges(own) => {
+                self.add_binding(own.id.clone(), network, SystemTime::UNIX_EPOCH)
+                    .await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The mesh keeps its network.
@@ -197,6 +229,11 @@ impl Driver {
             return Ok(Vec::new());
         }
         let mut dockers: Vec<Inspect> = self.docker.get("/networks").await?;
+        for own in &dockers {
+            if own.driver == NAME && self.bindings.get(&own.id).is_none() {
+                self.bind_again(own).await?;
+            }
+        }
         let mut problems = Vec::new();
         for binding in self.bindings.those(|_| true) {
             let Some(index) = dockers.iter().position(|network| network.id == binding.id) else {

@@ -113,5 +113,8 @@ async fn policies(State(host): State<WithoutEngine>) -> Reply {
 }
 
 async fn leave(State(host): State<WithoutEngine>, params: Params) -> Reply {
-    ok(&host.driver.leave(params.flag("force")).await?)
+    ok(&host
+        .driver
+        .leave(params.flag("force"), params.flag("dry-run"))
+        .await?)
 }

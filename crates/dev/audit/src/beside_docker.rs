@@ -38,6 +38,8 @@ pub fn observe(host: &Host) -> Result<Option<Node>> {
         for container in &mut node.containers {
             if let Some(endpoint) = container.network_settings.networks.get_mut(&network.name) {
                 endpoint.network_id.clone_from(&shared.id);
+                // The first name is the container's, which Docker does not store again after a rename.
+                endpoint.dns_names = endpoint.dns_names.iter().skip(1).cloned().collect();
             }
         }
         *network = shared;
@@ -76,7 +78,13 @@ pub fn check_leftovers(node: &Node, root: &Path, faults: &mut Vec<String>) -> Re
         anchors += 1;
         endpoints += containers;
     }
-    if namespaces.len() > anchors {
+    let borrowed = node.sandboxes().filter(|sandbox| {
+        sandbox
+            .endpoints()
+            .iter()
+            .any(|(_, network)| network.driver == "overlay")
+    });
+    if namespaces.len() > anchors + borrowed.count() {
         faults.push(format!(
             "{host}: left behind: one of the namespaces {namespaces:?}"
         ));

@@ -224,23 +224,34 @@ async fn check_firewalls(remotes: &mut [Remote]) -> Result<()> {
 }
 
 pub async fn leave_mesh(hosts: &[String], force: bool, access: &Access) -> Result<()> {
-    let mut failed = Vec::new();
-    // One after the other, and the first one last: the others may know the mesh only through it.
-    for host in hosts.iter().rev() {
-        let leave = async {
-            let mut remote = connect(host, access).await?;
-            let left = remote.ask(Request::LeaveMesh { force }).await;
-            remote.close().await;
-            left
-        };
-        match leave.await {
-            Ok(_) => report(host, "it runs plain Docker again"),
-            Err(error) => {
-                report(host, &format!("failed: {error:#}"));
-                failed.push(host.as_str());
+    let mut remotes = Vec::new();
+    let leave = async {
+        for host in hosts {
+            remotes.push(connect(host, access).await.context(host.clone())?);
+        }
+        // A host that has to stay may need the others as relays.
+        if remotes.len() > 1 && !force {
+            for remote in &mut remotes {
+                let check = ApiCall::new("POST", "/pontoon/leave?dry-run=true");
+                remote
+                    .ask(Request::Api(check))
+                    .await
+                    .context(format!("no host was changed: {}", remote.name))?;
             }
         }
+        // The first one goes last: the others may know the mesh only through it.
+        for remote in remotes.iter_mut().rev() {
+            remote
+                .ask(Request::LeaveMesh { force })
+                .await
+                .context(remote.name.clone())?;
+            report(&remote.name, "it runs plain Docker again");
+        }
+        Ok(())
+    };
+    let result = leave.await;
+    for remote in remotes {
+        remote.close().await;
     }
-    ensure!(failed.is_empty(), "not removed: {}", failed.join(", "));
-    Ok(())
+    result
 }

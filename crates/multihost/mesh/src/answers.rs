@@ -51,13 +51,24 @@ async fn work(node: &Node, asker: HostId, question: Value) -> Result<Value> {
         match serde_json::from_value(question).context("its release does not know the question")? {
             Question::Create(request, hosts) => {
                 let hosts = &hosts | &node.connected();
-                json!(node.change(|own| create(own, &request, &hosts)).await??)
+                json!(
+                    node.change(|own| create(own, &request, asker, &hosts))
+                        .await??
+                )
             }
             Question::Needs(network) => containers()?.needs(&network).into(),
-            Question::Settle => containers()?.settle().await.map(Value::from)?,
+            Question::Settle => {
+                // The timeout must not end a change halfway.
+                let containers = containers()?.clone();
+                boxed::spawn(async move { containers.settle().await })
+                    .await?
+                    .map(Value::from)?
+            }
             Question::Leave => node.change(|own| own.remove_host(asker)).await?.into(),
             _ if asker != node.id && !local.is_open => {
-                bail!("its daemon runs with --manager-access=false")
+                bail!(
+                    "its daemon runs with --manager-access=false, or with an authorization plugin"
+                )
             }
             Question::Traffic { seconds } => json!(local.networks.traffic(seconds).await?),
             Question::Policies => json!(containers()?.policy_inventory()),
@@ -68,7 +79,12 @@ async fn work(node: &Node, asker: HostId, question: Value) -> Result<Value> {
     )
 }
 
-fn create(own: &mut Member, request: &Request, hosts: &BTreeSet<HostId>) -> Result<Option<String>> {
+pub fn create(
+    own: &mut Member,
+    request: &Request,
+    asker: HostId,
+    hosts: &BTreeSet<HostId>,
+) -> Result<Option<String>> {
     let records = own.records();
     if records
         .live_networks()
@@ -78,7 +94,8 @@ fn create(own: &mut Member, request: &Request, hosts: &BTreeSet<HostId>) -> Resu
     }
     let network = request.plan(records, MTU)?;
     let members = records.members().map(|(id, _)| id);
-    let hosts = Vec::from_iter(members.filter(|id| *id == own.id() || hosts.contains(id)));
+    let mut hosts = Vec::from_iter(members.filter(|id| *id == own.id() || hosts.contains(id)));
+    hosts.sort_by_key(|id| *id != asker);
     let id = network.id.clone();
     own.add_network(network, &hosts);
     Ok(Some(id))

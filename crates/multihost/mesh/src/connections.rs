@@ -195,11 +195,7 @@ pub async fn consult<T: DeserializeOwned>(
     let reply = if host == node.id {
         answer(node, host, question).await
     } else {
-        let is_current = node
-            .records()
-            .hosts
-            .get(&host)
-            .is_some_and(|host| host.tunnel().is_some());
+        let is_current = node.records().takes_questions(host);
         ensure!(is_current, "it runs an older release");
         request(node, host, &Message::Ask(question)).await?
     };

@@ -133,7 +133,7 @@ impl ControlPlane for MeshControlPlane {
         let records = node.records();
         let first = records
             .members()
-            .find(|(id, host)| hosts.contains(id) && host.tunnel().is_some());
+            .find(|(id, _)| hosts.contains(id) && records.takes_questions(*id));
         let question = Question::Create(Box::new(request), hosts);
         let mut created =
             consult::<Option<String>>(&node, first.map_or(node.id, |(id, _)| id), &question).await;

@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use cnm::SharedNetwork;
 
 use crate::address::HostId;
+use crate::answers::{Question, create};
 use crate::connection::Message;
 use crate::known::Known;
 use crate::member::Member;
@@ -38,14 +39,19 @@ impl Host {
             return Ok(());
         };
         match message {
-            Message::Records(news) | Message::Answer { records: news, .. } => {
+            Message::Records(news)
+            | Message::Answer { records: news, .. }
+            | Message::Reply { records: news, .. } => {
                 self.known.note(&news);
                 self.member.learn(peer, news, 7)?;
             }
             Message::Give(wanted) => drop(self.member.give(&wanted, peer)),
             Message::TakeOver => drop(self.member.agree()),
-            // These change no record.
-            Message::Ask(_) | Message::Reply { .. } => {}
+            Message::Ask(question) => {
+                if let Question::Create(request, hosts) = serde_json::from_value(question)? {
+                    create(&mut self.member, &request, peer, &hosts)?;
+                }
+            }
             Message::Hello(_) | Message::Refused(_) => bail!("unexpected message"),
         }
         self.known.take_news(self.member.records());

@@ -150,10 +150,10 @@ impl Member {
         free.unwrap_or(1)
     }
 
-    /// Adds a network. Its addresses are divided among these hosts, of which this one should be one.
+    /// Adds a network. Its addresses are divided among these hosts. The first one also gets those outside its range.
     pub fn add_network(&mut self, network: SharedNetwork, hosts: &[HostId]) {
         let rings = network.subnets.iter().map(|subnet| {
-            let mut ring = Ring::new(self.id);
+            let mut ring = Ring::new(*hosts.first().unwrap_or(&self.id));
             ring.divide(&Layout::new(&network, subnet).range, hosts);
             ring
         });

@@ -158,7 +158,8 @@ impl Mesh {
         let Running {
             node, data_path, ..
         } = self.running()?;
-        let connected = node.connected();
+        let mut connected = node.connected();
+        connected.retain(|id| node.records().takes_questions(*id));
         // Otherwise this host would join as a new one.
         self.task.lock().await.shutdown().await;
         if let Some(gossip) = data_path.gossip.lock().await.take() {
@@ -166,7 +167,7 @@ impl Mesh {
         }
         if connected.is_empty() && node.records().members().count() > 1 {
             return Err(Error::unavailable(format!(
-                "no other host is connected: run pontoon mesh rm {} on one of them",
+                "no other host has heard of it: run pontoon mesh rm {} on one of them",
                 node.id
             )));
         }
@@ -263,6 +264,7 @@ async fn renew_identity(
             former.stop(tasks, &around).await;
         }
         // Others may use the addresses of this host's containers by now.
+        around.local.networks.withdraw_host().await;
         let containers: usize = {
             let local = endpoints.borrow();
             local.networks.values().map(BTreeMap::len).sum()

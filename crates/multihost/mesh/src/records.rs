@@ -202,6 +202,11 @@ impl Records {
         }
     }
 
+    /// Whether a host speaks protocol 3.
+    pub fn takes_questions(&self, id: HostId) -> bool {
+        self.hosts.get(&id).and_then(Host::tunnel).is_some()
+    }
+
     /// Finds a network by its name, its id, or a unique beginning of its id.
     pub fn find_network(&self, term: &str) -> Option<&Network> {
         let by_name = || {

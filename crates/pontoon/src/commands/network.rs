@@ -71,7 +71,7 @@ pub fn command() -> Command {
         )
         .arg(list("ip", "ADDRESS", "Address of the host [default: a free one]").value_parser(value_parser!(IpAddr)))
         .arg(flag("inbound", "Let containers connect to the host's ports at that address"))
-        .arg(flag("forward", "Let other machines reach the network under that address, if the host forwards their packets"));
+        .arg(list("forward", "CIDR", "Let the machines of this subnet reach the network under that address").value_parser(value_parser!(IpNet)));
     Command::new("network")
         .about("Network commands that docker network does not have")
         .subcommand_required(true)
@@ -218,7 +218,7 @@ fn expose(matches: &ArgMatches) -> Result<()> {
         network: name(matches),
         addresses: all(matches, "ip"),
         inbound: matches.get_flag("inbound"),
-        forward: matches.get_flag("forward"),
+        forward: all(matches, "forward"),
         ..Exposure::default()
     };
     let exposure: Exposure = serde_json::from_slice(&post(matches, "/pontoon/exposed", &wanted)?)?;
@@ -273,7 +273,7 @@ fn list(matches: &ArgMatches) -> Result<()> {
         let own = network.host.unwrap_or_default();
         let mut words = Vec::from_iter(own.addresses.iter().map(IpAddr::to_string));
         words.extend(own.inbound.then(|| "inbound".into()));
-        words.extend(own.forward.then(|| "forward".into()));
+        words.extend(own.forward.iter().map(|subnet| format!("forward {subnet}")));
         print!(
             "{}",
             table.line([

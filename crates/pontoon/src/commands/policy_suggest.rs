@@ -8,7 +8,7 @@ use engine_types::traffic::Traffic;
 use flows::{Kind, Suggestion};
 use serde_json::json;
 
-use super::client::{format_arg, host_arg, wants_json};
+use super::client::{format_arg, host_arg, request, wants_json};
 use super::flows::{fetch, gaps, printable, recording_seconds};
 use super::stack_version::version_line;
 
@@ -39,6 +39,19 @@ pub fn command() -> Command {
         .arg(format_arg().value_parser(["yaml", "json"]).default_value("yaml"))
 }
 
+/// Returns a warning if the host keeps Docker, whose own links are not recorded.
+fn check_beside_docker(matches: &ArgMatches) -> Result<Option<String>> {
+    let info = request(matches, "GET", "/info").unwrap_or_default();
+    let info: serde_json::Value = serde_json::from_slice(&info).unwrap_or_default();
+    if info["BesideDocker"].is_null() {
+        return Ok(None);
+    }
+    if matches.get_flag("outgoing") {
+        bail!("pontoon.allow.to cannot be enforced beside Docker: leave --outgoing out");
+    }
+    Ok(Some("These rules close published ports and Docker's own networks, which are not recorded: add \"outside on PORT\", and those networks' subnets".into()))
+}
+
 pub fn run(matches: &ArgMatches) -> Result<()> {
     let stack = matches.get_one::<String>("stack");
     let version = version_line(matches.get_one("compose-file"), stack)?;
@@ -63,6 +76,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         .into_iter()
         .chain(blind_spots(&traffic, stack))
         .chain(upgrade_warning)
+        .chain(check_beside_docker(matches)?)
     {
         let line = format!("The view is partial. {}.", printable(&gap));
         eprintln!("{line}");

@@ -39,7 +39,7 @@ pub async fn start(
         excluded_interfaces: settings.tunnel_excluded_interfaces.clone(),
         tunnel: tunnel::supervise(socket, arguments),
         stand_in: stand_in.clone(),
-        is_open: settings.manager_access,
+        is_open: settings.manager_access && settings.authorization_plugins.is_empty(),
     };
     let mesh = Mesh::start(config, networks.clone(), kernel).await;
     mesh.context("cannot start the mesh").map(Some)

@@ -24,12 +24,13 @@ use crate::settings::{Settings, flags};
 use crate::{logging, systemd};
 
 /// The flags of `pontoon daemon` that mean the same here.
-const SHARED: [&str; 8] = [
+const SHARED: [&str; 9] = [
     "away-grace",
     "exclude-subnet",
     "fast-path",
     "flows",
     "log-level",
+    "manager-access",
     "mesh",
     "mesh-password-file",
     "tunnel-exclude-interface",

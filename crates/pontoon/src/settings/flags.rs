@@ -147,7 +147,7 @@ pub static FLAGS: &[Flag] = &[
     supported("log-format", Value, "Format of the daemon's log: text or json [default: text]"),
     supported("log-level", Value, "Level of the daemon's log: debug, info, warn, error or fatal [default: info]").short('l'),
     supported("log-opt", List, "Default log driver option of containers: key=value").key("log-opts"),
-    supported("manager-access", Bool, "Let the swarm's managers use this node's API, as for `docker exec` on a manager [default: true] (Pontoon only)"),
+    supported("manager-access", Bool, "Let the swarm's managers use this node's API, as for `docker exec` on a manager, and a mesh's hosts read its flows [default: true] (Pontoon only)"),
     supported("max-concurrent-downloads", Value, "Layers that are pulled at once [default: 3]"),
     supported("max-concurrent-uploads", Value, "Layers that are pushed at once [default: 5]"),
     supported("max-download-attempts", Value, "Attempts to download a layer [default: 5]"),

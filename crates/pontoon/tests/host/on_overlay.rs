@@ -2,7 +2,7 @@
 
 use crate::common::background::Background;
 use crate::common::etcd::Etcd;
-use crate::common::mesh::mesh;
+use crate::common::mesh::{host_states, mesh};
 use crate::common::{
     Shell as _, TestLab, binary, connect, eventually_eq, skip_on_docker, start_daemon, wait_until,
 };
@@ -21,6 +21,10 @@ fn check(lab: TestLab) {
         h1.ok(&format!("docker run -d --name for-{host} --network net --ip 10.9.0.{last} -l 'pontoon.allow.from=host {host}' busybox nc -ll -p 80 -e echo hello"));
     }
     let own = network("expose net");
+    h1.ok(&format!("{} network expose net", binary().display()));
+    wait_until(30, "the hosts reach each other", || {
+        h1.sh(&format!("ping -c1 -W1 {own}")).status == 0
+    });
     let works = || {
         eventually_eq(60, "hello".to_owned(), || connect(&h2, "10.9.0.101 80"));
         wait_until(20, "the host finds the name", || {
@@ -38,11 +42,21 @@ fn check(lab: TestLab) {
     let forwarded = || connect(&neighbour, "10.9.0.101 80");
     neighbour.ok(&format!("ip route add 10.9.0.0/24 via {}", h2.addr));
     assert_eq!((inbound(), forwarded()), Default::default());
-    assert_eq!(network("expose net --inbound --forward"), own);
+    assert_eq!(
+        network(&format!(
+            "expose net --inbound --forward {}/32",
+            neighbour.addr
+        )),
+        own
+    );
     eventually_eq(30, ("host\n".into(), "hello".into()), || {
         (inbound(), forwarded())
     });
     drop(server);
+    assert_eq!(
+        h2.ok("docker run --rm busybox sh -c 'nc -w1 10.9.0.101 80; true'"),
+        ""
+    );
 
     h2.restart_daemon().unwrap();
     works();
@@ -86,4 +100,27 @@ fn with_an_external_store() {
         host.import_busybox().unwrap();
     }
     check(lab);
+}
+
+#[lab::test(full)]
+fn a_host_that_was_removed_from_its_mesh_joins_again() {
+    if skip_on_docker("expose is Pontoon's") {
+        return;
+    }
+    let lab = mesh(&[2]);
+    let [h1, h2] = lab.hosts();
+    let pontoon = binary().display().to_string();
+    h1.ok(&format!("{pontoon} network create net"));
+    let first = h1.ok(&format!("{pontoon} network expose net"));
+    h2.ok(&format!("{pontoon} network expose net"));
+    h2.kill_daemon().unwrap();
+    wait_until(60, "h2 is removed", || {
+        h1.sh(&format!("{pontoon} mesh rm h2")).status == 0
+    });
+    h2.start_daemon().unwrap();
+    eventually_eq(60, "h1:own h2:direct".to_owned(), || host_states(&h1));
+    wait_until(60, "h2 is on the network", || {
+        h2.sh(&format!("ping -c1 -W1 {first}")).status == 0
+    });
+    lab.assert_clean();
 }

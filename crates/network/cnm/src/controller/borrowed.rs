@@ -1,10 +1,8 @@
 //! The sandboxes of a host whose containers are Docker's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use engine_types::Result;
-use ipnet::IpNet;
 use policy::Labels;
 
 use super::Controller;
@@ -13,16 +11,13 @@ use super::transition::{TransitionScope, transition};
 use crate::model::{ANCHOR_SANDBOX, Known, Role, SandboxSpec};
 
 /// What Docker says about a running container.
-#[derive(Default)]
 pub struct Description {
     pub name: String,
     /// `None` if they are known already.
     pub labels: Option<Labels>,
     /// DNS names by the network's id.
     pub names: BTreeMap<String, Vec<String>>,
-    /// Those of its other networks.
-    pub subnets: Vec<IpNet>,
-    pub gateways: Vec<IpAddr>,
+    pub known: Known,
 }
 
 impl Controller {
@@ -45,16 +40,13 @@ impl Controller {
         let _lock = context.lock_sandbox(container).await;
         let former = context.state().sandbox(container)?.clone();
         let mut sandbox = former.clone();
-        sandbox.active = true;
+        sandbox.active = description.known != Known::Refused;
         sandbox.spec.container_name = description.name;
         if let Some(labels) = description.labels {
             sandbox.spec.labels = labels;
         }
         if let Role::Borrowed { known, .. } = &mut sandbox.spec.role {
-            *known = Known::All {
-                subnets: description.subnets,
-                gateways: description.gateways,
-            };
+            *known = description.known;
         }
         for endpoint in &mut sandbox.endpoints {
             if let Some(names) = description.names.remove(&endpoint.network) {

@@ -31,8 +31,8 @@ pub struct Exposure {
     pub is_fixed: bool,
     /// Containers may connect to the host's ports.
     pub inbound: bool,
-    /// Other machines may reach the containers through the host.
-    pub forward: bool,
+    /// Machines in these subnets may reach the containers through the host.
+    pub forward: Vec<IpNet>,
 }
 
 impl Exposure {
@@ -75,12 +75,18 @@ impl Controller {
         let former = all
             .extract_if(.., |former| former.is_on(&wanted.network))
             .next();
+        if let Some(former) = &former
+            && former.is_fixed
+            && !wanted.is_fixed
+        {
+            wanted.addresses.clone_from(&former.addresses);
+            wanted.is_fixed = true;
+        }
         if let Some(former) = former
             && self.host_endpoint(&former.network_id).is_some()
         {
             if !wanted.is_fixed {
                 wanted.addresses.clone_from(&former.addresses);
-                wanted.is_fixed = former.is_fixed;
             }
             wanted.network.clone_from(&former.network);
             wanted.network_id.clone_from(&former.network_id);
@@ -121,6 +127,14 @@ impl Controller {
     /// Puts the host on its networks again after a boot, as far as their control planes answer.
     pub async fn restore_host(&self) {
         self.settle_host(&mut *self.0.exposing.lock().await).await;
+    }
+
+    /// Takes the host off all networks until [`Self::restore_host`], because its addresses are no longer its own.
+    pub async fn withdraw_host(&self) {
+        let _lock = self.0.exposing.lock().await;
+        for error in self.sandbox_remove(HOST_SANDBOX).await {
+            tracing::warn!(%error, "cannot take this host off its networks");
+        }
     }
 
     /// Repeats [`Self::restore_host`] for ever.
@@ -215,17 +229,21 @@ impl Controller {
             self.sandbox_create(spec).await?;
         }
         self.activate(HOST_SANDBOX).await?;
-        let options = [(INBOUND, exposure.inbound), (FORWARD, exposure.forward)].into_iter();
-        let options = options
-            .filter(|(_, is_on)| *is_on)
-            .map(|(name, _)| (name.into(), String::new()));
+        let clients = Vec::from_iter(
+            exposure
+                .forward
+                .iter()
+                .map(|subnet| subnet.trunc().to_string()),
+        );
+        let inbound = exposure.inbound.then(|| (INBOUND.into(), String::new()));
+        let forward = (!clients.is_empty()).then(|| (FORWARD.into(), clients.join(",")));
         let request = ConnectRequest {
             network: exposure.network_id.clone(),
             settings: EndpointSettings {
                 ipam_config: Some(with_addresses(
                     exposure.addresses.iter().copied().map(IpNet::from),
                 )),
-                driver_opts: Some(options.collect()),
+                driver_opts: Some(inbound.into_iter().chain(forward).collect()),
                 ..EndpointSettings::default()
             },
             ..ConnectRequest::default()

@@ -74,7 +74,10 @@ impl Controller {
 
     pub(super) async fn change_vtep(&self, vtep: Option<IpAddr>, source: Option<Source>) {
         let context = &self.0;
+        // Beside Docker, that bridge is Docker's.
+        let has_bridges = context.state().drivers.get("bridge").is_ok();
         if vtep.is_some()
+            && has_bridges
             && let Err(error) = ensure_gateway_bridge(context).await
         {
             tracing::error!(%error, "containers on overlay networks will have no default route");

@@ -109,7 +109,7 @@ impl Guard {
         self.chain = name;
     }
 
-    fn rule<const N: usize>(&mut self, body: [Statement; N]) {
+    fn rule(&mut self, body: impl Into<Vec<Statement>>) {
         self.rows.push(Row::NftRule(Rule {
             table: self.table.clone(),
             chain: self.chain.clone(),
@@ -131,6 +131,16 @@ impl Guard {
 
     /// Docker's links have no policy filter. There, these rules apply what a policy says about addresses.
     fn container(&mut self, state: &State, sandbox: &Sandbox, known: &Known) {
+        if *known == Known::Refused {
+            for (name, hook, field) in [
+                ("incoming", Hook::Prerouting, Field::IifName),
+                ("outgoing", Hook::Postrouting, Field::OifName),
+            ] {
+                self.begin(name.into(), BaseKind::Filter, hook);
+                self.rule([link(field, true, "lo"), DROP]);
+            }
+            return;
+        }
         let policy = outside_policy(state, sandbox);
         if *known != Known::Nothing && policy.protection() != Protection::Enforce {
             return;
@@ -143,7 +153,16 @@ impl Guard {
                 self.rule([link(Field::IifName, false, &endpoint.ifname), ACCEPT]);
             }
         }
-        if let (Known::All { subnets, gateways }, Some(rules)) = (known, policy.from) {
+        if let (
+            Known::All {
+                subnets,
+                gateways,
+                way_out,
+            },
+            Some(rules),
+        ) = (known, policy.from)
+        {
+            self.drop_unless_to(&[subnets.as_slice(), way_out].concat());
             let border = Border {
                 subnets: subnets.clone(),
                 gateways: gateways.clone(),
@@ -155,6 +174,25 @@ impl Guard {
             }
         }
         self.rule([Statement::Counter, DROP]);
+    }
+
+    /// Docker tells no driver when it adds a network, whose containers would count as `outside` at first.
+    fn drop_unless_to(&mut self, subnets: &[IpNet]) {
+        let ipv4 = IpNet::new_assert([224, 0, 0, 0].into(), 3);
+        let ipv6 = IpNet::new_assert([0xff00, 0, 0, 0, 0, 0, 0, 0].into(), 8);
+        for (field, multicast) in [(Field::IpDaddr, ipv4), (Field::Ip6Daddr, ipv6)] {
+            let own = subnets
+                .iter()
+                .filter(|subnet| subnet.addr().is_ipv6() == multicast.addr().is_ipv6());
+            let elsewhere = own
+                .chain([&multicast])
+                .map(|&prefix| Statement::MatchPrefix {
+                    field,
+                    not: true,
+                    prefix,
+                });
+            self.rule(Vec::from_iter(elsewhere.chain([DROP])));
+        }
     }
 
     fn accept_ports(&mut self, subnet: IpNet, ports: &BTreeSet<Ports>) {
@@ -211,14 +249,7 @@ impl Guard {
     /// Containers reach no port of the host, and nothing passes through it, unless the user has asked for that.
     fn host(&mut self, network: &Network, endpoint: &Endpoint) {
         let name = &endpoint.ifname;
-        let has = |option| {
-            endpoint
-                .settings
-                .driver_opts
-                .iter()
-                .any(|all| all.contains_key(option))
-        };
-
+        let option = |name| endpoint.settings.driver_opts.as_ref()?.get(name);
         self.begin(format!("from-{name}"), BaseKind::Filter, Hook::Prerouting);
         self.rule([link(Field::IifName, true, name), ACCEPT]);
         self.accept_replies();
@@ -231,7 +262,7 @@ impl Guard {
             let subnets = network.pools.iter().map(|pool| pool.subnet);
             for subnet in subnets.filter(|subnet| subnet.addr().is_ipv6() == own.is_ipv6()) {
                 let to_own = is(field, Value::Ip(own));
-                if has(INBOUND) {
+                if option(INBOUND).is_some() {
                     self.rule([from(subnet), to_own, ACCEPT]);
                 } else {
                     self.rule([from(subnet), to_own, protocol(icmp), ACCEPT]);
@@ -240,17 +271,22 @@ impl Guard {
         }
         self.rule([Statement::Counter, DROP]);
 
-        let to_network = link(Field::OifName, false, name);
-        if has(FORWARD) {
+        let to_network = || link(Field::OifName, false, name);
+        let clients = option(FORWARD)
+            .into_iter()
+            .flat_map(|all| all.split(','))
+            .flat_map(str::parse);
+        self.begin(format!("to-{name}"), BaseKind::Filter, Hook::Forward);
+        for subnet in clients {
+            self.rule([from(subnet), ACCEPT]);
+        }
+        self.rule([Statement::CtEstablishedRelated, ACCEPT]);
+        self.rule([to_network(), Statement::Counter, DROP]);
+        if option(FORWARD).is_some() {
             // The containers' routes to other machines lead elsewhere.
             self.begin(format!("nat-{name}"), BaseKind::Nat, Hook::Postrouting);
-            self.rule([to_network, Statement::Masquerade]);
-        } else {
-            self.begin(format!("to-{name}"), BaseKind::Filter, Hook::Forward);
-            self.rule([Statement::CtEstablishedRelated, ACCEPT]);
-            self.rule([to_network, Statement::Counter, DROP]);
+            self.rule([to_network(), Statement::Masquerade]);
         }
-
         // The link answers ARP only for its own address, and takes no container for a router.
         let mut sysctls = vec![(format!("net/ipv4/conf/{name}/arp_ignore"), "1")];
         if endpoint.ipv6.is_some() {

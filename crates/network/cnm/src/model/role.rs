@@ -36,7 +36,11 @@ pub enum Known {
     All {
         subnets: Vec<IpNet>,
         gateways: Vec<IpAddr>,
+        /// The subnets of `docker_gwbridge`.
+        way_out: Vec<IpNet>,
     },
+    /// Its policy cannot be enforced, and it has started already. It is cut off.
+    Refused,
 }
 
 impl Role {

@@ -14,8 +14,8 @@ use ipnet::IpNet;
 use netstate::{Ns, Row};
 
 use crate::options::MIN_IPV6_MTU;
-pub(crate) use firewall::transit::plugin_network_rows;
 pub use firewall::transit::{Engine, forwarding_restrictions};
+pub(crate) use firewall::transit::{host_link_rows, plugin_network_rows};
 pub use firewall::{flannel_rows, host_firewall};
 use settings::{GatewayMode, Settings, pools};
 

@@ -84,7 +84,15 @@ impl Driver for Overlay {
     }
 
     fn endpoint_rows(&self, network: &Network, endpoint: &Endpoint, sandbox: &Ns) -> Vec<Row> {
-        links::endpoint_rows(network, endpoint, sandbox)
+        let mut rows = links::endpoint_rows(network, endpoint, sandbox);
+        if *sandbox == Ns::Host {
+            rows.extend(
+                endpoint
+                    .ips()
+                    .flat_map(|own| crate::bridge::host_link_rows(&endpoint.ifname, own.is_ipv6())),
+            );
+        }
+        rows
     }
 
     fn filtered_ns(&self, network: &Network) -> Option<Ns> {

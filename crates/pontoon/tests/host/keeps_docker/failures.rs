@@ -11,7 +11,8 @@ fn restarts_lose_no_packet_and_a_crash_leaves_dockers_names() {
     m1.ok(r#"echo '{"live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker && docker network create local"#);
     h2.ok(&server("db", "--network net"));
     h1.ok(&server("neighbour", "--network local"));
-    h1.ok(&server("app", "--network net --network local"));
+    h1.ok(&server("former", "--network net --network local"));
+    h1.ok("docker rename former app");
     let monitor = pings(&m1, "app", &address(&h2, "db"));
     for command in [
         "systemctl restart pontoon-mesh",
@@ -31,6 +32,7 @@ fn restarts_lose_no_packet_and_a_crash_leaves_dockers_names() {
         assert_eq!(answer(&h1, "app", "neighbour 80"), "neighbour", "{command}");
     }
     assert_eq!(monitor.lost(), Vec::<String>::new());
+    assert_eq!(answer(&h2, "db", "app 80"), "former");
 
     h1.ok(&server("gone", "--network net"));
     m1.ok("systemctl kill -s KILL pontoon-mesh; systemctl stop pontoon-mesh.socket pontoon-mesh");
@@ -48,12 +50,15 @@ fn a_host_boots_without_its_peers() {
     let [h1, h2] = lab.hosts();
     let [m1, mut m2] = mesh([&h1, &h2]);
     h1.ok(&server("db", "--network net"));
-    h2.ok(&server("app", "--network net --restart always"));
-    // This address is in the other host's share.
-    let near = address(&h1, "db") + "0";
+    // The addresses outside the range belong to the host that has created the network.
+    m1.ok("pontoon network create ranged --subnet 10.9.0.0/24 --ip-range 10.9.0.128/25");
+    h2.ok(&server(
+        "app",
+        "--network net --network ranged --restart always",
+    ));
     h2.ok(&server(
         "fixed",
-        &format!("--network net --restart always --ip {near}"),
+        "--network ranged --restart always --ip 10.9.0.9",
     ));
     let own = m2.ok("pontoon network expose net");
 

@@ -102,9 +102,14 @@ fn an_old_docker_or_a_closed_firewall_is_named_and_no_host_stays_changed() {
     m2.ok(&server("db", "--network net"));
     eventually_eq(20, "old".to_owned(), || answer(&h2, "db", "old 80"));
     m1.ok("! journalctl | grep -Ff /etc/pontoon-mesh/password && test $(stat -c %a /etc/pontoon-mesh/password) = 600");
-    assert_refused(&m1, "pontoon mesh leave", "on the mesh: old");
+    h2.ok("docker rm -f db");
+    assert_refused(
+        &m1,
+        &format!("pontoon mesh leave localhost {}", h2.addr),
+        "on the mesh: old",
+    );
     m1.ok("pontoon mesh leave --force");
     assert_same(&before, &m1);
-    m2.ok("! pontoon mesh ls | grep h1");
+    m2.ok("pontoon mesh ls && ! pontoon mesh ls | grep h1");
     assert_clean(lab, &[&m1, &m2]);
 }

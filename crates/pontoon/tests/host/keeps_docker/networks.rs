@@ -45,7 +45,14 @@ fn containers_of_both_engines_share_names_and_addresses() {
     for to in ["10.9.0.9 80", "fd09::9 80"] {
         eventually_eq(20, "fixed".to_owned(), || answer(&h2, "db", to));
     }
-    assert_refused(&m2, "pontoon network rm six", "six");
+    h2.ok("docker network disconnect six db");
+    assert_refused(&m2, "pontoon network rm six", "active endpoints on h1");
+    assert_refused(
+        &m2,
+        "docker network create -d pontoon-mesh --ipam-driver pontoon-mesh --ipam-opt mesh=wrong -o pontoon.allow.from=none wrong",
+        "IPAM options",
+    );
+    m2.ok("! pontoon network ls | grep wrong");
 
     let compose = "services: {a: {image: busybox, command: nc -ll -p 80 -e echo HOST, stop_signal: KILL, container_name: HOST}}
 networks: {default: {driver: pontoon-mesh, ipam: {driver: pontoon-mesh, options: {mesh: shop}}}}";
@@ -96,6 +103,12 @@ fn a_policy_beside_docker_holds_on_all_links_or_is_refused() {
     );
     m1.ok("pontoon flows --dropped | tee /dev/stderr | grep 'stranger on h1 .* db on h2'");
     m1.ok("pontoon policy ls | tee /dev/stderr | grep 'db .*enforce'");
+    m1.ok("pontoon policy suggest | grep '^# .*published ports'");
+    assert_refused(
+        &m1,
+        "pontoon policy suggest --outgoing",
+        "cannot be enforced",
+    );
     m1.ok("pontoon network explain app db 80");
     assert_refused(
         &m2,
@@ -113,6 +126,23 @@ fn a_policy_beside_docker_holds_on_all_links_or_is_refused() {
         &server("typo", "--network net -l pontoon.alow.from=none"),
         "pontoon.allow.from",
     );
+
+    m2.ok("systemctl stop pontoon-mesh.socket pontoon-mesh && docker network create later && docker network connect later db");
+    h2.ok(&server("late", "--network later"));
+    assert_eq!(answer(&h2, "late", "db 81"), "");
+    // Without Docker's API, the service knows no labels.
+    m2.ok("echo PONTOON_OPTS=--docker-socket=/run/api >/etc/pontoon-mesh/flags && systemctl start pontoon-mesh");
+    h2.ok(&server("open", "--network net --network later"));
+    h2.ok(&server(
+        "out",
+        "--network net --network later -l pontoon.allow.to=none",
+    ));
+    assert_eq!(answer(&h2, "late", "open 80"), "");
+    m2.ok("ln -s docker.sock /run/api");
+    eventually_eq(20, "open".to_owned(), || answer(&h2, "late", "open 80"));
+    eventually_eq(20, String::new(), || answer(&h2, "out", "late 80"));
+    h2.ok("docker rm -f out");
+
     h1.ok(&server("apart", "-l pontoon.allow.from=none"));
     assert_refused(
         &m1,

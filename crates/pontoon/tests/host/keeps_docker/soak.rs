@@ -61,7 +61,10 @@ fn play(duration: Duration) {
     for machine in machines {
         let host = &machine.host.name;
         machine.ok("docker network create local");
-        machine.ok(&server(host, "--network net --restart always"));
+        machine.ok(&server(
+            &format!("steady-{host}"),
+            "--network net --restart always",
+        ));
         scope
             .names
             .extend((0..3).map(|number| format!("{host}-{number}")));
@@ -69,7 +72,7 @@ fn play(duration: Duration) {
     let mut random = Random::seeded();
     let begin = Instant::now();
     while begin.elapsed() < duration {
-        let monitor = pings(&m1, "h1", &address(&h2, "h2"));
+        let monitor = pings(&m1, "steady-h1", &address(&h2, "steady-h2"));
         let is_parted = random.one_in(6);
         if is_parted {
             println!("partition");
@@ -100,6 +103,16 @@ fn play(duration: Duration) {
             assert_eq!(monitor.lost(), Vec::<String>::new());
         }
     }
+    // A restart forgets leaked leases, so the last commands have none.
+    let last = machines.map(|machine| {
+        (
+            machine,
+            [(); 20]
+                .map(|()| command(&mut random, &machine.host.name))
+                .join("; "),
+        )
+    });
+    on_all(last, |(machine, script)| machine.sh(script));
     // No lease has leaked if one host can get all addresses.
     on_all(machines, |machine| {
         machine.ok("docker rm -f $(docker ps -aq)")

@@ -101,3 +101,13 @@ pub(crate) fn plugin_network_rows(network: &Network, firewall: &Firewall) -> Vec
     }
     rows
 }
+
+/// Leaves the host's own link to an overlay to its guard, which `cnm` makes.
+pub(crate) fn host_link_rows(name: &str, v6: bool) -> Vec<Row> {
+    let table = host_table(v6);
+    let rules = [Field::IifName, Field::OifName]
+        .map(|end| vec![equals(end, Value::Ifname(name.into())), ACCEPT]);
+    let mut rows = vec![Row::NftTable(table.table.clone())];
+    rows.extend(table.chain(PLUGIN_NETWORKS, rules.into()));
+    rows
+}
