@@ -1,6 +1,7 @@
 //! Nothing is left of the containers and networks that were removed.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use anyhow::Result;
 
@@ -84,5 +85,56 @@ pub fn check(node: &Node, faults: &mut Vec<String>) -> Result<()> {
         left.iter()
             .map(|what| format!("{}: left behind: {what}", node.host.name)),
     );
+    Ok(())
+}
+
+pub fn check_beside_docker(node: &Node, root: &Path, faults: &mut Vec<String>) -> Result<()> {
+    let host = &node.host.name;
+    let dir = root.join("run/pontoon-mesh");
+    let mut namespaces = BTreeSet::from_iter(names_in(&dir.join("netns")));
+    let mut anchors = 0;
+    let mut endpoints = 0;
+    for network in node
+        .networks
+        .iter()
+        .filter(|network| network.driver == "overlay")
+    {
+        let name = format!("ov-{:.10}", network.id);
+        let containers = node
+            .sandboxes()
+            .filter_map(|sandbox| sandbox.container.endpoint_on(&network.id))
+            .count();
+        let expected = 1 + containers + node.exposed().filter(|own| own.id == network.id).count();
+        let veths = kernel::links(&dir.join("netns").join(&name))?
+            .iter()
+            .filter(|link| link.ifname.starts_with("veth"))
+            .count();
+        if veths != expected {
+            faults.push(format!(
+                "{host}: network {} has {veths} links instead of {expected}",
+                network.name
+            ));
+        }
+        namespaces.remove(&name);
+        anchors += 1;
+        endpoints += containers;
+    }
+    let borrowed = node.sandboxes().filter(|sandbox| {
+        sandbox
+            .endpoints()
+            .iter()
+            .any(|(_, network)| network.driver == "overlay")
+    });
+    if namespaces.len() > anchors + borrowed.count() {
+        faults.push(format!(
+            "{host}: left behind: one of the namespaces {namespaces:?}"
+        ));
+    }
+    let records = names_in(&dir.join("docker-endpoints")).len();
+    if records != endpoints {
+        faults.push(format!(
+            "{host} has {records} records for {endpoints} endpoints"
+        ));
+    }
     Ok(())
 }

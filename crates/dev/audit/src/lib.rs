@@ -7,7 +7,6 @@
 //! repeat it until it finds none, or their time is up.
 #![forbid(unsafe_code)]
 
-mod beside_docker;
 pub mod claims;
 mod connections;
 mod kernel;
@@ -30,7 +29,7 @@ impl Site<'_> {
         for node in self.pontoon_nodes() {
             links::check(node, &mut faults);
             if let Some(root) = &node.beside_docker {
-                beside_docker::check_leftovers(node, root, &mut faults)?;
+                leftovers::check_beside_docker(node, root, &mut faults)?;
             } else {
                 processes::check_containers(node, &mut faults);
                 leftovers::check(node, &mut faults)?;

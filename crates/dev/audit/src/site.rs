@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use lab::{Host, Lab};
 
-use crate::beside_docker;
 use crate::claims::{
     Container, Drift, Endpoint, Info, Listed, Membership, Network, Service, SwarmNode, Task, get,
     steers_traffic,
@@ -71,7 +70,7 @@ impl<'a> Site<'a> {
             let host = lab.host(name)?;
             if host.daemon_pid().is_some() {
                 site.nodes.push(Node::observe(host, Path::new("/"))?);
-            } else if let Some(node) = beside_docker::observe(&host)? {
+            } else if let Some(node) = observe_beside_docker(&host)? {
                 site.nodes.push(node);
             } else if host.log().exists() {
                 site.is_whole = false;
@@ -149,7 +148,7 @@ impl<'a> Site<'a> {
 }
 
 impl Node {
-    pub(crate) fn observe(host: Host, root: &Path) -> Result<Self> {
+    fn observe(host: Host, root: &Path) -> Result<Self> {
         let version: serde_json::Value = get(&host, "/version")?;
         let is_pontoon = version.to_string().to_lowercase().contains("pontoon");
         let mut node = Self {
@@ -239,4 +238,41 @@ impl std::fmt::Display for Sandbox<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}{}", self.node.host.name, self.container.name)
     }
+}
+
+/// Describes a host that keeps Docker as if it had Pontoon's engine: each network of the driver stands for the mesh's overlay.
+fn observe_beside_docker(host: &Host) -> Result<Option<Node>> {
+    let systemd = std::fs::read_to_string(host.dir().join("system.pid")).unwrap_or_default();
+    let root = PathBuf::from(format!("/proc/{}/root", systemd.trim()));
+    if !root.join("run/pontoon-mesh").exists() {
+        return Ok(None);
+    }
+    let mut node = Node::observe(host.with_socket(root.join("run/docker.sock")), &root)?;
+    node.host = host.with_socket(root.join("run/pontoon.sock"));
+    node.drift = Some(get(&node.host, "/pontoon/drift")?);
+    node.beside_docker = Some(root);
+    let mut of_mesh: Vec<Network> = get(&node.host, "/networks")?;
+    for network in &mut node.networks {
+        let Some(term) = network.ipam.options.get("mesh") else {
+            continue;
+        };
+        let shared = of_mesh
+            .extract_if(.., |shared| [&shared.id, &shared.name].contains(&term))
+            .next();
+        let shared = shared.with_context(|| {
+            format!(
+                "{}: the mesh lacks Docker's network {}",
+                host.name, network.name
+            )
+        })?;
+        for container in &mut node.containers {
+            if let Some(endpoint) = container.network_settings.networks.get_mut(&network.name) {
+                endpoint.network_id.clone_from(&shared.id);
+                // The first name is the container's, which Docker does not store again after a rename.
+                endpoint.dns_names = endpoint.dns_names.iter().skip(1).cloned().collect();
+            }
+        }
+        *network = shared;
+    }
+    Ok(Some(node))
 }

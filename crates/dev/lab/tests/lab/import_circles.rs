@@ -31,13 +31,14 @@ fn modules_do_not_import_each_other_in_circles() {
 }
 
 /// The folders of `crates/`, lowest first. A crate may import those of its folder and of earlier ones.
-const LAYERS: [&str; 12] = [
+const LAYERS: [&str; 13] = [
     "support",
     "dataplane",
     "network",
     "multihost",
     "engine",
     "swarm",
+    "beside-docker",
     "engine-api",
     "migrate",
     "doctor",
