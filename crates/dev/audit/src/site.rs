@@ -251,6 +251,12 @@ fn observe_beside_docker(host: &Host) -> Result<Option<Node>> {
     node.host = host.with_socket(root.join("run/pontoon.sock"));
     node.drift = Some(get(&node.host, "/pontoon/drift")?);
     node.beside_docker = Some(root);
+    for container in &mut node.containers {
+        for endpoint in container.network_settings.networks.values_mut() {
+            // The first name is the container's, which Docker does not store again after a rename.
+            endpoint.dns_names = endpoint.dns_names.iter().skip(1).cloned().collect();
+        }
+    }
     let mut of_mesh: Vec<Network> = get(&node.host, "/networks")?;
     for network in &mut node.networks {
         let Some(term) = network.ipam.options.get("mesh") else {
@@ -268,8 +274,6 @@ fn observe_beside_docker(host: &Host) -> Result<Option<Node>> {
         for container in &mut node.containers {
             if let Some(endpoint) = container.network_settings.networks.get_mut(&network.name) {
                 endpoint.network_id.clone_from(&shared.id);
-                // The first name is the container's, which Docker does not store again after a rename.
-                endpoint.dns_names = endpoint.dns_names.iter().skip(1).cloned().collect();
             }
         }
         *network = shared;
