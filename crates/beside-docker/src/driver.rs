@@ -107,7 +107,7 @@ pub struct Driver {
 
 #[derive(Default)]
 pub(crate) struct Settling {
-    /// What Docker has refused the last time.
+    /// The errors of the last attempt to update Docker's networks.
     pub problems: Vec<String>,
     pub has_left: bool,
 }

@@ -1,4 +1,4 @@
-//! What the mesh can ask of this host.
+//! The mesh's interface to this host's networks and containers.
 
 use std::sync::{Arc, OnceLock};
 

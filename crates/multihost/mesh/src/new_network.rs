@@ -20,7 +20,7 @@ pub struct Request {
     pub options: CreateOptions,
     /// Subnets that the administrator excludes.
     pub avoid: Vec<IpNet>,
-    /// Those of the host on which the user has asked.
+    /// The routes of the host on which the user creates the network.
     pub routes: Vec<IpNet>,
 }
 

@@ -10,7 +10,7 @@ use super::connect::ConnectRequest;
 use super::transition::{TransitionScope, transition};
 use crate::model::{ANCHOR_SANDBOX, Known, Role, SandboxSpec};
 
-/// What Docker says about a running container.
+/// A running container's names, labels and other networks, as Docker reports them.
 pub struct Description {
     pub name: String,
     /// `None` if they are known already.

@@ -1,4 +1,4 @@
-//! Whose a sandbox is.
+//! The kinds of sandboxes, by their owners.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -9,7 +9,7 @@ use crate::machine::soak_minutes;
 
 /// `small` has so few addresses that they are soon used again.
 const NETWORKS: [&str; 4] = ["net", "small", "small", "local"];
-/// Those of a /28, without the gateway and two anchors.
+/// The number of usable addresses in a /28, without the gateway and two anchors.
 const SMALL: usize = 11;
 /// Each fault has whether it may lose packets.
 const FAULTS: [(&str, bool); 6] = [
