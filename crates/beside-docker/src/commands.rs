@@ -1,13 +1,14 @@
 //! Answers the user's commands, from this host or through the mesh.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use cnm::model::{GATEWAY_BRIDGE, HOST_SANDBOX, Known};
+use cnm::model::{GATEWAY_BRIDGE, HOST_SANDBOX, Knowledge};
 use engine_types::container::Summary;
 use engine_types::network::Inspect;
 use engine_types::pontoon::Explanation;
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use explain::{Container, Target};
 use mesh::{Containers, Inventory};
 use serde_json::json;
@@ -15,12 +16,22 @@ use serde_json::json;
 use crate::docker::{name_of, networks_of};
 use crate::driver::{Driver, NAME, sandbox_of};
 
+/// `pontoon doctor` takes a service that needs two seconds for a missing one.
+const DOCTORS_PATIENCE: Duration = Duration::from_millis(1700);
+
 #[async_trait]
 impl Containers for Driver {
     async fn explain(&self, from: &str, to: &str, port: Option<&str>) -> Result<Explanation> {
         let port = port.map(str::parse).transpose()?;
         self.check_docker()?;
-        let inspected = self.docker.inspect(from).await?;
+        let inspected = match self.docker.inspect(from).await {
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                return Err(Error::not_found(format!(
+                    "this host has no container {from}: name its host with --node"
+                )));
+            }
+            inspected => inspected?,
+        };
         let id = &sandbox_of(&inspected.network_settings.sandbox_key);
         let name = inspected.name.trim_start_matches('/');
         if self.networks.sandbox(id).is_none() {
@@ -54,7 +65,13 @@ impl Containers for Driver {
 
     async fn settle(&self) -> Result<()> {
         self.check_docker()?;
-        let problems = self.settle_networks().await?;
+        let mut problems = self.settle_networks().await?;
+        let warnings = self
+            .networks
+            .overlap_warnings()
+            .into_iter()
+            .chain(self.networks.waiting());
+        problems.extend(warnings.map(|text| text.trim_start_matches("WARNING: ").into()));
         if problems.is_empty() {
             return Ok(());
         }
@@ -74,14 +91,21 @@ impl Driver {
     }
 
     /// Lists what is wrong between Docker and the mesh. Advice follows the first full stop.
-    pub async fn problems(&self) -> Result<Vec<String>> {
+    pub async fn problems(&self) -> Vec<String> {
+        match tokio::time::timeout(DOCTORS_PATIENCE, self.find_problems()).await {
+            Ok(found) => found.unwrap_or_else(|error| vec![error.message]),
+            Err(_) => vec!["Docker does not answer in time. See journalctl -u docker".into()],
+        }
+    }
+
+    async fn find_problems(&self) -> Result<Vec<String>> {
         self.check_docker()?;
         let mut problems = self.settling.lock().await.problems.clone();
         if self
             .networks
             .borrowed()
             .values()
-            .any(|known| matches!(known, Known::Nothing | Known::Refused))
+            .any(|known| matches!(known, Knowledge::Nothing | Knowledge::Refused))
         {
             problems.push("a container accepts no connections, because its labels are unknown or wrong. See journalctl -u pontoon-mesh".into());
         }

@@ -53,6 +53,8 @@ pub struct Labelled {
 #[serde(default, rename_all = "PascalCase")]
 pub struct NetworkSettings {
     pub sandbox_key: PathBuf,
+    /// The host's ports, by the container's.
+    pub ports: Option<BTreeMap<String, Option<Vec<Value>>>>,
     pub networks: Option<BTreeMap<String, EndpointSettings>>,
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use cnm::ConnectRequest;
-use cnm::model::{Known, Role, SandboxSpec, endpoint_mac};
+use cnm::model::{Knowledge, Role, SandboxSpec, endpoint_mac};
 use engine_types::network::{EndpointIPAMConfig, EndpointSettings};
 use engine_types::{Error, Result};
 use plugin_client::wire::network::{CreateEndpoint, CreatedEndpoint, Join};
@@ -107,9 +107,9 @@ impl Driver {
         if self.networks.sandbox(&sandbox).is_none() {
             let identity = self.identify(endpoint).await?;
             let known = if identity.is_some() {
-                Known::Labels
+                Knowledge::Labels
             } else {
-                Known::Nothing
+                Knowledge::Nothing
             };
             let (container_name, labels) = identity.unwrap_or_default();
             let spec = SandboxSpec {

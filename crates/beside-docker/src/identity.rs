@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cnm::Description;
-use cnm::model::{GATEWAY_BRIDGE, Known};
+use cnm::model::{GATEWAY_BRIDGE, Knowledge};
 use engine_types::container::Summary;
 use engine_types::network::Inspect;
 use engine_types::{Error, ErrorKind, Result};
@@ -125,11 +125,11 @@ impl Driver {
             name: inspected.name.clone(),
             labels: None,
             names: BTreeMap::new(),
-            known: Known::Refused,
+            known: Knowledge::Refused,
         };
         match self.networks.borrowed().get(&sandbox) {
-            None | Some(Known::Refused) => return Ok(()),
-            Some(Known::Nothing) => match self
+            None | Some(Knowledge::Refused) => return Ok(()),
+            Some(Knowledge::Nothing) => match self
                 .checked_labels(inspected.labels(), &inspected.image)
                 .await
             {
@@ -165,7 +165,7 @@ impl Driver {
         Ok(())
     }
 
-    async fn other_networks(&self, inspected: &Inspected) -> Result<Known> {
+    async fn other_networks(&self, inspected: &Inspected) -> Result<Knowledge> {
         let mut way_out = Vec::new();
         if policy::has_policy(&inspected.labels()) {
             let all: Vec<Inspect> = self.docker.get("/networks").await?;
@@ -194,10 +194,14 @@ impl Driver {
                 gateways.extend(gateway.parse::<std::net::IpAddr>());
             }
         }
-        Ok(Known::All {
+        let ports = inspected.network_settings.ports.iter().flatten();
+        let published =
+            ports.filter(|(_, bound)| bound.as_ref().is_some_and(|all| !all.is_empty()));
+        Ok(Knowledge::All {
             subnets,
             gateways,
             way_out,
+            published: published.map(|(port, _)| port.clone()).collect(),
         })
     }
 }

@@ -147,9 +147,11 @@ impl Driver {
             .pools
             .first()
             .and_then(|pool| lock(&self.requested).get(&pool.subnet).cloned());
-        let id = id.filter(|_| is_ours).ok_or_else(|| {
-            Error::invalid(format!("this driver needs --ipam-driver {NAME} --ipam-opt {OPTION}=NAME. Or run pontoon network create NAME"))
-        })?;
+        let (Some(id), true) = (id, is_ours) else {
+            return Err(Error::invalid(format!(
+                "this driver needs --ipam-driver {NAME} --ipam-opt {OPTION}=NAME. Or run pontoon network create NAME"
+            )));
+        };
         let network = self.find_network(&id).await?;
         check_options(&network, &wanted.options)?;
         if (wanted.enable_ipv4, wanted.enable_ipv6) != (network.enable_ipv4, network.enable_ipv6) {
@@ -244,7 +246,9 @@ impl Driver {
             };
             if self.mesh.is_removed(&binding.network) {
                 match self.docker.remove_network(&binding.id).await {
-                    Ok(()) => drop(dockers.remove(index)),
+                    Ok(()) => {
+                        dockers.remove(index);
+                    }
                     Err(error) => problems.push(format!(
                         "the mesh has removed network {}, but {error}",
                         dockers[index].name

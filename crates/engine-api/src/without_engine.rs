@@ -65,11 +65,7 @@ async fn run_to_end(request: Request, next: Next) -> Reply {
 }
 
 async fn info(State(host): State<WithoutEngine>) -> Reply {
-    let mut problems = host
-        .driver
-        .problems()
-        .await
-        .unwrap_or_else(|error| vec![error.message]);
+    let mut problems = host.driver.problems().await;
     problems.extend(host.networks.waiting());
     ok(
         &json!({"Warnings": host.networks.overlap_warnings(), "BesideDocker": {"Problems": problems}}),

@@ -1,11 +1,11 @@
 //! `/pontoon`: additions to Docker's API that need the engine or the swarm. `networking.rs` has the others.
 //!
 //! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS&port=PORT&node=HOSTNAME`: diagnosis of the connectivity between them
-//! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm
+//! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm; with `mesh=1`, of a whole mesh
 //! * `GET /pontoon/containers?all=1&filters=JSON`: the containers of all nodes
 //! * `POST /pontoon/question`: a manager asks for this node's part of flows, policies or a diagnosis
 //! * `POST /pontoon/fetch-image?id=ID`: a manager tells this node to fetch an image from it
-//! * `GET /pontoon/policies`: the effective rules of each service and container
+//! * `GET /pontoon/policies?mesh=1`: the effective rules of each service and container
 //! * `POST /pontoon/attach?container=CONTAINER&to=HOST-INTERFACE&address=ADDRESS&gateway=ADDRESS&name=NAME&mac=MAC`
 //! * `POST /pontoon/detach?container=CONTAINER&interface=NAME`
 //! * `GET` and `POST /pontoon/join-tokens?role=ROLE&seconds=N&uses=N`: lists join tokens that end, and makes one
@@ -89,18 +89,28 @@ struct TrafficReport {
 
 async fn traffic(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
     let seconds = params.number("seconds")?;
-    if let Some(mesh) = &api.backend.mesh {
+    if let Some(mesh) = &api.backend.mesh
+        && params.flag("mesh")
+        && mesh.is_member()
+    {
         return ok(&mesh.traffic(seconds).await?);
     }
     let traffic = api.backend.cluster.traffic(seconds);
     let (traffic, anywhere) = tokio::join!(traffic, brief_paths(&api, &nodes));
     let mut traffic = traffic?;
     replace_paths(&mut traffic, &anywhere);
+    // A mesh encrypts below the networks.
+    for path in traffic.nodes.iter_mut().flat_map(|node| &mut node.paths) {
+        path.is_encrypted |= api.backend.mesh.is_some();
+    }
     ok(&TrafficReport { traffic, anywhere })
 }
 
-async fn policies(State(api): State<Api>) -> Reply {
-    if let Some(mesh) = &api.backend.mesh {
+async fn policies(State(api): State<Api>, params: Params) -> Reply {
+    if let Some(mesh) = &api.backend.mesh
+        && params.flag("mesh")
+        && mesh.is_member()
+    {
         return ok(&mesh.policies().await?);
     }
     ok(&api.backend.cluster.policies().await?)

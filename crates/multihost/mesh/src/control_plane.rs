@@ -288,7 +288,9 @@ async fn ask_others(node: &Node, network: &str, wishes: &[Wanted]) -> Result<()>
     let is_certain = wishes.iter().any(|wish| wish.address.is_some());
     let unreachable: Vec<_> = unreachable.into_iter().collect();
     Err(match (unreachable.is_empty(), is_certain) {
-        (true, true) => Error::forbidden("Address already in use"),
+        (true, true) => Error::forbidden(format!(
+            "Address already in use on another host of network {network}"
+        )),
         (true, false) => Error::unavailable(format!(
             "could not find an available IP address on network {network}: all are in use"
         )),

@@ -16,6 +16,9 @@ use crate::offsets::Layout;
 use crate::records::{Host, Network, Records};
 use crate::ring::Ring;
 
+/// A span with fewer addresses may consist of ones that users have chosen.
+const SHORT_SPAN: u64 = 16;
+
 pub struct Member {
     id: HostId,
     records: Records,
@@ -223,7 +226,7 @@ impl Member {
             let free = match address {
                 Some(offset) => Some(offset).filter(|at| self.owns(id, subnet, *at)),
                 None if from_end => self.free(id, subnet).last().map(|free| *free.end()),
-                None => self.free(id, subnet).next().map(|free| *free.start()),
+                None => self.first_free(id, subnet),
             };
             if let Some(free) = free {
                 return Ok(layout.address(free));
@@ -239,6 +242,22 @@ impl Member {
             (true, Some(ip)) => Err(Denied::NotInNetwork(ip)),
             (true, None) => Ok(None),
         }
+    }
+
+    /// Short spans come last. This host has asked for them for containers with `--ip`, which may start again.
+    fn first_free(&self, id: &str, subnet: usize) -> Option<u64> {
+        let ring = self.records.networks.get(id)?.rings.get(subnet)?;
+        let shortness = |address: &u64| match ring.spans().find(|(span, _)| span.contains(address))
+        {
+            // The subnet's first span was never asked for.
+            Some((span, _)) if *span.start() > 0 => {
+                SHORT_SPAN.saturating_sub(span.end() - span.start())
+            }
+            _ => 0,
+        };
+        self.free(id, subnet)
+            .map(|free| *free.start())
+            .min_by_key(shortness)
     }
 
     pub fn release(&mut self, network: &str, container: &str) {

@@ -140,6 +140,11 @@ impl Mesh {
             .ok_or_else(|| Error::unavailable("this host is not in the mesh now"))
     }
 
+    /// This is false while a removed host waits to join again.
+    pub fn is_member(&self) -> bool {
+        self.running().is_ok()
+    }
+
     /// Whether a user has removed the network. One that this host has not heard of does not count.
     pub fn is_removed(&self, network: &str) -> bool {
         let is_removed = |running: Running| {

@@ -48,7 +48,9 @@ impl Mesh {
         for (result, (id, name)) in join_all(asked).await.into_iter().zip(hosts) {
             match result {
                 Ok(answer) => answers.push(answer),
-                Err(error) if id == node.id => return Err(Error::system(format!("{error:#}"))),
+                Err(error) if id == node.id && !matches!(question, Question::Settle) => {
+                    return Err(Error::system(format!("{error:#}")));
+                }
                 Err(error) => silent.push((name, error)),
             }
         }
@@ -104,7 +106,7 @@ impl Mesh {
         answer.map_err(|error| Error::invalid(format!("{host}: {error:#}")))
     }
 
-    /// Waits until the engines of all hosts have the present networks. Returns a warning for each other host where that fails.
+    /// Waits until the engines of all hosts have the present networks. Returns a warning for each host where that fails.
     pub async fn settle(&self) -> Result<Vec<String>> {
         let (_, failed) = self.ask_all::<()>(Question::Settle).await?;
         Ok(failed

@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub control_planes: Mutex<BTreeMap<Scope, Arc<dyn ControlPlane>>>,
     /// This host's endpoints, as announced to other hosts.
     pub local_endpoints: watch::Sender<Arc<LocalEndpoints>>,
+    /// Whether the rows of the stored sandboxes are declared. The rows of peers build on them.
+    pub is_restored: watch::Sender<bool>,
     /// The tunnel of the encrypted networks.
     pub encrypted_tunnel: watch::Sender<Option<EncryptedTunnel>>,
     /// Per-container locks: changes to one sandbox run one at a time.
@@ -100,6 +102,7 @@ impl Context {
             events,
             control_planes: Mutex::default(),
             local_endpoints,
+            is_restored: watch::Sender::new(state.sandboxes.is_empty()),
             encrypted_tunnel: watch::Sender::new(None),
             sandbox_locks: PerId::default(),
             network_locks: NetworkLocks::default(),
@@ -115,6 +118,11 @@ impl Context {
             sent_packets: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
         }
+    }
+
+    /// A mesh and an external store start before the sandboxes are restored, and must not change them until then.
+    pub async fn wait_until_restored(&self) {
+        let _ = self.is_restored.subscribe().wait_for(|is| *is).await;
     }
 
     /// Locks the state. The guard must not be held across an await.

@@ -13,6 +13,8 @@ pub(crate) enum Note {
     OnlyLookedUp,
     NameServer,
     PartlyRefused,
+    Unrecorded,
+    UnrecordedUnderPolicy,
     UnknownContainer,
     EndedContainer,
     EphemeralPort,
@@ -33,6 +35,12 @@ impl Note {
                 "lookups will be refused, because no connection to the name has worked"
             }
             Self::PartlyRefused => "may not be needed, because the port was closed at least once",
+            Self::Unrecorded => {
+                "may not be needed, because Docker's published ports and bridges are not recorded (a bridge needs a fixed subnet)"
+            }
+            Self::UnrecordedUnderPolicy => {
+                "left out, because Docker's links are not recorded; keep your present rules for"
+            }
             Self::NameServer => {
                 "left out, because direct queries would bypass the rules about names"
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine_types::traffic::{Flow, FlowKey, Party, Side, Traffic, Verdict};
+use engine_types::traffic::{Flow, FlowKey, Party, Side, Traffic, Unrecorded, Verdict};
 use peers::Identity;
 use policy::Rules;
 
@@ -31,6 +31,8 @@ pub struct Suggestion {
     /// The labels `pontoon.allow.from` and `pontoon.allow.to`.
     pub from: Label,
     pub to: Label,
+    /// Docker's daemon runs it, so `to` cannot be enforced.
+    pub is_beside_docker: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,8 +64,18 @@ pub fn suggest(traffic: &Traffic) -> Vec<Suggestion> {
     let contacts = contacts(traffic);
     let mut running = BTreeMap::new();
     let mut containers = BTreeSet::new();
+    let mut assumed = BTreeMap::<_, Assumed>::new();
     for endpoint in &traffic.endpoints {
         let own = &endpoint.party;
+        containers.insert(&*own.container);
+        if policy::host_of(&own.container).is_some() {
+            continue;
+        }
+        if let Some(unrecorded) = &endpoint.unrecorded {
+            let all = assumed.entry((workload(own), Side::Server)).or_default();
+            all.is_enforced |= endpoint.policy == "enforce";
+            assume(unrecorded, &mut all.ways);
+        }
         // A container of no service is not in the stack's file, even if it has the stack's label.
         let (stack, kind) = match (endpoint.is_task, own.service.is_empty()) {
             (true, _) => (&*own.stack, Kind::SwarmService),
@@ -71,12 +83,18 @@ pub fn suggest(traffic: &Traffic) -> Vec<Suggestion> {
             (false, true) => ("", Kind::Container),
         };
         running.insert((stack, workload(own)), (own, kind));
-        containers.insert(&*own.container);
     }
     let suggestions = running.into_iter().map(|((stack, id), (own, kind))| {
         let [from, to] = [Side::Server, Side::Client].map(|side| {
             let contacts = contacts.get(&(id, side)).map(Vec::as_slice);
-            label(contacts.unwrap_or_default(), side, &own.stack, &containers)
+            let assumed = assumed.get(&(id, side)).cloned().unwrap_or_default();
+            label(
+                contacts.unwrap_or_default(),
+                assumed,
+                side,
+                &own.stack,
+                &containers,
+            )
         });
         Suggestion {
             kind,
@@ -84,9 +102,34 @@ pub fn suggest(traffic: &Traffic) -> Vec<Suggestion> {
             name: in_stack(own.name(), stack).into(),
             from,
             to,
+            is_beside_docker: assumed.contains_key(&(id, Side::Server)),
         }
     });
     suggestions.collect()
+}
+
+/// The ways into a service or container that are not recorded.
+#[derive(Clone, Default)]
+struct Assumed {
+    ways: Seen,
+    /// Its present policy may have closed some of them, and they must stay closed.
+    is_enforced: bool,
+}
+
+/// Takes all ways that are not recorded to be in use.
+fn assume(unrecorded: &Unrecorded, seen: &mut Seen) {
+    for port in &unrecorded.ports {
+        let number = port.split('/').next().and_then(|text| text.parse().ok());
+        let text = port.trim_end_matches("/tcp").to_owned();
+        seen.entry("outside".into())
+            .or_default()
+            .insert((number.unwrap_or_default(), text));
+    }
+    for subnet in &unrecorded.subnets {
+        seen.entry(subnet.clone())
+            .or_default()
+            .insert(Port::default());
+    }
 }
 
 /// A name, and whether it is a container's: a service and a container can have the same name.
@@ -178,7 +221,13 @@ fn failure(Flow { key, totals }: &Flow, counts_answers: bool) -> Option<Note> {
 }
 
 /// Returns the rules for one side of a service or container of this stack.
-fn label(contacts: &[Contact<'_>], side: Side, stack: &str, containers: &BTreeSet<&str>) -> Label {
+fn label(
+    contacts: &[Contact<'_>],
+    assumed: Assumed,
+    side: Side,
+    stack: &str,
+    containers: &BTreeSet<&str>,
+) -> Label {
     let who = |peer: &Party| {
         if side == Side::Server && peer.is_outside {
             return "outside".to_owned();
@@ -190,8 +239,16 @@ fn label(contacts: &[Contact<'_>], side: Side, stack: &str, containers: &BTreeSe
         .filter(|contact| contact.port.0 != DNS_PORT && has_domain(contact.peer))
         .map(|contact| (&contact.peer.address, &contact.port))
         .collect();
-    let mut seen = Seen::new();
     let mut notes = Notes::default();
+    let mut seen = Seen::new();
+    for (who, ports) in assumed.ways {
+        if assumed.is_enforced {
+            notes.add(Note::UnrecordedUnderPolicy, who);
+        } else {
+            notes.add(Note::Unrecorded, who.clone());
+            seen.insert(who, ports);
+        }
+    }
     let mut has_new_syntax = false;
     for Contact {
         peer,
@@ -297,7 +354,7 @@ fn who(peer: &Party, stack: &str) -> String {
             ..Identity::default()
         };
         policy::name_service(&identity, stack)
-    } else if is_plain(&peer.container) {
+    } else if is_plain(policy::host_of(&peer.container).unwrap_or(&peer.container)) {
         policy::name_container(&peer.container)
     } else if has_domain(peer) {
         peer.domain.clone()

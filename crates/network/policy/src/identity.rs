@@ -44,9 +44,14 @@ pub fn host_endpoint(host: &str) -> String {
     format!("{HOST}{host}")
 }
 
+/// Undoes [`host_endpoint`]. Returns `None` for a container.
+pub fn host_of(container: &str) -> Option<&str> {
+    container.strip_prefix(HOST)
+}
+
 /// Returns the words by which a rule names a container or a host.
 pub fn name_container(container: &str) -> String {
-    match container.strip_prefix(HOST) {
+    match host_of(container) {
         Some(host) => format!("host {host}"),
         None => format!("container {container}"),
     }

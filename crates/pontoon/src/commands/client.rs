@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -15,6 +15,22 @@ pub fn host_arg() -> Arg {
         .short('H')
         .env("DOCKER_HOST")
         .help("Daemon to ask: unix:///path, tcp://host:port or ssh://user@host [default: unix:///run/pontoon.sock, or unix:///var/run/docker.sock if there is none]")
+}
+
+pub fn mesh_arg() -> Arg {
+    Arg::new("mesh")
+        .long("mesh")
+        .action(ArgAction::SetTrue)
+        .help("Cover all hosts of the mesh [default: only if this host keeps Docker]")
+}
+
+/// Returns the query parameter for [`mesh_arg`]. Fails if it is set on a host without a mesh.
+pub fn mesh_query(matches: &ArgMatches) -> Result<&'static str> {
+    if !matches.get_flag("mesh") {
+        return Ok("");
+    }
+    request(matches, "GET", "/pontoon/mesh")?;
+    Ok("mesh=1")
 }
 
 pub fn format_arg() -> Arg {

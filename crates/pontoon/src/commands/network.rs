@@ -109,15 +109,7 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
         Some(("create", matches)) => create(matches)?,
         Some(("ls", matches)) => list(matches)?,
         Some(("expose", matches)) => expose(matches)?,
-        Some(("rm", matches)) => {
-            refuse_docker(matches)?;
-            request(
-                matches,
-                "DELETE",
-                &format!("/networks/{}", percent_encode(&name(matches))),
-            )?;
-            settle(matches);
-        }
+        Some(("rm", matches)) => remove(matches)?,
         Some(("hide", matches)) => {
             request(
                 matches,
@@ -130,9 +122,28 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
     Ok(true)
 }
 
-/// Docker's own socket has the routes for networks too, with another meaning.
-fn refuse_docker(matches: &ArgMatches) -> Result<()> {
-    request(matches, "GET", "/pontoon/exposed").map(drop)
+/// Fails at Docker's own socket, which has the routes for networks too, with another meaning.
+fn exposures(matches: &ArgMatches) -> Result<Vec<Exposure>> {
+    Ok(serde_json::from_slice(&request(
+        matches,
+        "GET",
+        "/pontoon/exposed",
+    )?)?)
+}
+
+fn remove(matches: &ArgMatches) -> Result<()> {
+    let name = name(matches);
+    ensure!(
+        exposures(matches)?.iter().all(|own| own.network != name),
+        "this host has an address on network {name}: run pontoon network hide {name} first, on each host that has one"
+    );
+    request(
+        matches,
+        "DELETE",
+        &format!("/networks/{}", percent_encode(&name)),
+    )?;
+    settle_and_print(matches);
+    Ok(())
 }
 
 fn name(matches: &ArgMatches) -> String {
@@ -161,6 +172,11 @@ async fn post(matches: &ArgMatches, path: &str, body: &impl Serialize) -> Result
 }
 
 fn create(matches: &ArgMatches) -> Result<()> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+    ensure!(
+        name(matches).chars().all(is_plain),
+        "a network's name is part of DNS names: use only letters, digits, and the characters _ . -"
+    );
     let mut ranges = all::<IpNet>(matches, "ip-range");
     let config = Vec::from_iter(all::<IpNet>(matches, "subnet").iter().map(|subnet| {
         IPAMConfig {
@@ -189,7 +205,8 @@ fn create(matches: &ArgMatches) -> Result<()> {
         options: Some(BTreeMap::from_iter(all::<(String, String)>(matches, "opt"))),
         ..CreateOptions::default()
     };
-    refuse_docker(matches)?;
+    // This refuses Docker's own socket.
+    exposures(matches)?;
     post(
         matches,
         "/networks/create",
@@ -199,12 +216,12 @@ fn create(matches: &ArgMatches) -> Result<()> {
             check_duplicate: None,
         },
     )?;
-    settle(matches);
+    settle_and_print(matches);
     Ok(())
 }
 
 /// Waits for the other hosts. Those that are away follow later.
-fn settle(matches: &ArgMatches) {
+fn settle_and_print(matches: &ArgMatches) {
     let warnings = request(matches, "POST", "/pontoon/settle")
         .and_then(|body| Ok(serde_json::from_slice(&body)?));
     for warning in warnings.unwrap_or_else(|error| vec![format!("{error:#}")]) {
@@ -239,8 +256,7 @@ struct Listed {
 }
 
 fn list(matches: &ArgMatches) -> Result<()> {
-    let exposures: Vec<Exposure> =
-        serde_json::from_slice(&request(matches, "GET", "/pontoon/exposed")?)?;
+    let exposures = exposures(matches)?;
     let mut networks: Vec<Inspect> =
         serde_json::from_slice(&request(matches, "GET", "/networks")?)?;
     networks.retain(|network| network.driver == "overlay");

@@ -8,7 +8,7 @@ use engine_types::traffic::Traffic;
 use flows::{Kind, Suggestion};
 use serde_json::json;
 
-use super::client::{format_arg, host_arg, request, wants_json};
+use super::client::{format_arg, host_arg, mesh_arg, wants_json};
 use super::flows::{fetch, gaps, printable, recording_seconds};
 use super::stack_version::version_line;
 
@@ -35,21 +35,9 @@ pub fn command() -> Command {
         .arg(compose_file)
         .arg(flag("outgoing", "Also limit where each service connects to"))
         .arg(flag("audit", "Add the label that only reports what would be dropped"))
+        .arg(mesh_arg())
         .arg(host_arg())
         .arg(format_arg().value_parser(["yaml", "json"]).default_value("yaml"))
-}
-
-/// Returns a warning if the host keeps Docker, whose own links are not recorded.
-fn check_beside_docker(matches: &ArgMatches) -> Result<Option<String>> {
-    let info = request(matches, "GET", "/info").unwrap_or_default();
-    let info: serde_json::Value = serde_json::from_slice(&info).unwrap_or_default();
-    if info["BesideDocker"].is_null() {
-        return Ok(None);
-    }
-    if matches.get_flag("outgoing") {
-        bail!("pontoon.allow.to cannot be enforced beside Docker: leave --outgoing out");
-    }
-    Ok(Some("These rules close published ports and Docker's own networks, which are not recorded: add \"outside on PORT\", and those networks' subnets".into()))
 }
 
 pub fn run(matches: &ArgMatches) -> Result<()> {
@@ -65,6 +53,14 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
             );
         }
     }
+    if matches.get_flag("outgoing")
+        && let Some(one) = suggestions.iter().find(|one| one.is_beside_docker)
+    {
+        bail!(
+            "pontoon.allow.to cannot be enforced beside Docker, which runs {}: leave --outgoing out",
+            printable(&one.name)
+        );
+    }
     if traffic.flows.is_empty() {
         bail!(
             "no flow has been seen yet: they are recorded from now on, so use the application and ask again"
@@ -76,7 +72,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         .into_iter()
         .chain(blind_spots(&traffic, stack))
         .chain(upgrade_warning)
-        .chain(check_beside_docker(matches)?)
     {
         let line = format!("The view is partial. {}.", printable(&gap));
         eprintln!("{line}");

@@ -38,7 +38,15 @@ fn check(lab: TestLab) {
     works();
 
     let server = Background::start(&h2, "busybox nc -ll -p 99 -e echo host");
-    let inbound = || h1.sh(&format!("docker exec for-h2 nc -w1 {own} 99")).stdout;
+    eventually_eq(20, "host".to_owned(), || connect(&h2, "127.0.0.1 99"));
+    eventually_eq(20, 0, || {
+        h1.sh("docker exec for-h2 ping -c1 -W1 h2.host.internal")
+            .status
+    });
+    let inbound = || {
+        h1.sh("docker exec for-h2 nc -w1 h2.host.internal 99")
+            .stdout
+    };
     let forwarded = || connect(&neighbour, "10.9.0.101 80");
     neighbour.ok(&format!("ip route add 10.9.0.0/24 via {}", h2.addr));
     assert_eq!((inbound(), forwarded()), Default::default());
@@ -53,6 +61,12 @@ fn check(lab: TestLab) {
         (inbound(), forwarded())
     });
     drop(server);
+    h1.ok("! docker exec for-h2 ping -c1 -W1 h2");
+    let suggested = h1.ok(&format!("{} policy suggest", binary().display()));
+    assert!(
+        suggested.contains("host h2 on 80") && !suggested.contains("host:"),
+        "{suggested}"
+    );
     assert_eq!(
         h2.ok("docker run --rm busybox sh -c 'nc -w1 10.9.0.101 80; true'"),
         ""

@@ -56,6 +56,18 @@ pub struct Endpoint {
     pub networks: Vec<String>,
     /// `enforce`, `audit`, or empty without a policy.
     pub policy: String,
+    /// Set for a container of Docker's daemon.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unrecorded: Option<Unrecorded>,
+}
+
+/// The ways into a container that use Docker's own links, where no flows are recorded.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Unrecorded {
+    /// The container's side of its published ports, such as `80/tcp`.
+    pub ports: Vec<String>,
+    pub subnets: Vec<String>,
 }
 
 /// One side of a flow.

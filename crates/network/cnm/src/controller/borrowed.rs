@@ -8,7 +8,7 @@ use policy::Labels;
 use super::Controller;
 use super::connect::ConnectRequest;
 use super::transition::{TransitionScope, transition};
-use crate::model::{ANCHOR_SANDBOX, Known, Role, SandboxSpec};
+use crate::model::{ANCHOR_SANDBOX, Knowledge, Role, SandboxSpec};
 
 /// A running container's names, labels and other networks, as Docker reports them.
 pub struct Description {
@@ -17,12 +17,12 @@ pub struct Description {
     pub labels: Option<Labels>,
     /// DNS names by the network's id.
     pub names: BTreeMap<String, Vec<String>>,
-    pub known: Known,
+    pub known: Knowledge,
 }
 
 impl Controller {
     /// Returns how much is known about each borrowed sandbox.
-    pub fn borrowed(&self) -> BTreeMap<String, Known> {
+    pub fn borrowed(&self) -> BTreeMap<String, Knowledge> {
         let state = self.0.state();
         let known = state
             .sandboxes
@@ -40,7 +40,7 @@ impl Controller {
         let _lock = context.lock_sandbox(container).await;
         let former = context.state().sandbox(container)?.clone();
         let mut sandbox = former.clone();
-        sandbox.active = description.known != Known::Refused;
+        sandbox.active = description.known != Knowledge::Refused;
         sandbox.spec.container_name = description.name;
         if let Some(labels) = description.labels {
             sandbox.spec.labels = labels;

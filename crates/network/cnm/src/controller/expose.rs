@@ -131,6 +131,7 @@ impl Controller {
 
     /// Takes the host off all networks until [`Self::restore_host`], because its addresses are no longer its own.
     pub async fn withdraw_host(&self) {
+        self.0.wait_until_restored().await;
         let _lock = self.0.exposing.lock().await;
         for error in self.sandbox_remove(HOST_SANDBOX).await {
             tracing::warn!(%error, "cannot take this host off its networks");
@@ -188,9 +189,12 @@ impl Controller {
         if self.host_endpoint(&exposure.network_id).is_none()
             && let Err(error) = self.connect_host(exposure).await
         {
-            if exposure.is_fixed
-                || matches!(error.kind, ErrorKind::Unavailable | ErrorKind::NotFound)
-            {
+            if error.kind == ErrorKind::NotFound {
+                return Err(Error::not_found(
+                    "the network is not found. If it was removed, run pontoon network hide, or expose again",
+                ));
+            }
+            if exposure.is_fixed || error.kind == ErrorKind::Unavailable {
                 return Err(error);
             }
             // A container may have got the address while the host was off.
@@ -222,7 +226,8 @@ impl Controller {
             let spec = SandboxSpec {
                 container_id: HOST_SANDBOX.into(),
                 container_name: policy::host_endpoint(&host_name()),
-                hostname: host_name(),
+                // A server and its container often have the same name.
+                hostname: format!("{}.host.internal", host_name()),
                 role: Role::Host,
                 ..SandboxSpec::default()
             };

@@ -141,6 +141,7 @@ impl Controller {
         mut news: mpsc::Receiver<News>,
         withdrawn: mpsc::UnboundedSender<EndpointId>,
     ) {
+        self.0.wait_until_restored().await;
         let (mut batch, mut some) = (Batch::default(), Vec::new());
         let mut waiting_since = Instant::now();
         let mut bucket_empty = Instant::now();

@@ -6,7 +6,7 @@ use peers::Protection;
 use policy::{Inventory, Labels, ListedNetwork, Policy, Subject};
 
 use super::Controller;
-use crate::model::{HOST_SANDBOX, Known, Mode, Role};
+use crate::model::{HOST_SANDBOX, Knowledge, Mode, Role};
 
 impl Controller {
     /// Returns the running containers with their networks and peers. `image_keys` has the keys of
@@ -27,7 +27,7 @@ impl Controller {
             };
             let mut subject = Subject::new(spec.name(), spec.all_labels(), image_keys);
             if let Role::Borrowed {
-                known: Known::All { subnets, .. },
+                known: Knowledge::All { subnets, .. },
                 ..
             } = &spec.role
                 && spec.has_policy()

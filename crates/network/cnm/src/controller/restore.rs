@@ -81,6 +81,7 @@ async fn declare_rows(context: &Context, living: &[Sandbox]) {
         apply_peers(context, network, &destinations).await;
     }
     update_services(context, &networks).await;
+    context.is_restored.send_replace(true);
 }
 
 /// On errors a sandbox stays as it is in the kernel: its packets are still forwarded.

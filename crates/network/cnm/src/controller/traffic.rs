@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine_types::traffic::{Endpoint, Node, Path, Traffic};
+use engine_types::traffic::{Endpoint, Node, Path, Traffic, Unrecorded};
 use engine_types::{Error, Result};
 use path_probe::Tunnels as _;
 use peers::Protection;
@@ -16,7 +16,7 @@ use super::Controller;
 use super::flow_names::name_flows;
 use super::policy_filter::{collect, complete_filters};
 use crate::context::Context;
-use crate::model::{Role, Sandbox};
+use crate::model::{Knowledge, Role, Sandbox};
 use crate::sandbox::resolver::tell_resolvers;
 use crate::state::{State, party, policy_of};
 use crate::watching::now;
@@ -147,6 +147,9 @@ async fn measure(context: Arc<Context>, nodes: Vec<IpAddr>) {
 
 /// `None` for a sandbox that has no flows.
 fn endpoint(state: &State, sandbox: &Sandbox) -> Option<Endpoint> {
+    if sandbox.is_ingress() || sandbox.spec.role == Role::Anchor {
+        return None;
+    }
     let networks = sandbox
         .endpoints
         .iter()
@@ -158,12 +161,11 @@ fn endpoint(state: &State, sandbox: &Sandbox) -> Option<Endpoint> {
         .iter()
         .map(|network| policy_of(state, sandbox, network).protection())
         .max();
-    let policy =
-        match protection.filter(|_| !sandbox.is_ingress() && sandbox.spec.role != Role::Anchor)? {
-            Protection::None => "",
-            Protection::Audit => "audit",
-            Protection::Enforce => "enforce",
-        };
+    let policy = match protection? {
+        Protection::None => "",
+        Protection::Audit => "audit",
+        Protection::Enforce => "enforce",
+    };
     let identity = state.identity(sandbox);
     Some(Endpoint {
         party: party(&identity),
@@ -174,5 +176,22 @@ fn endpoint(state: &State, sandbox: &Sandbox) -> Option<Endpoint> {
             .map(|network| network.name.clone())
             .collect(),
         policy: policy.into(),
+        unrecorded: unrecorded(&sandbox.spec.role),
+    })
+}
+
+fn unrecorded(role: &Role) -> Option<Unrecorded> {
+    let Role::Borrowed { known, .. } = role else {
+        return None;
+    };
+    let Knowledge::All {
+        subnets, published, ..
+    } = known
+    else {
+        return Some(Unrecorded::default());
+    };
+    Some(Unrecorded {
+        ports: published.clone(),
+        subnets: subnets.iter().map(ToString::to_string).collect(),
     })
 }

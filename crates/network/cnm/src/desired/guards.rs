@@ -11,7 +11,7 @@ use netstate::{Ns, Ports, Row};
 use peers::Protection;
 use policy::Border;
 
-use crate::model::{Endpoint, FORWARD, INBOUND, Known, Network, Role, Sandbox};
+use crate::model::{Endpoint, FORWARD, INBOUND, Knowledge, Network, Role, Sandbox};
 use crate::state::{State, outside_policy};
 
 const ACCEPT: Statement = Statement::Verdict(Verdict::Accept);
@@ -130,8 +130,8 @@ impl Guard {
     }
 
     /// Docker's links have no policy filter. There, these rules apply what a policy says about addresses.
-    fn container(&mut self, state: &State, sandbox: &Sandbox, known: &Known) {
-        if *known == Known::Refused {
+    fn container(&mut self, state: &State, sandbox: &Sandbox, known: &Knowledge) {
+        if *known == Knowledge::Refused {
             for (name, hook, field) in [
                 ("incoming", Hook::Prerouting, Field::IifName),
                 ("outgoing", Hook::Postrouting, Field::OifName),
@@ -142,22 +142,23 @@ impl Guard {
             return;
         }
         let policy = outside_policy(state, sandbox);
-        if *known != Known::Nothing && policy.protection() != Protection::Enforce {
+        if *known != Knowledge::Nothing && policy.protection() != Protection::Enforce {
             return;
         }
         self.begin("incoming".into(), BaseKind::Filter, Hook::Prerouting);
         self.rule([link(Field::IifName, false, "lo"), ACCEPT]);
         self.accept_replies();
-        if *known != Known::Nothing {
+        if *known != Knowledge::Nothing {
             for endpoint in &sandbox.endpoints {
                 self.rule([link(Field::IifName, false, &endpoint.ifname), ACCEPT]);
             }
         }
         if let (
-            Known::All {
+            Knowledge::All {
                 subnets,
                 gateways,
                 way_out,
+                ..
             },
             Some(rules),
         ) = (known, policy.from)

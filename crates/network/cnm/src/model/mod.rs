@@ -20,7 +20,7 @@ pub(crate) use filtering::Filtering;
 pub use mac::{SHORT_V6, endpoint_mac, short_address};
 pub use network::{GATEWAY_BRIDGE, Network, Pool, Scope, is_predefined, option};
 pub use port::{Mapping, Publish};
-pub use role::{ANCHOR_SANDBOX, HOST_SANDBOX, Known, Role};
+pub use role::{ANCHOR_SANDBOX, HOST_SANDBOX, Knowledge, Role};
 pub(crate) use role::{FORWARD, INBOUND};
 pub use sandbox::{INGRESS_SANDBOX, Mode, Sandbox, SandboxSpec};
 pub use service::{IngressPort, Service};

@@ -20,7 +20,7 @@ pub enum Role {
     #[default]
     Own,
     /// A container of Docker's, which has created the namespace, and looks after its files, ports and default route.
-    Borrowed { netns: PathBuf, known: Known },
+    Borrowed { netns: PathBuf, known: Knowledge },
     /// It keeps a network in the kernel and in gossip, so that the first container finds all names at once.
     Anchor,
     /// The host itself.
@@ -29,7 +29,7 @@ pub enum Role {
 
 /// How much Docker has told about a container. It accepts no connection that the rest might forbid.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Known {
+pub enum Knowledge {
     Nothing,
     Labels,
     /// Also its names, and the subnets and gateways of its other networks.
@@ -38,6 +38,9 @@ pub enum Known {
         gateways: Vec<IpAddr>,
         /// The subnets of `docker_gwbridge`.
         way_out: Vec<IpNet>,
+        /// Its ports that are published, such as `80/tcp`.
+        #[serde(default)]
+        published: Vec<String>,
     },
     /// Its policy cannot be enforced, and it has started already. It is cut off.
     Refused,

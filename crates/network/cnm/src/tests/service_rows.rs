@@ -263,3 +263,37 @@ async fn connections_are_reset_when_both_the_peer_and_the_names_are_gone() {
         );
     }
 }
+
+#[tokio::test]
+async fn news_wait_until_the_stored_sandboxes_are_restored() {
+    let world = World::new().await;
+    let ingress = (network(true), vec!["10.0.0.2/16".parse().unwrap()]);
+    world.controller.set_ingress(Some(ingress)).await.unwrap();
+    let config = world.controller.0.config.clone();
+    let dir = world.kill().await;
+    let (controller, _) = super::start(&dir, Default::default(), config).await;
+    let address = IpAddr::from([10, 0, 1, 7]);
+    let peer = RemoteEndpoint::container(
+        [address.into()],
+        netstate::Mac([2; 6]),
+        [192, 0, 2, 7].into(),
+    );
+    let (sender, news) = mpsc::unbounded_channel();
+    sender
+        .send(News::RemoteEndpoint {
+            network: "o".into(),
+            endpoint: "e".into(),
+            peer: Some(peer),
+        })
+        .unwrap();
+    drop(sender);
+    let has_peer = || controller.0.state().peer_at("o", address).is_some();
+    let restore = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(!has_peer());
+        controller.restore(&[]).await.unwrap();
+    };
+    let exchange = FakeExchange(news.into());
+    tokio::join!(controller.exchange_peers(&exchange), restore);
+    assert!(has_peer());
+}

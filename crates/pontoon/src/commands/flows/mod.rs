@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use self::filter::{is_wanted, short_name};
 use self::log_file::LogFile;
-use super::client::{format_arg, host_arg, request, wants_json};
+use super::client::{format_arg, host_arg, mesh_arg, mesh_query, request, wants_json};
 use super::table::Table;
 
 const POLL: Duration = Duration::from_secs(1);
@@ -58,6 +58,7 @@ pub fn command() -> Command {
         .arg(since)
         .args(filter::args())
         .args(log_file::args())
+        .arg(mesh_arg())
         .arg(host_arg())
         .arg(format_arg().help("Output format; json prints one object on each line"))
 }
@@ -75,9 +76,13 @@ fn seconds_ago(text: &str) -> Result<u64, &'static str> {
 /// Asks for the flows of the last `seconds`, or for all.
 pub fn fetch(matches: &ArgMatches, seconds: Option<u64>) -> Result<Traffic> {
     let query = seconds
-        .map(|seconds| format!("?seconds={seconds}"))
+        .map(|seconds| format!("seconds={seconds}&"))
         .unwrap_or_default();
-    let body = request(matches, "GET", &format!("/pontoon/traffic{query}"))?;
+    let body = request(
+        matches,
+        "GET",
+        &format!("/pontoon/traffic?{query}{}", mesh_query(matches)?),
+    )?;
     Ok(serde_json::from_slice(&body)?)
 }
 

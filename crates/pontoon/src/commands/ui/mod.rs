@@ -75,7 +75,7 @@ pub fn command() -> Command {
         .long_about(
             "Show networks, services and their traffic as a live map in a browser.\n\n\
              Prints an address on 127.0.0.1 with a secret token, and serves it until it is stopped. The page changes nothing. On a manager, \
-             it shows the whole swarm. From another machine, forward the port: ssh -L 8642:127.0.0.1:8642 HOST pontoon ui --port 8642",
+             it shows the whole swarm, and in a mesh all hosts. From another machine, forward the port: ssh -L 8642:127.0.0.1:8642 HOST pontoon ui --port 8642",
         )
         .arg(Arg::new("port").long("port").value_parser(value_parser!(u16)).help("Port to listen on [default: any free one]"))
         .arg(host_arg())
@@ -95,7 +95,13 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 
 async fn serve(site: Site, port: u16) -> Result<()> {
     // Fails if there is no daemon, and starts the recording.
-    ask(&site.daemon, "GET", "/pontoon/traffic?seconds=0", TIMEOUT).await?;
+    ask(
+        &site.daemon,
+        "GET",
+        "/pontoon/traffic?mesh=1&seconds=0",
+        TIMEOUT,
+    )
+    .await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let listener = listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}"))?;
     println!("http://{}/{}/", listener.local_addr()?, site.token);
@@ -145,7 +151,7 @@ async fn answer(State(site): State<Arc<Site>>, uri: Uri, headers: HeaderMap) -> 
     if !matches!(path, "traffic" | "policies" | "explain") {
         return (StatusCode::NOT_FOUND, HEADERS, "Not found.\n").into_response();
     }
-    let route = format!("/pontoon/{path}?{}", uri.query().unwrap_or_default());
+    let route = format!("/pontoon/{path}?mesh=1&{}", uri.query().unwrap_or_default());
     match ask(&site.daemon, "GET", &route, TIMEOUT).await {
         Ok(json) => (HEADERS, [(header::CONTENT_TYPE, "application/json")], json).into_response(),
         Err(error) => (StatusCode::BAD_GATEWAY, HEADERS, error.to_string()).into_response(),

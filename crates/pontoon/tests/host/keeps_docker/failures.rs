@@ -41,6 +41,11 @@ fn restarts_lose_no_packet_and_a_crash_leaves_dockers_names() {
     m1.sh("docker kill gone; docker wait gone");
     m1.ok("systemctl start pontoon-mesh");
     eventually_eq(60, "db".to_owned(), || answer(&h1, "app", "db 80"));
+
+    // The driver forgets a network that Docker has lacked for a while.
+    m2.ok("docker stop db && systemctl stop pontoon-mesh && rm /var/lib/pontoon-mesh/docker-networks/* && systemctl start pontoon-mesh");
+    eventually_eq(30, 0, || h2.sh("docker start db").status);
+    eventually_eq(30, "db".to_owned(), || answer(&h1, "app", "db 80"));
     assert_clean(lab, &[&m1, &m2]);
 }
 
@@ -59,6 +64,13 @@ fn a_host_boots_without_its_peers() {
     h2.ok(&server(
         "fixed",
         "--network ranged --restart always --ip 10.9.0.9",
+    ));
+    // The address of a stopped container is not the next one that its host gives out.
+    m1.ok("pontoon network create whole --subnet 10.9.1.0/24");
+    h2.ok(&server("chosen", "--network whole --ip 10.9.1.9"));
+    h2.ok(&format!(
+        "docker stop chosen && {} && docker start chosen",
+        server("any", "--network whole")
     ));
     let own = m2.ok("pontoon network expose net");
 

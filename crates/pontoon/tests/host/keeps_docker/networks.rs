@@ -2,7 +2,7 @@
 
 use super::{address, answer, assert_clean, assert_refused, lab, mesh, on_all, server};
 use crate::common::mesh::join_mesh;
-use crate::common::{Shell as _, connect, eventually_eq, wait_until};
+use crate::common::{Shell as _, binary, connect, eventually_eq, wait_until};
 
 #[lab::test(full, busy)]
 fn containers_of_both_engines_share_names_and_addresses() {
@@ -68,6 +68,16 @@ networks: {default: {driver: pontoon-mesh, ipam: {driver: pontoon-mesh, options:
     h3.ok(&server("buyer", "--network shop"));
     eventually_eq(20, "on-h2".to_owned(), || answer(&h3, "buyer", "a 80"));
     m1.ok("pontoon doctor");
+    let program = binary().display().to_string();
+    h3.ok(&format!(
+        "{program} policy ls --mesh | grep ^db && ! {program} policy ls | grep ^db"
+    ));
+    assert_refused(&m1, "pontoon network create 'a b'", "DNS names");
+    m1.ok(
+        "pontoon network create lan --subnet 198.18.1.0/24 2>&1 | tee /dev/stderr | grep overlaps",
+    );
+    m1.ok("pontoon network rm lan && pontoon network expose net");
+    assert_refused(&m1, "pontoon network rm net", "network hide");
     assert_clean(lab, &[&m1, &m2]);
 }
 
@@ -79,7 +89,11 @@ fn a_policy_beside_docker_holds_on_all_links_or_is_refused() {
     h2.ok("docker network create local");
     h2.ok(&server("neighbour", "--network local"));
     h2.ok(&server("db", "--restart always --network net --network local -p 8080:80 -p 8081:81 -l 'pontoon.allow.from=label team=shop on 80; outside on 81'"));
-    h1.ok(&server("app", "--network net -l team=shop"));
+    h1.ok("docker network create local");
+    h1.ok(&server(
+        "app",
+        "--network net --network local -p 81 -l team=shop",
+    ));
     h1.ok("docker commit app liar");
     h1.ok(&server("stranger", "--network net").replace("busybox", "liar"));
     for command in ["true", "systemctl restart docker && docker start neighbour"] {
@@ -103,7 +117,9 @@ fn a_policy_beside_docker_holds_on_all_links_or_is_refused() {
     );
     m1.ok("pontoon flows --dropped | tee /dev/stderr | grep 'stranger on h1 .* db on h2'");
     m1.ok("pontoon policy ls | tee /dev/stderr | grep 'db .*enforce'");
-    m1.ok("pontoon policy suggest | grep '^# .*published ports'");
+    m1.ok("pontoon policy suggest | tee /dev/stderr | grep -A2 'keep your present rules for: 172.*outside' | grep 'from: .*container app' | grep -v outside");
+    m1.ok("pontoon policy suggest | grep 'from: .172.*/16; outside on 81'");
+    assert_refused(&m1, "pontoon network explain db app", "--node");
     assert_refused(
         &m1,
         "pontoon policy suggest --outgoing",
@@ -143,6 +159,11 @@ fn a_policy_beside_docker_holds_on_all_links_or_is_refused() {
     eventually_eq(20, String::new(), || answer(&h2, "out", "late 80"));
     h2.ok("docker rm -f out");
 
+    assert_refused(
+        &m1,
+        "trap 'systemctl kill -s CONT docker' EXIT; systemctl kill --kill-who=main -s STOP docker; pontoon doctor",
+        "Docker does not answer in time",
+    );
     h1.ok(&server("apart", "-l pontoon.allow.from=none"));
     assert_refused(
         &m1,
