@@ -22,6 +22,7 @@ const LOOPBACK_INTERFACES: [&str; 2] = ["lo", "loopback0"];
 /// A chain of the IPv6 table, with a rule for each network.
 const TO_GATEWAY: &str = "to_gateway";
 
+const FORWARD: &str = "forward";
 /// The chain for new connections to an address of the host.
 const TO_HOST: &str = "to_host";
 
@@ -58,7 +59,7 @@ pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
     rows.extend(table.chain(TO_HOST, find_port(table)));
     rows.extend(table.chain(PUBLISHED, accept_published(table)));
     let forward = filter(Hook::Forward, priority::FILTER);
-    rows.extend(table.base_chain("forward", forward, filter_forwarded(table, firewall)));
+    rows.extend(table.base_chain(FORWARD, forward, filter_forwarded(table, firewall)));
     let after_routing = nat(Hook::Postrouting, priority::SRCNAT);
     rows.extend(table.base_chain("postrouting", after_routing, replace_source(table)));
     rows
@@ -151,14 +152,28 @@ fn accept_published(table: &IpTable) -> Vec<Vec<Statement>> {
     ]
 }
 
+/// These rules come before all others and cost each packet two lookups, so only internal networks bring them.
+pub(super) fn internal_rows(table: &IpTable) -> [Row; 2] {
+    let ends = [Field::IifName, Field::OifName];
+    ends.map(|end| {
+        table.rule(
+            FORWARD,
+            0,
+            vec![
+                in_set(&[end], INTERNAL),
+                not_in_set(&ends, SAME_BRIDGE),
+                DROP,
+            ],
+        )
+    })
+}
+
 /// Decides which packets are forwarded to containers. [The module](super) lists the rules.
 fn filter_forwarded(table: &IpTable, firewall: &Firewall) -> Vec<Vec<Statement>> {
     let if_published = || Statement::Verdict(Verdict::Jump(PUBLISHED.into()));
     let (from, to) = (Field::IifName, Field::OifName);
-    let elsewhere = || not_in_set(&[from, to], SAME_BRIDGE);
+
     let mut rules = vec![
-        vec![in_set(&[from], INTERNAL), elsewhere(), DROP],
-        vec![in_set(&[to], INTERNAL), elsewhere(), DROP],
         vec![Statement::CtEstablishedRelated, ACCEPT],
         vec![in_set(&[from, to], SAME_BRIDGE), ACCEPT],
     ];

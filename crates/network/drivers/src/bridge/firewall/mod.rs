@@ -1,6 +1,6 @@
 //! Firewall and NAT of bridge networks: table `pontoon` on the host, once for IPv4 and once for IPv6.
 //!
-//! The rules are the same for all networks and never change. A network adds elements to sets, and so does a published port, so
+//! The rules are the same for all networks. A network adds elements to sets, and so does a published port, so
 //! packets pass the same number of rules however many networks there are.
 //!
 //! ```text
@@ -64,6 +64,7 @@ pub(super) fn network_rows(
         rows.push(table.element(SAME_BRIDGE, vec![bridge(), bridge()]));
     }
     if network.internal {
+        rows.extend(chains::internal_rows(&table));
         rows.push(table.element(INTERNAL, vec![bridge()]));
         return rows;
     }

@@ -1,4 +1,4 @@
-//! Sets and maps of the firewall's table. Networks and endpoints add elements; the rules in `chains` never change.
+//! Sets and maps of the firewall's table. Networks and endpoints add elements.
 //!
 //! No name may be a keyword of `nft`, which could not load its own listing then.
 

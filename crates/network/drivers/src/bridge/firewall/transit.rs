@@ -1,7 +1,8 @@
 //! Keeps a host whose forwarding Pontoon enabled from routing between its neighbours.
 //!
 //! ```text
-//!   transit           from or to one of our bridges             accept (chain `forward` decides)
+//!   transit           translated and established                accept
+//!                     from or to one of our bridges             accept (chain `forward` decides)
 //!                     marked                                    accept (--bridge-accept-fwmark)
 //!                     from or to a plugin's subnet on a bridge  accept
 //!                     between other bridges                     mark and accept
@@ -67,6 +68,12 @@ fn restriction(firewall: &Firewall, engine: Engine, v6: bool) -> Vec<Row> {
             rows.push(sets::bridges(&table));
             let mark = Statement::SetMetaMark(BETWEEN_BRIDGES);
             vec![
+                // Most packets of published ports need no lookup.
+                vec![
+                    Statement::CtStatusDnat,
+                    Statement::CtEstablishedRelated,
+                    ACCEPT,
+                ],
                 vec![in_set(&[Field::IifName], BRIDGES), ACCEPT],
                 vec![in_set(&[Field::OifName], BRIDGES), ACCEPT],
                 vec![Statement::Verdict(Verdict::Jump(PLUGIN_NETWORKS.into()))],
