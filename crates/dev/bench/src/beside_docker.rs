@@ -8,15 +8,17 @@ use clap::{Parser, value_parser};
 use lab::{Host, Lab};
 
 use crate::measures::Aim;
-use crate::process::Running;
+use crate::process::{Running, shell};
 use crate::report::{Report, Row};
-use crate::vpn::{device, shell, with_wireguard_go};
+use crate::vpn::{device, with_wireguard_go};
 use crate::{commands, memory, sharing, traffic, versions};
 
 /// Runs the service `$0` and dockerd in the folder `$1`. Each host needs its own `/run/docker`, where dockerd looks for plugins.
+/// It also gets its own copy of the program, so that it shares no pages with the other hosts.
 const HOST: &str = r#"
 mkdir -p /run/docker && mount -t tmpfs tmpfs /run/docker && mkdir /run/docker/plugins
-$0 mesh serve $3 $4 --data-root $1/mesh --exec-root $1/mesh-run --socket $1/pontoon.sock --docker-socket $1/docker.sock 2>$1/mesh.log &
+cp $0 $1/pontoon
+$1/pontoon mesh serve $3 $4 --data-root $1/mesh --exec-root $1/mesh-run --socket $1/pontoon.sock --docker-socket $1/docker.sock 2>$1/mesh.log &
 exec dockerd --data-root $1/data --exec-root $1/exec --pidfile $1/daemon.pid -H unix://$1/docker.sock \
   --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent $2 2>$1/dockerd.log
 "#;
@@ -66,7 +68,12 @@ fn measure(binary: &Path, rounds: u8) -> Result<Vec<Row>> {
             })?,
             run_time(dockers[0], "net")?,
             run_time(dockers[0], "plain")?,
-            memory::sum(dockers[0], Some(binary), "status", &["VmRSS:"])?,
+            memory::sum(
+                dockers[0],
+                Some(&dockers[0].dir().join("pontoon")),
+                "smaps_rollup",
+                &["Pss:"],
+            )?,
         ];
         for (all, figure) in figures.iter_mut().zip(taken) {
             all.push(figure);
@@ -98,7 +105,7 @@ fn measure(binary: &Path, rounds: u8) -> Result<Vec<Row>> {
             &on_mesh,
             &on_bridge,
         ),
-        Row::limited("resident memory of our processes", "MiB", &resident, 60.0),
+        Row::limited("memory of our processes (PSS)", "MiB", &resident, 60.0),
     ])
 }
 

@@ -1,10 +1,9 @@
 //! Time of everyday commands, without a network's part.
 
-use std::time::Instant;
-
 use anyhow::Result;
 use lab::Host;
 
+use crate::meter;
 use crate::world::World;
 
 /// A container that runs `true` and is removed.
@@ -32,7 +31,5 @@ pub fn remove_running(world: &World) -> Result<f64> {
 
 /// Milliseconds that the stock CLI takes for a command.
 pub fn time(host: &Host, command: &str) -> Result<f64> {
-    let began = Instant::now();
-    host.docker_ok(command)?;
-    Ok(began.elapsed().as_secs_f64() * 1000.0)
+    meter::time(1, || host.docker_ok(command))
 }

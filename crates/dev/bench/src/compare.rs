@@ -1,16 +1,17 @@
 //! Takes the figures of [`MEASURES`], for Pontoon and its peers or for two builds of Pontoon.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, ValueEnum, value_parser};
 
 use crate::engine::{self, Engine};
-use crate::measures::{MEASURES, Measure, Other};
+use crate::measures::{Aim, MEASURES, Measure, Other};
+use crate::meter::Cost;
 use crate::report::{Report, Row};
-use crate::versions;
 use crate::world::{Take, World};
+use crate::{chart, versions};
 
 #[derive(Parser)]
 #[command(
@@ -21,7 +22,7 @@ use crate::world::{Take, World};
 struct Options {
     /// Pontoon's program
     pontoon: PathBuf,
-    /// Compare with this other build of Pontoon instead of the peers
+    /// Compare with this build of Pontoon instead of the peers; the same one shows the noise
     #[arg(long, value_name = "PONTOON")]
     against: Option<PathBuf>,
     /// Only the figures with this text in their name; can be repeated
@@ -33,6 +34,9 @@ struct Options {
     /// The most rounds of each figure
     #[arg(long, value_parser = value_parser!(u8).range(1..))]
     rounds: Option<u8>,
+    /// Draw the main ratios into this SVG file; --only adds other figures to those
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["against", "kernel_peers"])]
+    chart: Option<PathBuf>,
     /// Print the names of the figures, and measure nothing
     #[arg(long)]
     list: bool,
@@ -47,8 +51,8 @@ enum Format {
     Json,
 }
 
-/// Pontoon's program, and the engines of a lab's hosts.
-type Setup = (PathBuf, Vec<Engine>);
+/// The program of `--against` if the lab runs that, and the engines of its hosts.
+type Setup = (Option<PathBuf>, Vec<Engine>);
 
 /// One side of a comparison.
 struct Side {
@@ -56,6 +60,7 @@ struct Side {
     setup: Setup,
     take: Take,
     figures: Vec<f64>,
+    cost: Cost,
 }
 
 pub fn run() -> Result<()> {
@@ -79,11 +84,11 @@ pub fn run() -> Result<()> {
     let mut report = Report::default();
     for measure in measures {
         report.add(take(&options, measure, &mut worlds).context(measure.name));
+        worlds.values_mut().try_for_each(World::tidy)?;
     }
     let mut versions = versions::describe(&options.pontoon);
-    if let Some(runtime) = worlds.values().find_map(World::pontoons_runtime) {
-        versions += &format!("; Pontoon uses {runtime}");
-    }
+    let runtimes = BTreeSet::from_iter(worlds.values().filter_map(World::runtime));
+    versions.extend(runtimes.iter().map(|runtime| format!("; {runtime}")));
     if let Some(other) = &options.against {
         versions += &format!("; the other build is {}", other.display());
     }
@@ -95,6 +100,10 @@ pub fn run() -> Result<()> {
         Format::Json => report.print_json(&versions),
     }
     let left: Vec<_> = worlds.into_values().flat_map(World::down).collect();
+    if let Some(file) = &options.chart {
+        std::fs::write(file, chart::draw(&report)?)
+            .with_context(|| format!("cannot write {}", file.display()))?;
+    }
     report.ensure_complete()?;
     ensure!(left.is_empty(), "left behind: {}", left.join(", "));
     Ok(())
@@ -110,37 +119,41 @@ impl Options {
                 "no figure has {text:?} in its name: see --list and --kernel-peers"
             );
         }
-        if !self.only.is_empty() {
-            measures.retain(|measure| self.only.iter().any(|text| measure.name.contains(text)));
+        let is_drawn = |name| self.chart.is_some() && chart::BARS.iter().any(|bar| bar.0 == name);
+        if !self.only.is_empty() || self.chart.is_some() {
+            measures.retain(|measure| {
+                is_drawn(measure.name) || self.only.iter().any(|text| measure.name.contains(text))
+            });
         }
         Ok(measures)
     }
 
     /// Returns Pontoon's side first.
     fn sides(&self, measure: &Measure) -> Vec<Side> {
-        let side = |name: &str, binary: &PathBuf, engines: &[Engine], take| Side {
+        let side = |name: &str, binary: Option<&PathBuf>, engines: &[Engine], take| Side {
             name: name.to_owned(),
-            setup: (binary.clone(), engines.to_vec()),
+            setup: (binary.cloned(), engines.to_vec()),
             take,
             figures: Vec::new(),
+            cost: Cost::default(),
         };
-        let mut sides = vec![side("Pontoon", &self.pontoon, measure.ours, measure.take)];
+        let mut sides = vec![side("Pontoon", None, measure.ours, measure.take)];
         if let Some(binary) = &self.against {
-            sides.push(side("other build", binary, measure.ours, measure.take));
+            sides.push(side(
+                "other build",
+                Some(binary),
+                measure.ours,
+                measure.take,
+            ));
             return sides;
         }
         for other in measure.others {
             sides.push(match *other {
                 Other::Engine(engine) => {
                     let engines = vec![engine; measure.ours.len()];
-                    side(
-                        &format!("{engine:?}"),
-                        &self.pontoon,
-                        &engines,
-                        measure.take,
-                    )
+                    side(&format!("{engine:?}"), None, &engines, measure.take)
                 }
-                Other::Ours(route, take) => side(route, &self.pontoon, measure.ours, take),
+                Other::Ours(route, take) => side(route, None, measure.ours, take),
             });
         }
         sides
@@ -172,10 +185,16 @@ fn take(
                 Entry::Vacant(place) => {
                     let (binary, engines) = &side.setup;
                     eprintln!("starting a lab: {engines:?}");
-                    place.insert(World::new(binary, engines)?)
+                    place.insert(World::new(
+                        binary.as_ref().unwrap_or(&options.pontoon),
+                        engines,
+                    )?)
                 }
             };
-            let figure = (side.take)(world).with_context(|| side.name.clone())?;
+            let figure = side
+                .cost
+                .add(|| (side.take)(world))
+                .with_context(|| side.name.clone())?;
             eprintln!(
                 "{} {round}/{rounds}, {}: {figure:.3}",
                 measure.name, side.name
@@ -188,18 +207,32 @@ fn take(
     } else {
         measure.aim
     };
-    let ours = sides.remove(0).figures;
-    let row = |other: &Side| {
-        Row::new(
+    let ours = sides.remove(0);
+    let mut rows = Vec::new();
+    for other in sides {
+        rows.push(Row::new(
             measure.name,
             measure.unit,
             aim,
             &other.name,
-            &ours,
+            &ours.figures,
             &other.figures,
-        )
-    };
-    Ok(sides.iter().map(row).collect())
+        ));
+        if let (Some(own), Some(theirs)) = (
+            ours.cost.microseconds_each(),
+            other.cost.microseconds_each(),
+        ) {
+            rows.push(Row::new(
+                &format!("{}, CPU time", measure.name),
+                "µs",
+                Aim::AtMost(1.0),
+                &other.name,
+                &[own],
+                &[theirs],
+            ));
+        }
+    }
+    Ok(rows)
 }
 
 #[cfg(test)]
@@ -229,7 +262,7 @@ mod tests {
     fn another_build_takes_the_place_of_the_peers() {
         let sides = options(&["--against=old"]).sides(&MEASURES[0]);
         let setups: Vec<_> = sides.into_iter().map(|side| side.setup).collect();
-        let expected = ["new", "old"].map(|path| (path.into(), vec![Engine::Pontoon; 2]));
+        let expected = [None, Some("old".into())].map(|path| (path, vec![Engine::Pontoon; 2]));
         assert_eq!(setups, expected);
     }
 }

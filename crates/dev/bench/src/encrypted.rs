@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
+use crate::queueing;
 use crate::traffic::{LONG_DATAGRAMS, round_trip_to, to_c2};
 use crate::world::World;
 
@@ -20,6 +21,11 @@ pub fn datagrams(world: &World) -> Result<f64> {
 
 pub fn round_trip(world: &World) -> Result<f64> {
     round_trip_to(world, &address(world)?)
+}
+
+pub fn beside_transfer(world: &World) -> Result<f64> {
+    let ends = [world.netns(&world.h1, "c1")?, world.netns(&world.h2, "c2")?];
+    queueing::p99(ends, &address(world)?, || throughput(world))
 }
 
 /// Returns the address of c2. The first call creates the network, which stays for other figures.

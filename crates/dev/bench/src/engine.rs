@@ -16,6 +16,11 @@ pub enum Engine {
     OverEtcd,
     /// Pontoon in a mesh, which encrypts all packets between hosts.
     OverMesh,
+    /// Pontoon as `pontoon install` leaves it, under systemd.
+    Installed,
+    /// The same on a host that has a current crun.
+    InstalledWithCrun,
+    InstalledDocker,
     Docker,
     /// It has no daemon and no networks across hosts: only a bridge on h1.
     Podman,

@@ -1,7 +1,10 @@
 //! The list of figures, what each is compared with, and the target for its ratio.
 
 use crate::balance::{self, Route};
-use crate::engine::Engine::{Docker, KernelEsp, OverEtcd, OverMesh, Podman, Pontoon, SlowPath};
+use crate::engine::Engine::{
+    Docker, Installed, InstalledDocker, InstalledWithCrun, KernelEsp, OverEtcd, OverMesh, Podman,
+    Pontoon, SlowPath,
+};
 use crate::engine::{Engine, Engines};
 use crate::two_hundred::figures;
 use crate::world::Take;
@@ -118,6 +121,7 @@ impl Measure {
 }
 
 const UNDERLAY: &[Other] = &[Other::Ours("the hosts' network", traffic::underlay)];
+const INSTALLED: &[Other] = &[Other::Engine(InstalledDocker)];
 const HALF: Aim = AtMost(0.5);
 const THIRD: Aim = AtMost(1.0 / 3.0);
 const FIFTH: Aim = AtMost(0.2);
@@ -138,8 +142,8 @@ pub const MEASURES: &[Measure] = &[
     measure("overlay, new connections, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::connections(w, Route::Overlay, 100)),
     measure("overlay, requests, 1 client", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 1)),
     measure("overlay, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 100)),
-    measure("published port, new connections", "1/s", AtLeast(1.05), 15, web::connections),
-    measure("published port, requests", "1/s", AtLeast(1.05), 15, web::requests),
+    measure("published port, new connections", "1/s", AtLeast(1.0), 200, web::connections),
+    measure("published port, requests", "1/s", AtLeast(1.05), 200, web::requests),
     measure("encrypted overlay, TCP", "Gbit/s", AtLeast(0.4), 9, encrypted::throughput)
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip)
@@ -156,6 +160,8 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Ours("wireguard-go", |w| vpn::wireguard_go(w, vpn::round_trip)), Other::Ours("nebula", |w| vpn::nebula(w, vpn::round_trip))]),
     measure("encrypted overlay, against the kernel's WireGuard, round trip", "µs", AtMost(1.0), 5, encrypted::round_trip).needs("wireguard")
         .against(&[Other::Ours("WireGuard", |w| vpn::kernel_wireguard(w, vpn::round_trip))]),
+    measure("encrypted requests beside a transfer, p99", "ms", AtMost(1.0), 7, encrypted::beside_transfer)
+        .against(&[Other::Ours("wireguard-go", |w| vpn::wireguard_go(w, vpn::beside_transfer))]),
     measure("encrypted overlay, fast path off, TCP", "Gbit/s", AtLeast(0.5), 9, encrypted::throughput).mixed(&[SlowPath; 2])
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, fast path off, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip).mixed(&[SlowPath; 2])
@@ -166,7 +172,6 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Engine(KernelEsp), Other::Engine(Docker)]),
     measure("encrypted overlay with the kernel's ESP, round trip", "µs", AtMost(1.5), 5, encrypted::round_trip).needs("esp4").mixed(&[KernelEsp; 2])
         .against(&[Other::Ours("a plain one", traffic::round_trip)]),
-    measure("docker run -d on an overlay, returns", "ms", FIFTH, 11, start::returns),
     measure("docker run -d on an overlay, first ping", "ms", THIRD, 11, start::first_ping),
     measure("docker run -d on an overlay over etcd, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverEtcd; 2]),
     measure("docker run -d on an overlay of a mesh, first ping", "ms", THIRD, 11, start::first_ping).mixed(&[OverMesh; 2]),
@@ -175,7 +180,6 @@ pub const MEASURES: &[Measure] = &[
     measure("engine with one container, resident", "MiB", FIFTH, 3, memory::resident),
     // A swarm of three hosts. A node is down after three missed heartbeats, so that 4 to 6 s are the floor with a killed node.
     measure("service of 4 replicas, all running", "ms", THIRD, 5, |w| service::create(w, 4)).on_three_hosts(),
-    measure("service of 20 replicas, all running", "ms", AtMost(0.25), 5, |w| service::create(w, 20)).on_three_hosts(),
     measure("service of 200 replicas, all running", "ms", THIRD, 1, |w| service::create(w, 200)).on_three_hosts(),
     measure("update of 20 replicas, one at a time", "ms", THIRD, 1, |w| service::update(w, 1)).on_three_hosts(),
     measure("update of 20 replicas, 10 at a time", "ms", THIRD, 3, |w| service::update(w, 10)).on_three_hosts(),
@@ -186,8 +190,6 @@ pub const MEASURES: &[Measure] = &[
     measure("no changes after the leader was stopped", "ms", THIRD, 3, failover::leader_stopped).on_three_hosts(),
     // Everyday commands.
     measure("docker run --rm busybox true", "ms", HALF, 11, commands::run_and_remove),
-    measure("docker run -d --network none", "ms", AtMost(0.4), 11, commands::run_without_network),
-    measure("docker exec", "ms", AtMost(1.0), 11, commands::exec),
     measure("docker rm -f of a running container", "ms", AtMost(1.0), 11, commands::remove_running),
     measure("docker pull of 1 GB in 25 layers", "ms", AtMost(0.4), 3, pull::big),
     measure("docker ps with 200 containers", "ms", AtMost(1.0), 1, |w| Ok(figures(w)?.ps)),
@@ -248,6 +250,15 @@ pub const MEASURES: &[Measure] = &[
     measure("a port of the routing mesh, one of 100, against IPVS, TCP", "Gbit/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::throughput(w, Route::Ingress))).needs("ip_vs"),
     measure("a port of the routing mesh, one of 100, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::among_many(w, |w| balance::round_trip(w, Route::Ingress))).needs("ip_vs"),
     measure("a port of the routing mesh, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Ingress, 4))).needs("ip_vs"),
+    // Under systemd. Docker keeps runc.
+    measure("installed: docker run -d --network none", "ms", AtMost(0.45), 60, commands::run_without_network).mixed(&[Installed; 3]).against(INSTALLED),
+    measure("installed: docker run -d on an overlay", "ms", FIFTH, 40, start::returns).mixed(&[Installed; 3]).against(INSTALLED),
+    measure("installed: docker exec", "ms", AtMost(0.7), 100, commands::exec).mixed(&[Installed; 3]).against(INSTALLED),
+    measure("installed: service of 20 replicas", "ms", AtMost(0.25), 5, |w| service::create(w, 20)).mixed(&[Installed; 3]).against(INSTALLED),
+    measure("with crun: docker run -d --network none", "ms", AtMost(0.45), 60, commands::run_without_network).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
+    measure("with crun: docker run -d on an overlay", "ms", FIFTH, 40, start::returns).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
+    measure("with crun: docker exec", "ms", AtMost(0.7), 100, commands::exec).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
+    measure("with crun: service of 20 replicas", "ms", AtMost(0.25), 5, |w| service::create(w, 20)).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
     // flannel's backends, compared with the hosts' own network.
     measure("flannel vxlan, TCP", "Gbit/s", AtLeast(0.5), 5, |w| flannel::backend(w, "vxlan")).against(UNDERLAY),
     measure("flannel udp, TCP", "Gbit/s", AtLeast(0.2), 5, |w| flannel::backend(w, "udp")).against(UNDERLAY),

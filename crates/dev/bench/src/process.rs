@@ -1,8 +1,9 @@
-//! A program that runs while a figure is taken.
+//! Programs that run while a figure is taken.
 
 use std::process::{Child, Command, Stdio};
 
 use anyhow::Result;
+use lab::Host;
 
 /// Ends the process when it is dropped.
 pub struct Running(Child);
@@ -23,4 +24,8 @@ impl Drop for Running {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+pub fn shell(host: &Host, line: &str) -> Result<String> {
+    host.exec(&["sh", "-c", line])?.ok()
 }

@@ -42,7 +42,7 @@ impl Row {
             name: name.to_owned(),
             unit,
             aim,
-            ratio: Spread::of(ratios.collect()),
+            ratio: Spread::of_median(ratios.collect()),
             ours: Spread::of(ours.to_vec()),
             other: other.to_owned(),
             theirs: Spread::of(theirs.to_vec()),
@@ -62,6 +62,15 @@ impl Report {
         }
     }
 
+    /// Returns how many times better Pontoon is in a figure than its first peer.
+    pub fn advantage(&self, name: &str) -> Option<f64> {
+        let row = self.rows.iter().find(|row| row.name == name)?;
+        Some(match row.aim {
+            Aim::AtLeast(_) => row.ratio.median,
+            Aim::AtMost(_) => row.ratio.median.recip(),
+        })
+    }
+
     pub fn ensure_complete(&self) -> Result<()> {
         let failures = self.failures.join("; ");
         ensure!(failures.is_empty(), "no figure: {failures}");
@@ -75,7 +84,7 @@ impl Report {
         println!("{versions}");
         println!(
             "{:<52} {:>24} {:>33} {:>20} {:>5}",
-            "median (min to max)", "Pontoon", "the other", "ratio", "aim"
+            "median (min to max)", "Pontoon", "the other", "ratio (interval)", "aim"
         );
         for r in &self.rows {
             let name = format!("{}, {}", r.name, r.unit);

@@ -38,7 +38,7 @@ pub fn prepare(engine: Engine, h1: &Host) -> Result<(Vec<String>, Option<Child>)
         }
         Engine::SlowPath => (vec!["--fast-path=off".into()], None),
         Engine::KernelEsp => (vec!["--esp-format=docker".into()], None),
-        Engine::Pontoon | Engine::Docker | Engine::Podman => (Vec::new(), None),
+        _ => (Vec::new(), None),
     })
 }
 

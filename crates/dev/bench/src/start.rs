@@ -1,24 +1,25 @@
 //! Time in which a container on an overlay starts.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, bail};
 
-use crate::api;
 use crate::sharing::NETWORK;
 use crate::world::World;
+use crate::{api, commands};
 
 /// Duration of `docker run -d` in milliseconds.
 pub fn returns(world: &World) -> Result<f64> {
-    let (took, _) = run(world)?;
+    let took = run(world)?;
     remove(world)?;
-    Ok(took.as_secs_f64() * 1000.0)
+    Ok(took)
 }
 
 /// Time from `docker run -d` to the first answered ping from the other host.
 pub fn first_ping(world: &World) -> Result<f64> {
     let mut ping = world.inside(&world.h2, "c2")?;
-    let (_, began) = run(world)?;
+    let began = Instant::now();
+    run(world)?;
     let container = api::get(&world.h1.socket(), "/containers/bench/json")?;
     let address = container["NetworkSettings"]["Networks"][NETWORK]["IPAddress"]
         .as_str()
@@ -39,12 +40,11 @@ pub fn first_ping(world: &World) -> Result<f64> {
     Ok(took.as_secs_f64() * 1000.0)
 }
 
-fn run(world: &World) -> Result<(Duration, Instant)> {
-    let began = Instant::now();
-    world.h1.docker_ok(&format!(
-        "run -d --name bench --network {NETWORK} busybox sleep 36000"
-    ))?;
-    Ok((began.elapsed(), began))
+fn run(world: &World) -> Result<f64> {
+    commands::time(
+        &world.h1,
+        &format!("run -d --name bench --network {NETWORK} busybox sleep 36000"),
+    )
 }
 
 fn remove(world: &World) -> Result<()> {

@@ -26,7 +26,18 @@ impl Spread {
         }
     }
 
+    /// Like [`Self::of`], but the range is the median's 95 % confidence interval. Fewer than six values give less confidence.
+    pub fn of_median(mut values: Vec<f64>) -> Self {
+        values.sort_by(f64::total_cmp);
+        let count = values.len() as f64;
+        let outer = (count / 2.0 - 0.98 * count.sqrt() - 0.5) as usize;
+        Self::of(values[outer..values.len() - outer].to_vec())
+    }
+
     pub fn cell(&self) -> String {
+        if self.min == self.max {
+            return short(self.median);
+        }
         format!(
             "{} ({} to {})",
             short(self.median),
@@ -74,6 +85,8 @@ mod tests {
             }
         );
         assert_eq!(Spread::of(vec![4.0, 1.0]).median, 2.5);
+        let sure = Spread::of_median((1..=100).map(f64::from).collect());
+        assert_eq!((sure.min, sure.max), (40.0, 61.0));
         let shown = [123.4, 12.34, 1.234].map(short);
         assert_eq!(shown, ["123", "12.3", "1.23"]);
     }

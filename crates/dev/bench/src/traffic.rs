@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use lab::Host;
 use serde_json::Value;
 
+use crate::meter::busy_time;
 use crate::world::World;
 
 /// Length of the data in short datagrams.
@@ -89,17 +90,6 @@ pub fn cpu_time(world: &World) -> Result<f64> {
             .context("the transfer has panicked")??;
         Ok(per_second / (gigabits / 8.0))
     })
-}
-
-/// Milliseconds in which the machine's CPUs were busy since it started.
-fn busy_time() -> Result<f64> {
-    let stat = std::fs::read_to_string("/proc/stat")?;
-    let line = stat.lines().next().context("/proc/stat is empty")?;
-    let ticks: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
-    // user, nice, system, idle, waiting for disks, interrupts, soft interrupts
-    let busy = [0, 1, 2, 5, 6].map(|at| ticks.get(at).copied().unwrap_or_default());
-    // There are 100 ticks in a second.
-    Ok(busy.iter().sum::<f64>() * 10.0)
 }
 
 /// Between two containers on one host.

@@ -6,9 +6,9 @@ use anyhow::Result;
 use lab::Host;
 use serde_json::json;
 
-use crate::process::Running;
+use crate::process::{Running, shell};
 use crate::world::{Take, World};
-use crate::{sharing, traffic};
+use crate::{queueing, sharing, traffic};
 
 /// Of h1 and h2, inside the tunnel.
 const ADDRESSES: [&str; 2] = ["10.211.0.1", "10.211.0.2"];
@@ -122,10 +122,6 @@ pub fn nebula(world: &World, take: Take) -> Result<f64> {
     figure
 }
 
-pub fn shell(host: &Host, line: &str) -> Result<String> {
-    host.exec(&["sh", "-c", line])?.ok()
-}
-
 fn once_connected(first: &Host, take: impl Fn() -> Result<f64>) -> Result<f64> {
     sharing::wait(20, "the tunnel works", || {
         Ok(first.exec(&["ping", "-c1", "-W1", ADDRESSES[1]])?.status == 0)
@@ -145,4 +141,10 @@ pub fn datagrams(world: &World) -> Result<f64> {
 
 pub fn round_trip(world: &World) -> Result<f64> {
     traffic::ping(world.h1.command("env"), ADDRESSES[1])
+}
+
+pub fn beside_transfer(world: &World) -> Result<f64> {
+    queueing::p99([world.h1.netns(), world.h2.netns()], ADDRESSES[1], || {
+        throughput(world)
+    })
 }

@@ -1,53 +1,100 @@
-//! nginx behind a container's published port, under load by wrk from a host without an engine.
+//! nginx behind a container's published port, under load from a host without an engine.
+//!
+//! Client and server share one core, because rates vary by a third with the scheduler's choices otherwise.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::process::Running;
-use crate::sharing;
 use crate::world::World;
+use crate::{meter, sharing};
 
 const PORT: u16 = 5303;
+const CLIENTS: u32 = 50;
+
 const CONFIG: &str = "daemon off; master_process off; pid nginx.pid; events {}
     http { access_log off; keepalive_requests 1000000000; server { listen 80; return 200 ok; } }";
 
 /// Returns the requests in a second, each on a connection of its own.
 pub fn connections(world: &World) -> Result<f64> {
-    rate(world, "Connection: close")
+    const TURNS: u32 = 6;
+    rate(world, TURNS, |server| {
+        for _ in 0..TURNS {
+            let clients = connect(server)?;
+            ask(&clients, b"GET / HTTP/1.0\r\n\r\n")?;
+            for mut client in clients {
+                ensure!(client.read(&mut [0])? == 0, "nginx keeps a connection");
+            }
+        }
+        Ok(())
+    })
 }
 
 pub fn requests(world: &World) -> Result<f64> {
-    rate(world, "Connection: keep-alive")
+    const TURNS: u32 = 60;
+    rate(world, TURNS, |server| {
+        let clients = connect(server)?;
+        (0..TURNS).try_for_each(|_| ask(&clients, b"GET / HTTP/1.1\r\nHost: web\r\n\r\n"))
+    })
 }
 
-fn rate(world: &World, header: &str) -> Result<f64> {
+fn connect(server: SocketAddr) -> Result<Vec<TcpStream>> {
+    let one = |_| {
+        let client = TcpStream::connect(server)?;
+        client.set_read_timeout(Some(Duration::from_secs(10)))?;
+        Ok(client)
+    };
+    (0..CLIENTS).map(one).collect()
+}
+
+fn ask(clients: &[TcpStream], request: &[u8]) -> Result<()> {
+    for mut client in clients {
+        client.write_all(request)?;
+    }
+    let mut answer = [0; 512];
+    for mut client in clients {
+        let length = client.read(&mut answer)?;
+        ensure!(
+            answer[..length].ends_with(b"\r\n\r\nok"),
+            "nginx has failed"
+        );
+    }
+    Ok(())
+}
+
+fn rate(world: &World, turns: u32, batch: fn(SocketAddr) -> Result<()>) -> Result<f64> {
+    let server = SocketAddr::from((world.h1.addr, PORT));
+    let allowed = sched_getaffinity(None)?;
+    let core = (0..CpuSet::MAX_CPU)
+        .rfind(|core| allowed.is_set(*core))
+        .context("there is no core")?;
+    let mut cores = CpuSet::new();
+    cores.set(core);
+    let outside = world.outside()?.netns();
+    let load = || {
+        lab::in_netns(&outside, || {
+            sched_setaffinity(None, &cores)?;
+            Ok(batch(server))
+        })?
+    };
+    if world.web_server.get().is_none() {
+        let _ = world.web_server.set(start_nginx(world, core)?);
+        sharing::wait(20, "nginx answers", || Ok(load().is_ok()))?;
+    }
+    Ok(1000.0 / meter::time(turns * CLIENTS, load)?)
+}
+
+/// As a batch process, nginx lets the client finish its turn.
+fn start_nginx(world: &World, core: usize) -> Result<Running> {
     world.run("web", &format!("-p {PORT}:80"))?;
-    let figure = load(world, header);
-    world.engine(&world.h1, "rm -f web")?;
-    figure
-}
-
-fn load(world: &World, header: &str) -> Result<f64> {
     let dir = world.h1.dir();
     std::fs::write(dir.join("nginx.conf"), CONFIG)?;
     let mut nginx = world.inside(&world.h1, "web")?;
+    nginx.args(["taskset", "-c", &core.to_string(), "chrt", "--batch", "0"]);
     nginx.args(["nginx", "-e", "stderr", "-c", "nginx.conf", "-p"]);
-    let _server = Running::start(nginx.arg(dir))?;
-    let url = format!("http://{}:{PORT}/", world.h1.addr);
-    let client = world.outside()?;
-    sharing::wait(20, "nginx answers", || {
-        Ok(client
-            .exec(&["curl", "-fsm1", "--noproxy", "*", &url])?
-            .status
-            == 0)
-    })?;
-    let wrk = ["wrk", "-t1", "-c50", "-d2s", "-H", header, &url];
-    let output = client.exec(&wrk)?.ok()?;
-    ensure!(
-        !output.contains("Non-2xx") && !output.contains("Socket errors"),
-        "nginx has failed: {output}"
-    );
-    let rate = output
-        .lines()
-        .find_map(|line| line.strip_prefix("Requests/sec:"));
-    Ok(rate.context("wrk gave no figure")?.trim().parse()?)
+    Running::start(nginx.arg(dir))
 }

@@ -11,8 +11,9 @@ use serde_json::json;
 
 use crate::engine::{Engine, Engines};
 use crate::podman::{self, Podman};
+use crate::process::Running;
 use crate::sharing::NETWORK;
-use crate::{api, name_server, sharing};
+use crate::{api, installed, name_server, sharing};
 
 /// Time and memory for a container with a thousand published ports. Measured once in each lab, because Docker takes minutes.
 pub struct PortCosts {
@@ -44,6 +45,7 @@ pub struct World {
     /// A DNS server on the host `outside`, and perhaps a store.
     servers: Vec<Child>,
     podman: Option<Podman>,
+    pub web_server: OnceLock<Running>,
     pub port_costs: OnceLock<PortCosts>,
     pub two_hundred: OnceLock<TwoHundred>,
     /// Pontoon's program.
@@ -70,6 +72,7 @@ impl World {
                 engines: engines.to_vec(),
                 lab,
                 servers,
+                web_server: OnceLock::new(),
                 port_costs: OnceLock::new(),
                 two_hundred: OnceLock::new(),
                 binary: binary.to_owned(),
@@ -85,7 +88,14 @@ impl World {
             .chain(sharing.iter().map(String::as_str))
             .collect();
         for (host, engine) in hosts.iter().zip(engines) {
-            engine.start(host, binary, &flags)?;
+            match engine {
+                Engine::Installed | Engine::InstalledWithCrun => installed::pontoon(host, binary)?,
+                Engine::InstalledDocker => installed::docker(host)?,
+                _ => engine.start(host, binary, &flags)?,
+            }
+            if *engine == Engine::InstalledWithCrun {
+                installed::add_crun(host)?;
+            }
             host.import_busybox()?;
         }
         sharing::create_network(engines[0], &hosts)?;
@@ -98,6 +108,7 @@ impl World {
             lab,
             servers,
             podman: None,
+            web_server: OnceLock::new(),
             port_costs: OnceLock::new(),
             two_hundred: OnceLock::new(),
             binary: binary.to_owned(),
@@ -129,11 +140,13 @@ impl World {
         self.lab.host("outside")
     }
 
-    pub fn pontoons_runtime(&self) -> Option<String> {
-        if matches!(self.engine_of_h1(), Engine::Docker | Engine::Podman) {
-            return None;
-        }
-        self.h1.docker_ok("info -f {{.DefaultRuntime}}").ok()
+    pub fn runtime(&self) -> Option<String> {
+        let name = self.h1.docker_ok("info -f {{.DefaultRuntime}}").ok()?;
+        let is_debians = name == "runc" && self.h1.system_pid().is_some();
+        Some(format!(
+            "{self} uses {}{name}",
+            if is_debians { "Debian 12's " } else { "" }
+        ))
     }
 
     pub fn engine_of_h1(&self) -> Engine {
@@ -193,13 +206,26 @@ impl World {
         api::post(&self.h1.socket(), &path, &json!({"Container": container})).map(drop)
     }
 
-    /// A command that runs this machine's programs in the container's network namespace.
-    pub fn inside(&self, host: &Host, container: &str) -> Result<std::process::Command> {
+    /// Returns the file of a container's network namespace.
+    pub fn netns(&self, host: &Host, container: &str) -> Result<String> {
         let pid = self.engine(host, &format!("inspect -f {{{{.State.Pid}}}} {container}"))?;
         let pid: u32 = pid.parse().context("no pid of the container")?;
+        Ok(format!("{}/proc/{pid}/ns/net", installed::root(host)))
+    }
+
+    /// A command that runs this machine's programs in the container's network namespace.
+    pub fn inside(&self, host: &Host, container: &str) -> Result<std::process::Command> {
         let mut command = std::process::Command::new("nsenter");
-        command.arg(format!("--net=/proc/{pid}/ns/net"));
+        command.arg(format!("--net={}", self.netns(host, container)?));
         Ok(command)
+    }
+
+    /// Removes what the rounds of one figure have shared.
+    pub fn tidy(&mut self) -> Result<()> {
+        if self.web_server.take().is_some() {
+            self.engine(&self.h1, "rm -f web")?;
+        }
+        Ok(())
     }
 
     /// The same, but also in the container's cgroup, where load balancing applies.

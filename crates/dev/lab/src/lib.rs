@@ -39,6 +39,7 @@ mod skip;
 mod slow_link;
 mod state;
 mod store_server;
+mod system;
 mod tier;
 mod underlay;
 mod watchdog;

@@ -1,6 +1,5 @@
 //! A lab host with a bare Debian system of its own, where systemd runs as process 1, with sshd.
 
-use std::fs::create_dir_all;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,51 +11,6 @@ use crate::common::{Shell as _, binary, wait_until};
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// Boots the system in the directory `$1`, in a cgroup `$2` of its own. Writes the pid of its systemd to `$1.pid`.
-const BOOT: &str = r#"
-cgroup=$1/sys/fs/cgroup$2
-mount --bind $1 $1
-mount -t sysfs -o ro sysfs $1/sys
-mount -t cgroup2 cgroup2 $1/sys/fs/cgroup
-[ ! -d $cgroup ] || find $cgroup -depth -type d -delete
-mkdir -p $cgroup
-echo $$ >$cgroup/cgroup.procs
-exec unshare --mount --pid --fork --uts --ipc --cgroup sh -ec '
-  read pid rest </proc/self/stat
-  echo $pid >$0.pid
-  cd $0
-  umount sys/fs/cgroup
-  mount -t cgroup2 cgroup2 sys/fs/cgroup
-  mount -t proc proc proc
-  mount -t tmpfs tmpfs run
-  mount -t tmpfs tmpfs dev
-  mkdir dev/net
-  for device in null zero full random urandom tty net/tun; do touch dev/$device; mount --bind /dev/$device dev/$device; done
-  mkdir dev/pts dev/shm
-  mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
-  ln -s pts/ptmx dev/ptmx
-  ln -s /proc/self/fd dev/fd
-  pivot_root . mnt
-  umount -l mnt
-  exec env -i container=lxc PATH=/usr/sbin:/usr/bin /lib/systemd/systemd' $1
-"#;
-
-/// Makes the archive `$1` with the script `$0`. apt's only source is a folder with what Pontoon and the tests install.
-const BOOTSTRAP: &str = r#"
-exec 9>$1.lock
-flock 9
-[ ! -e $1 ] || exit 0
-repo=$(mktemp -d)
-trap 'rm -r $repo' EXIT
-(cd $repo && apt-get download -qq runc conmon && mkdir partial)
-$0 $1.new.tar --include=systemd-sysv,openssh-server,sudo,rpm,ca-certificates,conmon,passwd,procps,runc \
-  --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install -qqdy -oDir::Cache::Archives=$repo tini buildah docker.io systemd-resolved ufw" \
-  --customize-hook="cd $repo && for file in *%3a*; do mv \$file \$(echo \$file | tr % -); done && dpkg-scanpackages . >Packages" \
-  --customize-hook="cp -r $repo \$1/repo && chmod 755 \$1/repo" \
-  --customize-hook='rm -f $1/etc/apt/sources.list.d/* && echo "deb [trusted=yes] file:/repo ./" >$1/etc/apt/sources.list'
-mv $1.new.tar $1
-"#;
-
 pub struct Machine {
     pub host: Host,
     process: Background,
@@ -65,17 +19,7 @@ pub struct Machine {
 
 impl Machine {
     pub fn boot(host: &Host) -> Self {
-        let root = host.dir().join("system");
-        create_dir_all(&root).unwrap();
-        let tar = bare_system();
-        let dir = root.display();
-        host.ok(&format!("tar -C {dir} -xf {}", tar.display()));
-        std::fs::write(root.join("etc/hostname"), &host.name).unwrap();
-        std::fs::write(
-            root.join("etc/hosts"),
-            format!("127.0.0.1 localhost {}\n", host.name),
-        )
-        .unwrap();
+        host.create_system().unwrap();
         Self::start(host)
     }
 
@@ -88,22 +32,12 @@ impl Machine {
     }
 
     fn start(host: &Host) -> Self {
-        let root = host.dir().join("system");
-        let dir = root.display();
-        let script = host.dir().join("boot");
-        std::fs::write(&script, BOOT).unwrap();
-        let boot = format!(
-            "unshare --mount sh -e {} {dir} {}/system",
-            script.display(),
-            host.cgroup()
-        );
-        let process = Background::start_for(1200 + 60 * soak_minutes(), host, &boot);
-        let read_pid = || std::fs::read_to_string(root.with_extension("pid")).unwrap_or_default();
-        wait_until(60, "systemd starts", || read_pid().ends_with('\n'));
+        let process = Background::start_for(1200 + 60 * soak_minutes(), host, &host.boot_command());
+        wait_until(60, "systemd starts", || host.system_pid().is_some());
         let machine = Self {
             host: host.clone(),
             process,
-            pid: read_pid().trim().to_owned(),
+            pid: host.system_pid().unwrap(),
         };
         wait_until(120, "the system has booted", || {
             let state = machine
@@ -140,7 +74,7 @@ impl Machine {
 
     /// The machine's `/`, as the host sees it.
     pub fn root(&self) -> PathBuf {
-        self.host.dir().join("system")
+        self.host.system_root()
     }
 
     /// Builds packages of the format `deb` or `rpm` into the machine's `/`.
@@ -179,21 +113,6 @@ pub fn run_patiently(host: &Host, command: &[&str]) -> lab::Output {
 
 pub fn soak_minutes() -> u32 {
     std::env::var("MINUTES").map_or(60, |minutes| minutes.parse().unwrap())
-}
-
-/// The archive is kept for later runs.
-fn bare_system() -> PathBuf {
-    let archive = Path::new(env!("CARGO_TARGET_TMPDIR")).join("server-with-repository.tar");
-    let mut command = Command::new("timeout");
-    command.args([
-        "480",
-        "sh",
-        "-ec",
-        BOOTSTRAP,
-        &format!("{REPOSITORY}/scripts/bootstrap"),
-    ]);
-    assert!(command.arg(&archive).status().unwrap().success());
-    archive
 }
 
 pub fn pack(format: &str, program: &Path, into: &Path) {

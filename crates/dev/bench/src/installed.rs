@@ -1,0 +1,102 @@
+//! An engine as users have it: installed on Debian 12 under systemd, with its units, its scopes and Debian's runc.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+use lab::Host;
+
+use crate::process::shell;
+use crate::sharing::wait;
+
+/// Installs the dockerd and containerd that are on the `PATH`.
+pub fn docker(host: &Host) -> Result<()> {
+    boot(host)?;
+    inside(
+        host,
+        "apt-get install -qqy docker.io && systemctl stop docker.socket docker containerd",
+    )?;
+    shell(
+        host,
+        &format!(
+            "cd {} && bin=$(dirname $(which dockerd)) && cp $bin/docker* usr/sbin && cp $bin/containerd* usr/bin",
+            host.system_root().display()
+        ),
+    )?;
+    inside(host, "systemctl start docker")
+}
+
+pub fn pontoon(host: &Host, binary: &Path) -> Result<()> {
+    boot(host)?;
+    std::fs::copy(binary, host.system_root().join("pontoon"))?;
+    inside(host, "/pontoon install")
+}
+
+/// Adds the crun that is on the `PATH`. Its libraries have to keep their path.
+pub fn add_crun(host: &Host) -> Result<()> {
+    shell(
+        host,
+        &format!(
+            "cd {} && crun=$(realpath $(which crun)) && cp -a --parents ${{crun%/bin/crun}} . && ln -s $crun usr/bin",
+            host.system_root().display()
+        ),
+    )?;
+    ensure!(
+        host.docker_ok("info -f {{.DefaultRuntime}}")? == "crun",
+        "Pontoon has not chosen this crun"
+    );
+    Ok(())
+}
+
+/// The system ends with the lab.
+fn boot(host: &Host) -> Result<()> {
+    host.create_system()?;
+    host.command("sh")
+        .args(["-c", &format!("{} &", host.boot_command())])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status()?;
+    let has_booted =
+        "test -d /repo && systemctl is-system-running --wait | grep -E 'running|degraded'";
+    wait(120, "the system has booted", || {
+        Ok(inside(host, has_booted).is_ok())
+    })?;
+    std::os::unix::fs::symlink(format!("{}/run/docker.sock", root(host)), host.socket())?;
+    inside(
+        host,
+        "apt-get update -qq && apt-get install -qqy dbus && systemctl start dbus && systemctl daemon-reexec",
+    )
+}
+
+/// Returns the prefix for the paths that the host's engine sees.
+pub fn root(host: &Host) -> String {
+    host.system_pid()
+        .map(|pid| format!("/proc/{pid}/root"))
+        .unwrap_or_default()
+}
+
+fn inside(host: &Host, line: &str) -> Result<()> {
+    let pid = host.system_pid().context("systemd has not started")?;
+    let output = host
+        .command("nsenter")
+        .args([
+            "-t",
+            &pid,
+            "-a",
+            "env",
+            "-i",
+            "PATH=/usr/sbin:/usr/bin",
+            "timeout",
+            "300",
+            "sh",
+            "-c",
+            line,
+        ])
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "{line}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}
