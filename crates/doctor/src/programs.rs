@@ -23,7 +23,20 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
             report.problem(CHECK, text, &format!("install {name}"));
             continue;
         };
-        if let Err(error) = ask_version(&program).await {
+        let version = ask_version(&program).await;
+        if let Ok(text) = &version
+            && text.starts_with("crun version")
+        {
+            report.warning(
+                CHECK,
+                "builds use crun, which lets their steps open the host's console",
+                "install runc, and remove the setting default-runtime",
+            );
+            if !engine::can_replace_runc(text) {
+                report.warning(CHECK, "new containers get a crun that is older than 1.28 or incomplete, so an image may reach the host's files (CVE-2026-47766)", "upgrade crun, or install runc and make it the default runtime");
+            }
+        }
+        if let Err(error) = version {
             let text = format!("{name} is broken: {} --version: {error}", program.display());
             let advice = format!("install {name} again: no container starts without it");
             report.problem(CHECK, text, &advice);
@@ -78,7 +91,7 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
     );
 }
 
-async fn ask_version(program: &Path) -> Result<()> {
+async fn ask_version(program: &Path) -> Result<String> {
     let mut command = Command::new(program);
     command.arg("--version");
     let output = match Call::new(command, PATIENCE).output().await {
@@ -93,5 +106,5 @@ async fn ask_version(program: &Path) -> Result<()> {
         !output.stdout.is_empty() || !errors.is_empty(),
         "it prints nothing"
     );
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into())
 }

@@ -20,8 +20,8 @@ use crate::image::store::Images;
 use crate::log::changes::Watches;
 use crate::metrics::Metrics;
 use crate::model::record::Record;
-use crate::runtime::cgroup;
 use crate::runtime::oci::Runtimes;
+use crate::runtime::{cgroup, systemd};
 use crate::spec::cdi;
 use crate::spec::seccomp;
 use crate::state::container::Container;
@@ -124,9 +124,9 @@ impl Inner {
 
     /// Chooses the runtime of a new container that names none.
     pub async fn runtime_for(&self, host: &HostConfig) -> String {
-        // In a scope, crun's device filter depends on `Runtimes::keep_device_filter_from_systemd`.
         let in_scope = cgroup::is_managed(cgroup::parent(host, &self.config.cgroup_parent));
-        let allows_crun = !in_scope && !seccomp::is_custom(host, &self.config.defaults.seccomp);
+        let allows_crun = (!in_scope || systemd::has_bus())
+            && !seccomp::is_custom(host, &self.config.defaults.seccomp);
         self.runtimes.for_new_container(allows_crun).await
     }
 

@@ -80,6 +80,7 @@ pub use runtime::cgroup::{
     default_parent as default_cgroup_parent, is_managed as is_systemd_cgroup,
     provides as has_cgroup_controller, unified as unified_cgroup,
 };
+pub use runtime::oci::can_replace_runc;
 pub use runtime::programs::{find_init, find_program};
 pub use runtime::systemd::is_booted as has_systemd;
 pub use size::parse_size;

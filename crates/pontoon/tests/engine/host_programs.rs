@@ -201,6 +201,13 @@ fn a_current_crun_is_chosen_and_confines_as_runc_does() {
     }
     let refusal = h1.sh("docker exec crun unshare -U true").stderr;
     assert!(refusal.contains("Operation not permitted"), "{refusal}");
+    let console = h1
+        .sh("docker exec crun sh -c 'mknod /dev/c c 5 1 && : </dev/c'")
+        .stderr;
+    assert!(
+        console.contains("open /dev/c: Operation not permitted"),
+        "{console}"
+    );
     // No kernel has a call with this number.
     let perl = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro busybox perl";
     let unknown = h1.ok(&format!(

@@ -131,6 +131,11 @@ fn faults_of_the_host() {
             "link: No such file",
         ),
         (&program("runc", "", "755"), "", "problem runc is broken"),
+        (
+            &program("runc", "#!/bin/sh\necho crun version 1.21", "755"),
+            "",
+            "older than 1.28",
+        ),
         (&program("runc", "x", "644"), "", "Permission denied"),
         (
             &program("conmon", "#!/bin/sh\necho no libglib >&2; exit 127", "755"),

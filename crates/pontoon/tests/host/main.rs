@@ -19,4 +19,5 @@ mod on_overlay;
 mod ownership;
 mod packages;
 mod restarts;
+mod runtimes;
 mod server;

@@ -53,8 +53,8 @@ pub fn command(arguments: &[OsString]) -> Command {
 }
 
 /// Keeps SIGHUP from ending the process: `systemctl kill -s HUP` sends it to all of a unit, not only
-/// to the daemon. It is blocked, not ignored, because OCI runtimes unblock signals for containers.
-pub fn block_hangup(command: &mut Command) {
+/// to the daemon.
+fn block_hangup(command: &mut Command) {
     // SAFETY: between fork and exec, these calls only change a set on the stack and the signal mask.
     unsafe {
         command.pre_exec(|| {

@@ -266,7 +266,7 @@ impl Engine {
                 let _ = signal::send(&conmon, signal::KILL);
             }
             // crun reports success for another runtime's container too, and leaves its processes.
-            let is_of_crun = inner.runtimes.state_dir(&id).join("status").exists();
+            let is_of_crun = inner.runtimes.is_of_crun(&id);
             for runtime in inner
                 .config
                 .runtimes

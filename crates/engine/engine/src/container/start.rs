@@ -22,7 +22,7 @@ use crate::runtime::conmon::{Conmon, Kind};
 use crate::runtime::failure::Failure;
 use crate::runtime::process::pidfd;
 use crate::runtime::programs::init_program;
-use crate::runtime::{api_socket, apparmor, cgroup, systemd};
+use crate::runtime::{api_socket, apparmor, cgroup, device_filter, systemd};
 use crate::spec::facts::{Facts, Joined};
 use crate::spec::generate::generate;
 use crate::spec::mounts::keep_source_flags;
@@ -159,8 +159,7 @@ impl Engine {
             },
         )?;
         vendor.apply(&mut config);
-        let is_runc = inner.runtimes.is_runc(&host.runtime).await;
-        if !is_runc {
+        if !inner.runtimes.is_runc(&host.runtime).await {
             config = blocking(move || {
                 keep_source_flags(&mut config).doing("read the flags of the mounts' sources")?;
                 Ok(config)
@@ -169,12 +168,6 @@ impl Engine {
         }
         let parent = cgroup::parent(host, &inner.config.cgroup_parent);
         let in_scope = cgroup::is_managed(parent);
-        if in_scope && !is_runc {
-            inner
-                .runtimes
-                .keep_device_filter_from_systemd()
-                .doing("prepare the device filter")?;
-        }
         if in_scope {
             let (signal, seconds) = self.stop_settings(container)?;
             systemd::put_in_scope(&mut config, parent, &container.id, signal, seconds);
@@ -212,6 +205,13 @@ impl Engine {
                 return Err(Failure::create(error));
             }
         };
+        if inner.runtimes.is_of_crun(&container.id) {
+            let group = cgroup::path(host, &inner.config.cgroup_parent, &container.id);
+            blocking(move || {
+                device_filter::attach(&group, &bundle).doing("limit the container's devices")
+            })
+            .await?;
+        }
         let process = Process {
             pid,
             handle: pidfd(pid)?,

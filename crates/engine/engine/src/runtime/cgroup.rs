@@ -190,3 +190,14 @@ pub(crate) fn is_frozen(pid: i32) -> Option<bool> {
     let path = cgroups.lines().find_map(|line| line.strip_prefix("0::"))?;
     Some(read(format!("{ROOT}{path}/cgroup.events"))?.contains("frozen 1"))
 }
+
+/// Returns the group that a line of `/proc/PID/cgroup` names, if its hierarchy is mounted.
+pub(super) fn of_line(line: &str) -> Option<PathBuf> {
+    let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+    let group = match controllers.trim_start_matches("name=") {
+        "" => unified(path)?,
+        _ if is_v2() => return None,
+        hierarchy => format!("{ROOT}/{hierarchy}{path}").into(),
+    };
+    group.exists().then_some(group)
+}

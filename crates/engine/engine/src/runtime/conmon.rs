@@ -9,23 +9,21 @@
 //! conmon detaches from the daemon at once, so containers and their logs outlive the daemon.
 
 use std::ffi::OsString;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
-use rustix::fs::{Mode, OFlags};
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
-use tokio::process::Command;
 
 use crate::error::Doing;
 use crate::runtime::bundle::{conmon_of, kill_start, read_end};
+use crate::runtime::conmon_scope;
 use crate::runtime::oci::Runtimes;
-use crate::runtime::process::ended;
-use crate::runtime::systemd;
+use crate::runtime::process::{ended, read_pid};
+use crate::runtime::spawn::Child;
 
 /// Longer than any message of conmon.
 const MESSAGE_LIMIT: u64 = 64 << 10;
@@ -35,6 +33,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// The file in an exec's bundle to which the runtime logs, in JSON objects.
 const RUNTIME_LOG: &str = "runtime.log";
+
+/// Runs `$@` with the OOM score `$0`. Without the right to lower it, the daemon's own stays.
+const WITH_OOM_SCORE: &str = r#"echo "$0" 2>/dev/null >/proc/self/oom_score_adj; exec "$@""#;
 
 /// One line from conmon's sync pipe.
 #[derive(Debug, Default, Deserialize)]
@@ -90,9 +91,10 @@ pub(crate) struct Started {
     go: Option<pipe::Sender>,
     /// Attached execs only: reports that the attach socket exists.
     attach: Option<BufReader<pipe::Receiver>>,
-    stderr: tokio::process::ChildStderr,
+    stderr: pipe::Receiver,
     /// The process that we started. It forks the lasting conmon, writes the pid file and exits.
-    first: tokio::process::Child,
+    first: Option<Child>,
+    kind: Kind,
     bundle: PathBuf,
 }
 
@@ -111,46 +113,41 @@ impl Runtimes {
             inherited.push(("_OCI_ATTACHPIPE", send.into_blocking_fd().doing(what)?));
             attach = Some(BufReader::new(receive));
         }
-        let program = self.config.load().conmon.clone();
-        // Not for execs: each health check would add lines to the journal.
-        let mut command = match conmon.kind {
-            Kind::Container => {
-                systemd::scoped_command(&program, &format!("conmon of container {}", conmon.id))
-            }
-            Kind::Exec { .. } => Command::new(&program),
-        };
-        sidecar::block_hangup(&mut command);
+        let mut command = Vec::new();
         if let Some(score) = conmon.oom_score_adj {
-            adjust_oom_score(&mut command, score);
+            command
+                .extend(["/bin/sh", "-c", WITH_OOM_SCORE, &score.to_string()].map(OsString::from));
         }
-        command
-            .args(self.arguments(&self.binary(runtime)?, conmon))
-            .current_dir(conmon.bundle)
-            // runc would take it for the container's, and wait until the container says that it is ready.
-            .env_remove("NOTIFY_SOCKET")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
-        for (variable, fd) in &inherited {
-            command.env(variable, fd.as_raw_fd().to_string());
-        }
-        let pipes = inherited.iter().map(|(_, fd)| fd);
-        inherit(&mut command, pipes.chain(conmon.held));
-        let mut child = command
-            .spawn()
-            .doing(format!("start {}", program.display()))?;
-        drop(inherited);
-        let stderr = child
-            .stderr
-            .take()
-            .ok_or_else(|| Error::system("conmon has no error stream"))?;
+        command.push(self.config.load().conmon.clone().into());
+        command.extend(self.arguments(&self.binary(runtime)?, conmon));
+
+        let mut environment = Vec::from_iter(
+            inherited
+                .iter()
+                .map(|(name, fd)| format!("{name}={}", fd.as_raw_fd()).into()),
+        );
+        // runc would take that socket for the container's, and wait until the container says that it is ready.
+        let own = std::env::vars_os().filter(|(name, _)| name != "NOTIFY_SOCKET");
+        environment.extend(own.map(|(name, value)| OsString::from_iter([name, "=".into(), value])));
+
+        let null = std::fs::File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/null")
+            .doing(what)?;
+        let (errors, stderr) = pipe::pipe().doing(what)?;
+        let errors = errors.into_blocking_fd().doing(what)?;
+        let mut descriptors = vec![(null.as_fd(), 0), (null.as_fd(), 1), (errors.as_fd(), 2)];
+        let kept = inherited.iter().map(|(_, fd)| fd).chain(conmon.held);
+        descriptors.extend(kept.map(|fd| (fd.as_fd(), fd.as_raw_fd())));
+        let child = Child::spawn(&command, &environment, conmon.bundle, &descriptors)?;
         Ok(Started {
             sync: BufReader::new(sync),
             go,
             attach,
             stderr,
-            first: child,
+            first: Some(child),
+            kind: conmon.kind,
             bundle: conmon.bundle.to_owned(),
         })
     }
@@ -235,7 +232,16 @@ impl Started {
 
     async fn reported_pid(&mut self) -> Result<i32> {
         // When it has exited, the pid file is complete.
-        self.first.wait().await.doing("wait for conmon")?;
+        if let Some(first) = self.first.take() {
+            first.wait().await?;
+        }
+        // The runtime works meanwhile.
+        if self.kind == Kind::Container
+            && let Some(pid) = read_pid(&self.bundle.join("conmon.pid"))
+            && let Err(error) = conmon_scope::join(pid).await
+        {
+            tracing::warn!(pid, %error, "a conmon stays in the daemon's unit, where systemctl kill would end it");
+        }
         match read_report(&mut self.sync).await? {
             Some(report) if report.data >= 0 => Ok(report.data),
             Some(report) => Err(Error::system(report.message.trim())),
@@ -311,37 +317,4 @@ async fn read_report(from: &mut BufReader<pipe::Receiver>) -> Result<Option<Repo
         return Ok(None);
     }
     serde_json::from_str(&line).map(Some).doing(what)
-}
-
-fn adjust_oom_score(command: &mut Command, score: i64) {
-    let text = score.to_string();
-    let adjust = move || {
-        let file = rustix::fs::open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty())?;
-        // Without the right to lower it, the daemon's own stays.
-        let _ = rustix::io::write(file, text.as_bytes());
-        Ok(())
-    };
-    // SAFETY: the closure runs between fork and exec; it allocates nothing and takes no lock.
-    unsafe {
-        command.pre_exec(adjust);
-    }
-}
-
-/// Keeps the descriptors open in the child. They keep their numbers, so they cannot collide with descriptors of the child.
-/// They must stay open until it has started.
-fn inherit<'a>(command: &mut Command, fds: impl Iterator<Item = &'a OwnedFd>) {
-    let fds: Vec<_> = fds.map(AsRawFd::as_raw_fd).collect();
-    let keep = move || {
-        for fd in &fds {
-            // SAFETY: the caller keeps the descriptor open.
-            let fd = unsafe { BorrowedFd::borrow_raw(*fd) };
-            rustix::io::fcntl_setfd(fd, rustix::io::FdFlags::empty())?;
-        }
-        Ok(())
-    };
-    // SAFETY: the closure runs between fork and exec; it makes one fcntl call per descriptor, allocates nothing and
-    // takes no lock.
-    unsafe {
-        command.pre_exec(keep);
-    }
 }

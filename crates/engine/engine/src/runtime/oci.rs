@@ -1,7 +1,7 @@
 //! Calls OCI runtimes (`runc` and the like) through their command line.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -103,17 +103,6 @@ impl Runtimes {
         config.default_runtime.clone()
     }
 
-    /// Makes crun attach its device filter itself, by an entry in its cache of what systemd lacks. systemd 257 loses such a
-    /// filter at a reload, and the container can then open the host's disks.
-    pub fn keep_device_filter_from_systemd(&self) -> std::io::Result<()> {
-        let dir = self.root.join(".cache/systemd-missing-properties");
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir)?;
-        std::fs::write(dir.join("BPFProgram"), "")
-    }
-
     /// The program of a runtime. An empty name means the default runtime.
     pub fn binary(&self, name: &str) -> Result<PathBuf> {
         let config = self.config.load();
@@ -137,6 +126,11 @@ impl Runtimes {
                 .ask(name, "--version")
                 .await
                 .starts_with("runc version")
+    }
+
+    /// Whether crun has created a container, under whatever name or wrapper.
+    pub fn is_of_crun(&self, id: &str) -> bool {
+        self.state_dir(id).join("status").exists()
     }
 
     /// The runtime's folder for a container, which exists from `create` to `delete`.
@@ -197,7 +191,7 @@ impl Runtimes {
 }
 
 /// Judges the output of `crun --version`. Before 1.28, an image could lead crun to the host's files (CVE-2026-47766).
-fn can_replace_runc(output: &str) -> bool {
+pub fn can_replace_runc(output: &str) -> bool {
     let words: Vec<&str> = output.split_whitespace().collect();
     let ["crun", "version", version, ..] = words[..] else {
         return false;

@@ -1,14 +1,16 @@
-//! Containers on a host that systemd manages: each has a scope, and its conmon has another.
+//! Containers on a host that systemd manages: each has a scope.
 
 use std::path::Path;
 
 use serde_json::{Value, json};
-use tokio::process::Command;
-
-use super::programs::find_program;
 
 pub fn is_booted() -> bool {
     Path::new("/run/systemd/system").is_dir()
+}
+
+/// crun reaches systemd only through D-Bus, which a small system may lack.
+pub(crate) fn has_bus() -> bool {
+    Path::new("/run/dbus/system_bus_socket").exists()
 }
 
 /// Whether a cgroup parent is the name of a slice, and not a path.
@@ -40,21 +42,6 @@ pub(crate) fn put_in_scope(spec: &mut Value, slice: &str, id: &str, signal: i32,
         let micros = seconds.max(1).saturating_mul(1_000_000);
         set("TimeoutStopUSec", format!("uint64 {micros}"));
     }
-}
-
-/// A command that runs `program` outside the daemon's unit, where there is one. The scope ends with
-/// the program, and a shutdown does not stop it.
-pub(crate) fn scoped_command(program: &Path, description: &str) -> Command {
-    let Some(run) = is_booted().then(|| find_program("systemd-run")).flatten() else {
-        return Command::new(program);
-    };
-    let mut command = Command::new(run);
-    command
-        .args(["--scope", "--quiet", "--collect"])
-        .arg("--property=DefaultDependencies=no")
-        .arg(format!("--description={description}"))
-        .arg(program);
-    command
 }
 
 #[cfg(test)]

@@ -1,0 +1,182 @@
+//! Limits the devices of a container that crun runs to those that runc would allow.
+//!
+//! crun's own filter always allows the host's console, and systemd 257 loses it at a reload. The kernel asks all filters of a
+//! cgroup, and systemd leaves this one alone. So does crun, as long as no update names devices.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::path::Path;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::cgroup;
+use crate::user_namespace::in_user_namespace;
+
+/// The character devices of every container: null, zero, full, random, urandom, tty, ptmx, terminals and tun.
+const STANDARD: [(i32, Option<i32>); 9] = [
+    (1, Some(3)),
+    (1, Some(5)),
+    (1, Some(7)),
+    (1, Some(8)),
+    (1, Some(9)),
+    (5, Some(0)),
+    (5, Some(2)),
+    (136, None),
+    (10, Some(200)),
+];
+const CONSOLE: (i32, i32) = (5, 1);
+
+const PROG_LOAD: i32 = 5;
+const PROG_ATTACH: i32 = 8;
+const DEVICE_PROGRAM: u32 = 15;
+const DEVICE_HOOK: u32 = 6;
+const ALLOW_MULTI: u32 = 2;
+
+/// Operations of eBPF.
+const LOAD: u8 = 0x61;
+const AND: u8 = 0x54;
+const SKIP_UNLESS: u8 = 0x55;
+const SET: u8 = 0xb7;
+const EXIT: u8 = 0x95;
+/// The instruction writes register 0, and reads register 1, which points to the request.
+const FROM_REQUEST: u8 = if cfg!(target_endian = "little") {
+    0x10
+} else {
+    0x01
+};
+
+/// A rule of the OCI specification. A missing or negative number stands for all.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Rule {
+    allow: bool,
+    r#type: String,
+    major: Option<i32>,
+    minor: Option<i32>,
+    access: String,
+}
+
+impl Rule {
+    /// Lists what a request must have: the offset of a word in `bpf_cgroup_dev_ctx`, a mask, and the value.
+    fn conditions(&self) -> Vec<(i16, i32, i32)> {
+        let rights = [('m', 1 << 16), ('r', 2 << 16), ('w', 4 << 16)];
+        let lacking = rights
+            .iter()
+            .filter(|(letter, _)| !self.access.contains(*letter));
+        let mut all = vec![(0, lacking.map(|(_, bit)| bit).sum(), 0)];
+        match self.r#type.as_str() {
+            "b" => all.push((0, 0xffff, 1)),
+            "c" => all.push((0, 0xffff, 2)),
+            _ => {}
+        }
+        for (offset, number) in [(4, self.major), (8, self.minor)] {
+            if let Some(number @ 0..) = number {
+                all.push((offset, -1, number));
+            }
+        }
+        all
+    }
+
+    fn opens_console(&self) -> bool {
+        let fits = |number: Option<i32>, wanted| {
+            number.is_none_or(|number| number < 0 || number == wanted)
+        };
+        self.r#type != "b"
+            && self.access != "m"
+            && fits(self.major, CONSOLE.0)
+            && fits(self.minor, CONSOLE.1)
+    }
+}
+
+/// An operation, its registers, an offset and a constant.
+#[repr(C)]
+struct Instruction(u8, u8, i16, i32);
+
+/// Applies the rules of a container's configuration to its cgroup, before its process starts.
+pub(crate) fn attach(group: &str, bundle: &Path) -> io::Result<()> {
+    // In a user namespace, containers cannot create device files, and the daemon cannot load a filter.
+    if in_user_namespace() {
+        return Ok(());
+    }
+    // A wrapper of the runtime may have added devices to the file.
+    let spec: Value = serde_json::from_slice(&std::fs::read(bundle.join("config.json"))?)?;
+    let mut rules = Vec::<Rule>::deserialize(&spec["linux"]["resources"]["devices"])?;
+    // Of our rules, only the first one denies. Denials that a wrapper has added are left to crun's filter.
+    rules.retain(|rule| rule.allow);
+    if !cgroup::is_v2() {
+        if rules.iter().any(Rule::opens_console) {
+            return Ok(());
+        }
+        return std::fs::write(
+            format!("/sys/fs/cgroup/devices{group}/devices.deny"),
+            "c 5:1 rw",
+        );
+    }
+    rules.extend(STANDARD.map(|(major, minor)| Rule {
+        allow: true,
+        r#type: "c".into(),
+        major: Some(major),
+        minor,
+        access: "rwm".into(),
+    }));
+    let program = load(&compile(&rules))?;
+    let group = File::open(format!("/sys/fs/cgroup{group}"))?;
+    let request = [
+        group.as_raw_fd() as u32,
+        program.as_raw_fd() as u32,
+        DEVICE_HOOK,
+        ALLOW_MULTI,
+    ];
+    // SAFETY: the request has no pointers.
+    unsafe { bpf(PROG_ATTACH, &request) }.map(drop)
+}
+
+fn compile(rules: &[Rule]) -> Vec<Instruction> {
+    let answer = |verdict| [Instruction(SET, 0, 0, verdict), Instruction(EXIT, 0, 0, 0)];
+    let mut program = Vec::new();
+    for rule in rules {
+        let mut conditions = rule.conditions();
+        while let Some((offset, mask, value)) = conditions.pop() {
+            let rest_of_rule = 3 * conditions.len() as i16 + 2;
+            program.extend([
+                Instruction(LOAD, FROM_REQUEST, offset, 0),
+                Instruction(AND, 0, 0, mask),
+                Instruction(SKIP_UNLESS, 0, rest_of_rule, value),
+            ]);
+        }
+        program.extend(answer(1));
+    }
+    program.extend(answer(0));
+    program
+}
+
+fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
+    #[repr(C)]
+    struct Request {
+        kind: u32,
+        length: u32,
+        instructions: u64,
+        license: u64,
+    }
+    let request = Request {
+        kind: DEVICE_PROGRAM,
+        length: program.len() as u32,
+        instructions: program.as_ptr() as u64,
+        license: c"".as_ptr() as u64,
+    };
+    // SAFETY: the kernel only reads what the request points to, and returns a new descriptor.
+    unsafe { bpf(PROG_LOAD, &request).map(|fd| OwnedFd::from_raw_fd(fd)) }
+}
+
+/// # Safety
+///
+/// The request must be the beginning of the command's `bpf_attr`, with valid pointers.
+unsafe fn bpf<T>(command: i32, request: &T) -> io::Result<i32> {
+    // SAFETY: see above.
+    match unsafe { libc::syscall(libc::SYS_bpf, command, request, size_of::<T>()) } {
+        -1 => Err(io::Error::last_os_error()),
+        result => Ok(result as i32),
+    }
+}

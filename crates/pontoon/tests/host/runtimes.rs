@@ -1,0 +1,81 @@
+//! runc, crun and conmon on a host that systemd manages.
+
+use std::path::Path;
+
+use crate::common::container::{inspect, run};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker};
+use crate::machine::Machine;
+
+/// Prints the devices that the cgroup lets a container open. No data is read or written.
+const OPEN_DEVICES: &str = r#"
+for device in "c 1 3" "c 5 1" "c 240 1" "c 240 2" "b 240 1" "c 241 7"; do
+  rm -f /dev/probe; mknod /dev/probe $device
+  (: </dev/probe) 2>&1 | grep -q "not permitted" || echo $device r
+  (: >/dev/probe) 2>&1 | grep -q "not permitted" || echo $device w
+done"#;
+
+#[lab::test(full, busy)]
+fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
+    if skip_on_docker("the choice of a runtime is Pontoon's") {
+        return;
+    }
+    let Ok(crun) = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../target/clients/crun/usr")
+        .canonicalize()
+    else {
+        return lab::skip("a current crun is missing: run scripts/setup full");
+    };
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let machine = Machine::boot(&h1);
+    h1.ok(&format!(
+        "cd {} && cp {} pontoon && cp -a --parents {2} . && ln -s {2}/bin/crun usr/bin",
+        machine.root().display(),
+        binary().display(),
+        crun.display()
+    ));
+    machine.ok("/pontoon install");
+    machine.use_socket("/run/docker.sock");
+    h1.import_busybox().unwrap();
+
+    // Under systemd, runc 1.1 ignores the rule for a device that the host lacks.
+    machine
+        .ok("mkdir -p /dev/char && mknod /dev/char/240:1 c 240 1 && mknod /dev/char/241:7 c 241 7");
+    // crun needs D-Bus.
+    let rules = "--device-cgroup-rule 'c 240:1 r' --device-cgroup-rule 'c 241:7 rw'";
+    run(&h1, "runc", rules);
+    machine.ok("apt-get update -qq && apt-get install -qqy dbus && systemctl start dbus && systemctl daemon-reexec");
+    run(&h1, "crun", rules);
+    let rights = |name: &str| {
+        h1.ok(&format!("docker exec {name} grep -E '^(Cap|Seccomp:|NoNewPrivs|SigBlk)' /proc/1/status /proc/self/status"))
+    };
+    for change in [
+        "true",
+        "systemctl daemon-reload",
+        "systemctl daemon-reexec",
+        "systemctl kill -s KILL pontoon; systemctl restart pontoon",
+    ] {
+        machine.ok(change);
+        for name in ["runc", "crun"] {
+            assert_eq!(inspect(&h1, name, "{{.HostConfig.Runtime}}"), name);
+            let open = h1.ok(&format!("docker exec {name} sh -c '{OPEN_DEVICES}'"));
+            assert_eq!(
+                open, "c 1 3 r\nc 1 3 w\nc 240 1 r\nc 241 7 r\nc 241 7 w",
+                "{name} after {change}"
+            );
+            h1.ok(&format!("docker update --restart no {name}"));
+        }
+        assert_eq!(rights("crun"), rights("runc"));
+    }
+
+    // All conmons share a scope, which ends with them and their daemon.
+    let scopes = || machine.ok("systemctl list-units --type scope | grep conmon | wc -l");
+    eventually_eq(20, "1".to_owned(), scopes);
+    h1.ok("docker rm -f runc crun");
+    eventually_eq(20, "0".to_owned(), scopes);
+    let all = h1.ok(&format!(
+        "docker run --rm --privileged busybox sh -c '{OPEN_DEVICES}' | wc -l"
+    ));
+    assert_eq!(all, "12");
+    lab.assert_clean();
+}
