@@ -77,5 +77,8 @@ fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
         "docker run --rm --privileged busybox sh -c '{OPEN_DEVICES}' | wc -l"
     ));
     assert_eq!(all, "12");
+    h1.ok("docker run --rm busybox grep 'SigIgn:.0000000000' /proc/1/status");
+    machine.ok("systemctl stop dbus.socket dbus");
+    assert_eq!(h1.ok("docker info -f {{.DefaultRuntime}}"), "runc");
     lab.assert_clean();
 }

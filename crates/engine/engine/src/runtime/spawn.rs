@@ -85,6 +85,12 @@ fn check(code: libc::c_int) -> io::Result<()> {
     }
 }
 
+/// Unlike `sigfillset`, this includes glibc's own two signals, which containers would otherwise inherit as ignored.
+fn all_signals() -> libc::sigset_t {
+    // SAFETY: a set is plain memory with one bit for each signal.
+    unsafe { std::mem::transmute([u8::MAX; size_of::<libc::sigset_t>()]) }
+}
+
 fn only(signal: libc::c_int) -> libc::sigset_t {
     // SAFETY: the set is plain memory, which the first call initializes.
     unsafe {
@@ -126,7 +132,7 @@ fn spawn(
             ))?;
             check(libc::posix_spawnattr_setsigdefault(
                 attributes,
-                &only(libc::SIGPIPE),
+                &all_signals(),
             ))?;
             check(libc::posix_spawn_file_actions_addchdir_np(
                 actions,

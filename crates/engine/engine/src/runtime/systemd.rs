@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 use serde_json::{Value, json};
 
 pub fn is_booted() -> bool {
@@ -10,7 +11,17 @@ pub fn is_booted() -> bool {
 
 /// crun reaches systemd only through D-Bus, which a small system may lack.
 pub(crate) fn has_bus() -> bool {
-    Path::new("/run/dbus/system_bus_socket").exists()
+    // A stopped bus leaves its socket file, and a hanging one must not block us.
+    let connect = || {
+        let socket = socket_with(
+            AddressFamily::UNIX,
+            SocketType::STREAM,
+            SocketFlags::NONBLOCK | SocketFlags::CLOEXEC,
+            None,
+        )?;
+        rustix::net::connect(socket, &SocketAddrUnix::new("/run/dbus/system_bus_socket")?)
+    };
+    connect().is_ok()
 }
 
 /// Whether a cgroup parent is the name of a slice, and not a path.
