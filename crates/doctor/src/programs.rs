@@ -33,7 +33,7 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
                 "install runc, and remove the setting default-runtime",
             );
             if !engine::can_replace_runc(text) {
-                report.warning(CHECK, "new containers get a crun that is older than 1.28 or incomplete, so an image may reach the host's files (CVE-2026-47766)", "upgrade crun, or install runc and make it the default runtime");
+                report.warning(CHECK, "new containers get a crun that is old, faulty or incomplete. Before 1.28, an image may reach the host's files (CVE-2026-47766)", "upgrade crun, or install runc and make it the default runtime");
             }
         }
         if let Err(error) = version {

@@ -180,13 +180,24 @@ fn a_current_crun_is_chosen_and_confines_as_runc_does() {
     let profile = r#"{"defaultAction": "SCMP_ACT_ALLOW"}"#;
     std::fs::write(h1.dir().join("profile"), profile).unwrap();
     let own_profile = format!("--security-opt seccomp={dir}/profile");
-    for (runtime, options) in [("crun", ""), ("runc", &own_profile)] {
+    for (runtime, options) in [
+        ("crun", ""),
+        ("runc", &own_profile),
+        ("runc", "--oom-score-adj 500"),
+    ] {
+        let home = h1.ok(&format!(
+            "docker run --name chosen -e HOME= {options} busybox sh -c 'echo $HOME'"
+        ));
+        assert_ne!(home, "", "{runtime}");
+        assert_eq!(inspect(&h1, "chosen", "{{.HostConfig.Runtime}}"), runtime);
+        h1.ok("docker rm chosen");
+    }
+    for runtime in ["crun", "runc"] {
         run(
             &h1,
             runtime,
-            &format!("-v {dir}/share:/share --oom-score-adj 500 {options}"),
+            &format!("-v {dir}/share:/share --oom-score-adj 500 --runtime {runtime}"),
         );
-        assert_eq!(inspect(&h1, runtime, "{{.HostConfig.Runtime}}"), runtime);
         assert_eq!(
             h1.ok(&format!(
                 "docker exec {runtime} cat /proc/self/oom_score_adj"

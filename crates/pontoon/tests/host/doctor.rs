@@ -134,7 +134,7 @@ fn faults_of_the_host() {
         (
             &program("runc", "#!/bin/sh\necho crun version 1.21", "755"),
             "",
-            "older than 1.28",
+            "Before 1.28",
         ),
         (&program("runc", "x", "644"), "", "Permission denied"),
         (

@@ -266,7 +266,7 @@ impl Engine {
                 let _ = signal::send(&conmon, signal::KILL);
             }
             // crun reports success for another runtime's container too, and leaves its processes.
-            let is_of_crun = inner.runtimes.is_of_crun(&id);
+            let is_of_crun = inner.runtimes.was_created_by_crun(&id);
             for runtime in inner
                 .config
                 .runtimes

@@ -205,8 +205,8 @@ impl Engine {
                 return Err(Failure::create(error));
             }
         };
-        if inner.runtimes.is_of_crun(&container.id) {
-            let group = cgroup::path(host, &inner.config.cgroup_parent, &container.id);
+        if inner.runtimes.was_created_by_crun(&container.id) {
+            let group = cgroup::new_path(parent, &container.id);
             blocking(move || {
                 device_filter::attach(&group, &bundle).doing("limit the container's devices")
             })

@@ -7,6 +7,7 @@ use crate::container::validate::check_restart;
 use crate::engine::Engine;
 use crate::error::Doing;
 use crate::names;
+use crate::runtime::{cgroup, systemd};
 use crate::spec::resources;
 
 impl Engine {
@@ -100,6 +101,14 @@ impl Engine {
                 .map_err(|error| {
                     error.context(format!("Cannot update container {}", container.id))
                 })?;
+            if host.resources.cpu_quota < 0
+                && self.inner.runtimes.was_created_by_crun(&container.id)
+                && cgroup::is_managed(cgroup::parent(&host, &self.inner.config.cgroup_parent))
+            {
+                systemd::remove_cpu_quota(&container.id)
+                    .await
+                    .doing("remove the CPU quota")?;
+            }
         }
         container.change(|record| record.host_config = host);
         self.inner.save(&container)?.await?;

@@ -169,12 +169,24 @@ pub(crate) fn parent<'a>(host: &'a HostConfig, default: &'a str) -> &'a str {
 /// Path of a container's group.
 pub(crate) fn path(host: &HostConfig, default_parent: &str, id: &str) -> String {
     let parent = parent(host, default_parent);
-    let plain = format!("/{}/{id}", parent.trim_matches('/'));
+    let plain = plain_path(parent, id);
     // An earlier release took a slice's name for a path.
-    if is_managed(parent) && !Path::new(&format!("{ROOT}{plain}")).exists() {
+    if Path::new(&format!("{ROOT}{plain}")).exists() {
+        return plain;
+    }
+    new_path(parent, id)
+}
+
+/// The group of a container that starts now.
+pub(crate) fn new_path(parent: &str, id: &str) -> String {
+    if is_managed(parent) {
         return format!("{}/docker-{id}.scope", systemd::slice_path(parent));
     }
-    plain
+    plain_path(parent, id)
+}
+
+fn plain_path(parent: &str, id: &str) -> String {
+    format!("/{}/{id}", parent.trim_matches('/'))
 }
 
 /// Reads whether the cgroup of a process is frozen.

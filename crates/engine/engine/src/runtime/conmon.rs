@@ -235,7 +235,7 @@ impl Started {
         if let Some(first) = self.first.take() {
             first.wait().await?;
         }
-        // The runtime works meanwhile.
+        // The move overlaps the runtime's `create`.
         if self.kind == Kind::Container
             && let Some(pid) = read_pid(&self.bundle.join("conmon.pid"))
             && let Err(error) = conmon_scope::join(pid).await

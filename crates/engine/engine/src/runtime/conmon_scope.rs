@@ -68,7 +68,7 @@ async fn create() -> io::Result<Scope> {
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    // One write brings the whole file.
+    // `cat` writes the file at once, so one read suffices.
     let mut text = Vec::with_capacity(4096);
     if let Some(output) = &mut holder.stdout {
         output.read_buf(&mut text).await?;

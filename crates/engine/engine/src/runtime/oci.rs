@@ -128,8 +128,8 @@ impl Runtimes {
                 .starts_with("runc version")
     }
 
-    /// Whether crun has created a container, under whatever name or wrapper.
-    pub fn is_of_crun(&self, id: &str) -> bool {
+    /// Whether crun has created a container, under whatever name or wrapper. Only crun writes this file.
+    pub fn was_created_by_crun(&self, id: &str) -> bool {
         self.state_dir(id).join("status").exists()
     }
 
@@ -191,6 +191,7 @@ impl Runtimes {
 }
 
 /// Judges the output of `crun --version`. Before 1.28, an image could lead crun to the host's files (CVE-2026-47766).
+/// With 1.29, only root can use `/dev/shm`; 1.29.1 mends that.
 pub fn can_replace_runc(output: &str) -> bool {
     let words: Vec<&str> = output.split_whitespace().collect();
     let ["crun", "version", version, ..] = words[..] else {
@@ -200,7 +201,7 @@ pub fn can_replace_runc(output: &str) -> bool {
         .split('.')
         .map_while(|part| part.parse::<u32>().ok());
     let parts = ["+SYSTEMD", "+CAP", "+SECCOMP", "+EBPF"];
-    numbers.ge([1, 28]) && parts.iter().all(|part| words.contains(part))
+    numbers.ge([1, 28]) && version != "1.29" && parts.iter().all(|part| words.contains(part))
 }
 
 #[test]
@@ -209,6 +210,8 @@ fn only_a_current_and_complete_crun_replaces_runc() {
     for (version, expected) in [
         ("1.28", true),
         ("1.28.1", true),
+        ("1.29", false),
+        ("1.29.1", true),
         ("2.0", true),
         ("1.8.1", false),
         ("UNKNOWN", false),

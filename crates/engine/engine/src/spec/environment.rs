@@ -25,6 +25,8 @@ pub(crate) fn merge_env(env: &mut Vec<String>, more: &[String]) {
     let mut merged = BTreeMap::new();
     for (number, item) in env.iter().chain(more).enumerate() {
         match item.split_once('=') {
+            // Both runtimes fill in a missing `HOME`, but only runc an empty one.
+            Some(("HOME", "")) => _ = merged.remove("HOME"),
             Some((key, _)) => merged.entry(key).or_insert((number, item)).1 = item,
             None => _ = merged.remove(item.as_str()),
         }
