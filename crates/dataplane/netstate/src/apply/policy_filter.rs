@@ -13,7 +13,7 @@ use crate::kernel::Kernel;
 use crate::netns::within;
 use crate::report::SeenFlows;
 use crate::row::key::{Item, Key};
-use crate::row::{FilterKey, FilteredEndpoint, Link, LinkKind, Ns, PolicyFilter, Row};
+use crate::row::{FilteredEndpoint, Link, LinkKind, Ns, PolicyFilter, Row};
 use crate::sock_diag::OpenConnections;
 
 /// The outer end of a veth pair: its namespace and name.
@@ -28,16 +28,6 @@ fn filter_of(row: Option<&Row>) -> Option<&PolicyFilter> {
         Row::PolicyFilter(filter) => Some(filter),
         _ => None,
     }
-}
-
-fn declared(desired: &Desired) -> impl Iterator<Item = (&Row, &PolicyFilter)> {
-    let first = Key {
-        ns: Ns::Host,
-        item: Item::PolicyFilter(FilterKey::Rules(0)),
-    };
-    desired
-        .from(&first)
-        .map_while(|(_, row)| Some((row, filter_of(Some(row))?)))
 }
 
 impl Batch<'_> {
@@ -68,7 +58,7 @@ impl Batch<'_> {
                 self.note(error)?;
             }
         }
-        if is_removal && declared(self.desired).next().is_none() {
+        if is_removal && self.desired.policy_filters().next().is_none() {
             self.kernel.policy_filters = None;
         }
         Ok(())
@@ -121,7 +111,7 @@ impl Kernel {
         let filters = match self.policy_filters.take() {
             Some(filters) => filters,
             None => {
-                let former = declared(desired).find_map(|(_, filter)| match filter {
+                let former = desired.policy_filters().find_map(|filter| match &*filter {
                     PolicyFilter::Endpoint(endpoint) => {
                         let index = self.index_of(&endpoint.ns, &endpoint.link).ok()??;
                         self.filter_programs(&endpoint.ns, index).ok()?.pop()
@@ -215,8 +205,8 @@ impl Kernel {
         let Some(crowded) = filters.connections.sweep(now).map_err(failed)? else {
             return Ok(());
         };
-        for (_, filter) in declared(desired) {
-            if let PolicyFilter::Endpoint(endpoint) = filter
+        for filter in desired.policy_filters() {
+            if let PolicyFilter::Endpoint(endpoint) = &*filter
                 && endpoint.id == crowded
             {
                 let open = self.open_connections(endpoint)?;
@@ -304,8 +294,8 @@ impl Kernel {
 
     /// Finds filters whose programs or entries somebody has removed.
     pub fn compare_filters(&mut self, desired: &Desired) -> Vec<Row> {
-        let incomplete = declared(desired).filter(|(_, filter)| {
-            if let PolicyFilter::Endpoint(FilteredEndpoint { ns, link, .. }) = filter
+        let incomplete = desired.policy_filters().filter(|filter| {
+            if let PolicyFilter::Endpoint(FilteredEndpoint { ns, link, .. }) = &**filter
                 && let Ok(Some(index)) = self.index_of(ns, link)
                 && !self
                     .filter_programs(ns, index)
@@ -317,7 +307,9 @@ impl Kernel {
                 .as_ref()
                 .is_some_and(|filters| !filters.has(&self.filter_entries(filter)))
         });
-        incomplete.map(|(row, _)| row.clone()).collect()
+        incomplete
+            .map(|filter| filter.into_owned().into())
+            .collect()
     }
 
     /// See [`NetState::take_flows`](crate::NetState::take_flows).
@@ -338,7 +330,7 @@ impl Kernel {
             for (_, row) in desired.in_ns(&ns) {
                 if let Row::Link(Link {
                     name,
-                    kind: LinkKind::Veth { .. },
+                    kind: LinkKind::Veth { .. } | LinkKind::VethUnmanagedPeer { .. },
                     ..
                 }) = row
                     && desired.get(&Key::policy_filter(&ns, name)).is_none()
@@ -347,8 +339,9 @@ impl Kernel {
                 }
             }
         }
-        let wanted = declared(desired)
-            .flat_map(|(_, filter)| self.filter_entries(filter))
+        let wanted = desired
+            .policy_filters()
+            .flat_map(|filter| self.filter_entries(&filter))
             .collect();
         let entries = self
             .policy_filters

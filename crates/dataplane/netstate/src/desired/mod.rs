@@ -1,23 +1,30 @@
 //! The desired state: the rows of all owners together.
 
+mod members;
 mod peer_entries;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
+use self::members::{Member, Members};
 use self::peer_entries::{PeerEntries, PeerEntry};
 use crate::row::key::{Item, Key};
-use crate::row::{LinkKind, Ns, Row};
+use crate::row::{FilterKey, LinkKind, Ns, PolicyFilter, Row};
 
 /// An owner's name, such as `network/<id>`, `endpoint/<id>` or `peer/<network>/<endpoint>`, and all its rows.
 pub type OwnerRows = (String, Vec<Row>);
+
+/// Two keyed hashes of an owner's name, which take less memory than the name.
+type Owner = [u64; 2];
 
 /// One owner's row for an object.
 #[derive(Clone, Debug)]
 enum Claim {
     Shared(Arc<Declaration>),
     PeerEntry(PeerEntry),
+    Member(Arc<Member>),
 }
 
 /// A row that one owner has declared, or several in succession. Each container declares the rows of its overlay network.
@@ -32,6 +39,7 @@ impl Claim {
         match self {
             Self::Shared(declaration) => Cow::Borrowed(&declaration.row),
             Self::PeerEntry(entry) => Cow::Owned(entry.row()),
+            Self::Member(member) => Cow::Owned(member.filter().into()),
         }
     }
 }
@@ -72,10 +80,12 @@ impl Change {
 
 #[derive(Debug, Default)]
 pub struct Desired {
-    owners: BTreeMap<Box<str>, Box<[Claim]>>,
+    owners: BTreeMap<Owner, Box<[Claim]>>,
+    hashers: [RandomState; 2],
     /// The declarations of an object with the numbers of their owners, oldest first. The newest one decides.
     claims: BTreeMap<Key, Vec<(Arc<Declaration>, usize)>>,
     peer_entries: PeerEntries,
+    members: Members,
     /// The number of objects.
     len: usize,
     last_serial: u64,
@@ -87,7 +97,7 @@ pub struct Desired {
 
 /// The claims that [`Desired::set`] replaced, in its order.
 #[derive(Debug, Default)]
-pub struct Undo(Vec<(Box<str>, Box<[Claim]>)>);
+pub struct Undo(Vec<(Owner, Box<[Claim]>)>);
 
 /// The rows that applied before a change, for the objects that it has touched.
 type Before = BTreeMap<Key, Option<Row>>;
@@ -97,7 +107,11 @@ impl Desired {
     pub fn set(&mut self, owners: Vec<OwnerRows>) -> (Vec<Change>, Undo) {
         let (mut undo, mut before) = (Undo::default(), Before::new());
         for (owner, rows) in owners {
-            let former = self.owners.remove(owner.as_str()).unwrap_or_default();
+            let owner = self
+                .hashers
+                .each_ref()
+                .map(|hasher| hasher.hash_one(&owner));
+            let former = self.owners.remove(&owner).unwrap_or_default();
             let mut rows: BTreeMap<Key, Row> = rows.into_iter().map(|r| (r.key(), r)).collect();
             let mut claims = Vec::with_capacity(rows.len());
             for claim in &former {
@@ -116,9 +130,9 @@ impl Desired {
                 claims.push(claim);
             }
             if !claims.is_empty() {
-                self.owners.insert(owner.as_str().into(), claims.into());
+                self.owners.insert(owner, claims.into());
             }
-            undo.0.push((owner.into(), former));
+            undo.0.push((owner, former));
         }
         (self.changes_since(before), undo)
     }
@@ -145,6 +159,9 @@ impl Desired {
         if let Some(entry) = PeerEntry::of_row(&row, serial) {
             return Claim::PeerEntry(entry);
         }
+        if let Some(member) = Member::of_row(&row, serial) {
+            return Claim::Member(Arc::new(member));
+        }
         Claim::Shared(match self.claims.get(key).and_then(|all| all.last()) {
             Some((newest, _)) if newest.row == row => newest.clone(),
             _ => Arc::new(Declaration { serial, row }),
@@ -161,6 +178,7 @@ impl Desired {
         self.remember(&key, before);
         let declaration = match claim {
             Claim::PeerEntry(entry) => return self.peer_entries.insert(entry),
+            Claim::Member(member) => return self.members.insert(member.clone()),
             Claim::Shared(declaration) => declaration,
         };
         // Nearly all objects have one declaration.
@@ -178,6 +196,7 @@ impl Desired {
         self.remember(&key, before);
         let declaration = match claim {
             Claim::PeerEntry(entry) => return self.peer_entries.remove(entry),
+            Claim::Member(member) => return self.members.remove(member),
             Claim::Shared(declaration) => declaration,
         };
         let Some(all) = self.claims.get_mut(&key) else {
@@ -233,11 +252,12 @@ impl Desired {
     pub fn row(&self, key: &Key) -> Option<Cow<'_, Row>> {
         self.peer_entries
             .get(key)
+            .or_else(|| self.members.get(key))
             .map(Cow::Owned)
             .or_else(|| self.get(key).map(Cow::Borrowed))
     }
 
-    /// Finds a row that is no neighbour, forwarding entry or nexthop. [`Self::from`] and [`Self::in_ns`] leave those out, too.
+    /// Finds a row that is no neighbour, forwarding entry, nexthop or member of a filter. [`Self::from`] and [`Self::in_ns`] leave those out, too.
     pub fn get(&self, key: &Key) -> Option<&Row> {
         Some(&self.claims.get(key)?.last()?.0.row)
     }
@@ -245,6 +265,19 @@ impl Desired {
     /// The neighbours, forwarding entries and nexthops of a namespace.
     pub fn peer_entries_in<'a>(&'a self, ns: &'a Ns) -> impl Iterator<Item = Row> + use<'a> {
         self.peer_entries.in_ns(ns)
+    }
+
+    /// The rules, endpoints and members of the policy filters, in that order.
+    pub fn policy_filters(&self) -> impl Iterator<Item = Cow<'_, PolicyFilter>> {
+        let first = Key {
+            ns: Ns::Host,
+            item: Item::PolicyFilter(FilterKey::Rules(0)),
+        };
+        let others = self.from(&first).map_while(|(_, row)| match row {
+            Row::PolicyFilter(filter) => Some(Cow::Borrowed(&**filter)),
+            _ => None,
+        });
+        others.chain(self.members.iter().map(Cow::Owned))
     }
 
     /// Finds the veth link that has this peer.
@@ -393,7 +426,7 @@ mod tests {
         assert_eq!(desired.set(rows_of("new", &[])).0[0].new, Some(fdb(1, 1)));
     }
 
-    /// Rows of both forms: few objects with few contents.
+    /// Rows of all forms: few objects with few contents.
     fn row(object: u8, contents: u8) -> Row {
         let ns = Ns::Named("n".into());
         match object {
@@ -416,6 +449,13 @@ mod tests {
                 mac: Mac::ANY,
                 dst: [192, 0, 2, contents].into(),
             },
+            5..7 => Row::from(PolicyFilter::Member {
+                network: 1,
+                address: [10, 0, 0, object].into(),
+                id: contents.into(),
+                group: 0,
+                proof: crate::Proof::None,
+            }),
             _ => Row::Sysctl {
                 ns,
                 key: object.to_string(),
@@ -428,7 +468,7 @@ mod tests {
         #[test]
         fn the_newest_claims_apply_also_after_an_undo(
             steps in proptest::collection::vec(
-                (0..4u8, proptest::collection::vec((0..7u8, 0..3u8), 0..5), any::<bool>()), 1..24),
+                (0..4u8, proptest::collection::vec((0..9u8, 0..3u8), 0..5), any::<bool>()), 1..24),
         ) {
             let ns = Ns::Named("n".into());
             let mut desired = Desired::default();
@@ -456,9 +496,10 @@ mod tests {
                 prop_assert_eq!(&kernel, &newest.collect());
                 let all = desired.in_ns(&ns).map(|(_, row)| row.clone());
                 let all = all.chain(desired.peer_entries_in(&ns));
+                let all = all.chain(desired.policy_filters().map(|filter| filter.into_owned().into()));
                 prop_assert_eq!(&kernel, &all.map(|row| (row.key(), row)).collect());
                 prop_assert_eq!(desired.len(), kernel.len());
-                prop_assert_eq!(desired.namespaces().len(), kernel.len().min(1));
+                prop_assert_eq!(desired.namespaces().contains(&ns), kernel.keys().any(|key| key.ns == ns));
             }
         }
     }

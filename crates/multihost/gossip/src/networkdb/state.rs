@@ -108,6 +108,10 @@ impl NetworkDb {
     }
 
     pub fn poll_event(&mut self) -> Option<Event> {
+        if self.events.is_empty() {
+            // A bulk sync has queued an event for each entry of the network.
+            self.events.shrink_to(64);
+        }
         self.events.pop_front()
     }
     pub fn poll_stream_request(&mut self) -> Option<StreamRequest> {

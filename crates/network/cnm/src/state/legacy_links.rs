@@ -16,7 +16,7 @@ pub(crate) struct Linked<'a> {
 impl State {
     pub fn legacy_links<'a>(&'a self, sandbox: &'a Sandbox) -> Vec<Linked<'a>> {
         let mut found = Vec::new();
-        for own in self.predefined_endpoints(sandbox) {
+        for own in self.endpoints_with_legacy_links(sandbox) {
             for (target, alias) in parse_links(own.settings.links.as_deref()) {
                 let mut others = self.endpoints_on(&own.network);
                 let linked = others.find(|(other, _)| is_called(other, target));
@@ -32,17 +32,21 @@ impl State {
 
     /// Sandboxes that ask for legacy links.
     pub fn linking_sandboxes(&self) -> impl Iterator<Item = &Sandbox> {
-        self.sandboxes.values().filter(|sandbox| {
-            let mut endpoints = self.predefined_endpoints(sandbox);
-            endpoints.any(|e| e.settings.links.iter().flatten().next().is_some())
-        })
+        self.sandboxes
+            .values()
+            .filter(|sandbox| self.endpoints_with_legacy_links(sandbox).next().is_some())
     }
 
-    fn predefined_endpoints<'a>(
+    fn endpoints_with_legacy_links<'a>(
         &'a self,
         sandbox: &'a Sandbox,
     ) -> impl Iterator<Item = &'a Endpoint> {
-        let endpoints = sandbox.endpoints.iter();
+        let endpoints = sandbox.endpoints.iter().filter(|e| {
+            e.settings
+                .links
+                .as_ref()
+                .is_some_and(|links| !links.is_empty())
+        });
         endpoints.filter(|e| self.network(&e.network).is_ok_and(|n| n.is_predefined()))
     }
 }

@@ -78,7 +78,7 @@ impl State {
         let entry = self
             .networks
             .get(network)
-            .filter(|entry| !entry.network.ingress)?;
+            .filter(|entry| !entry.network.ingress && entry.network.name != GATEWAY_BRIDGE)?;
         if entry.renamed.as_ref().is_some_and(BTreeSet::is_empty) {
             return None;
         }

@@ -67,7 +67,7 @@ impl RemoteEndpoints {
         }
         if let Some(identity) = identity {
             *self.protections.entry(identity.protection).or_default() += 1;
-            self.identities.insert(endpoint.into(), identity);
+            self.identities.insert(self.id(endpoint), identity);
         }
         true
     }
