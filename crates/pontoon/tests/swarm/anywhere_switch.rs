@@ -73,7 +73,9 @@ fn under_traffic(h1: &Host, h2: &Host, switch: impl FnOnce()) {
         address(h2, "c2", "secret"),
         service,
     ];
-    let pings = targets.map(|to| PingMonitor::start(h1, "c1", &to));
+    let pings = targets
+        .each_ref()
+        .map(|to| PingMonitor::start(h1, "c1", to));
     let lookups = "for i in $(seq 6000); do [ -e /stop ] && break; nslookup -type=a c2. 2>&1 \
                    | grep -c -E \"^Name|timed out\"; sleep 0.1; done; rm -f /stop";
     let mut lookups = Background::start(h1, &format!("docker exec c1 sh -c '{lookups}'"));
@@ -81,11 +83,14 @@ fn under_traffic(h1: &Host, h2: &Host, switch: impl FnOnce()) {
         lookups.lines() > 0 && pings.iter().all(|ping| ping.answers() > 0)
     });
     switch();
-    for ping in pings {
+    for (ping, target) in pings.into_iter().zip(targets) {
         let before = ping.answers();
         wait_until(60, "pings are answered again", || ping.answers() > before);
         let lost = ping.lost();
-        assert!(lost.len() <= 20, "a pause of over two seconds: {lost:?}");
+        assert!(
+            lost.len() <= 20,
+            "a pause of over two seconds to {target}: {lost:?}"
+        );
     }
     wait_until(30, "gossip has both nodes", || {
         h1.ok("docker network inspect plain -f '{{len .Peers}}'") == "2"

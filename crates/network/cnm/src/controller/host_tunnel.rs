@@ -4,16 +4,14 @@
 //! The caller stops the exchange of peers, calls [`Controller::translate_vteps`], sets the new
 //! VTEP, and calls [`Controller::complete_vtep_move`].
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use engine_types::Result;
-use netstate::Ns;
 use peers::RemoteEndpoint;
 
 use super::Controller;
 use super::peers::store;
-use super::tunnels::{Source, change_tunnels};
+use super::tunnels::{Source, change_tunnels, flush_neighbours};
 use crate::context::Context;
 use crate::store::PEERS;
 
@@ -84,21 +82,6 @@ impl Controller {
             follow_family(context, id).await?;
         }
         change_tunnels(context, |_| {}).await
-    }
-}
-
-/// Makes containers ask for the MAC of gateways and services again, which depends on the VTEP.
-async fn flush_neighbours(context: &Context, networks: &[String]) {
-    let sandboxes: BTreeSet<Ns> = {
-        let state = context.state();
-        let endpoints = networks.iter().flat_map(|id| state.endpoints_on(id));
-        endpoints.filter_map(|(sandbox, _)| sandbox.ns()).collect()
-    };
-    for ns in sandboxes {
-        // The container may have ended, and its namespace with it.
-        if let Ok(Err(error)) = context.run_in(&ns, netstate::flush_neighbours).await {
-            tracing::warn!(%ns, %error, "cannot flush a container's neighbour cache");
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The address that other hosts send tunnelled packets to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Weak;
@@ -229,6 +229,34 @@ async fn move_sockets(context: &Context, networks: &[String]) {
         };
         if let Err(error) = context.set_rows(rows).await {
             tracing::debug!(network = id, %error, "cannot move a network's VXLAN sockets");
+        }
+        // The process can only start once its device exists.
+        if needs_encrypting_process(&context.state(), id) {
+            update_encrypted_tunnel(context);
+        }
+        flush_neighbours(context, std::slice::from_ref(id)).await;
+    }
+}
+
+fn needs_encrypting_process(state: &State, id: &str) -> bool {
+    let devices = || {
+        let network = state.network(id).ok()?;
+        state.tunnel_driver(network)?.encrypting_devices(network)
+    };
+    state.host.vtep_ns.is_none() && state.is_in_use(id) && devices().is_some()
+}
+
+/// Makes containers ask for the MAC of gateways and services again, which depends on the VTEP.
+pub(super) async fn flush_neighbours(context: &Context, networks: &[String]) {
+    let sandboxes: BTreeSet<Ns> = {
+        let state = context.state();
+        let endpoints = networks.iter().flat_map(|id| state.endpoints_on(id));
+        endpoints.filter_map(|(sandbox, _)| sandbox.ns()).collect()
+    };
+    for ns in sandboxes {
+        // The container may have ended, and its namespace with it.
+        if let Ok(Err(error)) = context.run_in(&ns, netstate::flush_neighbours).await {
+            tracing::warn!(%ns, %error, "cannot flush a container's neighbour cache");
         }
     }
 }
