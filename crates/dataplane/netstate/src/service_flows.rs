@@ -122,7 +122,7 @@ impl Kernel {
 
 fn reset_routed(router: &mut Namespace, map: &Set, gone: &BTreeSet<IpAddr>) -> io::Result<()> {
     let is_lost = |flow: &&Element| matches!(flow.data.as_deref(), Some([Value::Ip(task)]) if gone.contains(task));
-    for _ in 0..ATTEMPTS {
+    for attempt in 0..ATTEMPTS {
         let flows = read::dynamic_elements(router.netfilter()?, map).map_err(|nack| nack.errno)?;
         let lost = Vec::from_iter(flows.iter().filter(is_lost));
         let mut is_complete = true;
@@ -139,7 +139,8 @@ fn reset_routed(router: &mut Namespace, map: &Set, gone: &BTreeSet<IpAddr>) -> i
                 is_complete = false;
             }
         }
-        if is_complete {
+        // The kernel resumes a dump by position, so one dump can skip entries while others expire.
+        if is_complete && attempt > 0 {
             return Ok(());
         }
     }

@@ -57,6 +57,9 @@ class Flow:
         if source:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             self.socket.bind(source)
+        elif "TCP" in kind:
+            # A task cannot tell a routed connection from a direct one with the same port.
+            self.socket.bind(("", 0))
         if kind != "unconnected UDP":
             try:
                 self.socket.connect(self.target)
