@@ -17,10 +17,14 @@ pub const BARS: &[(&str, &str)] = &[
     ("encrypted overlay, against VPNs, round trip", "Encrypted: round trip *"),
     ("encrypted requests beside a transfer, p99", "Encrypted: delay under load *"),
     ("resolver, own names", "DNS: containers' names"),
-    ("installed: docker run -d --network none", "Start without a network"),
-    ("installed: docker run -d on an overlay", "Start on an overlay"),
-    ("installed: service of 20 replicas", "Service of 20 tasks"),
-    ("installed: docker exec", "docker exec"),
+    ("installed: docker run -d --network none", "Start, no network, with runc"),
+    ("with crun: docker run -d --network none", "Start, no network, with crun"),
+    ("installed: docker run -d on an overlay", "Start on an overlay, with runc"),
+    ("with crun: docker run -d on an overlay", "Start on an overlay, with crun"),
+    ("installed: service of 20 replicas", "Service of 20 tasks, with runc"),
+    ("with crun: service of 20 replicas", "Service of 20 tasks, with crun"),
+    ("installed: docker exec", "docker exec, with runc"),
+    ("with crun: docker exec", "docker exec, with crun"),
 ];
 
 /// Where the bars begin, and the most that they take, in pixels.

@@ -100,11 +100,11 @@ pub fn run() -> Result<()> {
         Format::Json => report.print_json(&versions),
     }
     let left: Vec<_> = worlds.into_values().flat_map(World::down).collect();
+    report.ensure_complete()?;
     if let Some(file) = &options.chart {
         std::fs::write(file, chart::draw(&report)?)
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
-    report.ensure_complete()?;
     ensure!(left.is_empty(), "left behind: {}", left.join(", "));
     Ok(())
 }
