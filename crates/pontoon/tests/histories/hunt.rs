@@ -120,7 +120,7 @@ fn a_random_history_on_one_host() {
     passes(3);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn another_random_history_on_one_host() {
     passes(6);
 }

@@ -52,7 +52,7 @@ fn server_sees_the_clients_address() {
     lab.assert_clean();
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn port_ranges_take_one_firewall_element_each() {
     if skip_on_docker("Docker 20.10 starts a proxy for each port, which takes too long") {
         return;

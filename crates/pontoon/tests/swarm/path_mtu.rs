@@ -29,7 +29,7 @@ fn echo(from: &Host, pid: &str, to: &str, size: u32) -> String {
     }
 }
 
-#[lab::test(quick, other_paths)]
+#[lab::test(full, other_paths)]
 fn large_packets_between_containers_are_not_lost() {
     if skip_on_docker("Docker does not probe the path MTU") {
         return;
