@@ -117,8 +117,25 @@ impl Driver {
             }
         }
         for container in self.docker.get::<Vec<Summary>>("/containers/json").await? {
-            let is_on_mesh = networks_of(&container)
-                .any(|(_, endpoint)| self.endpoints.get(&endpoint.endpoint_id).is_some());
+            let mut is_on_mesh = false;
+            for (name, listed) in networks_of(&container) {
+                let Some(endpoint) = self.endpoints.get(&listed.endpoint_id) else {
+                    continue;
+                };
+                is_on_mesh = true;
+                if let Some(sandbox) = endpoint.sandbox()
+                    && self
+                        .networks
+                        .lacks_interface(&sandbox, &endpoint.binding.network)
+                        .await
+                        == Ok(true)
+                {
+                    problems.push(format!(
+                        "container {} has lost its interface on network {name}. Restart it",
+                        name_of(&container)
+                    ));
+                }
+            }
             if !is_on_mesh && container.labels.iter().any(policy::has_policy) {
                 problems.push(format!("nothing enforces the policy of container {}. Connect it to a network of the mesh", name_of(&container)));
             }

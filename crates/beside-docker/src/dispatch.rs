@@ -43,9 +43,8 @@ impl Plugin for Driver {
             "NetworkDriver.CreateEndpoint" => with!(body, async |request: CreateEndpoint| self
                 .create_endpoint(request)),
             "NetworkDriver.Join" => with!(body, async |request: Join| self.join(&request).await),
-            "NetworkDriver.Leave" => with!(body, async |request: EndpointRequest| self
-                .leave_endpoint(&request.endpoint)
-                .await),
+            // Docker takes the interface out of the container after this call, so it must still exist.
+            "NetworkDriver.Leave" => Answer::Done(json!({})),
             "NetworkDriver.DeleteEndpoint" => with!(body, async |request: EndpointRequest| self
                 .delete_endpoint(&request.endpoint)
                 .await),

@@ -2,17 +2,50 @@
 
 use std::path::PathBuf;
 
-use cnm::ConnectRequest;
 use cnm::model::{Knowledge, Role, SandboxSpec, endpoint_mac};
+use cnm::{ConnectRequest, Handover};
 use engine_types::network::{EndpointIPAMConfig, EndpointSettings};
 use engine_types::{Error, Result};
-use plugin_client::wire::network::{CreateEndpoint, CreatedEndpoint, Join};
+use plugin_client::wire::network::{
+    CONNECTED, CreateEndpoint, CreatedEndpoint, InterfaceName, Join, Joined, NEXT_HOP, StaticRoute,
+};
 use plugin_server::requests::check_id;
 
 use crate::driver::{Driver, Endpoint, sandbox_of};
 
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
-const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
+
+/// A plugin can give Docker only a prefix, to which Docker appends the first free number.
+fn prefix_of(interface: &str) -> &str {
+    interface.trim_end_matches(|c: char| c.is_ascii_digit())
+}
+
+fn check_interface_name(name: &str) -> Result<()> {
+    let prefix = prefix_of(name);
+    if name != format!("{prefix}0") || ["", "eth"].contains(&prefix) {
+        return Err(Error::invalid(format!(
+            "cannot call the interface {name}: Docker numbers a plugin's interfaces, so choose a name like db0, but not eth0"
+        )));
+    }
+    Ok(())
+}
+
+/// Without a gateway in the answer, Docker also connects the container to `docker_gwbridge`.
+fn join_answer(handover: Handover) -> Joined {
+    let routes = handover.routes.iter().map(|route| StaticRoute {
+        destination: route.dst.to_string(),
+        route_type: route.via.map_or(CONNECTED, |_| NEXT_HOP),
+        next_hop: route.via.map(|via| via.to_string()).unwrap_or_default(),
+    });
+    Joined {
+        routes: routes.collect(),
+        interface: InterfaceName {
+            src_name: handover.name_on_host,
+            dst_prefix: prefix_of(&handover.name_in_container).into(),
+        },
+        ..Joined::default()
+    }
+}
 
 impl Driver {
     pub(crate) fn create_endpoint(&self, request: CreateEndpoint) -> Result<CreatedEndpoint> {
@@ -33,17 +66,8 @@ impl Driver {
             .mac
             .unwrap_or_else(|| endpoint_mac(addresses.first().copied(), &id))
             .to_string();
-        let option = |key: &str| {
-            Some((
-                key.to_owned(),
-                request.options.get(key)?.as_str()?.to_owned(),
-            ))
-        };
-        if option(IFNAME).is_some_and(|(_, name)| name.starts_with("eth")) {
-            return Err(Error::invalid(
-                "Docker gives names such as eth0 to its own interfaces: choose another one",
-            ));
-        }
+        let name = request.options.get(IFNAME).and_then(|name| name.as_str());
+        name.map_or(Ok(()), check_interface_name)?;
         let settings = EndpointSettings {
             ipam_config: Some(EndpointIPAMConfig {
                 ipv4_address: interface.address,
@@ -51,7 +75,7 @@ impl Driver {
                 link_local_ips: None,
             }),
             mac_address: mac.clone(),
-            driver_opts: Some([IFNAME, SYSCTLS].into_iter().filter_map(option).collect()),
+            driver_opts: name.map(|name| [(IFNAME.into(), name.into())].into()),
             ..EndpointSettings::default()
         };
         let binding = self.binding(&request.network)?;
@@ -69,7 +93,7 @@ impl Driver {
         Ok(created)
     }
 
-    pub(crate) async fn join(&self, request: &Join) -> Result<()> {
+    pub(crate) async fn join(&self, request: &Join) -> Result<Joined> {
         self.leave_endpoint(&request.endpoint).await?;
         let mut endpoint = self
             .endpoints
@@ -98,10 +122,10 @@ impl Driver {
         if joined.is_err() {
             self.leave_endpoint(&endpoint.id).await?;
         }
-        joined
+        joined.map(join_answer)
     }
 
-    async fn connect(&self, endpoint: &Endpoint, netns: PathBuf) -> Result<()> {
+    async fn connect(&self, endpoint: &Endpoint, netns: PathBuf) -> Result<Handover> {
         let sandbox = sandbox_of(&netns);
         self.claim_addresses(endpoint, &sandbox).await?;
         if self.networks.sandbox(&sandbox).is_none() {
@@ -128,11 +152,12 @@ impl Driver {
             settings: endpoint.settings.clone(),
             ..ConnectRequest::default()
         };
-        self.networks.connect(&sandbox, request).await.map(drop)
+        let network = self.networks.connect(&sandbox, request).await?;
+        self.networks.handover(&sandbox, &network)
     }
 
     /// Undoes `Join`, or any part of it.
-    pub(crate) async fn leave_endpoint(&self, id: &str) -> Result<()> {
+    async fn leave_endpoint(&self, id: &str) -> Result<()> {
         let Some(mut endpoint) = self.endpoints.get(id) else {
             return Ok(());
         };
@@ -163,6 +188,8 @@ impl Driver {
         );
         if self.networks.endpoints(&sandbox).is_empty() {
             errors.extend(self.networks.sandbox_remove(&sandbox).await);
+        } else {
+            errors.extend(self.networks.pass_routes_on(&sandbox).await.err());
         }
         endpoint.netns = None;
         self.endpoints.put(endpoint)?;

@@ -6,7 +6,7 @@
 //!      └────── public API ───── follow ────► identity ──────────────►      its names and labels
 //! ```
 //!
-//! Docker gets no interface and no gateway from `Join`. The controller puts its own link into the container, and Docker adds
+//! Docker gets an interface from `Join`, but no gateway. So it adds
 //! `docker_gwbridge` for the default route and published ports.
 //!
 //! Invariant: a container starts without Docker's API, which is silent until dockerd has started its containers.

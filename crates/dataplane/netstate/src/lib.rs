@@ -102,6 +102,7 @@ mod service_flows;
 mod sock_diag;
 mod sysctl;
 mod tun;
+mod unmanaged_route;
 mod wireguard;
 mod xfrm;
 
@@ -141,4 +142,5 @@ pub use row::{
     Ports, Proof, Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
 pub use service_flows::{GoneAddresses, TASK_TABLE, routed_flows};
+pub use unmanaged_route::add_unmanaged_route;
 pub use xfrm::{EspCounters, esp_counters, has_esp};

@@ -22,7 +22,10 @@ impl Batch<'_> {
         };
         let master = self.master_index(link)?;
         let own_netns = matches!(link.ns, Ns::Named(_));
-        let kind_changed = matches!(old, Some(Row::Link(old)) if old.kind != link.kind);
+        // A repair describes every veth as managed. Nobody would take the peer of a new pair.
+        let is_handed_over = matches!(link.kind, LinkKind::VethUnmanagedPeer { .. });
+        let kind_changed =
+            !is_handed_over && matches!(old, Some(Row::Link(old)) if old.kind != link.kind);
         match link_match::compare(link, &found, master, &self.kernel.mark, own_netns) {
             LinkMatch::Foreign => Err(refused("create", link, Errno::EXIST)),
             LinkMatch::UseAsIs if found.up => Ok(false),

@@ -104,20 +104,29 @@ impl<'a> Path<'a> {
 
     /// The container behind a link of this path.
     fn container<'b>(&self, desired: &Desired, link: &'b Link) -> Option<Container<'b>> {
-        let LinkKind::Veth { peer } = &link.kind else {
-            return None;
-        };
-        let forwards = |key: &&str| {
-            let item = Item::Sysctl((*key).to_owned());
-            let ns = peer.ns.clone();
-            let row = desired.get(&Key { ns, item });
+        let forwards = |ns: &Ns, key: &str| {
+            let item = Item::Sysctl(key.to_owned());
+            let row = desired.get(&Key {
+                ns: ns.clone(),
+                item,
+            });
             matches!(row, Some(Row::Sysctl { value, .. }) if value == "1")
         };
-        let mac = peer.mac.filter(|_| link.master.as_deref() == self.bridge)?;
+        if link.master.as_deref() != self.bridge {
+            return None;
+        }
+        let (mac, is_router) = match &link.kind {
+            LinkKind::Veth { peer } => (
+                peer.mac?,
+                FORWARDING.iter().any(|key| forwards(&peer.ns, key)),
+            ),
+            LinkKind::VethUnmanagedPeer { mac, .. } => ((*mac)?, false),
+            _ => return None,
+        };
         Some(Container {
             mac,
             link: &link.name,
-            is_router: FORWARDING.iter().any(forwards),
+            is_router,
             is_filtered: desired
                 .get(&Key::policy_filter(&link.ns, &link.name))
                 .is_some(),

@@ -280,6 +280,7 @@ impl Batch<'_> {
         };
         let peer = match &link.kind {
             LinkKind::Veth { peer } => Some(self.netns_fd(&peer.ns)?),
+            LinkKind::VethUnmanagedPeer { .. } => Some(self.netns_fd(&Ns::Host)?),
             _ => None,
         };
         let target = match request_ns(link) == &link.ns {

@@ -42,7 +42,7 @@ pub enum LinkKind {
     Ipip { local: Ipv4Addr },
     /// A WireGuard device. Its settings and peers are rows of their own.
     WireGuard,
-    /// A veth pair whose peer, created in the same namespace, is for another program. That program moves the peer to where
+    /// A veth pair whose peer, created in the host's namespace, is for another program. That program moves the peer to where
     /// it needs it; the peer is neither checked nor repaired here.
     VethUnmanagedPeer { peer: String, mac: Option<Mac> },
     /// A link that another program, such as a network plugin, created in the host's namespace under the name `from`.

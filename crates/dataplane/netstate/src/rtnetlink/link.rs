@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::os::fd::RawFd;
 
 use crate::netlink::wire::{self, Msg, attr, attrs, ip_bytes};
-use crate::row::{BridgePort, Link, LinkKind, Mac, VxlanMode};
+use crate::row::{BridgePort, Link, LinkKind, Mac, VethPeer, VxlanMode};
 
 pub const RTM_NEWLINK: u16 = 16;
 pub const RTM_DELLINK: u16 = 17;
@@ -164,22 +164,19 @@ pub fn create(link: &Link, refs: Refs, mark: &str) -> Msg {
                     .u8(BR_MCAST_SNOOPING, 0);
             });
         }
-        LinkKind::Veth { peer: end } => {
-            info.str(INFO_KIND, name).nest(INFO_DATA, |data| {
-                data.nest(VETH_PEER, |msg| {
-                    msg.raw(&header(0, 0, 0)).str(IFLA_IFNAME, &end.name);
-                    basics(msg, end.mac, link.mtu);
-                    if let Some(fd) = refs.peer {
-                        msg.u32(IFLA_NET_NS_FD, fd as u32);
-                    }
-                });
-            });
+        LinkKind::Veth {
+            peer: VethPeer {
+                name: peer, mac, ..
+            },
         }
-        LinkKind::VethUnmanagedPeer { peer, mac } => {
+        | LinkKind::VethUnmanagedPeer { peer, mac } => {
             info.str(INFO_KIND, name).nest(INFO_DATA, |data| {
                 data.nest(VETH_PEER, |msg| {
                     msg.raw(&header(0, 0, 0)).str(IFLA_IFNAME, peer);
                     basics(msg, *mac, link.mtu);
+                    if let Some(fd) = refs.peer {
+                        msg.u32(IFLA_NET_NS_FD, fd as u32);
+                    }
                 });
             });
         }

@@ -56,6 +56,17 @@ pub fn via_link(route: &Route, index: u32, kind: u16, flags: u16) -> Msg {
     msg
 }
 
+/// Adds a route with the protocol of `ip route`, so that it does not count as ours.
+pub fn add_unmanaged(route: &Route, index: u32) -> Msg {
+    const PROTOCOL_AT: usize = 5;
+    let mut fixed = header(RTN_UNICAST, route.dst, route.via, RTM_NEWROUTE);
+    fixed[PROTOCOL_AT] = libc::RTPROT_BOOT;
+    let flags = wire::CREATE | wire::EXCL;
+    let mut msg = message(fixed, route.dst, MAIN_TABLE, route.via, RTM_NEWROUTE, flags);
+    msg.u32(RTA_OIF, index);
+    msg
+}
+
 /// A route through a nexthop group.
 pub fn via_group(dst: IpNet, group: u32, kind: u16, flags: u16) -> Msg {
     let fixed = header(RTN_UNICAST, dst, None, kind);

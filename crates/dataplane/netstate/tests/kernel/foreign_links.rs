@@ -138,6 +138,8 @@ fn the_other_end_of_a_handout_is_nobodys_here() {
         inside("ip link set given name eth0 up");
         inside("ip addr add 10.9.0.3/24 dev eth0");
         assert_eq!(state.audit().await.unwrap(), Vec::<String>::new());
+        run("ip link set kept down nomaster");
+        state.audit().await.unwrap();
         assert!(inside("ip link show eth0").contains("02:42:0a:09:00:03"));
         run("ping -c1 -w5 10.9.0.3");
         state.remove("endpoint/1").await.unwrap();

@@ -33,7 +33,7 @@ mod transition;
 mod tunnels;
 
 pub use attach::AttachRequest;
-pub use borrowed::Description;
+pub use borrowed::{Description, Handover};
 pub use connect::ConnectRequest;
 pub use drift::{drift, hold_healing};
 pub use expose::Exposure;

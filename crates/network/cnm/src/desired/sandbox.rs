@@ -1,4 +1,4 @@
-use netstate::{Ns, Route, Row};
+use netstate::{LinkKind, Ns, Route, Row};
 
 use super::Rows;
 use super::attached::attached_rows;
@@ -96,6 +96,10 @@ fn endpoint_rows(
     if *ns == Ns::Host {
         rows.retain(|row| !reaches_beyond_link(row));
     }
+    if sandbox.spec.role.is_borrowed() {
+        leave_interface_to_docker(&mut rows, endpoint, ns);
+        return Some(rows);
+    }
     rows.extend(interface_rows(endpoint, ns));
     for v6 in [false, true] {
         rows.extend(gateway_rows(
@@ -103,6 +107,24 @@ fn endpoint_rows(
         ));
     }
     Some(rows)
+}
+
+/// Docker moves the interface into its container, and adds the addresses and routes.
+///
+/// We must not move the interface ourselves. After a live restore, dockerd takes all endpoints
+/// without an interface name for the same one, and before 29.7 it panics when the second leaves.
+fn leave_interface_to_docker(rows: &mut Vec<Row>, endpoint: &Endpoint, ns: &Ns) {
+    rows.retain(|row| !matches!(row, Row::Address { .. } | Row::Route(_)) || row.ns() != *ns);
+    for row in rows {
+        if let Row::Link(link) = row
+            && link.name == endpoint.veth()
+        {
+            link.kind = LinkKind::VethUnmanagedPeer {
+                peer: endpoint.veth_for_docker(),
+                mac: Some(endpoint.mac),
+            };
+        }
+    }
 }
 
 /// Whether a row for a container's namespace would change more of the host than its new link.

@@ -71,6 +71,11 @@ impl Endpoint {
         format!("veth{:.7}", self.id)
     }
 
+    /// The name that the container's end of the pair has on the host, until Docker takes it.
+    pub(crate) fn veth_for_docker(&self) -> String {
+        format!("vethm{:.10}", self.id)
+    }
+
     pub fn addresses(&self) -> impl Iterator<Item = IpNet> + use<> {
         self.ipv4.into_iter().chain(self.ipv6)
     }

@@ -19,7 +19,7 @@ pub enum Role {
     /// A container of Pontoon's engine, or the ingress sandbox.
     #[default]
     Own,
-    /// A container of Docker's, which has created the namespace, and looks after its files, ports and default route.
+    /// A container of Docker's, which has created the namespace, and looks after its interfaces, routes, files and ports.
     Borrowed { netns: PathBuf, known: Knowledge },
     /// It keeps a network in the kernel and in gossip, so that the first container finds all names at once.
     Anchor,

@@ -177,7 +177,7 @@ fn interface_name(
     }
     let prefix = match sandbox.spec.role {
         Role::Own | Role::Anchor => network.option(INTERFACE_PREFIX).unwrap_or("eth"),
-        // Docker numbers its own interfaces without a look at ours.
+        // Docker also takes the first free number. If it counts differently, `describe` corrects the name.
         Role::Borrowed { .. } => "mesh",
         Role::Host => "overlay",
     };

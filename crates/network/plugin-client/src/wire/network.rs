@@ -170,6 +170,8 @@ pub struct InterfaceName {
     pub dst_prefix: String,
 }
 
+/// The `RouteType` of a route with a next hop.
+pub const NEXT_HOP: i64 = 0;
 /// The `RouteType` of a route without a next hop.
 pub const CONNECTED: i64 = 1;
 

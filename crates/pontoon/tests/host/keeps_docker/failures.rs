@@ -1,6 +1,6 @@
 //! The service, dockerd and the host stop and start.
 
-use super::{address, answer, assert_clean, lab, mesh, pings, server};
+use super::{address, answer, assert_clean, lab, mesh, netns, pings, server};
 use crate::common::{Shell as _, connect, eventually_eq};
 
 #[lab::test(full, busy)]
@@ -46,6 +46,55 @@ fn restarts_lose_no_packet_and_a_crash_leaves_dockers_names() {
     m2.ok("docker stop db && systemctl stop pontoon-mesh && rm /var/lib/pontoon-mesh/docker-networks/* && systemctl start pontoon-mesh");
     eventually_eq(30, 0, || h2.sh("docker start db").status);
     eventually_eq(30, "db".to_owned(), || answer(&h1, "app", "db 80"));
+    assert_clean(lab, &[&m1, &m2]);
+}
+
+#[lab::test(full, busy)]
+fn a_restored_container_leaves_its_networks_one_by_one() {
+    let Some(lab) = lab(2) else { return };
+    let [h1, h2] = lab.hosts();
+    let [m1, m2] = mesh([&h1, &h2]);
+    m1.ok(r#"echo '{"live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker"#);
+    for network in ["second", "third"] {
+        m1.ok(&format!("pontoon network create {network}"));
+    }
+    h2.ok(&server("db", "--network net"));
+    h2.ok(&server("other", "--network second"));
+    h1.ok(&server(
+        "app",
+        "--network net --network second -l pontoon.allow.from=any",
+    ));
+    let connect =
+        "docker network connect third app --driver-opt com.docker.network.endpoint.ifname";
+    assert!(h1.sh(&format!("{connect}=db")).stderr.contains("like db0"));
+    h1.ok(&format!(
+        "{connect}=db0 && docker exec app ip link show db0"
+    ));
+    h1.ok("docker run --rm --network second busybox ip route | grep '224.0.0.0/4 dev mesh0'");
+    let dockerd = m1.ok("systemctl restart docker && systemctl show -P MainPID docker");
+    for _ in 0..2 {
+        h1.ok("docker network disconnect second app");
+
+        assert_eq!(answer(&h1, "app", "db 80"), "db");
+        h1.ok("docker network connect second app");
+        eventually_eq(30, "app".to_owned(), || answer(&h2, "other", "app 80"));
+    }
+
+    // Docker does not use the number of a lost interface again, and the policy has to follow.
+    h1.ok(&format!(
+        "nsenter --net={} sh -c 'ip link delete mesh0; ip link delete mesh1'",
+        netns(&m1, "app")
+    ));
+    assert!(
+        m1.sh("pontoon doctor")
+            .stdout
+            .contains("app has lost its interface on network net")
+    );
+    h1.ok("for name in net second; do docker network disconnect $name app; done; docker network connect net app");
+    eventually_eq(30, "app".to_owned(), || answer(&h2, "db", "app 80"));
+    h1.ok("docker exec app ip route | grep '224.0.0.0/4 dev db0'");
+    h1.ok("docker rm -f app && ! ip link | grep vethm");
+    assert_eq!(m1.ok("systemctl show -P MainPID docker"), dockerd);
     assert_clean(lab, &[&m1, &m2]);
 }
 
