@@ -30,6 +30,34 @@ fn check_interface_name(name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Docker would take the next number. Until we notice, the guard would trust the other interface.
+async fn check_name_is_free(endpoint: &Endpoint, netns: PathBuf) -> Result<()> {
+    let Some(name) = endpoint
+        .settings
+        .driver_opts
+        .as_ref()
+        .and_then(|options| options.get(IFNAME))
+    else {
+        return Ok(());
+    };
+    let list = move || {
+        netstate::run_in_netns(&netns, netstate::host_interfaces).map_err(std::io::Error::other)?
+    };
+    let listed = tokio::task::spawn_blocking(list)
+        .await
+        .map_err(Error::system)?;
+    if listed
+        .map_err(Error::system)?
+        .iter()
+        .any(|interface| interface.name == *name)
+    {
+        return Err(Error::conflict(format!(
+            "the container has an interface {name} already"
+        )));
+    }
+    Ok(())
+}
+
 /// Without a gateway in the answer, Docker also connects the container to `docker_gwbridge`.
 fn join_answer(handover: Handover) -> Joined {
     let routes = handover.routes.iter().map(|route| StaticRoute {
@@ -117,6 +145,7 @@ impl Driver {
             // Docker has removed it while this service was stopped.
             self.delete_endpoint(&other.id).await?;
         }
+        check_name_is_free(&endpoint, netns.clone()).await?;
         self.endpoints.put(endpoint.clone())?;
         let joined = self.connect(&endpoint, netns).await;
         if joined.is_err() {

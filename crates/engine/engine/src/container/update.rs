@@ -102,8 +102,10 @@ impl Engine {
                     error.context(format!("Cannot update container {}", container.id))
                 })?;
             if host.resources.cpu_quota < 0
+                && host.resources.nano_cpus == 0
                 && self.inner.runtimes.was_created_by_crun(&container.id)
-                && cgroup::is_managed(cgroup::parent(&host, &self.inner.config.cgroup_parent))
+                && cgroup::path(&host, &self.inner.config.cgroup_parent, &container.id)
+                    .ends_with(".scope")
             {
                 systemd::remove_cpu_quota(&container.id)
                     .await

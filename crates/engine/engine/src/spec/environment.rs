@@ -19,7 +19,7 @@ pub(crate) fn environment(record: &Record, hostname: &str, links: &[String]) -> 
     env
 }
 
-/// Applies more variables: `KEY=value` sets one, `KEY` alone removes it.
+/// Applies more variables: `KEY=value` sets one, `KEY` alone removes it, and so does `HOME=`.
 pub(crate) fn merge_env(env: &mut Vec<String>, more: &[String]) {
     // By key: an image may have very many variables. The number keeps their order.
     let mut merged = BTreeMap::new();

@@ -67,6 +67,12 @@ fn a_restored_container_leaves_its_networks_one_by_one() {
     let connect =
         "docker network connect third app --driver-opt com.docker.network.endpoint.ifname";
     assert!(h1.sh(&format!("{connect}=db")).stderr.contains("like db0"));
+    h1.ok("docker network create local && docker network connect local app --driver-opt com.docker.network.endpoint.ifname=lan0");
+    assert!(
+        h1.sh(&format!("{connect}=lan0"))
+            .stderr
+            .contains("lan0 already")
+    );
     h1.ok(&format!(
         "{connect}=db0 && docker exec app ip link show db0"
     ));
