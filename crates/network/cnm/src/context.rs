@@ -30,6 +30,15 @@ use crate::userland_proxy::RelayedPort;
 #[derive(Clone)]
 pub struct Controller(pub(crate) Arc<Context>);
 
+/// The progress of putting the host on its networks.
+#[derive(Default)]
+pub(crate) struct Exposing {
+    /// The links that systemd-resolved was told of, by index.
+    pub told: BTreeSet<u32>,
+    /// When the host was first refused its former address, by the network's id.
+    pub refused: BTreeMap<String, tokio::time::Instant>,
+}
+
 pub(crate) struct Context {
     pub config: Config,
     pub kernel: Arc<dyn KernelNetwork>,
@@ -51,8 +60,8 @@ pub(crate) struct Context {
     pub network_locks: NetworkLocks,
     /// Held while this host creates `docker_gwbridge`.
     pub creating_gateway_bridge: tokio::sync::Mutex<()>,
-    /// Held while the host joins or leaves networks. It has the links that systemd-resolved was told of, by index.
-    pub exposing: tokio::sync::Mutex<BTreeSet<u32>>,
+    /// Held while the host joins or leaves networks.
+    pub exposing: tokio::sync::Mutex<Exposing>,
     /// Held from the check of a new network against the others until it is one of them.
     pub installing: tokio::sync::Mutex<()>,
     /// Networks for which the kernel has refused rows, with the destinations of refused peers.

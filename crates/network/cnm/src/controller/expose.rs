@@ -1,6 +1,5 @@
 //! Gives the host itself an address on shared networks: `pontoon network expose`.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -8,9 +7,11 @@ use engine_types::network::EndpointSettings;
 use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::Controller;
 use super::connect::ConnectRequest;
+use crate::context::Exposing;
 use crate::endpoint_settings::with_addresses;
 use crate::host_name::host_name;
 use crate::model::{Endpoint, FORWARD, HOST_SANDBOX, INBOUND, Role, SandboxSpec};
@@ -18,6 +19,8 @@ use crate::systemd_resolved;
 
 const FILE: &str = "exposed.json";
 const RETRY: Duration = Duration::from_secs(3);
+/// How long the host asks for its former address. After a boot, the managers may still hold it for the host's former attachment.
+const INSIST_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -68,7 +71,7 @@ impl Controller {
 
     /// Puts the host on a network, or changes how it is there.
     pub async fn expose(&self, mut wanted: Exposure) -> Result<Exposure> {
-        let mut told = self.0.exposing.lock().await;
+        let mut progress = self.0.exposing.lock().await;
         let mut all = self.exposures()?;
         wanted.is_fixed = !wanted.addresses.is_empty();
         wanted.network_id.clone_from(&wanted.network);
@@ -102,13 +105,13 @@ impl Controller {
             result = self.save_exposures(all);
         }
         // After a failure, this brings the former state back.
-        self.settle_host(&mut told).await;
+        self.settle_host(&mut progress).await;
         result.map(|()| wanted)
     }
 
     /// Takes the host off a network.
     pub async fn hide(&self, network: &str) -> Result<()> {
-        let mut told = self.0.exposing.lock().await;
+        let mut progress = self.0.exposing.lock().await;
         let mut all = self.exposures()?;
         if all
             .extract_if(.., |exposure| exposure.is_on(network))
@@ -120,7 +123,7 @@ impl Controller {
             )));
         }
         self.save_exposures(all)?;
-        self.settle_host(&mut told).await;
+        self.settle_host(&mut progress).await;
         Ok(())
     }
 
@@ -146,12 +149,12 @@ impl Controller {
         }
     }
 
-    async fn settle_host(&self, told: &mut BTreeSet<u32>) {
-        let error = self.apply_exposures(told).await.err();
+    async fn settle_host(&self, progress: &mut Exposing) {
+        let error = self.apply_exposures(progress).await.err();
         self.set_waiting("pontoon network expose", error.map(|error| error.message));
     }
 
-    async fn apply_exposures(&self, told: &mut BTreeSet<u32>) -> Result<()> {
+    async fn apply_exposures(&self, progress: &mut Exposing) -> Result<()> {
         let stored = self.exposures()?;
         for endpoint in self.endpoints(HOST_SANDBOX).into_values() {
             if stored
@@ -172,7 +175,7 @@ impl Controller {
         let mut result = Ok(());
         let mut all = stored.clone();
         for exposure in &mut all {
-            let applied = self.apply_exposure(exposure, told).await;
+            let applied = self.apply_exposure(exposure, progress).await;
             result = result.and(applied.map_err(|error| error.context(&exposure.network)));
         }
         if all != stored {
@@ -181,11 +184,7 @@ impl Controller {
         result
     }
 
-    async fn apply_exposure(
-        &self,
-        exposure: &mut Exposure,
-        told: &mut BTreeSet<u32>,
-    ) -> Result<()> {
+    async fn apply_exposure(&self, exposure: &mut Exposure, progress: &mut Exposing) -> Result<()> {
         if self.host_endpoint(&exposure.network_id).is_none()
             && let Err(error) = self.connect_host(exposure).await
         {
@@ -197,6 +196,13 @@ impl Controller {
             if exposure.is_fixed || error.kind == ErrorKind::Unavailable {
                 return Err(error);
             }
+            let refused = progress
+                .refused
+                .entry(exposure.network_id.clone())
+                .or_insert_with(Instant::now);
+            if refused.elapsed() < INSIST_FOR {
+                return Err(error);
+            }
             // A container may have got the address while the host was off.
             let mut any = Exposure {
                 addresses: Vec::new(),
@@ -205,8 +211,9 @@ impl Controller {
             self.connect_host(&mut any).await?;
             *exposure = any;
         }
+        progress.refused.remove(&exposure.network_id);
         match self.host_endpoint(&exposure.network_id) {
-            Some(endpoint) => systemd_resolved::route(&endpoint.ifname, told).await,
+            Some(endpoint) => systemd_resolved::route(&endpoint.ifname, &mut progress.told).await,
             None => Ok(()),
         }
     }
