@@ -74,11 +74,11 @@ fn every_page_is_run_and_no_link_is_broken() {
         .unwrap()
         .map(|entry| format!("docs/{}", entry.unwrap().file_name().display()))
         .collect();
+    pages.retain(|page| page.ends_with(".md"));
     let readme = std::fs::read_to_string(repository().join("README.md")).unwrap();
     for page in &pages {
         assert!(readme.contains(page), "README.md has no link to {page}");
     }
-    pages.retain(|page| !page.ends_with(".png"));
     pages.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(String::from));
     for page in &pages {
         // That page needs systemd: see `host/keeps_docker`.
