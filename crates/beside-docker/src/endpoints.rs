@@ -30,7 +30,8 @@ fn check_interface_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Docker would take the next number. Until we notice, the guard would trust the other interface.
+/// Refuses a name that the container has already. Docker would give our interface the next number,
+/// and the guard would trust the other interface until the name is corrected.
 async fn check_name_is_free(endpoint: &Endpoint, netns: PathBuf) -> Result<()> {
     let Some(name) = endpoint
         .settings
