@@ -116,7 +116,7 @@ impl AppliedFilters {
         let address = like_peer.or(known.addresses.first()).map(IpAddr::to_string);
         let own = Party {
             address: address.unwrap_or_default(),
-            ..party(&known.identity)
+            ..party(&known.identity())
         };
         let member = seen.member.and_then(|id| self.known(id));
         let peer = Party {
@@ -127,7 +127,7 @@ impl AppliedFilters {
             },
             is_outside: known.network.border().is_outside(seen.peer.into()),
             ..member
-                .map(|member| party(&member.identity))
+                .map(|member| party(&member.identity()))
                 .unwrap_or_default()
         };
         let reason = match seen.fault {

@@ -107,8 +107,8 @@ impl Members {
         }
         let stamp = on.stamp(state, endpoint);
         let proof = stamp.map_or(Proof::Mac(endpoint.mac), Proof::Stamp);
-        let mut known = on.known(Arc::new(state.identity(sandbox)), endpoint.ips(), proof);
-        known.published = translated_ports(sandbox, endpoint);
+        let mut known = on.known(state.identity(sandbox).into(), endpoint.ips(), proof);
+        known.published = translated_ports(sandbox, endpoint).into();
         self.local.insert(container.to_owned(), endpoint.clone());
         self.remote.remove(endpoint.id.as_str());
         self.replace(id, Some(known));
@@ -150,16 +150,20 @@ impl Members {
             return None;
         }
         // A task on one of Docker's nodes withdraws its names before it stops, and keeps its rights.
-        let identity = state
-            .remote_identity(&on.network.id, endpoint)
-            .or_else(|| Some(self.known.get(&id)?.identity.clone()))
-            .unwrap_or_default();
-        let proof = if identity.stamps {
+        let description = state
+            .remote_description(&on.network.id, endpoint)
+            .or_else(|| Some(self.known.get(&id)?.description.clone()))
+            .unwrap_or_else(|| Identity::default().into());
+        let proof = if description.identity().stamps {
             Proof::Stamp(stamp(endpoint))
         } else {
             Proof::None
         };
-        Some(on.known(identity, peer.destinations.iter().map(IpNet::addr), proof))
+        Some(on.known(
+            description,
+            peer.destinations.iter().map(IpNet::addr),
+            proof,
+        ))
     }
 
     /// Rules for outgoing connections also apply to packets that keep a service's address until
@@ -180,7 +184,7 @@ impl Members {
         let others = others.flat_map(|known| known.addresses.iter().copied());
         // No frame has this sender: packets from the address have no rights.
         let proof = Proof::Mac(Mac([0xff; 6]));
-        let mut known = on.known(Arc::new(identity), others.chain([address]), proof);
+        let mut known = on.known(identity.into(), others.chain([address]), proof);
         known.group = id;
         self.service_addresses.insert(address, id);
         self.replace_service(state, Some(on), id, known);
@@ -230,7 +234,7 @@ impl Members {
         });
         let local = self.local_tasks.range((address, 0)..=(address, u64::MAX));
         let local = local.filter_map(|((_, id), _)| self.known.get(id));
-        let local = local.map(|task| (task.identity.clone(), task.addresses.clone()));
+        let local = local.map(|task| (task.identity(), task.addresses.clone()));
         remote.chain(local).collect()
     }
 
@@ -258,12 +262,12 @@ impl Members {
         {
             self.changed_addresses.extend(&known.addresses);
             let entry = self.groups.entry(known.group);
-            let (_, count) = entry.or_insert_with(|| (known.identity.clone(), 0));
+            let (_, count) = entry.or_insert_with(|| (known.identity(), 0));
             *count += 1;
             if *count == 1 {
                 self.changed_groups.insert(known.group);
                 self.service_groups
-                    .insert((service_id(&known.identity), known.group));
+                    .insert((service_id(&known.identity()), known.group));
             }
         }
         if let Some(former) = &former
@@ -274,7 +278,7 @@ impl Members {
             if *count == 0 {
                 self.groups.remove(&former.group);
                 self.service_groups
-                    .remove(&(service_id(&former.identity), former.group));
+                    .remove(&(service_id(&former.identity()), former.group));
                 self.changed_groups.insert(former.group);
             }
         }

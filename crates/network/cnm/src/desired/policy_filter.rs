@@ -11,7 +11,7 @@ use policy::{Group, Rules, group, id};
 
 use super::ingress::direct_ports;
 use crate::model::{Endpoint, Filtering, Network, Sandbox};
-use crate::state::{State, policy_of};
+use crate::state::{Description, State, policy_of};
 
 const PROTOCOLS: [(&str, u8); 3] = [("tcp", 6), ("udp", 17), ("sctp", 132)];
 const ICMP: u8 = 1;
@@ -19,17 +19,21 @@ const ICMP: u8 = 1;
 /// An endpoint on any host, or a service's address.
 #[derive(Clone)]
 pub(crate) struct Known {
-    pub identity: Arc<Identity>,
+    pub description: Description,
     pub network: Arc<Network>,
     pub addresses: Vec<IpAddr>,
     /// The routing mesh's packets still have the published port, and rules are about the one that
     /// the task listens on.
-    pub published: Vec<ServicePort>,
+    pub published: Box<[ServicePort]>,
     pub(super) group: u64,
     pub(super) proof: Proof,
 }
 
 impl Known {
+    pub fn identity(&self) -> Arc<Identity> {
+        self.description.identity()
+    }
+
     /// The port that a packet to this one ends at.
     pub fn target(&self, protocol: u8, port: u16) -> u16 {
         let mut published = self.published.iter();
@@ -139,16 +143,16 @@ impl FilteredNetwork {
 
     pub fn known(
         &self,
-        identity: Arc<Identity>,
+        description: Description,
         addresses: impl Iterator<Item = IpAddr>,
         proof: Proof,
     ) -> Known {
         Known {
-            group: group(&identity),
-            identity,
+            group: group(&description.identity()),
+            description,
             network: self.network.clone(),
             addresses: addresses.collect(),
-            published: Vec::new(),
+            published: Box::default(),
             proof,
         }
     }

@@ -31,7 +31,7 @@ pub(crate) use names::dns_names;
 #[cfg(test)]
 pub(crate) use networks::NetworkEntry;
 pub(crate) use networks::{FilterChanges, Networks};
-pub(crate) use policies::{outside_policy, party, policy_of};
+pub(crate) use policies::{Description, outside_policy, party, policy_of};
 pub(crate) use pools::choose_gateways;
 pub(crate) use service_tracker::{DesiredRows, OutOfDate, ServiceChanges, ServiceKey};
 pub(crate) use services::LocalTasks;

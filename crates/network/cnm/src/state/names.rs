@@ -1,6 +1,6 @@
 //! Names of endpoints: what resolvers answer, and what other hosts are told.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -89,8 +89,8 @@ impl State {
                 .flat_map(|remote| remote.names().keys().cloned());
             local
                 .endpoints
-                .keys()
-                .map(|id| Arc::from(*id))
+                .iter()
+                .map(|(_, endpoint)| Arc::from(&*endpoint.id))
                 .chain(remote)
                 .collect()
         });
@@ -121,8 +121,14 @@ impl State {
                 );
             }
         }
+        let changed_here: BTreeMap<_, _> = local
+            .endpoints
+            .iter()
+            .filter(|(_, endpoint)| endpoints.contains(&*endpoint.id))
+            .map(|(sandbox, endpoint)| (&*endpoint.id, (sandbox, endpoint)))
+            .collect();
         let named = |id: &str| {
-            let record = match local.endpoints.get(id) {
+            let record = match changed_here.get(id) {
                 Some((sandbox, endpoint)) => {
                     let mut record = self.name_record(sandbox, endpoint)?;
                     if sandbox.spec.role.is_borrowed() {

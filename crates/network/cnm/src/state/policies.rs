@@ -1,11 +1,12 @@
 //! The policies of endpoints, and the identities that their rules are about.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use engine_types::traffic::Party;
 use engine_types::{Error, Result};
 use netstate::Ns;
-use peers::{Identity, Protection};
+use peers::{Identity, NameRecord, Protection};
 use policy::{Labels, Policy, has_policy};
 
 use super::State;
@@ -13,6 +14,40 @@ use crate::model::{Filtering, Network, Sandbox};
 
 /// Longer rules are not announced, so that an identity fits into a packet of gossip.
 const MAX_ANNOUNCED_RULES: usize = 400;
+
+/// The source of an endpoint's identity.
+#[derive(Clone)]
+pub(crate) enum Description {
+    Identity(Arc<Identity>),
+    /// Docker's nodes announce only names, and so do the tasks of a large network without policies.
+    Names {
+        record: Arc<NameRecord>,
+        vtep: IpAddr,
+    },
+}
+
+impl Description {
+    pub fn identity(&self) -> Arc<Identity> {
+        match self {
+            Self::Identity(identity) => identity.clone(),
+            Self::Names { record, vtep } => Arc::new(Identity {
+                container: record.name.clone(),
+                service: record.service.name.clone(),
+                stack: policy::stack_by_aliases(&record.service.name, &record.service.aliases)
+                    .into(),
+                is_task: !record.service.name.is_empty(),
+                node: vtep.to_string(),
+                ..Identity::default()
+            }),
+        }
+    }
+}
+
+impl From<Identity> for Description {
+    fn from(identity: Identity) -> Self {
+        Self::Identity(Arc::new(identity))
+    }
+}
 
 /// A manager that runs Docker accepts any label and option. Those that cannot be read allow nothing.
 fn own_policy(sandbox: &Sandbox) -> Policy {
@@ -132,20 +167,19 @@ impl State {
             .then(|| Box::new(identity))
     }
 
-    /// The identity of an endpoint on another host. Of Docker's nodes, only the names tell something.
+    /// The identity of an endpoint on another host.
     pub fn remote_identity(&self, network: &str, endpoint: &str) -> Option<Arc<Identity>> {
+        Some(self.remote_description(network, endpoint)?.identity())
+    }
+
+    pub fn remote_description(&self, network: &str, endpoint: &str) -> Option<Description> {
         let remote = self.remote.get(network)?;
-        remote.identities.get(endpoint).cloned().or_else(|| {
-            let record = remote.names().get(endpoint)?;
-            Some(Arc::new(Identity {
-                container: record.name.clone(),
-                service: record.service.name.clone(),
-                stack: policy::stack_by_aliases(&record.service.name, &record.service.aliases)
-                    .into(),
-                is_task: !record.service.name.is_empty(),
-                node: remote.peers.get(endpoint)?.vtep.to_string(),
-                ..Identity::default()
-            }))
+        if let Some(identity) = remote.identities.get(endpoint) {
+            return Some(Description::Identity(identity.clone()));
+        }
+        Some(Description::Names {
+            record: remote.names().get(endpoint)?.clone(),
+            vtep: remote.peers.get(endpoint)?.vtep,
         })
     }
 

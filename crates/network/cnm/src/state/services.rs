@@ -1,6 +1,7 @@
 //! Services on this host's networks: the tasks behind their addresses and published ports.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 
 use netstate::BalancePolicy;
@@ -12,14 +13,17 @@ use crate::model::{Endpoint, IngressPort, Sandbox, Service};
 
 /// This host's endpoints on a network, and those of services by key.
 pub(crate) struct LocalTasks<'a> {
-    pub endpoints: HashMap<&'a str, (&'a Sandbox, &'a Endpoint)>,
+    pub endpoints: Vec<(&'a Sandbox, &'a Endpoint)>,
+    /// Only services with tasks on other hosts need these.
+    ids: OnceCell<HashSet<&'a str>>,
     tasks: BTreeMap<ServiceKey, Vec<(&'a Sandbox, &'a Endpoint)>>,
 }
 
 impl LocalTasks<'_> {
     /// Whether the endpoint is on this host. What other hosts say about it is ignored.
     pub fn has(&self, endpoint: &str) -> bool {
-        self.endpoints.contains_key(endpoint)
+        let ids = || self.endpoints.iter().map(|(_, own)| &*own.id).collect();
+        self.ids.get_or_init(ids).contains(endpoint)
     }
 
     pub fn of(&self, key: &ServiceKey) -> &[(&Sandbox, &Endpoint)] {
@@ -29,16 +33,18 @@ impl LocalTasks<'_> {
 
 impl State {
     pub fn local_tasks(&self, network: &str) -> LocalTasks<'_> {
-        let local = Vec::from_iter(self.endpoints_on(network));
-        let mut endpoints = HashMap::with_capacity(local.len());
+        let endpoints = Vec::from_iter(self.endpoints_on(network));
         let mut tasks = BTreeMap::<ServiceKey, Vec<_>>::new();
-        for (sandbox, endpoint) in local {
-            endpoints.insert(endpoint.id.as_str(), (sandbox, endpoint));
+        for &(sandbox, endpoint) in &endpoints {
             for key in endpoint.service.iter().flat_map(ServiceKey::all) {
                 tasks.entry(key).or_default().push((sandbox, endpoint));
             }
         }
-        LocalTasks { endpoints, tasks }
+        LocalTasks {
+            endpoints,
+            ids: OnceCell::new(),
+            tasks,
+        }
     }
 
     /// Keys of all services that have a task on the network.

@@ -272,18 +272,19 @@ async fn flows_on_a_large_network_cost_what_changes() {
     assert!(!is_announced());
     check(&world).await;
 
-    // A member that is computed again gets a new copy of its identity.
+    // A member that is computed again gets a new list of addresses.
     let known = async || {
-        c.0.policies.lock_filters().await.networks["o"]
-            .filters
-            .known()
-            .clone()
+        let all = c.0.policies.lock_filters().await;
+        let members = all.networks["o"].filters.known().iter();
+        std::collections::BTreeMap::from_iter(
+            members.map(|(id, known)| (*id, known.addresses.as_ptr().addr())),
+        )
     };
     let before = known().await;
     c.set_peer("o", "e7", Some(peer(1500, 3))).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let mut computed = known().await;
-    computed.retain(|id, now| !Arc::ptr_eq(&now.identity, &before[id].identity));
+    computed.retain(|id, now| *now != before[id]);
     assert_eq!(computed.len(), 2, "the peer and its service");
 
     c.0.policies.watching().period = None;

@@ -29,7 +29,7 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
     if host.bridge_netfilter {
         // The namespace has no firewall rules, so this would only cost time.
         let off = |tables| sysctl(&ns, format!("net/bridge/bridge-nf-call-{tables}"), "0");
-        rows.extend(["iptables", "ip6tables"].map(off));
+        rows.extend(["iptables", "ip6tables", "arptables"].map(off));
     }
     for segment in segments::all(network) {
         let bridge = segment.bridge();
