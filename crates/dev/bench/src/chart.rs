@@ -21,6 +21,8 @@ pub const BARS: &[(&str, &str)] = &[
     ("with crun: docker run -d --network none", "Start, no network, with crun"),
     ("installed: docker run -d on an overlay", "Start on an overlay, with runc"),
     ("with crun: docker run -d on an overlay", "Start on an overlay, with crun"),
+    ("installed: service of 20 replicas", "Service of 20 tasks, with runc"),
+    ("with crun: service of 20 replicas", "Service of 20 tasks, with crun"),
     ("installed: docker exec", "docker exec, with runc"),
     ("with crun: docker exec", "docker exec, with crun"),
 ];

@@ -41,6 +41,10 @@ pub fn add_crun(host: &Host) -> Result<()> {
             host.system_root().display()
         ),
     )?;
+    inside(
+        host,
+        r#"mkdir -p /etc/pontoon && echo '{"crun-under-systemd": true}' >/etc/pontoon/daemon.json && systemctl restart pontoon"#,
+    )?;
     ensure!(
         host.docker_ok("info -f {{.DefaultRuntime}}")? == "crun",
         "Pontoon has not chosen this crun"
@@ -62,6 +66,11 @@ fn boot(host: &Host) -> Result<()> {
         Ok(inside(host, has_booted).is_ok())
     })?;
     std::os::unix::fs::symlink(format!("{}/run/docker.sock", root(host)), host.socket())?;
+    // Each task of Docker's tries to pull its image, and would wait ten seconds for a name server.
+    inside(
+        host,
+        "rm -f /etc/resolv.conf && echo nameserver 127.0.0.1 >/etc/resolv.conf",
+    )?;
     inside(
         host,
         "apt-get update -qq && apt-get install -qqy dbus && systemctl start dbus && systemctl daemon-reexec",
