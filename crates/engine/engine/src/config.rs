@@ -22,6 +22,8 @@ pub struct Config {
     pub default_runtime: String,
     /// New containers get crun instead, if it works on this host.
     pub prefers_crun: bool,
+    /// That also holds in the scopes of systemd, where crun has another layout of cgroups than runc.
+    pub crun_under_systemd: bool,
     pub conmon: PathBuf,
     pub labels: Vec<String>,
     /// Folders with specifications of devices (CDI). The later ones take precedence.

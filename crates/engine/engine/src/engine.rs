@@ -126,7 +126,7 @@ impl Inner {
     pub async fn runtime_for(&self, host: &HostConfig) -> String {
         let in_scope = cgroup::is_managed(cgroup::parent(host, &self.config.cgroup_parent));
         // With crun, an exec inherits its OOM score from conmon, and conmon 2.1 resets that to 0.
-        let allows_crun = (!in_scope || systemd::has_bus())
+        let allows_crun = (!in_scope || (self.config.crun_under_systemd && systemd::has_bus()))
             && host.oom_score_adj == 0
             && !seccomp::is_custom(host, &self.config.defaults.seccomp);
         self.runtimes.for_new_container(allows_crun).await

@@ -100,6 +100,7 @@ pub struct Settings {
     pub default_runtime: String,
     /// The user has chosen no default runtime.
     pub prefers_crun: bool,
+    pub crun_under_systemd: bool,
     pub container_defaults: engine::Defaults,
     pub seccomp_profile: String,
     pub registries: registry::Settings,
@@ -234,6 +235,7 @@ impl Settings {
             runtimes,
             default_runtime,
             prefers_crun: options.non_empty("default-runtime").is_none(),
+            crun_under_systemd: options.bool("crun-under-systemd", false),
             container_defaults: containers::defaults(options, &mut problems)?,
             seccomp_profile: options
                 .non_empty("seccomp-profile")

@@ -41,11 +41,15 @@ fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
     // Under systemd, runc 1.1 ignores the rule for a device that the host lacks.
     machine
         .ok("mkdir -p /dev/char && mknod /dev/char/240:1 c 240 1 && mknod /dev/char/241:7 c 241 7");
-    // crun needs D-Bus.
+    machine.ok("apt-get update -qq && apt-get install -qqy dbus && systemctl start dbus && systemctl daemon-reexec");
     let rules = "--device-cgroup-rule 'c 240:1 r' --device-cgroup-rule 'c 241:7 rw'";
     run(&h1, "runc", rules);
-    machine.ok("apt-get update -qq && apt-get install -qqy dbus && systemctl start dbus && systemctl daemon-reexec");
+    // Monitoring tools expect the processes in the scope itself, so crun has to be asked for.
+    let pid = inspect(&h1, "runc", "{{.State.Pid}}");
+    machine.ok(&format!("grep '^0::.*[.]scope$' /proc/{pid}/cgroup"));
+    machine.ok(r#"mkdir -p /etc/pontoon && echo '{"crun-under-systemd": true}' >/etc/pontoon/daemon.json && systemctl restart pontoon"#);
     run(&h1, "crun", rules);
+    run(&h1, "third", "");
     let rights = |name: &str| {
         h1.ok(&format!("docker exec {name} grep -E '^(Cap|Seccomp:|NoNewPrivs|SigBlk)' /proc/1/status /proc/self/status"))
     };
@@ -68,11 +72,15 @@ fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
         assert_eq!(rights("crun"), rights("runc"));
     }
 
-    // All conmons share a scope, which ends with them and their daemon.
+    // The conmons of one daemon share a scope, which ends with them and that daemon.
     let scopes = || machine.ok("systemctl list-units --type scope | grep conmon | wc -l");
-    eventually_eq(20, "1".to_owned(), scopes);
-    h1.ok("docker rm -f runc crun");
+    eventually_eq(20, "2".to_owned(), scopes);
+    h1.ok("docker rm -f runc crun third");
     eventually_eq(20, "0".to_owned(), scopes);
+
+    // crun needs D-Bus.
+    machine.ok("systemctl stop dbus.socket dbus");
+    assert_eq!(h1.ok("docker info -f {{.DefaultRuntime}}"), "runc");
     let all = h1.ok(&format!(
         "docker run --rm --privileged busybox sh -c '{OPEN_DEVICES}' | wc -l"
     ));

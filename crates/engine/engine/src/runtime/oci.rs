@@ -242,6 +242,7 @@ async fn a_runtime_is_asked_again_when_its_program_is_replaced() {
         runtimes: [("runc".into(), program.display().to_string())].into(),
         default_runtime: "runc".into(),
         prefers_crun: false,
+        crun_under_systemd: false,
         conmon: PathBuf::new(),
         labels: Vec::new(),
         device_specs: Vec::new(),
