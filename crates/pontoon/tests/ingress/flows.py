@@ -130,6 +130,28 @@ def hold(path, protocols, *targets):
             print(f"new connections to {target} reach {reached}, not {tasks}")
 
 
+def from_used_ports(path, target):
+    """Holds connections from ports that all tasks have seen a moment ago."""
+    flows = []
+    for port in range(20000, 20040):
+        seen = set()
+        for _ in range(100):
+            flow = Flow("TCP", target, ("", port))
+            seen.add(flow.task)
+            if len(seen) == 2:
+                break
+            flow.socket.shutdown(socket.SHUT_WR)
+            flow.socket.recv(1)
+            flow.socket.close()
+        flows.append(flow)
+    tasks = wait_for(path)
+    lost = [flow for flow in flows if flow.task not in tasks]
+    assert lost
+    for flow in lost:
+        if not select.select([flow.socket], [], [], 2 * PATIENCE)[0]:
+            sys.exit(f"{flow.name} is not reset")
+
+
 def from_one_port(address, *targets):
     for kind in ["TCP", "connected UDP"]:
         flows = [Flow(kind, target, (address, 20000)) for target in targets]

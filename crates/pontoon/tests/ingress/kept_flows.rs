@@ -372,6 +372,38 @@ fn flows_from_one_port_stay_apart_and_return_the_way_they_came() {
 }
 
 #[lab::test(full)]
+fn a_lost_connection_is_reset_although_another_task_remembers_its_port() {
+    if skip_on_docker("Docker lets idle connections hang") {
+        return;
+    }
+    let mut lab = TestLab::swarm(&[3]);
+    let [h1, h2, _] = lab.hosts();
+    let client = lab.outside();
+    create_server(&h1, "--mode global --constraint node.role==worker");
+    let mut answers = BTreeSet::new();
+    wait_until(60, "both tasks answer", || {
+        let answer = client.sh(&format!("echo | busybox nc -w 2 {} 8080", h1.addr));
+        answers.extend(answer.stdout.lines().map(str::to_owned));
+        answers.len() == 2
+    });
+    let file = h1.dir().join("survivor");
+    let line = flows(&format!(
+        "from_used_ports {} {}:8080",
+        file.display(),
+        h1.addr
+    ));
+    let mut held = Background::start_for(180, &client, &line);
+    wait_until_ready(&mut held);
+    lab.network().partition(&["h3"]).unwrap();
+    h2.ok(&format!(
+        "docker ps -q >{0}.new && mv {0}.new {0}",
+        file.display()
+    ));
+    assert_eq!(faults_of(held), "");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
 fn a_service_without_tasks_refuses_connections() {
     if skip_on_docker("Docker forgets the address of such a service") {
         return;
