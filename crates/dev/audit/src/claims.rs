@@ -228,6 +228,8 @@ pub struct Network {
     pub ipam: Ipam,
     pub options: Labels,
     pub labels: Labels,
+    /// By id. A list of networks leaves them out.
+    pub containers: BTreeMap<String, serde_json::Value>,
 }
 
 impl Network {

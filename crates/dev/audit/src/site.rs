@@ -248,6 +248,15 @@ fn observe_beside_docker(host: &Host) -> Result<Option<Node>> {
         return Ok(None);
     }
     let mut node = Node::observe(host.with_socket(root.join("run/docker.sock")), &root)?;
+    // After a failed `network connect`, dockerd deletes the endpoint but leaves it in the container's record.
+    for listed in &node.networks {
+        let network: Network = get(&node.host, &format!("/networks/{}", listed.id))?;
+        for container in &mut node.containers {
+            if container.runs() && !network.containers.contains_key(&container.id) {
+                container.network_settings.networks.remove(&network.name);
+            }
+        }
+    }
     node.host = host.with_socket(root.join("run/pontoon.sock"));
     node.drift = Some(get(&node.host, "/pontoon/drift")?);
     node.beside_docker = Some(root);

@@ -140,6 +140,12 @@ pub(super) async fn call(server: &Server, method: &str, body: &[u8]) -> Answer {
 }
 
 pub fn read<T: DeserializeOwned>(body: &[u8]) -> std::result::Result<T, String> {
+    if body.is_empty() {
+        // dockerd repeats an interrupted call without its body.
+        return Err(
+            "the request is empty, as after a restart of this driver: repeat the command".into(),
+        );
+    }
     wire::parse_object(body).map_err(|e| format!("invalid request: {e}"))
 }
 
