@@ -156,6 +156,9 @@ impl Controller {
 
     async fn apply_exposures(&self, progress: &mut Exposing) -> Result<()> {
         let stored = self.exposures()?;
+        progress
+            .refused
+            .retain(|network, _| stored.iter().any(|wanted| wanted.is_on(network)));
         for endpoint in self.endpoints(HOST_SANDBOX).into_values() {
             if stored
                 .iter()
@@ -185,6 +188,8 @@ impl Controller {
     }
 
     async fn apply_exposure(&self, exposure: &mut Exposure, progress: &mut Exposing) -> Result<()> {
+        // Only refusals in a row count.
+        let first_refusal = progress.refused.remove(&exposure.network_id);
         if self.host_endpoint(&exposure.network_id).is_none()
             && let Err(error) = self.connect_host(exposure).await
         {
@@ -196,11 +201,9 @@ impl Controller {
             if exposure.is_fixed || error.kind == ErrorKind::Unavailable {
                 return Err(error);
             }
-            let refused = progress
-                .refused
-                .entry(exposure.network_id.clone())
-                .or_insert_with(Instant::now);
-            if refused.elapsed() < INSIST_FOR {
+            let since = first_refusal.unwrap_or_else(Instant::now);
+            if since.elapsed() < INSIST_FOR {
+                progress.refused.insert(exposure.network_id.clone(), since);
                 return Err(error);
             }
             // A container may have got the address while the host was off.
@@ -211,7 +214,6 @@ impl Controller {
             self.connect_host(&mut any).await?;
             *exposure = any;
         }
-        progress.refused.remove(&exposure.network_id);
         match self.host_endpoint(&exposure.network_id) {
             Some(endpoint) => systemd_resolved::route(&endpoint.ifname, &mut progress.told).await,
             None => Ok(()),
