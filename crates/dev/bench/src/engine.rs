@@ -18,7 +18,7 @@ pub enum Engine {
     OverMesh,
     /// Pontoon as `pontoon install` leaves it, under systemd.
     Installed,
-    /// The same on a host that has a current crun.
+    /// The same with a current crun and `crun-under-systemd`.
     InstalledWithCrun,
     InstalledDocker,
     Docker,

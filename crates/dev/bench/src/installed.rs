@@ -32,7 +32,7 @@ pub fn pontoon(host: &Host, binary: &Path) -> Result<()> {
     inside(host, "/pontoon install")
 }
 
-/// Adds the crun that is on the `PATH`. Its libraries have to keep their path.
+/// Adds the crun that is on the `PATH`, and has Pontoon use it. Its libraries have to keep their path.
 pub fn add_crun(host: &Host) -> Result<()> {
     shell(
         host,

@@ -22,7 +22,7 @@ pub struct Config {
     pub default_runtime: String,
     /// New containers get crun instead, if it works on this host.
     pub prefers_crun: bool,
-    /// That also holds in the scopes of systemd, where crun has another layout of cgroups than runc.
+    /// `prefers_crun` also applies in the scopes of systemd, where crun has another layout of cgroups than runc.
     pub crun_under_systemd: bool,
     pub conmon: PathBuf,
     pub labels: Vec<String>,

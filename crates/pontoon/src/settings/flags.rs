@@ -108,7 +108,7 @@ pub static FLAGS: &[Flag] = &[
     supported("default-gateway-v6", Value, "Default IPv6 gateway of containers on the default bridge"),
     supported("default-ipc-mode", Value, "Default IPC mode of containers: private or shareable [default: private]"),
     supported("default-network-opt", List, "Default option for new networks of a driver: driver=key=value").key("default-network-opts"),
-    supported("default-runtime", Value, "OCI runtime of new containers [default: runc; without systemd, a current crun]"),
+    supported("default-runtime", Value, "OCI runtime of new containers [default: runc; outside systemd's scopes, a current crun]"),
     supported("default-shm-size", Value, "Default size of /dev/shm in containers [default: 64m]"),
     supported("default-stop-timeout", Value, "Seconds that containers get to stop before they are killed [default: 10]"),
     supported("default-ulimit", List, "Default ulimit of containers: name=soft[:hard]").key("default-ulimits"),

@@ -72,20 +72,17 @@ fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
         assert_eq!(rights("crun"), rights("runc"));
     }
 
-    // The conmons of one daemon share a scope, which ends with them and that daemon.
+    // Two daemons have started the three containers. The conmons of each share a scope, which ends with them and that daemon.
     let scopes = || machine.ok("systemctl list-units --type scope | grep conmon | wc -l");
     eventually_eq(20, "2".to_owned(), scopes);
     h1.ok("docker rm -f runc crun third");
     eventually_eq(20, "0".to_owned(), scopes);
-
-    // crun needs D-Bus.
-    machine.ok("systemctl stop dbus.socket dbus");
-    assert_eq!(h1.ok("docker info -f {{.DefaultRuntime}}"), "runc");
     let all = h1.ok(&format!(
         "docker run --rm --privileged busybox sh -c '{OPEN_DEVICES}' | wc -l"
     ));
     assert_eq!(all, "12");
     h1.ok("docker run --rm busybox grep 'SigIgn:.0000000000' /proc/1/status");
+    // crun needs D-Bus.
     machine.ok("systemctl stop dbus.socket dbus");
     assert_eq!(h1.ok("docker info -f {{.DefaultRuntime}}"), "runc");
     lab.assert_clean();

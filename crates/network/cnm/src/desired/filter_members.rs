@@ -12,7 +12,7 @@ use policy::{Group, Task, id};
 use super::Rows;
 use super::policy_filter::{FilteredNetwork, Known, stamp, translated_ports};
 use crate::model::{Endpoint, Filtering, Sandbox};
-use crate::state::{FilterChanges, ServiceKey, State};
+use crate::state::{Description, FilterChanges, ServiceKey, State};
 
 /// Each `set_` method computes one member again, or removes it if it gets no network.
 #[derive(Default)]
@@ -154,7 +154,7 @@ impl Members {
             .remote_description(&on.network.id, endpoint)
             .or_else(|| Some(self.known.get(&id)?.description.clone()))
             .unwrap_or_else(|| Identity::default().into());
-        let proof = if description.identity().stamps {
+        let proof = if matches!(&description, Description::Identity(identity) if identity.stamps) {
             Proof::Stamp(stamp(endpoint))
         } else {
             Proof::None
