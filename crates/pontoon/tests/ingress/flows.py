@@ -143,6 +143,7 @@ def from_used_ports(path, target):
             flow.socket.shutdown(socket.SHUT_WR)
             flow.socket.recv(1)
             flow.socket.close()
+        assert len(seen) == 2
         flows.append(flow)
     tasks = wait_for(path)
     lost = [flow for flow in flows if flow.task not in tasks]

@@ -20,7 +20,7 @@ use cnm::model::IngressPort;
 use netstate::nft::{Distribution, Field, Statement, Type, Value};
 use netstate::{Row, assign_slots};
 
-use crate::nftables::{IpTable, RETURN, goto, port_key};
+use crate::nftables::{IpTable, goto, port_key};
 
 /// The maps of ports and of their tasks. Port ranges have maps of their own.
 const SINGLE: (&str, &str) = ("ports", "tasks");
@@ -127,11 +127,4 @@ pub fn chain_rows(table: &IpTable, sticky: bool, slots: u32) -> (String, Vec<Row
 
 fn balancer(sticky: bool, slots: u32) -> Value {
     Value::Mark(if sticky { STICKY | slots } else { slots })
-}
-
-/// A NAT rule that gives no task to a TCP connection which conntrack has not seen begin, so that the sandbox resets it.
-/// A task that remembers an earlier connection from the same port would drop its packets as invalid.
-pub fn skip_lost_connections() -> Vec<Statement> {
-    const ACK: u8 = 16;
-    vec![Statement::AnyTcpFlag(ACK), RETURN]
 }

@@ -42,8 +42,7 @@ pub fn sandbox_rows(table: &IpTable) -> Vec<Row> {
         [vec![Statement::MatchMark { value, mask }], find_chain].concat()
     };
     let with_header = |header| lead(Some(header), vec![find_chain_in(from_relay(header))]);
-    let mut rules = vec![balancing::skip_lost_connections()];
-    rules.extend(ProxyHeader::ALL.map(with_header));
+    let mut rules = Vec::from(ProxyHeader::ALL.map(with_header));
     let [_, single, range] = balancing::find_chain();
     rules.extend([single, range].map(|find_chain| lead(None, find_chain)));
     // Where no task is left, the sandbox refuses the connection. But the relay's own ports would

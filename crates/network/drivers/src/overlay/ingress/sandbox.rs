@@ -68,9 +68,7 @@ fn family_rows(
     let choose_task = [remote, single, range, vec![proxy_protocol::find_chain()]]
         .map(|find_chain| [vec![from_outside.clone()], find_chain].concat());
     let incoming = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT);
-    let mut rules = vec![balancing::skip_lost_connections()];
-    rules.extend(choose_task);
-    rows.extend(table.base_chain("in", incoming, rules));
+    rows.extend(table.base_chain("in", incoming, choose_task.into()));
     rows.extend(proxy_protocol::sandbox_rows(&table));
 
     // Lowers the TCP segment size to what fits into the tunnel: the client's own network carries larger packets.
