@@ -202,8 +202,8 @@ impl Controller {
                 return Err(error);
             }
             let since = first_refusal.unwrap_or_else(Instant::now);
+            progress.refused.insert(exposure.network_id.clone(), since);
             if since.elapsed() < INSIST_FOR {
-                progress.refused.insert(exposure.network_id.clone(), since);
                 return Err(error);
             }
             // A container may have got the address while the host was off.
