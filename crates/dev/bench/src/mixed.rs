@@ -79,17 +79,16 @@ pub fn row(world: &World) -> Result<f64> {
     let id = network["Id"].as_str().context("the network has no id")?;
     let watch = Watch::start(world, id)?;
     let body = json!({"Container": "bench"});
+    let began = Instant::now();
     api::post(
         &world.h1.socket(),
         &format!("/v1.41/networks/{NETWORK}/connect"),
         &body,
     )?;
-    let connected = Instant::now();
     let address = world.address(&world.h1, "bench")?;
     let seen = watch.until(&address)?;
     world.h1.docker_ok("rm -f bench")?;
-    // The entry may exist before the command returns.
-    Ok(seen.saturating_duration_since(connected).as_secs_f64() * 1000.0)
+    Ok(seen.duration_since(began).as_secs_f64() * 1000.0)
 }
 
 /// Runs `ip monitor neigh` in the network's namespace, which both engines keep below the daemon's run-time directory.
