@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::common::binary;
+use crate::common::{Shell as _, binary};
 use lab::Host;
 
 /// Where a host keeps what users find at the default places: the data of dockerd and of `pontoon daemon`.
@@ -32,6 +32,20 @@ pub fn install_compose(host: &Host) {
     let plugins = host.dir().join("cli/cli-plugins");
     std::fs::create_dir_all(&plugins).unwrap();
     std::os::unix::fs::symlink(compose, plugins.join("docker-compose")).unwrap();
+}
+
+/// Returns the reason why [`import_site_images`] cannot work on this machine, if there is one.
+pub fn missing_site_program() -> Option<String> {
+    lab::missing_client("cli", "traefik").or_else(|| lab::missing_client("site", "postgres"))
+}
+
+/// Makes images of Traefik, Python and PostgreSQL from the programs that `scripts/setup full` has installed.
+pub fn import_site_images(host: &Host) {
+    let root = env!("CARGO_MANIFEST_DIR");
+    host.ok(&format!(
+        "{root}/tests/swarm/docs/site-images.sh {root}/../../target/clients {}/site-image",
+        host.dir().display()
+    ));
 }
 
 /// Writes `pontoon`, with the host's own directories as defaults, and `nc`.

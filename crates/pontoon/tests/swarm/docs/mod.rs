@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use self::machine::{
-    install_compose, start_unit, systemctl, with_default_paths, with_own_paths, write_programs,
+    import_site_images, install_compose, missing_site_program, start_unit, systemctl,
+    with_default_paths, with_own_paths, write_programs,
 };
 use crate::common::background::Background;
 use crate::common::container::import_servers;
@@ -54,6 +55,7 @@ pages! {
     policies(full, busy): "docs/policies.md";
     remote(full): "docs/remote.md";
     services(full): "docs/services.md";
+    site(full, busy): "docs/site.md";
     swarm(full): "docs/swarm.md";
     swarm_security(full): "docs/swarm-security.md";
     tutorial(quick): "docs/tutorial.md";
@@ -75,9 +77,13 @@ fn every_page_is_run_and_no_link_is_broken() {
         .map(|entry| format!("docs/{}", entry.unwrap().file_name().display()))
         .collect();
     pages.retain(|page| page.ends_with(".md"));
-    let readme = std::fs::read_to_string(repository().join("README.md")).unwrap();
+    let index = std::fs::read_to_string(repository().join("docs/README.md")).unwrap();
     for page in &pages {
-        assert!(readme.contains(page), "README.md has no link to {page}");
+        let link = page.replace("docs/", "](");
+        assert!(
+            page == "docs/README.md" || index.contains(&link),
+            "docs/README.md has no link to {page}"
+        );
     }
     pages.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(String::from));
     for page in &pages {
@@ -144,6 +150,11 @@ fn run_pages(paths: &[&'static str]) {
     if is_docker() {
         return lab::skip("the pages are about Pontoon");
     }
+    if paths.contains(&"docs/site.md")
+        && let Some(reason) = missing_site_program()
+    {
+        return lab::skip(&reason);
+    }
     if !enter_mount_namespace() {
         return;
     }
@@ -204,6 +215,7 @@ impl Reader {
     /// * `homes`: h2 is behind a NAT that keeps ports, and h3 behind a symmetric one
     /// * `compose`: they have `docker compose`
     /// * `servers`: they have the images `nginx:alpine` and `redis:alpine`
+    /// * `site`: h1 has the images `traefik:v3.7`, `python:3.13-slim` and `postgres:17`
     /// * `docker`: they run Docker's own daemon
     /// * `stopped`: they run no daemon
     ///
@@ -259,6 +271,9 @@ impl Reader {
                 });
             }
         });
+        if is("site") {
+            import_site_images(&hosts[0]);
+        }
         write_programs(&lab.outside());
         self.lab = Some(lab);
         arguments.clone_into(&mut self.hosts);
@@ -310,6 +325,9 @@ impl Reader {
             self.path
         );
         for host in self.lab.as_ref().unwrap().all_hosts() {
+            // A stack that mounts the daemon's socket gets this host's, not the machine's.
+            let source = format!("{}:", host.socket().display());
+            let text = text.replace("/var/run/docker.sock:", &source);
             std::fs::write(host.dir().join(path), text).unwrap();
         }
     }
