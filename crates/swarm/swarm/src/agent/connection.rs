@@ -88,7 +88,9 @@ pub(super) async fn run(agent: &Shared) {
             left = managers;
             pause = backoff.exact_pause();
         }
-        if agent.has_tunnel() && last_session.elapsed() < HURRY_TIME {
+        // A node that has rebooted with another address is refused as a clone for some seconds.
+        let is_hurried = agent.has_tunnel() || ended.code() == Code::AlreadyExists;
+        if is_hurried && last_session.elapsed() < HURRY_TIME {
             pause = pause.min(HURRY_PAUSE);
         }
         info!(

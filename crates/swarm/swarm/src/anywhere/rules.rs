@@ -158,7 +158,7 @@ pub(crate) fn admit(
 }
 
 /// Refuses a host that has the certificate of a node that runs elsewhere. A node that has only rebooted with
-/// another name or address waits until it counts as down.
+/// another name or address is refused too, until it counts as down or its former session has missed a heartbeat.
 pub(crate) fn check_clone(
     node: &pb::Node,
     request: &pb::SessionRequest,
@@ -180,8 +180,8 @@ pub(crate) fn check_clone(
         && let Some(status) = &node.status
         && node.state() != pb::node_status::State::Down
         && boot != known_boot
-// The leader itself may have been restored on another server.
-&& Some(boot) != Report::own_boot()
+        // The leader itself may have been restored on another server.
+        && Some(boot) != Report::own_boot()
         && (place != known_place || status.addr != from.to_string())
     {
         return Err(format!(

@@ -141,7 +141,11 @@ impl Dispatcher {
         // The transaction checks again. A refused attempt must not count as a heartbeat.
         admit(&state, stored, request.description.as_ref()).map_err(Status::failed_precondition)?;
         let addr = self.node_addr(caller);
-        if let Err(error) = check_clone(stored, &request, addr) {
+        let is_silent = self
+            .sessions
+            .lock()
+            .is_silent(Instant::now(), &caller.node_id);
+        if !is_silent && let Err(error) = check_clone(stored, &request, addr) {
             warn!(node.id = caller.node_id, %addr, "refused a host that has the id of a running node: it may be a clone");
             // If this number grows, the host knows that it has not just rebooted.
             let heartbeats = self

@@ -10,6 +10,8 @@ use tonic::Status;
 pub const GRACE: u32 = 3;
 /// The same for nodes that have not opened a session since this leader started.
 const UNKNOWN_GRACE: u32 = 2 * GRACE;
+/// A heartbeat counts as missed after this many periods.
+const OVERDUE: f32 = 1.5;
 /// A node without heartbeats is down when gossip has not had its stand-in for this long.
 const STAND_IN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The tasks of a node are orphaned when it has been down for this long.
@@ -30,6 +32,8 @@ pub struct NodeSessions {
 struct Entry {
     phase: Phase,
     deadline: Instant,
+    /// When the next heartbeat counts as missed.
+    overdue: Instant,
     registered: Instant,
     attempts: u32,
     heartbeats: u64,
@@ -66,6 +70,7 @@ impl NodeSessions {
         let entry = Entry {
             phase,
             deadline: now + patience,
+            overdue: now + patience,
             registered: now,
             attempts: 0,
             heartbeats: 0,
@@ -82,10 +87,12 @@ impl NodeSessions {
         period: Duration,
     ) -> Result<(), Status> {
         let deadline = now + period * GRACE;
+        let overdue = now + period.mul_f32(OVERDUE);
         let Some(entry) = self.nodes.get_mut(node_id) else {
             let entry = Entry {
                 phase: Phase::Session(session_id),
                 deadline,
+                overdue,
                 registered: now,
                 attempts: 0,
                 heartbeats: 0,
@@ -105,6 +112,7 @@ impl NodeSessions {
         entry.registered = now;
         entry.phase = Phase::Session(session_id);
         entry.deadline = deadline;
+        entry.overdue = overdue;
         Ok(())
     }
 
@@ -140,6 +148,7 @@ impl NodeSessions {
         self.check(node_id, session_id)?;
         if let Some(entry) = self.nodes.get_mut(node_id) {
             entry.deadline = now + period * GRACE;
+            entry.overdue = now + period.mul_f32(OVERDUE);
             entry.heartbeats += 1;
         }
         Ok(())
@@ -163,6 +172,19 @@ impl NodeSessions {
     /// Counts the heartbeats of a node since this leader started.
     pub fn heartbeats(&self, node_id: &str) -> u64 {
         self.nodes.get(node_id).map_or(0, |entry| entry.heartbeats)
+    }
+
+    /// Whether the node has missed a heartbeat, and nothing stands in for its daemon.
+    pub fn is_silent(&self, now: Instant, node_id: &str) -> bool {
+        let has_stand_in = self
+            .stand_ins
+            .get(node_id)
+            .is_some_and(|until| *until > now);
+        !has_stand_in
+            && self
+                .nodes
+                .get(node_id)
+                .is_some_and(|entry| now > entry.overdue)
     }
 
     pub fn is_away(&self, node_id: &str) -> bool {
@@ -268,6 +290,25 @@ mod tests {
         nodes.note_stand_in(after(109), "n");
         assert_eq!(nodes.handle_timeout(after(110)), []);
         assert!(nodes.is_down("n"));
+    }
+
+    #[test]
+    fn a_node_is_silent_after_one_missed_heartbeat_unless_it_has_a_stand_in() {
+        let period = Duration::from_secs(5);
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut nodes = NodeSessions::default();
+        nodes.restore(start, "a", false, period);
+        assert!(!nodes.is_silent(at(29), "a"));
+        nodes
+            .register(at(30), "a", "session".into(), period)
+            .unwrap();
+        assert!(!nodes.is_silent(at(37), "a"));
+        assert!(nodes.is_silent(at(38), "a"));
+        nodes.note_stand_in(at(38), "a");
+        assert!(!nodes.is_silent(at(39), "a"));
+        nodes.heartbeat(at(40), "a", "session", 4 * period).unwrap();
+        assert!(!nodes.is_silent(at(69), "a"));
     }
 
     #[test]
