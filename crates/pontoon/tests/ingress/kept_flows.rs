@@ -491,3 +491,33 @@ fn haproxy_holds_ten_thousand_connections_through_an_update() {
     }
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_services_own_conntrack_sysctl_wins() {
+    if skip_on_docker("Docker leaves this sysctl alone") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [h1] = lab.hosts();
+    let name = "net.netfilter.nf_conntrack_tcp_be_liberal";
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name usual -p 8080:80 busybox httpd -f"
+    ));
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name strict -p 8081:80 --sysctl {name}=0 busybox httpd -f"
+    ));
+    for service in ["usual", "strict"] {
+        wait_for_replicas(60, &h1, service, "1/1");
+    }
+    // A new daemon applies all rows again.
+    h1.kill_daemon().unwrap();
+    h1.start_daemon().unwrap();
+    let value = |service| {
+        h1.ok(&format!(
+            "docker exec {} sysctl -n {name}",
+            task_on(&h1, service)
+        ))
+    };
+    assert_eq!(["usual", "strict"].map(value), ["1", "0"]);
+    lab.assert_clean();
+}

@@ -218,6 +218,11 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
         // The runtime sets the sysctls, once. As rows of desired state they would be reset when a privileged container changes
         // them.
         sysctls: BTreeMap::new(),
+        may_relax_conntrack: !host
+            .sysctls
+            .iter()
+            .flatten()
+            .any(|(name, _)| name.ends_with("nf_conntrack_tcp_be_liberal")),
         ports: cnm::ports::published(record.former_ports.as_ref().unwrap_or(&ports))?,
         exposed: cnm::ports::exposed(exposed),
         interfaces: record.interfaces.clone(),

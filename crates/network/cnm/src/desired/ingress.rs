@@ -132,6 +132,15 @@ pub(super) fn ingress_task_rows(
             rows.extend(overlapping(gateway, own.is_ipv6(), &ports));
         }
     }
+    if sandbox.spec.may_relax_conntrack {
+        // The client of a task that is gone gets its reset from another task. Strict conntrack would take its packet for invalid
+        // there if it remembers an earlier connection from the same port, and the task's filter would drop it.
+        rows.push(Row::Sysctl {
+            ns: ns.clone(),
+            key: "net/netfilter/nf_conntrack_tcp_be_liberal".into(),
+            value: "1".into(),
+        });
+    }
     if state.host.unsupported.demux_after_nat {
         // It applies to IPv6 too.
         rows.push(Row::Sysctl {

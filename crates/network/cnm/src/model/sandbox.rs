@@ -44,6 +44,9 @@ pub struct SandboxSpec {
     #[serde(default)]
     pub ipv6_disabled: bool,
     pub sysctls: BTreeMap<String, String>,
+    /// Whether the user has left `nf_conntrack_tcp_be_liberal` unset. Sandboxes of 0.4.0 do not say, so they keep their value.
+    #[serde(default)]
+    pub may_relax_conntrack: bool,
     pub ports: Vec<Publish>,
     /// Exposed ports: protocol, first and last port.
     #[serde(default)]

@@ -14,7 +14,6 @@ use crate::nftables::{
     ACCEPT, DROP, IpTable, PortMap, base, equals, in_set, in_subnet, merge_ranges, not_in_subnet,
     port_entries, priority, protocol_number,
 };
-use crate::rows::sysctl;
 
 /// The table for requests with a source address from the ingress network. All others are in the
 /// [routing mesh's table](super::sandbox::TABLE).
@@ -53,9 +52,6 @@ pub fn rows(
         priority::DSTNAT,
     );
     rows.extend(filter_rows(&table, &incoming, ports));
-    // The client of a task that is gone gets its reset from another task. Strict conntrack would take its packet for invalid there
-    // if it remembers an earlier connection from the same port, and the filter would drop it.
-    rows.push(sysctl(ns, "net/netfilter/nf_conntrack_tcp_be_liberal", "1"));
     if let Some(answers) = answers
         && let Some(return_path) = return_path::rows(network, endpoint, &table, &from_client)
     {
