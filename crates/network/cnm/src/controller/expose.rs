@@ -212,6 +212,7 @@ impl Controller {
                 ..exposure.clone()
             };
             self.connect_host(&mut any).await?;
+            progress.refused.remove(&exposure.network_id);
             *exposure = any;
         }
         match self.host_endpoint(&exposure.network_id) {
