@@ -1,6 +1,7 @@
-//! Remembers in which repositories a layer is stored, and under which digest: `layers/<diff id>/blobs.json`.
+//! Remembers in which repositories a layer is stored, and under which digest: `layers/<diff id>/verified-blobs.json`.
 //!
 //! So a push need not compress and upload what the registry has. Nothing is lost with this file.
+//! The `blobs.json` of 0.4.0 and before is not read, because it may name blobs that no pull has verified.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -22,7 +23,7 @@ pub(crate) struct Blob {
 }
 
 fn path(layers: &Layers, diff_id: &str) -> PathBuf {
-    layers.diff(diff_id).with_file_name("blobs.json")
+    layers.diff(diff_id).with_file_name("verified-blobs.json")
 }
 
 /// The newest one first.
