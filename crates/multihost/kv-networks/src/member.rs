@@ -82,7 +82,6 @@ impl Member {
                 () = member.networks.exchange_peers(exchange) => {}
                 () = member.follow_catalog() => {}
                 () = member.networks.follow_path_mtus(address) => {}
-                () = member.networks.follow_offloads() => {}
                 () = member.register(exchange, stopped) => {}
             }
         });
