@@ -87,7 +87,7 @@ pub const PORTS: &[[&str; 4]] = &[
     ["[swarm anywhere](anywhere.md)", "2377/tcp, to managers", "as in any swarm", "`docker swarm init --listen-addr`"],
     ["[swarm anywhere](anywhere.md)", "6783/udp, to managers and relays", "containers' packets and gossip, encrypted", "`pontoon swarm anywhere on --port`"],
     ["[swarm anywhere](anywhere.md)", "6783/tcp, to managers and relays", "the same, from nodes whose UDP is blocked", "`pontoon swarm anywhere on --tcp-port`"],
-    ["[mesh](mesh.md)", "6783/tcp", "membership, networks and key exchange, with TLS 1.3", ""],
+    ["[mesh](mesh.md)", "6783/tcp", "membership and networks, with TLS 1.3; packets where UDP is blocked", ""],
     ["[mesh](mesh.md)", "6783/udp", "containers' packets and gossip: ESP in UDP", ""],
     ["[external store](external-store.md)", "4789/udp", "VXLAN", ""],
     ["[external store](external-store.md)", "the store's", "etcd, Consul or ZooKeeper", "`--cluster-store`"],
