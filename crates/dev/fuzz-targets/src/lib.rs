@@ -21,4 +21,5 @@ pub mod registry;
 pub mod subnet;
 pub mod swarm;
 pub mod swarm_wire;
+pub mod trust;
 pub mod tunnel;

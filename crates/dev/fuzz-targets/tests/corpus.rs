@@ -65,6 +65,7 @@ targets! {
     swarm_template => swarm::template,
     swarm_token => swarm::token,
     swarm_wire_messages => swarm_wire::messages,
+    trust_chain => trust::chain,
     tunnel_mesh => tunnel::mesh,
     tunnel_plain => tunnel::plain,
     tunnel_swarm => tunnel::swarm,
@@ -78,4 +79,13 @@ fn the_bolt_target_reaches_the_buckets() {
     let content = ["paged", "key", "value", "inline", "key", "value"].concat();
     let size = migrate::fuzzing::bolt(&fuzz_targets::migrate::with_checksums(file));
     assert_eq!(size, Some(content.len()));
+}
+
+/// A target whose chains have all expired would find nothing.
+#[test]
+fn the_chain_target_reaches_name_constraints() {
+    let inside = include_bytes!("../../../../fuzz/corpus/trust_chain/inside");
+    let excluded = include_bytes!("../../../../fuzz/corpus/trust_chain/excluded");
+    assert!(fuzz_targets::trust::leads_to_its_last(inside));
+    assert!(!fuzz_targets::trust::leads_to_its_last(excluded));
 }

@@ -6,9 +6,9 @@ use x509_parser::prelude::{
     ParsedExtension, X509Certificate, X509Extension, X509Version, parse_x509_certificate,
 };
 
-use crate::name_constraints;
 use crate::refusal::{Refusal, quoted};
 use crate::signature::is_signed_by;
+use crate::{name_constraints, web_pki};
 
 /// Bounds the time and the depth of a search through the certificates that a stranger has sent.
 const MAX_SIGNATURES: usize = 32;
@@ -33,7 +33,7 @@ pub fn verify(
         roots: roots.iter().filter_map(|der| parse(der).ok()).collect(),
         intermediates: intermediates?,
         purpose,
-        now: now.as_secs().try_into().unwrap_or(i64::MAX),
+        now,
     };
     let parsed = parse(leaf)?;
     search.check(&parsed)?;
@@ -65,7 +65,7 @@ struct Search<'a> {
     roots: Vec<X509Certificate<'a>>,
     intermediates: Vec<X509Certificate<'a>>,
     purpose: Purpose,
-    now: i64,
+    now: UnixTime,
 }
 
 impl Search<'_> {
@@ -92,8 +92,12 @@ impl Search<'_> {
             let mut result = check_signature(child, issuer)
                 .and_then(|()| self.check(issuer))
                 .and_then(|()| check_authority(issuer, is_root, &chain));
-            if result.is_ok() && !is_root {
-                result = self.find_root(issuer, &chain, signatures);
+            if result.is_ok() {
+                result = if is_root {
+                    self.ask_webpki(&chain, issuer)
+                } else {
+                    self.find_root(issuer, &chain, signatures)
+                };
             }
             let Err(refusal) = result else {
                 return Ok(());
@@ -104,14 +108,39 @@ impl Search<'_> {
         Err(first_refusal.unwrap_or_else(|| Refusal::of(child, unknown)))
     }
 
+    fn ask_webpki(
+        &self,
+        chain: &[&X509Certificate<'_>],
+        root: &X509Certificate<'_>,
+    ) -> Result<(), Refusal> {
+        // After a key rollover, webpki takes the root for the intermediate of the same name, and its
+        // error about that signature hides whether it can judge the chain.
+        if chain[1..]
+            .iter()
+            .any(|ca| ca.subject().as_raw() == root.subject().as_raw())
+        {
+            return Ok(());
+        }
+        let mut all = Vec::from_iter(chain.iter().map(|certificate| certificate.as_raw().into()));
+        all.push(root.as_raw().into());
+        match web_pki::objection(&all, self.purpose, self.now) {
+            Some(error) => Err(Refusal::of(
+                root,
+                format!("has an invalid chain below it: {error}"),
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the rules for every certificate of a chain, the root included.
     fn check(&self, certificate: &X509Certificate<'_>) -> Result<(), Refusal> {
         let refuse = |why: &str| Err(Refusal::of(certificate, why));
         let validity = certificate.validity();
-        if self.now < validity.not_before.timestamp() {
+        let now = self.now.as_secs().try_into().unwrap_or(i64::MAX);
+        if now < validity.not_before.timestamp() {
             return refuse(&format!("is not valid before {}", validity.not_before));
         }
-        if self.now > validity.not_after.timestamp() {
+        if now > validity.not_after.timestamp() {
             return refuse(&format!("expired on {}", validity.not_after));
         }
         if !certificate.extensions().iter().all(is_supported) {

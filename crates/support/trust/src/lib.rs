@@ -8,7 +8,8 @@
 //! * a certificate of X.509 version 1, as `openssl x509 -req` writes it;
 //! * a certificate with the extended key usage "any".
 //!
-//! `chain` has Go's rules. `docs/security.md` lists where they are stricter here.
+//! `chain` has Go's rules. `docs/security.md` lists where they are stricter here. Except for such
+//! kinds, `rustls-webpki` has to accept each chain as well (`web_pki`).
 
 #![forbid(unsafe_code)]
 
@@ -19,6 +20,7 @@ mod name_constraints;
 mod refusal;
 mod servers;
 mod signature;
+mod web_pki;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -57,6 +57,8 @@ cert no-signer ca $ca keyUsage=digitalSignature
 cert by-no-signer no-signer $here
 (cn=ca; cert impostor self $ca)
 cert by-impostor impostor $here
+(cn=ca; cert rollover ca $ca extendedKeyUsage=anyExtendedKeyUsage)
+cert by-rollover rollover $here
 cert elsewhere ca subjectAltName=IP:127.0.0.9
 cert fenced ca $ca 'nameConstraints=critical,permitted;IP:127.0.0.0/255.0.0.0,permitted;DNS:a.test,excluded;DNS:no.a.test,permitted;email:a.test'
 cert inside fenced $here,DNS:x.A.test,email:me@a.test
@@ -80,6 +82,7 @@ const BOTH_SIDES: &[Case] = &[
     ("marked", "middle", ""),
     ("any-usage", "ca", ""),
     ("inside", "ca", ""),
+    ("by-rollover", "ca", ""),
     ("plain", "v1-root", "unknown CA"),
     ("by-impostor", "ca", "no valid signature"),
     ("sha1", "v1-root", "SHA-1"),
