@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
+use encodings::percent;
 use engine_types::container::Summary;
 use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result};
@@ -92,12 +93,10 @@ pub fn networks_of(container: &Summary) -> impl Iterator<Item = (&String, &Endpo
         .flat_map(|all| all.networks.iter().flatten())
 }
 
-/// Returns the parameter of a listing. The values must need no escaping.
+/// Returns the parameter of a listing.
 pub fn filter(key: &str, values: &[&str]) -> String {
-    format!(
-        "filters=%7B%22{key}%22:%5B%22{}%22%5D%7D",
-        values.join("%22,%22")
-    )
+    let filters = serde_json::json!({ key: values }).to_string();
+    format!("filters={}", percent::encode(&filters))
 }
 
 impl Docker {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engine_types::pontoon::Tunnel;
+use engine_types::swarm;
 use futures_util::future::join_all;
-use serde_json::Value;
 use swarm_node::{ListedPath, PathListing, Switch};
 
 use crate::report::Report;
@@ -17,7 +17,7 @@ const CHECK: &str = "nodes";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// `swarm` is that section of `docker info`.
-pub async fn check(report: &mut Report, host: &str, swarm: &Value) {
+pub async fn check(report: &mut Report, host: &str, swarm: &swarm::Info) {
     let listing = match probe(host).await {
         Ok(listing) => listing,
         Err(error) => {
@@ -27,7 +27,7 @@ pub async fn check(report: &mut Report, host: &str, swarm: &Value) {
         }
     };
     let Switch { port, tcp_port, .. } = listing.switch;
-    let is_manager = swarm["ControlAvailable"] == true;
+    let is_manager = swarm.control_available;
     let (tunnels, ()) = tokio::join!(try_tunnels(host), check_managers(report, &listing, swarm));
     if let Err(error) = &tunnels {
         report.warning(CHECK, format!("{error:#}"), "see the daemon's log");
@@ -70,15 +70,15 @@ async fn probe(host: &str) -> Result<PathListing> {
     Ok(listing)
 }
 
-async fn check_managers(report: &mut Report, listing: &PathListing, swarm: &Value) {
+async fn check_managers(report: &mut Report, listing: &PathListing, swarm: &swarm::Info) {
     let Switch { port, tcp_port, .. } = listing.switch;
-    let managers = swarm["RemoteManagers"].as_array().into_iter().flatten();
+    let managers = swarm.remote_managers.iter().flatten();
     let attempts = managers.map(async |manager| {
         let path = listing
             .paths
             .iter()
-            .find(|path| manager["NodeID"] == *path.id)?;
-        let advertised: SocketAddr = manager["Addr"].as_str()?.parse().ok()?;
+            .find(|path| manager.node_id == path.id)?;
+        let advertised: SocketAddr = manager.addr.parse().ok()?;
         let closed = tokio::join!(
             why_closed(path, advertised),
             why_closed(path, SocketAddr::new(advertised.ip(), tcp_port)),
@@ -91,7 +91,7 @@ async fn check_managers(report: &mut Report, listing: &PathListing, swarm: &Valu
         if let Some(why) = control {
             let text = format!("{silent} {control_port}/tcp: {why}");
             // One manager is enough for a worker.
-            if swarm["ControlAvailable"] == true {
+            if swarm.control_available {
                 report.problem(CHECK, text, advice);
             } else {
                 report.warning(CHECK, text, advice);

@@ -1,6 +1,6 @@
 //! Checks that the daemon runs, and that it takes part in its swarm.
 
-use serde_json::Value;
+use engine_types::{swarm, system};
 
 use crate::installation::Installation;
 use crate::report::Report;
@@ -25,11 +25,10 @@ pub fn check_running(report: &mut Report, installation: &Installation) {
 }
 
 /// Reports the warnings of `docker info` about the nodes' own networks.
-pub fn check_warnings(report: &mut Report, info: &Value) {
-    let of_swarm = info["Swarm"]["Warnings"].as_array();
-    for warning in info["Warnings"].as_array().into_iter().flatten() {
-        let text = warning.as_str().unwrap_or_default();
-        let text = text.trim_start_matches("WARNING: ");
+pub fn check_warnings(report: &mut Report, info: &system::Info) {
+    let of_swarm = info.swarm.warnings.as_ref();
+    for warning in info.warnings.iter().flatten() {
+        let text = warning.trim_start_matches("WARNING: ");
         let (cause, advice) = text.split_once(". ").unwrap_or((text, ""));
         if cause.starts_with("subnet ") {
             report.warning("routing", cause, advice);
@@ -40,14 +39,15 @@ pub fn check_warnings(report: &mut Report, info: &Value) {
 }
 
 /// `swarm` is that section of `docker info`. `listing` is the error of `docker node ls`, if any.
-pub fn check_swarm(report: &mut Report, swarm: &Value, listing: Option<&anyhow::Error>) {
+pub fn check_swarm(report: &mut Report, swarm: &swarm::Info, listing: Option<&anyhow::Error>) {
     const CHECK: &str = "swarm";
     const QUORUM: &str = "check that more than half of the managers run, are unlocked and can be \
                           reached, and see the daemon's log";
-    let error = swarm["Error"].as_str().unwrap_or_default();
-    match swarm["LocalNodeState"].as_str().unwrap_or_default() {
+    let error = swarm.error.as_str();
+    match swarm.local_node_state.as_str() {
         "" | "inactive" => {}
         "locked" => report.problem(CHECK, "this manager is locked", "docker swarm unlock"),
+        // No field tells this: only the text of the managers' refusal.
         _ if error.contains("was removed from swarm") => report.problem(
             CHECK,
             "this node was removed from its swarm",
@@ -64,7 +64,7 @@ pub fn check_swarm(report: &mut Report, swarm: &Value, listing: Option<&anyhow::
         "pending" => report.warning(CHECK, "this node still waits for a manager", QUORUM),
         _ => {
             if let Some(error) = listing
-                && swarm["ControlAvailable"] == true
+                && swarm.control_available
             {
                 let text = format!("this manager cannot list the nodes: {error}");
                 report.problem(CHECK, text, QUORUM);

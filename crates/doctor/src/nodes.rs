@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use engine_types::pontoon::{MeshHost, MeshHostState};
+use engine_types::swarm::Node;
+use engine_types::system::Info;
 use futures_util::future::join_all;
 use path_probe::estimate_path_mtu;
-use serde_json::Value;
 use swarm_node::{Phase, Switch};
 
 use crate::anywhere;
@@ -21,8 +22,8 @@ const USUAL_MTU: u16 = 1500;
 
 pub async fn check(report: &mut Report, host: &str) {
     let (info, nodes, tunnels, mesh, switch) = tokio::join!(
-        get::<Value>(host, "/info"),
-        get::<Vec<Value>>(host, "/nodes"),
+        get::<Info>(host, "/info"),
+        get::<Vec<Node>>(host, "/nodes"),
         try_tunnels(host),
         get::<Vec<MeshHost>>(host, "/pontoon/mesh"),
         get::<Switch>(host, "/pontoon/anywhere"),
@@ -30,7 +31,7 @@ pub async fn check(report: &mut Report, host: &str) {
     let swarm = match &info {
         Ok(info) => {
             check_warnings(report, info);
-            &info["Swarm"]
+            &info.swarm
         }
         Err(error) => {
             return report.problem(
@@ -43,28 +44,27 @@ pub async fn check(report: &mut Report, host: &str) {
     check_swarm(report, swarm, nodes.as_ref().err());
     // A worker knows the managers, and the nodes that gossip reaches.
     let mut ports = BTreeMap::<IpAddr, Vec<u16>>::new();
-    let is_other = |id: &Value| *id != swarm["NodeID"];
-    for manager in swarm["RemoteManagers"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|m| is_other(&m["NodeID"]))
-    {
-        if let Some(Ok(address)) = manager["Addr"].as_str().map(str::parse::<SocketAddr>) {
+    for manager in swarm.remote_managers.iter().flatten() {
+        if manager.node_id != swarm.node_id
+            && let Ok(address) = manager.addr.parse::<SocketAddr>()
+        {
             ports.insert(address.ip(), vec![address.port(), GOSSIP]);
         }
     }
-    for node in nodes.iter().flatten().filter(|node| is_other(&node["ID"])) {
-        if node["Status"]["State"] == "disconnected" {
-            let name = node["Description"]["Hostname"].as_str().unwrap_or_default();
+    for node in nodes
+        .iter()
+        .flatten()
+        .filter(|node| node.id != swarm.node_id)
+    {
+        if node.status.state == "disconnected" {
+            let name = &node.description.hostname;
             let advice =
                 "start it before that node's away-grace is over, or its tasks are replaced";
             report.problem(CHECK, format!("the daemon of {name} is away"), advice);
         }
-        let address = node["Status"]["Addr"]
-            .as_str()
-            .and_then(|text| text.parse::<IpAddr>().ok());
-        if let Some(address) = address.filter(|address| !address.is_unspecified()) {
+        if let Ok(address) = node.status.addr.parse::<IpAddr>()
+            && !address.is_unspecified()
+        {
             ports.entry(address).or_insert(vec![GOSSIP]);
         }
     }

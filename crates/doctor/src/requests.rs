@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use engine_types::GoJson;
 use engine_types::pontoon::Tunnel;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
@@ -12,9 +13,8 @@ use tokio::net::TcpStream;
 pub const PATIENCE: Duration = Duration::from_millis(1200);
 
 pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
-    Ok(serde_json::from_slice(
-        &api_client::ask(host, "GET", path, Duration::from_secs(2)).await?,
-    )?)
+    let reply = api_client::ask(host, "GET", path, Duration::from_secs(2)).await?;
+    Ok(T::deserialize(GoJson(&serde_json::from_slice(&reply)?))?)
 }
 
 /// Asks the daemon to probe its tunnels, which takes 1.5 s if one is blocked.

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::Result;
+use encodings::percent;
+use engine_types::network::Inspect;
 use ipnet::IpNet;
-use serde_json::Value;
 use subprocess::firewall::Iptables;
 
 use crate::iptables::{filter_rules, report_unreadable};
@@ -61,36 +62,39 @@ async fn check_subnets(report: &mut Report, host: &str) -> Result<()> {
 }
 
 async fn subnets(host: &str) -> Result<Vec<Subnet>> {
-    // The filter is {"driver":["bridge"]}.
-    let path = "/networks?filters=%7B%22driver%22%3A%5B%22bridge%22%5D%7D";
-    let cidr = |value: &Value| value.as_str()?.parse::<IpNet>().ok();
+    let path = format!(
+        "/networks?filters={}",
+        percent::encode(r#"{"driver":["bridge"]}"#)
+    );
+    let cidr = |text: &str| text.parse::<IpNet>().ok();
     let addresses = if_addrs::get_if_addrs()?;
     let mut subnets = Vec::new();
-    for listed in get::<Vec<Value>>(host, path).await? {
-        if listed["Internal"] == true {
+    for listed in get::<Vec<Inspect>>(host, &path).await? {
+        if listed.internal {
             continue;
         }
-        let id = listed["Id"].as_str().unwrap_or_default();
-        let network: Value = match get(host, &format!("/networks/{id}")).await {
+        let id = listed.id;
+        let network: Inspect = match get(host, &format!("/networks/{id}")).await {
             // The network was removed meanwhile.
-            Err(error) if error.to_string().ends_with("not found") => continue,
+            Err(error) if error.is::<api_client::NotFound>() => continue,
             other => other?,
         };
-        let bridge = network["Options"]["com.docker.network.bridge.name"].as_str();
-        let bridge = bridge.map_or(format!("br-{id:.12}"), String::from);
-        let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
-        for range in pools.filter_map(|pool| cidr(&pool["Subnet"])) {
+        let options = network.options.unwrap_or_default();
+        let bridge = options.get("com.docker.network.bridge.name");
+        let bridge = bridge.map_or(format!("br-{id:.12}"), String::clone);
+        let pools = network.ipam.config.iter().flatten();
+        for range in pools.filter_map(|pool| cidr(&pool.subnet)) {
             let mut own = addresses.iter().filter(|address| address.name == bridge);
             let Some(gateway) = own.find(|address| range.contains(&address.ip())) else {
                 continue;
             };
-            let endpoints = network["Containers"].as_object().into_iter().flatten();
+            let endpoints = network.containers.iter().flatten();
             let containers = endpoints
-                .flat_map(|(_, endpoint)| [&endpoint["IPv4Address"], &endpoint["IPv6Address"]])
+                .flat_map(|(_, endpoint)| [&endpoint.ipv4_address, &endpoint.ipv6_address])
                 .filter_map(|address| Some(cidr(address)?.addr()))
                 .filter(|address| range.contains(address));
             subnets.push(Subnet {
-                network: network["Name"].as_str().unwrap_or(id).into(),
+                network: network.name.clone(),
                 bridge: bridge.clone(),
                 range,
                 gateway: gateway.ip(),

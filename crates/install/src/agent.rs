@@ -4,12 +4,15 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use engine_types::system::Info;
+use engine_types::{from_reply, volume};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::host::{self, Journal, Manual, OWN_PROGRAM, Step, beside_docker, packages};
 use crate::ports;
-use crate::protocol::{ApiCall, Installed, Reply, Request, release, text};
+use crate::protocol::{ApiCall, Installed, Reply, Request, get, release};
 use crate::run::{call, is_installed};
 
 struct Agent {
@@ -44,9 +47,9 @@ pub async fn serve(manual: Manual) -> Result<()> {
     }
     if agent.is_pending {
         if agent.has_joined {
-            let swarm = &info().await?["Swarm"];
+            let swarm = info().await?.swarm;
             ensure!(
-                swarm["ControlAvailable"] != true || swarm["Nodes"] == 1,
+                !swarm.control_available || swarm.nodes == 1,
                 "this manager stays"
             );
         }
@@ -58,10 +61,13 @@ pub async fn serve(manual: Manual) -> Result<()> {
 /// Fails if the host has containers or volumes, or if its daemon does not tell.
 async fn check_unused() -> Result<()> {
     let info = info().await?;
-    let volumes = ask(ApiCall::new("GET", "/volumes")).await?;
-
+    let listed: volume::ListResponse = get(&api_client::local_daemon(), "/volumes").await?;
     ensure!(
-        info["Containers"] == 0 && volumes["Volumes"][0].is_null(),
+        !info.server_version.is_empty(),
+        "its daemon does not say what it has"
+    );
+    ensure!(
+        info.containers == 0 && listed.volumes.is_empty(),
         "it has got containers or volumes meanwhile"
     );
     Ok(())
@@ -99,8 +105,8 @@ async fn ask(call: ApiCall) -> Result<Value> {
     call.send(&api_client::local_daemon()).await
 }
 
-async fn info() -> Result<Value> {
-    ask(ApiCall::new("GET", "/info")).await
+async fn info() -> Result<Info> {
+    get(&api_client::local_daemon(), "/info").await
 }
 
 impl Agent {
@@ -171,12 +177,14 @@ impl Agent {
         // A request would make systemd start an engine that is stopped.
         ensure!(!host::has_docker(), MIGRATE);
         self.is_pending = true;
-        if let Ok(info) = info().await {
+        if let Ok(reply) = ask(ApiCall::new("GET", "/info")).await {
+            // A reply that cannot be decoded is from another engine.
+            let info: Info = from_reply(&reply).unwrap_or_default();
             ensure!(
-                release(&info["ServerVersion"]).is_some(),
+                release(&info.server_version).is_some(),
                 "another engine answers on Docker's socket"
             );
-            if info["Swarm"]["LocalNodeState"] == "inactive" {
+            if info.swarm.local_node_state == "inactive" {
                 check(|_| true).await?;
                 self.journal.apply(host::plan_user().as_slice())?;
             }
@@ -208,7 +216,7 @@ impl Agent {
         if restored.is_ok()
             && info()
                 .await
-                .is_ok_and(|info| info["Swarm"]["LocalNodeState"] != "error")
+                .is_ok_and(|info| info.swarm.local_node_state != "error")
         {
             bail!("{error:#}\nThe former program runs again");
         }
@@ -221,8 +229,7 @@ impl Agent {
         self.lock()?;
         let info = info().await?;
         host::refuse_downgrade(
-            release(&info["ServerVersion"])
-                .context("this node runs Docker: see pontoon migrate")?,
+            release(&info.server_version).context("this node runs Docker: see pontoon migrate")?,
         )?;
         ensure!(
             host::is_running(),
@@ -257,12 +264,22 @@ impl Agent {
     }
 }
 
+/// A row of `pontoon doctor --format=json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Finding {
+    check: String,
+    state: String,
+    text: String,
+    advice: String,
+}
+
 /// Runs `pontoon doctor`, and fails if one of the chosen checks finds a problem.
 async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
     let output = call(OWN_PROGRAM, &["doctor", "--format=json"])
         .output()
         .await?;
-    let findings: Vec<Value> = serde_json::from_slice(&output.stdout).with_context(|| {
+    let findings: Vec<Finding> = serde_json::from_slice(&output.stdout).with_context(|| {
         format!(
             "pontoon doctor has failed: {}",
             String::from_utf8_lossy(&output.stderr)
@@ -270,11 +287,12 @@ async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
     })?;
     let mut problems = Vec::new();
     for finding in findings {
-        let [check, state, what, advice] =
-            ["Check", "State", "Text", "Advice"].map(|key| text(&finding[key]));
-        let line = format!("{check}: {what} (what to do: {advice})");
-        match state {
-            _ if !is_chosen(check) => {}
+        let line = format!(
+            "{}: {} (what to do: {})",
+            finding.check, finding.text, finding.advice
+        );
+        match finding.state.as_str() {
+            _ if !is_chosen(&finding.check) => {}
             "problem" => problems.push(line),
             "warning" => progress(format!("warning: {line}")),
             _ => {}

@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
+use engine_types::from_reply;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -143,12 +145,12 @@ impl ApiCall {
     }
 }
 
-/// Returns a string of the API's JSON, which is empty if it is missing.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+/// Sends a GET request to the daemon at `host`, and decodes the reply.
+pub async fn get<T: Default + DeserializeOwned>(host: &str, path: &str) -> Result<T> {
+    Ok(from_reply(&ApiCall::new("GET", path).send(host).await?)?)
 }
 
 /// Returns Pontoon's release from an engine's version, or `None` for Docker.
-pub fn release(version: &Value) -> Option<&str> {
-    Some(text(version).split_once("+pontoon.")?.1)
+pub fn release(version: &str) -> Option<&str> {
+    Some(version.split_once("+pontoon.")?.1)
 }

@@ -5,7 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use engine::offline::parse_link;
+use engine_types::container::{ContainerJSONBase, InspectResponse, PortBinding, State, Summary};
+use engine_types::system::Info;
+use engine_types::{Empty, from_reply, image, network, volume};
 use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::planner::inventory::{
@@ -25,29 +30,33 @@ pub struct Api<'a, H> {
     pub address: String,
 }
 
-pub fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
+/// `GET /volumes`, with the field that marks Docker's cluster volumes.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct VolumeList {
+    volumes: Vec<ListedVolume>,
 }
 
-pub fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
-}
-
-fn texts(value: &Value) -> BTreeMap<String, String> {
-    fields(value)
-        .map(|(key, value)| (key.clone(), text(value)))
-        .collect()
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListedVolume {
+    #[serde(flatten)]
+    volume: volume::Volume,
+    cluster_volume: Option<Empty>,
 }
 
 impl<H: Host> Api<'_, H> {
-    pub async fn get(&self, path: &str) -> Result<Value> {
+    pub async fn get<T: Default + DeserializeOwned>(&self, path: &str) -> Result<T> {
         let failed = || format!("cannot get {path} from the engine");
         let body = self.host.ask(&self.address, "GET", path, QUESTION).await;
-        serde_json::from_slice(&body.with_context(failed)?).with_context(failed)
+        let reply: Value =
+            serde_json::from_slice(&body.with_context(failed)?).with_context(failed)?;
+        from_reply(&reply).with_context(failed)
+    }
+
+    /// Fails if the engine does not answer.
+    pub async fn ping(&self) -> Result<()> {
+        self.get::<Empty>("/version").await.map(drop)
     }
 
     /// Starts, stops, pauses or unpauses a container.
@@ -60,52 +69,53 @@ impl<H: Host> Api<'_, H> {
     }
 
     pub async fn inventory(&self) -> Result<Inventory> {
-        let info = self.get("/info").await?;
+        let info: Info = self.get("/info").await?;
         let mut inventory = Inventory {
             is_live: true,
-            node: text(&info["Swarm"]["NodeID"]),
+            node: info.swarm.node_id,
             ..Inventory::default()
         };
         let mut containers = Vec::new();
-        for row in items(&self.get("/containers/json?all=1").await?) {
-            if row["Labels"]["com.docker.swarm.task.id"].is_null() {
-                containers.push(self.inspect(row).await?);
-            } else if row["State"] == "running" {
-                inventory.running_tasks.push(name(&row["Names"][0]));
+        for row in self.get::<Vec<Summary>>("/containers/json?all=1").await? {
+            let labels = row.labels.as_ref();
+            if labels.is_none_or(|labels| !labels.contains_key("com.docker.swarm.task.id")) {
+                containers.push(self.inspect(&row).await?);
+            } else if row.state == "running" {
+                inventory.running_tasks.push(listed_name(&row));
             }
         }
         containers.sort_by_cached_key(started_at);
         inventory.containers = containers
             .iter()
-            .map(|json| container(json, &containers))
+            .map(|found| container(found, &containers))
             .collect();
         // Docker's parent images without a name are its build cache. Pontoon's are the user's.
-        let images = if text(&info["ServerVersion"]).contains("+pontoon") {
+        let images = if info.server_version.contains("+pontoon") {
             "/images/json?all=1"
         } else {
             "/images/json"
         };
-        for row in items(&self.get(images).await?) {
-            let names = items(&row["RepoTags"]).chain(items(&row["RepoDigests"]));
+        for row in self.get::<Vec<image::Summary>>(images).await? {
+            let names = row.repo_tags.iter().chain(&row.repo_digests).flatten();
             inventory.images.push(Image {
-                id: text(&row["Id"]),
-                config: text(&row["Id"]),
-                names: image_names(names.filter_map(Value::as_str)),
+                id: row.id.clone(),
+                config: row.id,
+                names: image_names(names.map(String::as_str)),
             });
         }
-        for row in items(&self.get("/volumes").await?["Volumes"]) {
+        for row in self.get::<VolumeList>("/volumes").await?.volumes {
             // Docker takes this folder of a disk for a volume. Cluster volumes are the swarm's.
-            if row["Name"] != "lost+found" && row["ClusterVolume"].is_null() {
+            if row.volume.name != "lost+found" && row.cluster_volume.is_none() {
                 inventory.volumes.push(Volume {
-                    name: text(&row["Name"]),
-                    driver: text(&row["Driver"]),
-                    labels: texts(&row["Labels"]),
-                    options: texts(&row["Options"]),
+                    name: row.volume.name,
+                    driver: row.volume.driver,
+                    labels: row.volume.labels.unwrap_or_default(),
+                    options: row.volume.options.unwrap_or_default(),
                 });
             }
         }
-        for row in items(&self.get("/networks").await?) {
-            if row["Scope"] != "swarm" && !cnm::model::is_predefined(&text(&row["Name"])) {
+        for row in self.get::<Vec<network::Inspect>>("/networks").await? {
+            if row.scope != "swarm" && !cnm::model::is_predefined(&row.name) {
                 inventory.networks.push(network(row));
             }
         }
@@ -113,115 +123,130 @@ impl<H: Host> Api<'_, H> {
     }
 
     /// Docker lists containers that it cannot inspect, if their layers are damaged. They count as dead.
-    async fn inspect(&self, row: &Value) -> Result<Value> {
-        let path = format!("/containers/{}/json", text(&row["Id"]));
-        let found = self.get(&path).await;
-        if found.is_ok()
-            || matches!(
-                row["State"].as_str(),
-                Some("running" | "paused" | "restarting")
-            )
-        {
-            return found;
+    async fn inspect(&self, row: &Summary) -> Result<InspectResponse> {
+        let path = format!("/containers/{}/json", row.id);
+        // Decoded apart: a reply that cannot be decoded does not mean that the container is dead.
+        let reply = self.get::<Value>(&path).await;
+        if reply.is_ok() || matches!(row.state.as_str(), "running" | "paused" | "restarting") {
+            return from_reply(&reply?).with_context(|| format!("invalid reply to {path}"));
         }
-        self.get("/version").await?;
-        Ok(
-            serde_json::json!({"Id": row["Id"], "Name": row["Names"][0], "State": {"Status": "dead"}}),
-        )
+        self.ping().await?;
+        let base = ContainerJSONBase {
+            id: row.id.clone(),
+            name: listed_name(row),
+            state: Some(State {
+                status: "dead".to_owned(),
+                ..State::default()
+            }),
+            ..ContainerJSONBase::default()
+        };
+        Ok(InspectResponse {
+            base,
+            ..InspectResponse::default()
+        })
     }
 }
 
-fn name(value: &Value) -> String {
-    text(value).trim_start_matches('/').to_owned()
+fn listed_name(row: &Summary) -> String {
+    let name = row.names.iter().flatten().next().map_or("", String::as_str);
+    name.trim_start_matches('/').to_owned()
 }
 
-fn started_at(container: &Value) -> Option<Timestamp> {
-    container["State"]["StartedAt"].as_str()?.parse().ok()
+fn started_at(container: &InspectResponse) -> Option<Timestamp> {
+    container.base.state.as_ref()?.started_at.parse().ok()
 }
 
-fn network(row: &Value) -> Network {
-    let subnet = |pool: &Value| pool["Subnet"].as_str()?.parse::<ipnet::IpNet>().ok();
-    let subnets = items(&row["IPAM"]["Config"]).filter_map(subnet);
+fn network(row: network::Inspect) -> Network {
+    let pools = row.ipam.config.into_iter().flatten();
+    let subnets = pools.filter_map(|pool| pool.subnet.parse::<ipnet::IpNet>().ok());
     Network {
-        id: text(&row["Id"]),
-        name: text(&row["Name"]),
-        driver: text(&row["Driver"]),
+        id: row.id,
+        name: row.name,
+        driver: row.driver,
         subnets: subnets.map(|subnet| subnet.trunc()).collect(),
     }
 }
 
+/// Returns one of Compose's labels, which is empty if it is missing.
+fn label<'a>(container: &'a InspectResponse, name: &str) -> &'a str {
+    let key = format!("com.docker.compose.{name}");
+    let config = container.config.as_ref();
+    let value = config.and_then(|config| config.labels.as_ref()?.get(&key));
+    value.map_or("", String::as_str)
+}
+
 /// Reads Compose's label, which lists `service:condition:restart` with commas between them.
-fn dependencies(json: &Value, all: &[Value]) -> BTreeMap<String, bool> {
-    let label =
-        |json: &Value, name| text(&json["Config"]["Labels"][format!("com.docker.compose.{name}")]);
-    let project = label(json, "project");
+fn dependencies(container: &InspectResponse, all: &[InspectResponse]) -> BTreeMap<String, bool> {
+    let project = label(container, "project");
     let mut found = BTreeMap::new();
-    for entry in label(json, "depends_on").split_terminator(',') {
+    for entry in label(container, "depends_on").split_terminator(',') {
         let (service, condition) = entry.split_once(':').unwrap_or((entry, ""));
         for other in all {
             if label(other, "project") == project && label(other, "service") == service {
-                found.insert(text(&other["Id"]), condition.starts_with("service_healthy"));
+                found.insert(
+                    other.base.id.clone(),
+                    condition.starts_with("service_healthy"),
+                );
             }
         }
     }
     found
 }
 
-fn container(json: &Value, all: &[Value]) -> Container {
-    let host = &json["HostConfig"];
-    let network = &json["NetworkSettings"];
+fn container(found: &InspectResponse, all: &[InspectResponse]) -> Container {
+    let base = found.base.clone();
+    let state = base.state.unwrap_or_default();
+    let host = base.host_config.unwrap_or_default();
+    let network = found.network_settings.clone().unwrap_or_default();
     let mut container = Container {
-        id: text(&json["Id"]),
-        name: name(&json["Name"]),
-        image: text(&json["Image"]),
-        state: text(&json["State"]["Status"]),
-        exit_code: json["State"]["ExitCode"].as_i64().unwrap_or_default(),
-        depends_on: dependencies(json, all),
-        auto_remove: host["AutoRemove"] == true,
-        has_interfaces: items(&network["AttachedInterfaces"]).next().is_some(),
-        ports: ports(&network["Ports"]),
+        id: base.id,
+        name: base.name.trim_start_matches('/').to_owned(),
+        image: base.image,
+        state: state.status,
+        exit_code: state.exit_code,
+        depends_on: dependencies(found, all),
+        auto_remove: host.auto_remove,
+        has_interfaces: !network.attached_interfaces.is_empty(),
+        ports: ports(network.base.ports.unwrap_or_default()),
         ..Container::default()
     };
     let is_young =
-        started_at(json).is_some_and(|time| Timestamp::now().duration_since(time) < SETTLED);
-    if container.state == "running" && json["RestartCount"] != 0 && is_young {
+        started_at(found).is_some_and(|time| Timestamp::now().duration_since(time) < SETTLED);
+    if container.state == "running" && base.restart_count != 0 && is_young {
         container.state = "restarting".to_owned();
     }
-    for point in items(&json["Mounts"]) {
-        let is_volume = point["Type"] == "volume";
-        if is_volume || point["Type"] == "bind" {
+    for point in found.mounts.clone().unwrap_or_default() {
+        let is_volume = point.r#type == "volume";
+        if is_volume || point.r#type == "bind" {
             let mount = Mount {
                 is_volume,
-                source: text(&point[if is_volume { "Name" } else { "Source" }]),
-                is_writable: point["RW"] == true,
+                source: if is_volume { point.name } else { point.source },
+                is_writable: point.rw,
             };
-            container.mounts.insert(text(&point["Destination"]), mount);
+            container.mounts.insert(point.destination, mount);
         }
     }
     // `--tmpfs` hides a volume at the same path.
-    container
-        .mounts
-        .retain(|path, _| host["Tmpfs"][path].is_null());
-    for (name, settings) in fields(&network["Networks"]) {
+    let tmpfs = host.tmpfs.unwrap_or_default();
+    container.mounts.retain(|path, _| !tmpfs.contains_key(path));
+    for (name, settings) in network.networks.unwrap_or_default() {
         let endpoint = Endpoint {
-            ipv4: text(&settings["IPAddress"]),
-            ipv6: text(&settings["GlobalIPv6Address"]),
+            ipv4: settings.ip_address,
+            ipv6: settings.global_ipv6_address,
         };
-        container.has_fixed_address |= texts(&settings["IPAMConfig"])
-            .values()
-            .any(|ip| !ip.is_empty());
-        container.networks.insert(name.clone(), endpoint);
+        let fixed = settings.ipam_config.unwrap_or_default();
+        container.has_fixed_address |=
+            !fixed.ipv4_address.is_empty() || !fixed.ipv6_address.is_empty();
+        container.networks.insert(name, endpoint);
     }
-    for mode in ["NetworkMode", "PidMode", "IpcMode"] {
-        container.joins.extend(
-            text(&host[mode])
-                .strip_prefix("container:")
-                .map(str::to_owned),
-        );
+    for mode in [&host.network_mode, &host.pid_mode, &host.ipc_mode] {
+        if let Some(other) = mode.strip_prefix("container:") {
+            container.joins.push(other.to_owned());
+        }
     }
-    for link in items(&host["Links"]) {
-        if let Ok((other, _)) = parse_link(&text(link))
-            && matches!(host["NetworkMode"].as_str(), Some("default" | "bridge"))
+    for link in host.links.iter().flatten() {
+        if let Ok((other, _)) = parse_link(link)
+            && matches!(host.network_mode.as_str(), "default" | "bridge")
         {
             container.joins.push(other.to_owned());
         }
@@ -231,16 +256,19 @@ fn container(json: &Value, all: &[Value]) -> Container {
 
 /// Leaves out the IPv6 twin of a port on all addresses: Docker's versions differ in whether they
 /// show it, and in its number.
-fn ports(json: &Value) -> BTreeSet<Port> {
+fn ports(published: BTreeMap<String, Option<Vec<PortBinding>>>) -> BTreeSet<Port> {
     let mut ports = BTreeSet::new();
-    for (target, bindings) in fields(json) {
-        let is_on_all = items(bindings).any(|binding| binding["HostIp"] == "0.0.0.0");
-        for binding in items(bindings).filter(|binding| !is_on_all || binding["HostIp"] != "::") {
-            ports.insert(Port {
-                target: target.clone(),
-                host_ip: text(&binding["HostIp"]),
-                host_port: text(&binding["HostPort"]),
-            });
+    for (target, bindings) in published {
+        let bindings = bindings.unwrap_or_default();
+        let is_on_all = bindings.iter().any(|binding| binding.host_ip == "0.0.0.0");
+        for binding in bindings {
+            if !is_on_all || binding.host_ip != "::" {
+                ports.insert(Port {
+                    target: target.clone(),
+                    host_ip: binding.host_ip,
+                    host_port: binding.host_port,
+                });
+            }
         }
     }
     ports

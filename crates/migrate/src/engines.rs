@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use engine_types::container::Summary;
 use engine_types::id::short;
 use futures_util::StreamExt as _;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::api::{Api, items, text};
+use crate::api::Api;
 use crate::planner::inventory::{Inventory, Side};
 use crate::planner::order;
 use crate::request::{Host, Request, progress, warn_on_error};
@@ -129,30 +130,28 @@ impl<H: Host> Engines<'_, H> {
             ranks.extend(group.iter().map(|container| (container.id.clone(), rank)));
         }
         for _ in 0..ATTEMPTS {
-            let running = api.get("/containers/json").await?;
-            let count = items(&running).count();
+            let mut running: Vec<Summary> = api.get("/containers/json").await?;
+            let count = running.len();
             if count == 0 {
                 break;
             }
             progress(format_args!("stopping {side}'s containers: {count}"));
-            let stop = async |row: &serde_json::Value| {
-                let id = text(&row["Id"]);
-                if row["State"] == "paused" {
+            let stop = async |row: &Summary| {
+                if row.state == "paused" {
                     // A frozen process would get no time to save its data. `stop` reports failures.
-                    let _ = api.act(&id, "unpause").await;
+                    let _ = api.act(&row.id, "unpause").await;
                 }
-                if let Err(error) = api.act(&id, "stop").await {
+                if let Err(error) = api.act(&row.id, "stop").await {
                     progress(format_args!(
                         "cannot stop container {}: {error:#}",
-                        short(&id)
+                        short(&row.id)
                     ));
                 }
             };
-            let mut rows: Vec<_> = items(&running).collect();
-            let rank = |row: &serde_json::Value| ranks.get(&text(&row["Id"]));
-            rows.sort_by_key(|row| rank(row));
-            for group in rows.chunk_by(|a, b| rank(a) == rank(b)) {
-                let group = futures_util::stream::iter(group.iter().copied());
+            let rank = |row: &Summary| ranks.get(&row.id).copied();
+            running.sort_by_key(rank);
+            for group in running.chunk_by(|a, b| rank(a) == rank(b)) {
+                let group = futures_util::stream::iter(group);
                 group.for_each_concurrent(PARALLEL_STOPS, &stop).await;
             }
         }
@@ -186,7 +185,7 @@ impl<H: Host> Engines<'_, H> {
                 || self.is_running(side) && begin.elapsed() < ENGINE_START
             {
                 if let Ok(api) = self.api(side)
-                    && api.get("/version").await.is_ok()
+                    && api.ping().await.is_ok()
                 {
                     return Ok(());
                 }

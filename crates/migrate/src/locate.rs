@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use serde_json::Value;
+use engine_types::system::Info;
 
-use crate::api::{Api, items, text};
+use crate::api::Api;
 use crate::data::folders::is_same_file;
 use crate::docker::{self, Overlay2, Store, Stores};
 use crate::request::{Host, Request, StoreKind};
@@ -23,9 +23,9 @@ pub async fn live_data(request: &Request, host: &impl Host) -> Result<Roots> {
     let address = dockerd.address.context(
         "dockerd cannot be asked: let it listen on a unix socket too, or stop it and name its data root with --from",
     )?;
-    let info = Api { host, address }.get("/info").await;
+    let info = Api { host, address }.get::<Info>("/info").await;
     let info = info.context("dockerd runs, but does not answer")?;
-    let root = PathBuf::from(text(&info["DockerRootDir"]));
+    let root = PathBuf::from(&info.docker_root_dir);
     if let Some(given) = &request.docker_root
         && !is_same_file(given, &root)
     {
@@ -49,8 +49,10 @@ pub async fn live_data(request: &Request, host: &impl Host) -> Result<Roots> {
     })
 }
 
-fn live_store(request: &Request, root: &Path, info: &Value) -> Result<Store> {
-    if items(&info["SecurityOptions"])
+fn live_store(request: &Request, root: &Path, info: &Info) -> Result<Store> {
+    if info
+        .security_options
+        .iter()
         .any(|option| option == "name=userns" || option == "name=rootless")
     {
         bail!(
@@ -58,7 +60,7 @@ fn live_store(request: &Request, root: &Path, info: &Value) -> Result<Store> {
              stay with Docker, or create the containers again without them"
         );
     }
-    let kind = match &*text(&info["Driver"]) {
+    let kind = match info.driver.as_str() {
         "overlay2" => StoreKind::Overlay2,
         "overlayfs" => StoreKind::Containerd,
         other => bail!(unreadable(other)),
@@ -68,8 +70,8 @@ fn live_store(request: &Request, root: &Path, info: &Value) -> Result<Store> {
     }
     if kind == StoreKind::Overlay2 {
         // The marks of deleted folders that a privileged Docker has written are invisible here.
-        let is_userxattr = |row: &Value| row[0] == "userxattr" && row[1] == "true";
-        if engine::in_user_namespace() && !items(&info["DriverStatus"]).any(is_userxattr) {
+        let is_userxattr = |row: &[String; 2]| row[0] == "userxattr" && row[1] == "true";
+        if engine::in_user_namespace() && !info.driver_status.iter().flatten().any(is_userxattr) {
             bail!(
                 "Docker's layers do not use userxattr, which Pontoon needs in a user namespace: save the images (docker save), and create the containers again"
             );

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use engine_types::container::InspectResponse;
 
 use crate::api::Api;
 use crate::engines::Engines;
@@ -137,9 +138,10 @@ impl<H: Host> Starter<'_, H> {
         let begin = Instant::now();
         let mut slow = Slow::default();
         while begin.elapsed() < self.wait {
-            let state = &self.api.get(&format!("/containers/{id}/json")).await?["State"];
-            let health = &state["Health"]["Status"];
-            if state["Status"] != "running" || health.is_null() || health == "healthy" {
+            let found: InspectResponse = self.api.get(&format!("/containers/{id}/json")).await?;
+            let state = found.base.state.unwrap_or_default();
+            let is_healthy = state.health.is_none_or(|health| health.status == "healthy");
+            if state.status != "running" || is_healthy {
                 break;
             }
             slow.progress(format_args!(

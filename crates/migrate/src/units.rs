@@ -3,51 +3,38 @@
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 use subprocess::Call;
+use subprocess::systemctl::{self, property};
 
 use crate::planner::inventory::Side;
 
 const LOCAL: &str = "/etc/systemd/system";
 const DOCKERS_PLACE: &str = include_str!("../../../packaging/host/dockers-place.sh");
-/// The limit for one call of `systemctl`. Both engines' units may wait for ever.
-/// At the deadline, only `systemctl` is killed: systemd goes on starting or stopping the unit.
-const DEADLINE: Duration = Duration::from_secs(15 * 60);
-
-fn systemctl(arguments: &[&str]) -> Result<String> {
-    let output = run("systemctl", arguments)
-        .with_context(|| format!("systemctl {}", arguments.join(" ")))?;
-    Ok(String::from_utf8_lossy(&output.stdout).trim().into())
-}
+const SCRIPT_DEADLINE: Duration = Duration::from_secs(15 * 60);
 
 /// Calls a function of `dockers-place.sh`.
 fn script(function: &'static str) -> Result<()> {
-    let output = run("sh", &["-ec", &format!("{DOCKERS_PLACE}{function}")]).context(function)?;
+    let mut command = Command::new("sh");
+    command.args(["-ec", &format!("{DOCKERS_PLACE}{function}")]);
+    // The end of the user's terminal must not end the call.
+    command.process_group(0);
+    let output = Call::new(command, SCRIPT_DEADLINE)
+        .blocking_output()
+        .context(function)?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "{function}: {}: {}",
+        output.status,
+        errors.trim()
+    );
     // These are its warnings. The user's terminal may be gone.
     let _ = std::io::stderr().write_all(&output.stderr);
     Ok(())
-}
-
-fn run(program: &str, arguments: &[&str]) -> Result<Output> {
-    let mut command = Command::new(program);
-    // The end of the user's terminal must not end the call.
-    command.args(arguments).process_group(0);
-    let output = Call::new(command, DEADLINE).blocking_output()?;
-    if !output.status.success() {
-        bail!(
-            "{}: {}",
-            output.status,
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
-    }
-    Ok(output)
-}
-
-fn property(unit: &str, name: &str) -> String {
-    systemctl(&["show", "--value", "--property", name, unit]).unwrap_or_default()
 }
 
 pub fn are_installed() -> bool {
@@ -117,15 +104,19 @@ pub fn overrides() -> Vec<PathBuf> {
 
 pub fn stop_engines() -> Result<()> {
     if has_docker() {
-        systemctl(&["disable", "--now", "docker.socket", "docker.service"])?;
+        systemctl::run(&["disable", "--now", "docker.socket", "docker.service"])?;
         // After a power cut, a unit that needs Docker would start it on half of its data.
-        systemctl(&["mask", "docker.socket", "docker.service"])?;
+        systemctl::run(&["mask", "docker.socket", "docker.service"])?;
     }
     stop_pontoon()
 }
 
 pub fn stop_pontoon() -> Result<()> {
-    systemctl(&["stop", "pontoon.socket", "pontoon.service"]).map(drop)
+    Ok(systemctl::run(&[
+        "stop",
+        "pontoon.socket",
+        "pontoon.service",
+    ])?)
 }
 
 /// Starts an engine, and makes it the one that starts at boot.
@@ -138,11 +129,9 @@ pub fn start(side: Side) -> Result<()> {
     let socket = format!("{engine}.socket");
     let service = format!("{engine}.service");
     // Earlier starts must not count against the units' limits. A unit that is not loaded has none.
-    let _ = systemctl(&["reset-failed", &socket, &service]);
-    let started = systemctl(&["enable", "--now", &socket, &service]);
-    started
-        .map(drop)
-        .with_context(|| format!("{side} does not start (see journalctl -u {engine})"))
+    let _ = systemctl::run(&["reset-failed", &socket, &service]);
+    let started = systemctl::run(&["enable", "--now", &socket, &service]);
+    started.with_context(|| format!("{side} does not start (see journalctl -u {engine})"))
 }
 
 /// Gives our units Docker's names and socket, as the package `pontoon-docker` does.
@@ -155,6 +144,10 @@ fn add_aliases() -> Result<()> {
 /// Gives Docker's units their names back.
 pub fn remove_aliases() -> Result<()> {
     script("leave_dockers_place")?;
-    systemctl(&["unmask", "docker.socket", "docker.service"])?;
-    systemctl(&["disable", "pontoon.socket", "pontoon.service"]).map(drop)
+    systemctl::run(&["unmask", "docker.socket", "docker.service"])?;
+    Ok(systemctl::run(&[
+        "disable",
+        "pontoon.socket",
+        "pontoon.service",
+    ])?)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sd_notify::NotifyState;
-use subprocess::Call;
+use subprocess::systemctl;
 use tracing::warn;
 
 pub fn notify(state: NotifyState<'_>) {
@@ -22,13 +22,7 @@ pub fn avoid_start_limit() {
 
 /// Whether the host is about to power off or reboot.
 pub async fn is_host_stopping() -> bool {
-    if !engine::has_systemd() {
-        return false;
-    }
-    let mut ask = tokio::process::Command::new("systemctl");
-    ask.arg("is-system-running");
-    let answer = Call::new(ask, Duration::from_secs(30)).output().await;
-    answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping")
+    engine::has_systemd() && systemctl::is_host_stopping().await
 }
 
 /// Reports regularly that the daemon still runs its tasks, if the unit has a `WatchdogSec`. systemd restarts a daemon that does not.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
+use encodings::fnv;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize as _;
@@ -305,11 +306,8 @@ impl SwarmKey {
             SpiHash::SixteenBytes => address.to_ipv6_mapped().octets().to_vec(),
             SpiHash::FourBytes => address.octets().to_vec(),
         });
-        // FNV-1a.
         let bytes = from.into_iter().chain(self.tag.to_be_bytes()).chain(to);
-        let spi = bytes.fold(0x811c_9dc5, |hash: u32, byte| {
-            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-        });
+        let spi = fnv::hash32(bytes);
         Association {
             spi,
             key: self.secret.clone(),

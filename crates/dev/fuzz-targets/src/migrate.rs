@@ -1,6 +1,8 @@
 //! Fuzz targets for the `migrate` crate. No input may cause a panic, an endless loop, or more
 //! output than input.
 
+use encodings::fnv;
+
 /// A Bolt database.
 pub fn bolt(data: &[u8]) {
     for file in [data, &with_checksums(data)] {
@@ -14,10 +16,9 @@ pub fn with_checksums(data: &[u8]) -> Vec<u8> {
     let mut file = data.to_vec();
     let page_size = data.get(24..).and_then(<[u8]>::first_chunk);
     let page_size = page_size.map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
-    let fnv1a = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     for page in [0, page_size] {
         if let Some(meta) = file.get_mut(page + 16..page + 80) {
-            let checksum = meta[..56].iter().fold(0xcbf2_9ce4_8422_2325, fnv1a);
+            let checksum = fnv::hash64(meta[..56].iter().copied());
             meta[56..].copy_from_slice(&checksum.to_le_bytes());
         }
     }

@@ -9,11 +9,11 @@ use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Version, header};
 use axum::response::Response;
+use engine_types::system::ErrorResponse;
 use engine_types::{Error, Result};
 use futures_util::{StreamExt as _, future};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use swarm_node::{Cluster, NodeEngine};
 use tokio::time::timeout;
 
@@ -177,8 +177,8 @@ async fn read_counted<T: DeserializeOwned>(response: Response, total: &AtomicUsi
         }
     }
     if !status.is_success() {
-        let error: Value = serde_json::from_slice(&json).unwrap_or_default();
-        let message = error["message"].as_str().unwrap_or(status.as_str());
+        let error: ErrorResponse = serde_json::from_slice(&json).unwrap_or_default();
+        let message = error.message.as_deref().unwrap_or(status.as_str());
         return Err(Error::new(reply::kind(status), message));
     }
     let json: &[u8] = if json.is_empty() { b"null" } else { &json };

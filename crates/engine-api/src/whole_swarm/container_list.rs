@@ -3,6 +3,7 @@
 use axum::Router;
 use axum::extract::State;
 use axum::http::Method;
+use encodings::percent;
 use engine_types::{Filters, Result};
 use futures_util::{StreamExt as _, stream};
 use placement::compose;
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 
 use super::find::{self, Need};
 use super::listing;
-use super::messages::{escape, filters_parameter, items, set, text};
+use super::messages::{filters_parameter, items, set, text};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::params::Params;
@@ -45,7 +46,10 @@ impl Row {
     }
 
     async fn read_exact_time(&mut self, nodes: &Nodes) {
-        let target = format!("/containers/{}/json", escape(text(&self.fields, "Id")));
+        let target = format!(
+            "/containers/{}/json",
+            percent::encode(text(&self.fields, "Id"))
+        );
         let asked = nodes.ask::<Value>(&self.node_id, Method::GET, &target);
         if let Ok(Ok(container)) = timeout(LISTING_TIMEOUT, asked).await {
             self.created.1 = text(&container, "Created").trim_end_matches('Z').to_owned();

@@ -3,6 +3,7 @@
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{Method, Uri};
+use encodings::percent;
 use engine_types::{Error, Result};
 use futures_util::StreamExt as _;
 use placement::index::Kind;
@@ -12,7 +13,7 @@ use swarm_node::NodeEngine;
 use super::container_list::show_address;
 use super::find::{self, Need};
 use super::index;
-use super::messages::{escape, items, lines, replace_parameter, set, text, with_query};
+use super::messages::{items, lines, replace_parameter, set, text, with_query};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::body;
@@ -49,7 +50,11 @@ async fn locate(
     } else {
         &found.name
     };
-    let path = format!("/containers/{}{}", escape(first), escape(alias));
+    let path = format!(
+        "/containers/{}{}",
+        percent::encode(first),
+        percent::encode(alias)
+    );
     Ok((found, path))
 }
 
@@ -64,12 +69,12 @@ async fn act(
         action = "attach/ws".into();
     }
     if action != "attach/ws" {
-        action = escape(&action);
+        action = percent::encode(&action);
     }
     let (found, mut path) = locate(&api, &nodes, &reference, Need::KnownHolders).await?;
     // The errors of `docker cp` name the container as the request does.
     if action == "archive" && reference == found.name {
-        path = format!("/containers/{}", escape(&reference));
+        path = format!("/containers/{}", percent::encode(&reference));
     }
     let target = with_query(&format!("{path}/{action}"), request.uri());
     if action == "exec" {
@@ -177,7 +182,7 @@ async fn rename(
         return Err(placement::name_conflict(name, &other.id, &other.node).into());
     }
     holders.check_complete()?;
-    let target = format!("{path}/rename?name={}", escape(name));
+    let target = format!("{path}/rename?name={}", percent::encode(name));
     let response = nodes.forward(&found.node.id, &target, request).await?;
     Ok(index::note_change(&api, &found.node).await.attach(response))
 }

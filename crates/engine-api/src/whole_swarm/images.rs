@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::IntoResponse as _;
+use encodings::percent;
 use engine_types::{Error, ErrorKind, Result};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
@@ -18,7 +19,7 @@ use tokio::time::timeout;
 use super::find::LONG_WAIT;
 use super::image_users;
 use super::listing::{self, Parts, WORK_TIMEOUT, Warnings};
-use super::messages::{Local, add, escape, items, lines, replace_parameter, target, text};
+use super::messages::{Local, add, items, lines, replace_parameter, target, text};
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
@@ -84,7 +85,7 @@ fn merge(image: &mut Value, other: &Value) {
 /// Returns the nodes that have an image of this name or id, this manager first.
 async fn holders(api: &Api, nodes: &Nodes, name: &str) -> Result<(Parts, Warnings)> {
     let all = api.backend.cluster.engines()?;
-    let target = format!("/images/{}/json", escape(name));
+    let target = format!("/images/{}/json", percent::encode(name));
     let Answers { mut found, failed } = nodes
         .ask_each::<Value>(LONG_WAIT, all, Method::GET, &target)
         .await;

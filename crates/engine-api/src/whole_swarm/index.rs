@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::Method;
-use engine_types::{Error, ErrorKind, Filters, Result};
+use engine_types::system::Event;
+use engine_types::volume::ListResponse;
+use engine_types::{Error, ErrorKind, Filters, Result, from_reply};
 use futures_util::StreamExt as _;
 use placement::index::Holdings;
-use serde_json::Value;
 use swarm_node::{Cluster, NodeEngine};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::find::LONG_WAIT;
 use super::listing::Warnings;
-use super::messages::{filters_parameter, items, lines, text};
+use super::messages::{filters_parameter, lines};
 use crate::backend::Api;
 use crate::remote::Nodes;
 
@@ -55,8 +56,10 @@ async fn follow(cluster: Cluster, node: NodeEngine) {
     };
     let is_refused = !response.status().is_success();
     let changes = lines(response).filter_map(|event| {
-        let is_of_task = !event["Actor"]["Attributes"]["com.docker.swarm.task.id"].is_null();
-        std::future::ready((event["scope"] == "local" && !is_of_task).then_some(()))
+        let event: Event = from_reply(&event).unwrap_or_default();
+        let attributes = event.actor.attributes;
+        let is_of_task = attributes.contains_key("com.docker.swarm.task.id");
+        std::future::ready((event.scope == "local" && !is_of_task).then_some(()))
     });
     let mut changes = pin!(changes.ready_chunks(EVENTS_AT_ONCE));
     loop {
@@ -109,14 +112,15 @@ async fn update(cluster: &Cluster, node: &NodeEngine) -> Result<()> {
 async fn holdings(cluster: &Cluster, node: &NodeEngine) -> Result<Holdings> {
     let nodes = Nodes::of_manager(cluster);
     let local_networks = format!("/networks?{}", filter("scope", &["local"]));
-    let (containers, mut volumes, networks) = tokio::try_join!(
+    let (containers, listed, networks) = tokio::try_join!(
         nodes.ask(&node.id, Method::GET, "/containers/json?all=1"),
-        nodes.ask::<Value>(&node.id, Method::GET, "/volumes"),
+        nodes.ask::<ListResponse>(&node.id, Method::GET, "/volumes"),
         nodes.ask(&node.id, Method::GET, &local_networks),
     )?;
-    let volumes = items(&mut volumes, "/Volumes")
-        .iter()
-        .map(|volume| text(volume, "Name").to_owned())
+    let volumes = listed
+        .volumes
+        .into_iter()
+        .map(|volume| volume.name)
         .collect();
     Ok(Holdings {
         containers,

@@ -2,25 +2,16 @@
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
+use engine_types::system::Info;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
 
 use super::listing::Warnings;
-use super::messages::{Local, add, set, text};
+use super::messages::{Local, add, set};
 use crate::backend::Api;
 use crate::remote::{Nodes, read_json};
 use crate::reply::Reply;
 use crate::routing::get;
-
-const TOTALS: [&str; 7] = [
-    "Containers",
-    "ContainersRunning",
-    "ContainersPaused",
-    "ContainersStopped",
-    "Images",
-    "NCPU",
-    "MemTotal",
-];
 
 pub fn routes() -> Router<Api> {
     Router::new().route("/info", get(info))
@@ -34,17 +25,17 @@ async fn info(
 ) -> Reply {
     let (own, answers, reserved) = tokio::join!(
         local.answer(request),
-        nodes.ask_all::<Value>("/info"),
+        nodes.ask_all::<Info>("/info"),
         super::create::reserved(&api, &nodes),
     );
     let mut info: Value = read_json(own).await?;
     let answers = answers?;
     let reserved = reserved?;
-    for key in TOTALS {
-        set(&mut info, key, 0);
-        for (_, part) in &answers.found {
-            add(&mut info, json!({key: part[key]}));
-        }
+    for (key, zero) in totals(&Info::default()) {
+        set(&mut info, key, zero);
+    }
+    for (_, part) in &answers.found {
+        add(&mut info, Value::from_iter(totals(part)));
     }
     // Each manager takes all requests itself, as only the first Swarm's primary did.
     let mut status = vec![
@@ -81,6 +72,19 @@ async fn info(
     warnings.reply(&info)
 }
 
+/// Returns the fields that are summed over all nodes.
+fn totals(info: &Info) -> [(&'static str, Value); 7] {
+    [
+        ("Containers", info.containers.into()),
+        ("ContainersRunning", info.containers_running.into()),
+        ("ContainersPaused", info.containers_paused.into()),
+        ("ContainersStopped", info.containers_stopped.into()),
+        ("Images", info.images.into()),
+        ("NCPU", info.n_cpu.into()),
+        ("MemTotal", info.mem_total.into()),
+    ]
+}
+
 fn heading(node: &NodeEngine, state: &str) -> [Value; 3] {
     [
         json!([format!(" {}", node.name), node.address]),
@@ -89,43 +93,37 @@ fn heading(node: &NodeEngine, state: &str) -> [Value; 3] {
     ]
 }
 
-fn usage(info: &Value, (nano_cpus, bytes): (i64, i64)) -> [Value; 3] {
-    let [all, running, paused, stopped, _, cpus, memory] =
-        TOTALS.map(|key| info[key].as_i64().unwrap_or(0));
-    let containers = format!("{all} ({running} running, {paused} paused, {stopped} stopped)");
+fn usage(info: &Info, (nano_cpus, bytes): (i64, i64)) -> [Value; 3] {
+    let containers = format!(
+        "{} ({} running, {} paused, {} stopped)",
+        info.containers, info.containers_running, info.containers_paused, info.containers_stopped
+    );
     [
         detail("Containers", &containers),
         detail(
             "Reserved CPUs",
-            &format!("{} / {cpus}", nano_cpus as f64 / 1e9),
+            &format!("{} / {}", nano_cpus as f64 / 1e9, info.n_cpu),
         ),
         detail(
             "Reserved Memory",
-            &format!("{} MiB / {} MiB", bytes >> 20, memory >> 20),
+            &format!("{} MiB / {} MiB", bytes >> 20, info.mem_total >> 20),
         ),
     ]
 }
 
-fn description(info: &Value) -> [Value; 3] {
-    let own = info["Labels"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str);
-    let mut labels = Vec::from_iter(own.map(str::to_owned));
-    for (label, field) in [
-        ("kernelversion", "KernelVersion"),
-        ("operatingsystem", "OperatingSystem"),
-        ("ostype", "OSType"),
-        ("storagedriver", "Driver"),
-    ] {
-        labels.push(format!("{label}={}", text(info, field)));
-    }
+fn description(info: &Info) -> [Value; 3] {
+    let mut labels = info.labels.clone();
+    labels.extend([
+        format!("kernelversion={}", info.kernel_version),
+        format!("operatingsystem={}", info.operating_system),
+        format!("ostype={}", info.os_type),
+        format!("storagedriver={}", info.driver),
+    ]);
     labels.sort();
     [
         detail("Labels", &labels.join(", ")),
-        detail("UpdatedAt", text(info, "SystemTime")),
-        detail("ServerVersion", text(info, "ServerVersion")),
+        detail("UpdatedAt", &info.system_time),
+        detail("ServerVersion", &info.server_version),
     ]
 }
 

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, Uri, header};
 use axum::response::Response;
+use encodings::percent;
 use engine_types::{Error, Filters, Result};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -44,19 +45,6 @@ impl Local {
     }
 }
 
-/// Percent-encodes a path segment or a query value.
-pub fn escape(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.:@".contains(&byte) {
-            escaped.push(byte.into());
-        } else {
-            escaped += &format!("%{byte:02X}");
-        }
-    }
-    escaped
-}
-
 /// Returns the client's path and query.
 pub fn target(uri: &Uri) -> String {
     with_query(uri.path(), uri)
@@ -72,14 +60,14 @@ pub fn with_query(path: &str, uri: &Uri) -> String {
 
 /// Returns the client's query with another value for `key`.
 pub fn replace_parameter(uri: &Uri, key: &str, value: &str) -> String {
-    let own = format!("{key}={}", escape(value));
+    let own = format!("{key}={}", percent::encode(value));
     let pairs = uri.query().unwrap_or_default().split_terminator('&');
     let others = pairs.filter(|pair| pair.split('=').next() != Some(key));
     Vec::from_iter([own.as_str()].into_iter().chain(others)).join("&")
 }
 
 pub fn filters_parameter(filters: &Filters) -> String {
-    format!("filters={}", escape(&json!(filters.0).to_string()))
+    format!("filters={}", percent::encode(&json!(filters.0).to_string()))
 }
 
 pub fn post_json(body: &impl Serialize) -> Result<Request> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::request::Parts;
+use encodings::percent;
 use engine_types::network::{ConnectOptions, CreateOptions, CreateRequest, DisconnectOptions};
 use engine_types::{Error, ErrorKind, Result};
 use placement::index::{Kind, SHORT_ID};
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::find::{self, Need};
 use super::listing::{self, Warnings};
-use super::messages::{Local, escape, filters_parameter, items, post_json, set, text, with_query};
+use super::messages::{Local, filters_parameter, items, post_json, set, text, with_query};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::body::{self, Json};
@@ -225,10 +226,7 @@ async fn remove(
         Place::Node(found) => return forward(&nodes, &found, request).await,
     };
     let deadline = Instant::now() + DETACH_TIMEOUT;
-    while let Err(error) = api.backend.networks.remove(&id).await {
-        if !error.message.contains("in use by task") || Instant::now() > deadline {
-            return Err(error.into());
-        }
+    while Instant::now() < deadline && api.backend.cluster.has_attachments(&id).await? {
         let (containers, _) = containers(&nodes, &id).await?;
         if !containers.is_empty() {
             let names = Vec::from_iter(containers.values().map(|row| text(row, "Name"))).join(", ");
@@ -237,6 +235,7 @@ async fn remove(
         }
         sleep(Duration::from_millis(200)).await;
     }
+    api.backend.networks.remove(&id).await?;
     no_content()
 }
 
@@ -275,6 +274,6 @@ async fn connect_or_disconnect(
         );
         return Err(Error::invalid(message).into());
     }
-    let target = format!("/networks/{}/{action}", escape(name));
+    let target = format!("/networks/{}/{action}", percent::encode(name));
     Ok(nodes.forward(&node.id, &target, request).await?)
 }

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{Method, Uri};
+use encodings::percent;
 use engine_types::Filters;
 use serde_json::json;
 
-use super::messages::{add, escape, items, replace_parameter, target};
+use super::messages::{add, items, replace_parameter, target};
 use super::names::Naming;
 use super::{image_users, listing};
 use crate::backend::Api;
@@ -43,7 +44,7 @@ async fn prune(State(api): State<Api>, nodes: Nodes, params: Params, uri: Uri) -
     let mut target = format!("{}?{query}", uri.path());
     if uri.path() == "/images/prune" {
         for image in image_users::in_use(&api, &nodes).await? {
-            target += &format!("&pontoon-keep={}", escape(&image));
+            target += &format!("&pontoon-keep={}", percent::encode(&image));
         }
     }
     let (parts, warnings) = listing::gather_slowly(&nodes, selected, Method::POST, &target).await?;

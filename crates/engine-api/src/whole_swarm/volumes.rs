@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::Method;
-use engine_types::volume::CreateRequest;
+use encodings::percent;
+use engine_types::volume::{CreateRequest, ListResponse, Volume};
 use engine_types::{Error, Filters, Result};
 use placement::compose::PROJECT;
 use placement::index::Kind;
@@ -17,7 +18,7 @@ use swarm_node::NodeEngine;
 use super::find::{self, LONG_WAIT, Need};
 use super::index;
 use super::listing::{self, Warnings};
-use super::messages::{escape, filters_parameter, items, post_json, with_query};
+use super::messages::{filters_parameter, items, post_json, with_query};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::body::Json;
@@ -115,7 +116,7 @@ pub async fn move_new(nodes: &Nodes, volume: &CreateRequest, from: &str, to: &st
         .ask(
             from,
             Method::DELETE,
-            &format!("/volumes/{}?force=1", escape(name)),
+            &format!("/volumes/{}?force=1", percent::encode(name)),
         )
         .await
 }
@@ -147,12 +148,12 @@ async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result
             filters_parameter(&Filters(BTreeMap::from([label])))
         );
         let answers = nodes
-            .ask_each::<Value>(LONG_WAIT, candidates.clone(), Method::GET, &target)
+            .ask_each::<ListResponse>(LONG_WAIT, candidates.clone(), Method::GET, &target)
             .await;
         if let Some((node, _)) = answers
             .found
             .into_iter()
-            .find(|(_, part)| has_unpinned(&part["Volumes"]))
+            .find(|(_, part)| !part.volumes.iter().all(is_pinned))
         {
             return Ok(node);
         }
@@ -161,9 +162,9 @@ async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result
     candidates.into_iter().next().ok_or_else(none)
 }
 
-fn has_unpinned(volumes: &Value) -> bool {
-    let mut volumes = volumes.as_array().into_iter().flatten();
-    volumes.any(|volume| volume["Labels"][PINNED].is_null())
+fn is_pinned(volume: &Volume) -> bool {
+    let labels = volume.labels.as_ref();
+    labels.is_some_and(|labels| labels.contains_key(PINNED))
 }
 
 async fn inspect(State(api): State<Api>, nodes: Nodes, Path(name): Path<String>) -> Reply {
@@ -186,7 +187,7 @@ async fn inspect(State(api): State<Api>, nodes: Nodes, Path(name): Path<String>)
         .ask(
             &found.node.id,
             Method::GET,
-            &format!("/volumes/{}", escape(&found.name)),
+            &format!("/volumes/{}", percent::encode(&found.name)),
         )
         .await?;
     take_label(&mut volume, MOVABLE);
@@ -205,6 +206,9 @@ async fn remove(
         return no_content();
     }
     let volume = search.one()?;
-    let target = with_query(&format!("/volumes/{}", escape(&volume.name)), request.uri());
+    let target = with_query(
+        &format!("/volumes/{}", percent::encode(&volume.name)),
+        request.uri(),
+    );
     Ok(nodes.forward(&volume.node.id, &target, request).await?)
 }

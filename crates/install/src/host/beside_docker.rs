@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use engine_types::network;
+use engine_types::system::Info;
+use subprocess::systemctl::{self, property};
 
 use super::files::{self, File, OWN_PROGRAM, PREFIX, PROGRAM};
-use super::steps::{self, Journal, Step, property, start, systemctl};
+use super::steps::{self, Journal, Step, start};
 use super::versions::{check_installed, numbers, runs_this_program};
-use crate::protocol::{ApiCall, Membership, release, text};
+use crate::protocol::{ApiCall, Membership, get, release};
 use crate::run::run;
 
 pub const DATA_ROOT: &str = "/var/lib/pontoon-mesh";
@@ -42,25 +45,21 @@ pub(crate) async fn check() -> Result<Option<Membership>> {
         "Pontoon's engine is installed here: remove it, or join it with its settings mesh and mesh-password-file"
     );
     check_installed()?;
-    let info = ApiCall::new("GET", "/info")
-        .send(DOCKER)
+    let info: Info = get(DOCKER, "/info")
         .await
         .context("this needs a Docker that runs as root")?;
-    let version = text(&info["ServerVersion"]);
-    ensure!(
-        release(&info["ServerVersion"]).is_none(),
-        "Pontoon's engine runs here"
-    );
+    let version = &info.server_version;
+    ensure!(release(version).is_none(), "Pontoon's engine runs here");
     ensure!(
         numbers(version) >= vec![OLDEST_DOCKER],
         "this host has Docker {version}, and needs {OLDEST_DOCKER} or later: older ones start a container before a driver can set up its names"
     );
     ensure!(
-        !text(&info["DockerRootDir"]).starts_with("/var/snap/"),
+        !info.docker_root_dir.starts_with("/var/snap/"),
         "Docker's snap hides its containers' namespaces from drivers: install Docker from a package"
     );
     ensure!(
-        info["Swarm"]["LocalNodeState"] == "inactive",
+        info.swarm.local_node_state == "inactive",
         "this host is in a swarm, whose gossip needs the same port as a mesh's"
     );
     if !is_installed() {
@@ -110,7 +109,7 @@ pub(crate) fn install(membership: &Membership, report: fn(String)) -> Result<()>
     let mut journal = Journal::new(report);
     let started = journal.apply(&[Step::Write(wanted)]).and_then(|()| {
         report(format!("enable and start {SERVICE}"));
-        systemctl(&["enable", SOCKET, SERVICE])?;
+        systemctl::run(&["enable", SOCKET, SERVICE])?;
         restart()
     });
     if let Err(error) = &started
@@ -128,7 +127,7 @@ pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
         is_installed(),
         "pontoon mesh add has installed nothing here"
     );
-    if systemctl(&["start", SERVICE]).is_ok() {
+    if systemctl::run(&["start", SERVICE]).is_ok() {
         report("take the mesh's networks away from Docker, and leave the mesh".into());
         let warning = ApiCall::new("POST", &format!("/pontoon/leave?force={force}"))
             .send("unix:///run/pontoon.sock")
@@ -137,12 +136,10 @@ pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
             report(format!("warning: {warning}"));
         }
     } else {
-        let networks = ApiCall::new("GET", "/networks").send(DOCKER).await?;
+        let networks: Vec<network::Inspect> = get(DOCKER, "/networks").await?;
         let has_ours = networks
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|network| network["Driver"] == "pontoon-mesh");
+            .iter()
+            .any(|network| network.driver == "pontoon-mesh");
         ensure!(
             !has_ours,
             "{SERVICE} does not start, and Docker needs it to remove the mesh's networks: see journalctl -u pontoon-mesh"
@@ -150,11 +147,11 @@ pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
     }
     report(format!("stop {SERVICE}, and remove its links and rules"));
     if unit_path(SERVICE).exists() {
-        systemctl(&["disable", SOCKET, SERVICE])?;
+        systemctl::run(&["disable", SOCKET, SERVICE])?;
         // A stop would leave the side processes running.
-        let _ = systemctl(&["kill", "--signal=KILL", SERVICE]);
-        systemctl(&["stop", SOCKET, SERVICE])?;
-        let _ = systemctl(&["reset-failed", SOCKET, SERVICE]);
+        let _ = systemctl::run(&["kill", "--signal=KILL", SERVICE]);
+        systemctl::run(&["stop", SOCKET, SERVICE])?;
+        let _ = systemctl::run(&["reset-failed", SOCKET, SERVICE]);
     }
     run(OWN_PROGRAM, &["network", "clear", "--exec-root", EXEC_ROOT])?;
     run("umount", &["--lazy", &format!("{EXEC_ROOT}/netns")])?;

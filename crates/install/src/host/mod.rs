@@ -11,12 +11,13 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
+use subprocess::systemctl::property;
 
 pub(crate) use self::files::OWN_PROGRAM;
 pub use self::files::{Manual, stage};
 use self::files::{PREFIX, PROGRAM};
+use self::steps::DOCKERS_SOCKET;
 pub(crate) use self::steps::SERVICE;
-use self::steps::{DOCKERS_SOCKET, property};
 pub use self::steps::{Journal, Step};
 pub(crate) use self::versions::{refuse_downgrade, runs_this_program};
 use crate::run::{is_installed, run};

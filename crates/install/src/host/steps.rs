@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use disk::Survives;
+use subprocess::systemctl::{self, property};
 
 use super::files::File;
 use super::packages;
@@ -124,7 +125,7 @@ impl Step {
                     undo.push(Self::Write(former));
                 }
                 files.iter().try_for_each(File::write)?;
-                systemctl(&["daemon-reload"])
+                Ok(systemctl::run(&["daemon-reload"])?)
             }
             Self::Remove(paths) => {
                 for path in paths {
@@ -135,7 +136,7 @@ impl Step {
                             .with_context(|| path.display().to_string())?;
                     }
                 }
-                systemctl(&["daemon-reload"])
+                Ok(systemctl::run(&["daemon-reload"])?)
             }
             Self::Start => {
                 // Otherwise a daemon has run here since the boot, and its containers may still run.
@@ -174,20 +175,11 @@ fn is_absent(path: impl AsRef<Path>) -> bool {
     path.as_ref().symlink_metadata().is_err()
 }
 
-pub fn systemctl(arguments: &[&str]) -> Result<()> {
-    run("systemctl", arguments).map(drop)
-}
-
-/// The value is empty if systemd does not know the unit.
-pub fn property(unit: &str, name: &str) -> String {
-    run("systemctl", &["show", "--value", "--property", name, unit]).unwrap_or_default()
-}
-
 /// Runs a command of `systemctl` that starts the service, and adds the service's log to its error.
 pub fn start([socket, service]: [&str; 2], arguments: &[&str]) -> Result<()> {
     // Earlier starts must not count against the units' limits.
-    let _ = systemctl(&["reset-failed", socket, service]);
-    systemctl(arguments).map_err(|error| {
+    let _ = systemctl::run(&["reset-failed", socket, service]);
+    systemctl::run(arguments).map_err(|error| {
         let log = run("journalctl", &["-q", "-n", "8", "-o", "cat", "-u", service]);
         anyhow::anyhow!("{error}\n{}", log.unwrap_or_default())
     })
@@ -196,9 +188,9 @@ pub fn start([socket, service]: [&str; 2], arguments: &[&str]) -> Result<()> {
 fn stop() -> Result<()> {
     let is_listening = property(SOCKET, "ActiveState") == "active";
     let sockets = property(SOCKET, "Listen");
-    systemctl(&["disable", "--now", SOCKET, SERVICE])?;
+    systemctl::run(&["disable", "--now", SOCKET, SERVICE])?;
 
-    let _ = systemctl(&["reset-failed", SOCKET, SERVICE]);
+    let _ = systemctl::run(&["reset-failed", SOCKET, SERVICE]);
     for socket in ["/run/pontoon.sock", "/run/docker.sock"] {
         if is_listening && sockets.contains(socket) {
             disk::remove_file(Path::new(socket), Survives::Crash)?;

@@ -1,9 +1,9 @@
 //! Compares this program with the one that a host has.
 
 use anyhow::{Result, ensure};
+use subprocess::systemctl::property;
 
 use super::files::{OWN_PROGRAM, PROGRAM};
-use super::steps::property;
 use crate::run::run;
 
 /// Whether the unit runs a copy of this very program.

@@ -7,15 +7,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use engine_types::pontoon::JoinToken;
+use engine_types::swarm::{self, Node, Peer};
+use engine_types::{from_reply, system};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use swarm_node::{PathListing, Phase};
 
 use super::logins::Login;
 use super::manager::{ELECTION, Manager, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use super::{closed_ports, context};
-use crate::protocol::{ApiCall, Request, text};
+use crate::protocol::{ApiCall, Request};
 
 const AT_ONCE: usize = 32;
 const LISTEN: &str = "0.0.0.0:2377";
@@ -39,7 +43,7 @@ pub struct Add {
 /// The swarm as it was before the command.
 struct Swarm<'a> {
     manager: &'a Manager,
-    nodes: Vec<Value>,
+    nodes: Vec<Node>,
     has_ingress: bool,
     /// The host names of its nodes, and of the hosts that have been looked at.
     names: tokio::sync::Mutex<BTreeSet<String>>,
@@ -48,18 +52,18 @@ struct Swarm<'a> {
 impl Swarm<'_> {
     /// Whether a worker still takes itself for a node, by the swarm's section of its `docker info`. A swarm that was restored from
     /// this one's backup has the same managers at other addresses.
-    fn has_removed(&self, own: &Value) -> bool {
-        let mut managers = own["RemoteManagers"].as_array().into_iter().flatten();
-        let is_ours = |manager: &Value| {
+    fn has_removed(&self, own: &swarm::Info) -> bool {
+        let mut managers = own.remote_managers.iter().flatten();
+        let is_ours = |manager: &Peer| {
             self.nodes.iter().any(|node| {
-                node["ID"] == manager["NodeID"] && node["ManagerStatus"]["Addr"] == manager["Addr"]
+                node.id == manager.node_id && node.manager_addr() == Some(manager.addr.as_str())
             })
         };
-        own["ControlAvailable"] != true && !self.had(text(&own["NodeID"])) && managers.any(is_ours)
+        !own.control_available && !self.had(&own.node_id) && managers.any(is_ours)
     }
 
     fn had(&self, id: &str) -> bool {
-        self.nodes.iter().any(|node| node["ID"] == id)
+        self.nodes.iter().any(|node| node.id == id)
     }
 }
 
@@ -91,14 +95,14 @@ impl Add {
             check_interrupt()?;
             remote.ask(Request::Install).await?;
             check_interrupt()?;
-            if remote.membership().await?["LocalNodeState"] == "inactive" {
+            if remote.membership().await?.local_node_state == "inactive" {
                 report(host, "start a swarm");
                 self.init(&mut remote, access)
                     .await
                     .context("cannot start a swarm (--advertise-addr chooses its address)")?;
             }
             ensure!(
-                remote.membership().await?["ControlAvailable"] == true,
+                remote.membership().await?.control_available,
                 "it is in a swarm already, and no manager of it: {LEAVE}"
             );
             if self.anywhere {
@@ -147,12 +151,8 @@ impl Add {
             bail!("{error:#}: {advice}");
         }
 
-        let nodes = manager.list("/nodes").await?;
-        let names = BTreeSet::from_iter(
-            nodes
-                .iter()
-                .map(|node| text(&node["Description"]["Hostname"]).to_owned()),
-        );
+        let nodes = manager.nodes().await?;
+        let names = BTreeSet::from_iter(nodes.iter().map(|node| node.description.hostname.clone()));
         let swarm = Swarm {
             manager,
             nodes,
@@ -210,26 +210,26 @@ impl Add {
                 .await?;
             before = remote.membership().await?;
         }
-        if before["LocalNodeState"] == "inactive" {
+        if before.local_node_state == "inactive" {
             compare_with_swarm(swarm, remote).await?;
             let joined = self.join(swarm.manager, remote).await;
             let after = remote.membership().await?;
-            let id = text(&after["NodeID"]);
+            let id = &after.node_id;
             if !id.is_empty() && !swarm.had(id) {
-                *new_id = Some(id.into());
+                *new_id = Some(id.clone());
             }
             // A node whose tunnel does not work yet has joined, and is checked below over the ingress network.
-            if joined.is_err() && (after["LocalNodeState"] != "active" || !swarm.has_ingress) {
+            if joined.is_err() && (after.local_node_state != "active" || !swarm.has_ingress) {
                 closed_ports::name(swarm.manager, remote, self.as_managers).await;
                 return joined;
             }
-        } else if !swarm.had(text(&before["NodeID"])) {
-            let state = text(&before["LocalNodeState"]);
+        } else if !swarm.had(&before.node_id) {
+            let state = &before.local_node_state;
             bail!(
                 "it is in another swarm, or was removed from this one (its state is {state}): {LEAVE}"
             );
         }
-        let id = new_id.as_deref().unwrap_or(text(&before["NodeID"]));
+        let id = new_id.as_deref().unwrap_or(&before.node_id);
         if let Err(error) = self.check_overlay(swarm, remote, id).await {
             closed_ports::name(swarm.manager, remote, self.as_managers).await;
             return Err(error);
@@ -241,10 +241,10 @@ impl Add {
             self.promote(swarm.manager, &remote.name, id).await?;
             remote.ask(Request::AddBuilder).await?;
         }
-        let spec = &swarm.manager.node(id).await?["Spec"];
+        let spec = swarm.manager.node(id).await?.spec;
         if new_id.is_some() {
             swarm.manager.set(id, "Availability", "active").await?;
-        } else if spec["Availability"] != "active" {
+        } else if spec.availability != "active" {
             report(
                 &remote.name,
                 &format!(
@@ -252,35 +252,32 @@ impl Add {
                 ),
             );
         }
-        report(
-            &remote.name,
-            &format!("ready, as a {}", text(&spec["Role"])),
-        );
+        report(&remote.name, &format!("ready, as a {}", spec.role));
         Ok(())
     }
 
     async fn join(&self, manager: &Manager, remote: &mut Remote) -> Result<()> {
         report(&remote.name, "join the swarm");
-        let nodes = manager.list("/nodes").await?;
-        let statuses = nodes.iter().map(|node| &node["ManagerStatus"]);
-        let reachable = statuses.filter(|status| status["Reachability"] == "reachable");
-        let addresses = Vec::from_iter(reachable.map(|status| text(&status["Addr"])));
-        let token = manager
+        let nodes = manager.nodes().await?;
+        let reachable = nodes.iter().filter(|node| node.is_reachable_manager());
+        let addresses = Vec::from_iter(reachable.filter_map(Node::manager_addr));
+        let reply = manager
             .ask(ApiCall::new(
                 "POST",
                 "/pontoon/join-tokens?role=worker&seconds=300&uses=1",
             ))
             .await?;
+        let token: JoinToken = from_reply(&reply)?;
         let join = json!({
             "ListenAddr": LISTEN, "AdvertiseAddr": self.advertise_addr, "RemoteAddrs": addresses,
-            "JoinToken": token["Token"], "Availability": "pause",
+            "JoinToken": token.token, "Availability": "pause",
         });
         let joined = remote
             .ask(Request::JoinSwarm(ApiCall::post("/swarm/join", &join)))
             .await;
         if joined.is_err() {
             // A token that was used is gone already.
-            let path = format!("/pontoon/join-tokens/remove?id={}", text(&token["ID"]));
+            let path = format!("/pontoon/join-tokens/remove?id={}", token.id);
             let _ = manager.ask(ApiCall::new("POST", &path)).await;
         }
         joined
@@ -297,22 +294,20 @@ impl Add {
             );
             return Ok(());
         }
-        if swarm.nodes.iter().all(|node| node["ID"] == id) {
+        if swarm.nodes.iter().all(|node| node.id == id) {
             return Ok(());
         }
         let own = remote.membership().await?;
-        let address = text(&own["NodeAddr"]);
+        let address = &own.node_addr;
         report(&remote.name, "send a packet across an overlay");
-        // Managers of earlier releases do not have the route.
-        let switch = swarm.manager.ask(ApiCall::new("GET", "/pontoon/anywhere"));
-        if switch.await.is_ok_and(|switch| switch["Phase"] == "on") {
+        if swarm.manager.anywhere().await.phase == Phase::On {
             return wait(self.timeout, async || check_tunnel(swarm, remote).await).await;
         }
         wait(self.timeout, async || {
             let mut tunnels = remote.try_tunnels().await?;
-            let mut new = swarm.manager.list("/nodes").await?;
-            new.retain(|node| !swarm.had(text(&node["ID"])));
-            tunnels.retain(|tunnel| new.iter().all(|node| node["Status"]["Addr"] != *tunnel.address));
+            let mut new = swarm.manager.nodes().await?;
+            new.retain(|node| !swarm.had(&node.id));
+            tunnels.retain(|tunnel| new.iter().all(|node| node.status.addr != tunnel.address));
             ensure!(!tunnels.is_empty(), "gossip names no other node: open port 7946 between the nodes, for TCP and UDP");
             ensure!(
                 tunnels.iter().any(|tunnel| tunnel.answers),
@@ -324,15 +319,14 @@ impl Add {
     }
 
     async fn promote(&self, manager: &Manager, host: &str, id: &str) -> Result<()> {
-        if manager.node(id).await?["Spec"]["Role"] == "manager" {
+        if manager.node(id).await?.spec.role == "manager" {
             return Ok(());
         }
         report(host, "become a manager");
         manager.set(id, "Role", "manager").await?;
         let promoted = wait(self.timeout, async || {
-            let status = &manager.node(id).await?["ManagerStatus"];
             ensure!(
-                status["Reachability"] == "reachable",
+                manager.node(id).await?.is_reachable_manager(),
                 "the managers do not reach it: open its port 2377 for TCP"
             );
             Ok(())
@@ -348,33 +342,30 @@ impl Add {
 /// Fails unless an earlier node answers across an overlay, while `pontoon swarm anywhere` is on.
 async fn check_tunnel(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()> {
     let tunnels = remote.try_tunnels().await?;
-    let call = ApiCall::new("GET", "/pontoon/paths");
-    let own = &remote.ask(Request::Api(call)).await?[0];
-    let error = text(&own["Error"]);
+    let [own]: [PathListing; 1] = remote.get("/pontoon/paths").await?;
+    let error = &own.error;
     ensure!(error.is_empty(), "its tunnel does not work: {error}");
-    let answers = |to: &Value| {
+    let answers = |to: &str| {
         tunnels
             .iter()
-            .any(|tunnel| tunnel.answers && *to == *tunnel.address)
+            .any(|tunnel| tunnel.answers && tunnel.address == to)
     };
-    let mut paths = own["Paths"].as_array().into_iter().flatten();
+    let mut paths = own.paths.iter();
     ensure!(
-        paths.any(|path| swarm.had(text(&path["ID"])) && answers(&path["Address"])),
+        paths.any(|path| swarm.had(&path.id) && answers(&path.address)),
         "no packet crosses an overlay: open {}/udp and {}/tcp on the managers",
-        own["Port"],
-        own["TcpPort"]
+        own.switch.port,
+        own.switch.tcp_port
     );
     Ok(())
 }
 
 /// Warns of a host name that is taken, and of a wrong clock.
 async fn compare_with_swarm(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()> {
-    let theirs = swarm.manager.ask(ApiCall::new("GET", "/info")).await?;
-    let own = remote
-        .ask(Request::Api(ApiCall::new("GET", "/info")))
-        .await?;
-    let name = text(&own["Name"]);
-    if !swarm.names.lock().await.insert(name.into()) {
+    let theirs: system::Info = swarm.manager.get("/info").await?;
+    let own: system::Info = remote.get("/info").await?;
+    let name = &own.name;
+    if !swarm.names.lock().await.insert(name.clone()) {
         report(
             &remote.name,
             &format!(
@@ -382,11 +373,7 @@ async fn compare_with_swarm(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()
             ),
         );
     }
-    let seconds = |info: &Value| {
-        text(&info["SystemTime"])
-            .parse()
-            .map(jiff::Timestamp::as_second)
-    };
+    let seconds = |info: &system::Info| info.system_time.parse().map(jiff::Timestamp::as_second);
     let skew = (seconds(&own)? - seconds(&theirs)?).abs();
     if skew > MAX_SKEW_SECONDS {
         report(
@@ -404,7 +391,7 @@ async fn remember(remote: &mut Remote, access: &Access) {
     if let Err(error) = remote
         .membership()
         .await
-        .and_then(|own| login.save(text(&own["NodeID"])))
+        .and_then(|own| login.save(&own.node_id))
     {
         report(
             &remote.name,
@@ -414,8 +401,8 @@ async fn remember(remote: &mut Remote, access: &Access) {
 }
 
 async fn say_next_command(manager: &Manager, host: &str, access: &Access) -> Result<()> {
-    let info = manager.ask(ApiCall::new("GET", "/info")).await?;
-    let flag = context::create(text(&info["Name"]), host, &access.ssh_arguments).await;
+    let info: system::Info = manager.get("/info").await?;
+    let flag = context::create(&info.name, host, &access.ssh_arguments).await;
     if !access.ssh_arguments.is_empty() {
         report(
             "pontoon",
@@ -442,12 +429,7 @@ pub async fn undo(remote: &mut Remote) {
 async fn remove_node(manager: &Manager, remote: &mut Remote, id: &str) -> Result<()> {
     report(&remote.name, "undo: leave the swarm");
     retry(ELECTION, async || {
-        if manager
-            .list("/nodes")
-            .await?
-            .iter()
-            .any(|node| node["ID"] == id)
-        {
+        if manager.nodes().await?.iter().any(|node| node.id == id) {
             manager
                 .ask(ApiCall::new("DELETE", &format!("/nodes/{id}?force=1")))
                 .await?;

@@ -3,13 +3,15 @@
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::{Value, from_value};
+use engine_types::swarm::ClusterInfo;
+use serde_json::from_value;
+use swarm_node::Phase;
 use tokio::task::spawn_blocking;
 
 use super::manager::Manager;
 use super::remote::{Remote, THIS_HOST};
 use super::terminal::report;
-use crate::protocol::{ApiCall, Closed, Port, Probe, Request};
+use crate::protocol::{Closed, Port, Probe, Request};
 
 const MANAGERS: Port = Port::Tcp(2377);
 
@@ -23,22 +25,16 @@ pub async fn name(manager: &Manager, remote: &mut Remote, is_manager: bool) {
 }
 
 async fn try_ports(manager: &Manager, remote: &mut Remote, is_manager: bool) -> Result<()> {
-    // Managers of earlier releases do not have the route.
-    let switch = manager
-        .ask(ApiCall::new("GET", "/pontoon/anywhere"))
-        .await
-        .unwrap_or_default();
-    let swarm = manager.ask(ApiCall::new("GET", "/swarm")).await?;
-    let is_anywhere = switch["Phase"] == "on";
-    let number = |port: &Value| from_value::<u16>(port.clone());
+    let switch = manager.anywhere().await;
+    let swarm: ClusterInfo = manager.get("/swarm").await?;
+    let is_anywhere = switch.phase == Phase::On;
     let of_manager = if is_anywhere {
-        vec![
-            MANAGERS,
-            Port::Udp(number(&switch["Port"])?),
-            Port::Tcp(number(&switch["TcpPort"])?),
-        ]
+        vec![MANAGERS, Port::Udp(switch.port), Port::Tcp(switch.tcp_port)]
     } else {
-        let data_path = number(&swarm["DataPathPort"]).unwrap_or(4789);
+        let data_path = match u16::try_from(swarm.data_path_port) {
+            Ok(0) | Err(_) => 4789,
+            Ok(port) => port,
+        };
         vec![
             MANAGERS,
             Port::Tcp(7946),
@@ -52,7 +48,7 @@ async fn try_ports(manager: &Manager, remote: &mut Remote, is_manager: bool) -> 
         of_node.retain(|port| !is_anywhere && *port != MANAGERS);
     }
 
-    let manager_ip: IpAddr = from_value(manager.membership().await?["NodeAddr"].take())?;
+    let manager_ip: IpAddr = manager.membership().await?.node_addr.parse()?;
     let node_ip = from_value(remote.ask(Request::AddressTowards(manager_ip)).await?)?;
     let probe = |peer, own_ports: &[Port], peer_ports: &[Port]| Probe {
         peer,

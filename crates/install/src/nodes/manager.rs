@@ -3,7 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
+use engine_types::{from_reply, network, swarm, system};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use swarm_node::Switch;
 use tokio::sync::Mutex;
 
 use super::logins::Login;
@@ -13,6 +17,17 @@ use crate::protocol::{ApiCall, Request, release};
 
 /// Long enough for the managers to elect a leader.
 pub const ELECTION: Duration = Duration::from_secs(30);
+const NO_NODE: &str = "it is not a node of this swarm";
+
+/// A node whose spec is sent back, and so must keep the fields of later releases.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EditableNode {
+    #[serde(rename = "ID")]
+    id: String,
+    version: swarm::Version,
+    spec: Map<String, Value>,
+}
 
 pub enum Manager {
     Socket(String),
@@ -44,49 +59,55 @@ impl Manager {
         }
     }
 
+    /// Sends a GET request, and decodes the reply.
+    pub async fn get<T: Default + DeserializeOwned>(&self, path: &str) -> Result<T> {
+        Ok(from_reply(&self.ask(ApiCall::new("GET", path)).await?)?)
+    }
+
     /// Returns the swarm's section of `docker info`, or fails if this is no manager of Pontoon's.
-    pub async fn membership(&self) -> Result<Value> {
-        let info = self.ask(ApiCall::new("GET", "/info")).await?;
+    pub async fn membership(&self) -> Result<swarm::Info> {
+        let info: system::Info = self.get("/info").await?;
         ensure!(
-            release(&info["ServerVersion"]).is_some(),
+            release(&info.server_version).is_some(),
             "that daemon is Docker's"
         );
         ensure!(
-            info["Swarm"]["ControlAvailable"] == true,
+            info.swarm.control_available,
             "that daemon is not a swarm manager"
         );
-        Ok(info["Swarm"].clone())
+        Ok(info.swarm)
     }
 
-    pub async fn list(&self, path: &str) -> Result<Vec<Value>> {
-        Ok(serde_json::from_value(
-            self.ask(ApiCall::new("GET", path)).await?,
-        )?)
+    pub async fn nodes(&self) -> Result<Vec<swarm::Node>> {
+        self.get("/nodes").await
+    }
+
+    /// Returns the state of `pontoon swarm anywhere`. Managers of earlier releases do not have the route, which counts as off.
+    pub async fn anywhere(&self) -> Switch {
+        self.get("/pontoon/anywhere").await.unwrap_or_default()
     }
 
     pub async fn has_ingress(&self) -> Result<bool> {
-        let networks = self.list("/networks").await?;
-        Ok(networks.iter().any(|network| network["Ingress"] == true))
+        let networks: Vec<network::Inspect> = self.get("/networks").await?;
+        Ok(networks.iter().any(|network| network.ingress))
     }
 
     /// Searches the listing, because a node's word for its `id` does not belong in a URL.
-    pub async fn node(&self, id: &str) -> Result<Value> {
-        let found = self
-            .list("/nodes")
-            .await?
-            .into_iter()
-            .find(|node| node["ID"] == id);
-        found.context("it is not a node of this swarm")
+    pub async fn node(&self, id: &str) -> Result<swarm::Node> {
+        let found = self.nodes().await?.into_iter().find(|node| node.id == id);
+        found.context(NO_NODE)
     }
 
     /// Changes a field of a node's spec.
     pub async fn set(&self, id: &str, field: &str, value: &str) -> Result<()> {
         // The node's version changes with its status.
         retry(ELECTION, async || {
-            let node = self.node(id).await?;
-            let mut spec = node["Spec"].as_object().cloned().unwrap_or_default();
+            let nodes: Vec<EditableNode> = self.get("/nodes").await?;
+            let found = nodes.into_iter().find(|node| node.id == id);
+            let node = found.context(NO_NODE)?;
+            let mut spec = node.spec;
             spec.insert(field.into(), value.into());
-            let path = format!("/nodes/{id}/update?version={}", node["Version"]["Index"]);
+            let path = format!("/nodes/{id}/update?version={}", node.version.index);
             self.ask(ApiCall::post(&path, &spec.into())).await.map(drop)
         })
         .await

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use engine_types::pontoon::Tunnel;
+use engine_types::{from_reply, swarm, system};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
@@ -216,18 +218,20 @@ impl Remote {
         Ok(value)
     }
 
+    /// Sends a GET request to the host's daemon, and decodes the reply.
+    pub async fn get<T: Default + DeserializeOwned>(&mut self, path: &str) -> Result<T> {
+        let reply = self.ask(Request::Api(ApiCall::new("GET", path))).await?;
+        Ok(from_reply(&reply)?)
+    }
+
     /// Returns the swarm's section of the host's `docker info`.
-    pub async fn membership(&mut self) -> Result<Value> {
-        let info = self.ask(Request::Api(ApiCall::new("GET", "/info"))).await?;
-        Ok(info["Swarm"].clone())
+    pub async fn membership(&mut self) -> Result<swarm::Info> {
+        Ok(self.get::<system::Info>("/info").await?.swarm)
     }
 
     /// Sends a packet to each other node through the ingress network.
     pub async fn try_tunnels(&mut self) -> Result<Vec<Tunnel>> {
-        let tunnels = self
-            .ask(Request::Api(ApiCall::new("GET", "/pontoon/tunnels")))
-            .await?;
-        Ok(serde_json::from_value(tunnels)?)
+        self.get("/pontoon/tunnels").await
     }
 
     /// Waits until the host has removed the agent.

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use engine_types::pontoon::Tunnel;
+use engine_types::swarm;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use serde_json::Value;
 
 use super::logins::Login;
 use super::manager::{Manager, wait};
 use super::remote::{Access, Remote, THIS_HOST};
 use super::terminal::{check_interrupt, report};
-use crate::protocol::{ApiCall, Installed, Request, release, text};
+use crate::protocol::{Installed, Request, release};
 
 const AT_ONCE: usize = 32;
 const LOCKED: &str = "it is locked: run docker swarm unlock on it";
@@ -29,7 +29,7 @@ pub struct Upgrade {
 struct Node {
     remote: Remote,
     /// As the manager lists it.
-    listed: Value,
+    listed: swarm::Node,
     action: Action,
 }
 
@@ -41,7 +41,7 @@ enum Action {
 
 impl Node {
     fn is_manager(&self) -> bool {
-        self.listed["ManagerStatus"].is_object()
+        self.listed.manager_status.is_some()
     }
 
     fn restarts_a_manager(&self) -> bool {
@@ -69,20 +69,19 @@ impl Node {
 
     async fn check_state(&mut self, manager: &Manager) -> Result<()> {
         let own = self.remote.membership().await?;
-        let state = text(&own["LocalNodeState"]);
-        let error = text(&own["Error"]);
+        let state = &own.local_node_state;
+        let error = &own.error;
         ensure!(state != "locked", LOCKED);
         ensure!(
             state == "active" && error.is_empty(),
             "its state is {state} {error}"
         );
-        let seen = manager.node(text(&self.listed["ID"])).await?;
+        let seen = manager.node(&self.listed.id).await?;
         ensure!(
-            seen["Status"]["State"] == "ready" && listed_release(&seen) == Some(VERSION),
+            seen.status.state == "ready" && listed_release(&seen) == Some(VERSION),
             "the managers do not list it as ready with {VERSION}"
         );
-        let is_reachable =
-            own["ControlAvailable"] == true && seen["ManagerStatus"]["Reachability"] == "reachable";
+        let is_reachable = own.control_available && seen.is_reachable_manager();
         ensure!(
             is_reachable || !self.is_manager(),
             "it is not a reachable manager"
@@ -97,8 +96,8 @@ impl Node {
         }
         // An earlier run of this command may have cut it off.
         if !tunnels.iter().any(|tunnel| tunnel.answers) && manager.has_ingress().await? {
-            let mut ready = manager.list("/nodes").await?;
-            ready.retain(|node| node["Status"]["State"] == "ready");
+            let mut ready = manager.nodes().await?;
+            ready.retain(|node| node.status.state == "ready");
             ensure!(
                 ready.len() < 2,
                 "it reaches no other node across an overlay"
@@ -108,8 +107,8 @@ impl Node {
     }
 }
 
-fn listed_release(node: &Value) -> Option<&str> {
-    release(&node["Description"]["Engine"]["EngineVersion"])
+fn listed_release(node: &swarm::Node) -> Option<&str> {
+    release(&node.description.engine.engine_version)
 }
 
 impl Upgrade {
@@ -142,8 +141,8 @@ impl Upgrade {
             "no node was changed: mend those that have failed, remove them with docker node rm, or name the others"
         );
 
-        let swarm = manager.ask(ApiCall::new("GET", "/swarm")).await?;
-        if swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true
+        let cluster: swarm::ClusterInfo = manager.get("/swarm").await?;
+        if cluster.spec.encryption_config.auto_lock_managers
             && nodes.iter().any(Node::restarts_a_manager)
         {
             ensure!(
@@ -156,12 +155,7 @@ impl Upgrade {
             );
         }
 
-        nodes.sort_by_key(|node| {
-            (
-                node.is_manager(),
-                node.listed["ManagerStatus"]["Leader"] == true,
-            )
-        });
+        nodes.sort_by_key(|node| (node.is_manager(), node.listed.is_leader()));
         for node in nodes {
             if let Err(error) = self.upgrade(manager, node).await {
                 report(&node.remote.name, &format!("failed: {error:#}"));
@@ -185,8 +179,8 @@ impl Upgrade {
             return Ok(self.hosts.iter().map(|host| Login::named(host)).collect());
         }
         let mut hosts = Vec::new();
-        for node in manager.list("/nodes").await? {
-            let is_asked = node["ID"] == own["NodeID"];
+        for node in manager.nodes().await? {
+            let is_asked = node.id == own.node_id;
             if listed_release(&node).is_none() {
                 report(
                     &address(&node),
@@ -197,9 +191,7 @@ impl Upgrade {
             } else if is_asked && self.manager.starts_with("ssh://") {
                 hosts.push(Login::named(&self.manager));
             } else {
-                hosts.push(
-                    Login::load(text(&node["ID"]))?.unwrap_or_else(|| Login::at(&address(&node))),
-                );
+                hosts.push(Login::load(&node.id)?.unwrap_or_else(|| Login::at(&address(&node))));
             }
         }
         Ok(hosts)
@@ -225,10 +217,11 @@ impl Upgrade {
 }
 
 /// A manager's status may have the address 0.0.0.0.
-fn address(node: &Value) -> String {
-    match text(&node["ManagerStatus"]["Addr"]).parse::<std::net::SocketAddr>() {
+fn address(node: &swarm::Node) -> String {
+    let advertised = node.manager_addr().unwrap_or_default();
+    match advertised.parse::<std::net::SocketAddr>() {
         Ok(address) => address.ip().to_string(),
-        Err(_) => text(&node["Status"]["Addr"]).into(),
+        Err(_) => node.status.addr.clone(),
     }
 }
 
@@ -243,8 +236,8 @@ async fn prepare(manager: &Manager, login: &Login, access: &Access) -> Result<No
         },
     };
     let own = remote.membership().await?;
-    ensure!(own["LocalNodeState"] != "locked", LOCKED);
-    let listed = manager.node(text(&own["NodeID"])).await?;
+    ensure!(own.local_node_state != "locked", LOCKED);
+    let listed = manager.node(&own.node_id).await?;
     Ok(Node {
         remote,
         listed,
@@ -254,10 +247,9 @@ async fn prepare(manager: &Manager, login: &Login, access: &Access) -> Result<No
 
 /// A restart must not cost the quorum that a failed manager has already weakened.
 async fn check_managers(manager: &Manager) -> Result<()> {
-    for node in manager.list("/nodes").await? {
-        let status = &node["ManagerStatus"];
+    for node in manager.nodes().await? {
         ensure!(
-            !status.is_object() || status["Reachability"] == "reachable",
+            node.manager_status.is_none() || node.is_reachable_manager(),
             "the manager {} is unreachable: bring it back or demote it first",
             address(&node)
         );

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use encodings::fnv;
 use engine_types::Result;
 
 use super::files;
@@ -55,8 +56,7 @@ pub fn parse(file: &[u8]) -> Option<Bucket> {
     // Two pages describe the tree. The newer one counts, unless a crash has torn it.
     let meta = |at: usize| {
         let meta = file.get(at.checked_add(PAGE_HEADER)?..)?;
-        let fnv1a = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-        let checksum = meta.get(..56)?.iter().fold(0xcbf2_9ce4_8422_2325, fnv1a);
+        let checksum = fnv::hash64(meta.get(..56)?.iter().copied());
         (number(meta, 0, 4)? == MAGIC && number(meta, 56, 8)? == checksum).then_some(())?;
         Some((number(meta, 48, 8)?, size(meta, 16, 8)?))
     };

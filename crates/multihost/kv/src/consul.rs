@@ -6,12 +6,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use encodings::percent;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::http::{Answer, Http, escape};
+use crate::http::{Answer, Http};
 use crate::keys::Keys;
 use crate::lease::Renew;
 use crate::watch::changes;
@@ -103,7 +104,7 @@ impl Consul {
         } else {
             Duration::ZERO
         };
-        let path = format!("kv/{}{query}", escape(key));
+        let path = format!("kv/{}{query}", percent::encode_path(key));
         let answer = self.wait(Method::GET, &path, None, poll).await?;
         let index = answer.number("x-consul-index").unwrap_or_default();
         if answer.status == StatusCode::NOT_FOUND {
@@ -165,7 +166,7 @@ impl Consul {
             Expected::Absent => "?cas=0".to_owned(),
             Expected::Version(version) => format!("?cas={version}"),
         };
-        let path = format!("kv/{}{condition}", escape(key));
+        let path = format!("kv/{}{condition}", percent::encode_path(key));
         let answer = self
             .exchange(Method::PUT, &path, Some(value.to_vec()), Duration::ZERO)
             .await?;

@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use encodings::percent;
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use crate::http::{Http, escape};
+use crate::http::Http;
 use crate::keys::Keys;
 use crate::lease::Renew;
 use crate::{Entry, Error, Event, Expected, Lease, Location, Options, Result, Store, Watch};
@@ -73,10 +74,10 @@ impl EtcdV2 {
         key: &str,
         parameters: &[(&str, &str)],
     ) -> Result<(u64, Option<Answer>)> {
-        let mut path = escape(key.trim_start_matches('/'));
+        let mut path = percent::encode_path(key.trim_start_matches('/'));
         let mut form = None;
         for (name, value) in parameters {
-            let parameter = format!("{name}={}", escape(value));
+            let parameter = format!("{name}={}", percent::encode(value));
             if *name == "value" {
                 // A URL holds 64 KiB at most.
                 form = Some(parameter.into_bytes());

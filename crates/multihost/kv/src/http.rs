@@ -131,20 +131,6 @@ impl Answer {
     }
 }
 
-/// Writes a key so that it can be part of a URL.
-pub(crate) fn escape(key: &str) -> String {
-    let mut escaped = String::new();
-    for byte in key.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'-' | b'.' | b'_' => {
-                escaped.push(byte.into());
-            }
-            _ => escaped += &format!("%{byte:02X}"),
-        }
-    }
-    escaped
-}
-
 fn unavailable(error: &reqwest::Error) -> Error {
     let mut reason: &dyn std::error::Error = error;
     while let Some(source) = reason.source() {

@@ -21,6 +21,7 @@ use tracing::{debug, info, warn};
 use crate::address::{HostId, PORT, address};
 use crate::answers::{Question, answer};
 use crate::connection::{CONNECT_TIMEOUT, Connection, Hello, Message};
+use crate::handshake::Refusal;
 use crate::known::Known;
 use crate::node::{Direction, Node};
 use crate::records::Records;
@@ -49,12 +50,13 @@ pub async fn listen(node: Arc<Node>, listener: TcpListener, tunnel: Arc<tunnel::
         let (stream, from) = tokio::select! {
             accepted = admission::accept(|| listener.accept()) => accepted,
             Some(Ok((from, ended))) = connections.join_next() => {
-                let error: String = match ended {
-                    Ok(()) => continue,
-                    Err(error) => format!("{error:#}"),
+                let Err(error): Result<()> = ended else {
+                    continue;
                 };
+                let is_host = error.is::<Refusal>();
+                let error = format!("{error:#}");
                 // A host with another password tries again and again, and port scanners connect, too.
-                if error.contains("password") && last_refused != Some(from) {
+                if is_host && last_refused != Some(from) {
                     last_refused = Some(from);
                     warn!(%from, error, "refused a host that wants to join the mesh");
                 } else {

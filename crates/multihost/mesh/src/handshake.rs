@@ -28,9 +28,18 @@ use crate::secret::Secret;
 /// The name in all certificates.
 const SERVER_NAME: &str = "pontoon-mesh";
 const ALPN: &[u8] = b"pontoon-mesh/2";
-const OTHER_PASSWORD: &str = "it has another mesh password";
-const TOO_OLD: &str = "it runs Pontoon 0.2.0, which exposes the password to guessing: upgrade it. \
-    A mesh stays connected only if all its hosts go through 0.4.0 first";
+
+/// The other end is a mesh host, but cannot be in this mesh.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum Refusal {
+    #[error("it has another mesh password")]
+    OtherPassword,
+    #[error(
+        "it runs Pontoon 0.2.0, which exposes the password to guessing: upgrade it. \
+         A mesh stays connected only if all its hosts go through 0.4.0 first"
+    )]
+    TooOld,
+}
 
 pub type Stream = TlsStream<TcpStream>;
 type Configs = (Arc<ClientConfig>, Arc<ServerConfig>);
@@ -53,11 +62,14 @@ impl Tls {
 
     pub async fn connect(&self, address: SocketAddr) -> Result<Stream> {
         let mut stream = open(address, &self.client).await?;
-        ensure!(stream.get_ref().1.alpn_protocol() == Some(ALPN), TOO_OLD);
+        ensure!(
+            stream.get_ref().1.alpn_protocol() == Some(ALPN),
+            Refusal::TooOld
+        );
         let [client, server] = self.proofs(&stream)?;
         send_proof(&mut stream, &client).await?;
         if !receive_proof(&mut stream, &server).await? {
-            bail!(OTHER_PASSWORD);
+            bail!(Refusal::OtherPassword);
         }
         Ok(stream)
     }
@@ -69,12 +81,12 @@ impl Tls {
         let is_host = hello.server_name() == Some(SERVER_NAME);
         let is_current = hello.alpn().into_iter().flatten().any(|name| name == ALPN);
         ensure!(is_host, "it is not a mesh host");
-        ensure!(is_current, TOO_OLD);
+        ensure!(is_current, Refusal::TooOld);
         let mut stream = start.into_stream(self.server.clone()).await?.into();
         let [client, server] = self.proofs(&stream)?;
         if !receive_proof(&mut stream, &client).await? {
             send_proof(&mut stream, &[0; 32]).await?;
-            bail!(OTHER_PASSWORD);
+            bail!(Refusal::OtherPassword);
         }
         send_proof(&mut stream, &server).await?;
         Ok(stream)
@@ -221,7 +233,10 @@ pub mod tests {
         assert_ne!(exported[0], exported[1]);
         let (server, client) = serve(2, async |at| client.connect(at).await).await;
         for end in [server, client] {
-            assert_eq!(end.unwrap_err().to_string(), OTHER_PASSWORD);
+            assert_eq!(
+                end.unwrap_err().downcast_ref(),
+                Some(&Refusal::OtherPassword)
+            );
         }
     }
 
@@ -243,7 +258,7 @@ pub mod tests {
         let mut old_client = ClientConfig::clone(&tls(1).client);
         old_client.alpn_protocols.clear();
         let (server, _) = serve(1, async |at| open(at, &old_client.into()).await).await;
-        assert_eq!(server.unwrap_err().to_string(), TOO_OLD);
+        assert_eq!(server.unwrap_err().downcast_ref(), Some(&Refusal::TooOld));
 
         let mut old_server = ServerConfig::clone(&tls(1).server);
         old_server.alpn_protocols.clear();
@@ -252,6 +267,6 @@ pub mod tests {
         let accept = async { acceptor.accept(listener.accept().await.unwrap().0).await };
         let client = tls(1);
         let (_, client) = tokio::join!(accept, client.connect(address));
-        assert_eq!(client.unwrap_err().to_string(), TOO_OLD);
+        assert_eq!(client.unwrap_err().downcast_ref(), Some(&Refusal::TooOld));
     }
 }

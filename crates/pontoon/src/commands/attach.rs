@@ -2,9 +2,10 @@
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgMatches, Command};
+use encodings::percent;
 use engine_types::pontoon::AttachedInterface;
 
-use super::client::{host_arg, percent_encode, request};
+use super::client::{host_arg, request};
 
 pub fn attach() -> Command {
     let arg = |name: &'static str, value, help| Arg::new(name).value_name(value).help(help);
@@ -88,7 +89,7 @@ fn value<'a>(matches: &'a ArgMatches, name: &str) -> &'a str {
 fn query(command: &str, parameters: &[(&str, &str)]) -> String {
     let parameters = parameters
         .iter()
-        .map(|(name, value)| format!("{name}={}", percent_encode(value)));
+        .map(|(name, value)| format!("{name}={}", percent::encode(value)));
     let parameters: Vec<_> = parameters.collect();
     format!("/pontoon/{command}?{}", parameters.join("&"))
 }

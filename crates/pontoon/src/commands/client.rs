@@ -73,24 +73,3 @@ pub fn request_to(host: &str, method: &str, path: &str) -> Result<Vec<u8>> {
         .build()?;
     runtime.block_on(api_client::ask(host, method, path, TIMEOUT))
 }
-
-/// Percent-encodes the value of a query parameter.
-pub fn percent_encode(text: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~".contains(&b);
-    text.bytes()
-        .map(|b| match plain(b) {
-            true => char::from(b).to_string(),
-            false => format!("%{b:02X}"),
-        })
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn encodes_query_values() {
-        assert_eq!(percent_encode("a b/c&ö"), "a%20b%2Fc%26%C3%B6");
-    }
-}

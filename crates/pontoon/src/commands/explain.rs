@@ -2,9 +2,10 @@
 
 use anyhow::Result;
 use clap::{Arg, ArgMatches, Command};
+use encodings::percent;
 use engine_types::pontoon::{Explanation, StepState};
 
-use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::client::{format_arg, host_arg, request, wants_json};
 use super::table::Table;
 
 pub fn command() -> Command {
@@ -33,7 +34,7 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
     let arg = |name| {
         matches
             .get_one::<String>(name)
-            .map(|value| percent_encode(value))
+            .map(|value| percent::encode(value))
             .unwrap_or_default()
     };
     let mut path = format!("/pontoon/explain?from={}&to={}", arg("from"), arg("to"));

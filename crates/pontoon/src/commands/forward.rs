@@ -6,10 +6,11 @@ use std::num::NonZeroU16;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgMatches, Command};
+use encodings::percent;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use super::client::{TIMEOUT, host, host_arg, percent_encode};
+use super::client::{TIMEOUT, host, host_arg};
 
 /// sshd drops logins when more than ten are under way.
 static CONNECTING: Semaphore = Semaphore::const_new(8);
@@ -48,7 +49,7 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let host = host(matches);
     let path = format!(
         "/pontoon/forward?service={}&port={port}",
-        percent_encode(&service)
+        percent::encode(&service)
     );
     api_client::ask(&host, "POST", &path, TIMEOUT).await?;
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use encodings::percent;
 use engine_types::pontoon::{MeshHost, MeshHostState};
 use install::nodes::{MeshAdd, interruptible, leave_mesh};
 
-use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::client::{format_arg, host_arg, request, wants_json};
 use super::node::{access, hosts_arg, ssh_args, strings, timeout_arg};
 use super::table::Table;
 use crate::daemon::without_engine;
@@ -117,7 +118,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         }
         Some(("rm", matches)) => {
             let name = matches.get_one::<String>("name").map_or("", String::as_str);
-            let path = format!("/pontoon/mesh/{}", percent_encode(name));
+            let path = format!("/pontoon/mesh/{}", percent::encode(name));
             request(matches, "DELETE", &path)?;
             println!("{name}");
         }

@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use anyhow::{Result, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cnm::Exposure;
+use encodings::percent;
 use engine_types::network::{CreateOptions, CreateRequest, IPAM, IPAMConfig, Inspect};
 use ipnet::IpNet;
 use serde::Serialize;
 
-use super::client::{TIMEOUT, format_arg, host, host_arg, percent_encode, request, wants_json};
+use super::client::{TIMEOUT, format_arg, host, host_arg, request, wants_json};
 use super::table::Table;
 use super::{clear, explain};
 
@@ -114,7 +115,7 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
             request(
                 matches,
                 "DELETE",
-                &format!("/pontoon/exposed/{}", percent_encode(&name(matches))),
+                &format!("/pontoon/exposed/{}", percent::encode(&name(matches))),
             )?;
         }
         _ => {}
@@ -140,7 +141,7 @@ fn remove(matches: &ArgMatches) -> Result<()> {
     request(
         matches,
         "DELETE",
-        &format!("/networks/{}", percent_encode(&name)),
+        &format!("/networks/{}", percent::encode(&name)),
     )?;
     settle_and_print(matches);
     Ok(())

@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use encodings::percent;
 use swarm_node::{PathListing, Phase};
 
-use super::client::{self, TIMEOUT, format_arg, host_arg, percent_encode, wants_json};
+use super::client::{self, TIMEOUT, format_arg, host_arg, wants_json};
 use super::table::{Table, print_all, printable};
 
 /// One long text of a node must not widen every line.
@@ -45,7 +46,7 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let probe = matches.get_flag("probe");
     let mut path = format!("/pontoon/paths?all={all}&probe={probe}");
     if let Some(node) = matches.get_one::<String>("node") {
-        path += &format!("&node={}", percent_encode(node));
+        path += &format!("&node={}", percent::encode(node));
     }
     let body = api_client::ask(&client::host(matches), "GET", &path, TIMEOUT).await?;
     let nodes: Vec<PathListing> = serde_json::from_slice(&body)?;

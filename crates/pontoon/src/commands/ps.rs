@@ -4,17 +4,29 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use encodings::percent;
+use engine_types::container::Summary;
+use engine_types::from_reply;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::client::{format_arg, host_arg, request, wants_json};
 use super::table::{Table, print_all, printable};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Listing {
+    /// Untyped, because the JSON format prints all fields.
     containers: Vec<Value>,
     warnings: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Row {
+    node: String,
+    #[serde(flatten)]
+    container: Summary,
 }
 
 pub fn command() -> Command {
@@ -47,7 +59,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
             .with_context(|| format!("invalid filter {filter:?}: want KEY=VALUE"))?;
         filters.entry(key).or_default().push(value);
     }
-    let filters = percent_encode(&json!(filters).to_string());
+    let filters = percent::encode(&json!(filters).to_string());
     let path = format!(
         "/pontoon/containers?all={}&filters={filters}",
         matches.get_flag("all")
@@ -65,24 +77,24 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 }
 
 fn table(containers: &[Value]) -> String {
-    let text = |value: &Value| printable(value.as_str().unwrap_or_default());
     let mut rows = vec![["NODE", "NAME", "CONTAINER ID", "IMAGE", "STATUS"].map(String::from)];
-    for container in containers {
-        let names = container["Names"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(text);
+    for row in containers {
+        // One node's invalid row must not hide the others.
+        let Ok(Row { node, container }) = from_reply(row) else {
+            eprintln!("warning: a node has sent an invalid row: --format json shows it");
+            continue;
+        };
+        let names = container.names.into_iter().flatten();
         // The other names are those of legacy links.
         let name = names
             .min_by_key(|name| name.matches('/').count())
             .unwrap_or_default();
         rows.push([
-            text(&container["Node"]),
-            name.trim_start_matches('/').into(),
-            text(&container["Id"]).chars().take(12).collect(),
-            text(&container["Image"]).split('@').take(1).collect(),
-            text(&container["Status"]),
+            printable(&node),
+            printable(name.trim_start_matches('/')),
+            printable(&container.id).chars().take(12).collect(),
+            printable(&container.image).split('@').take(1).collect(),
+            printable(&container.status),
         ]);
     }
     rows[1..].sort();

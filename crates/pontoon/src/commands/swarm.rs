@@ -5,10 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgMatches, Command, value_parser};
+use encodings::percent;
 use engine_types::pontoon::JoinToken;
 
 use super::anywhere;
-use super::client::{format_arg, host_arg, percent_encode, request, wants_json};
+use super::client::{format_arg, host_arg, request, wants_json};
 use super::table::Table;
 
 const PATH: &str = "/pontoon/join-tokens";
@@ -111,16 +112,16 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         Some(("stay-with-volumes", m)) => run_switch(m, "/pontoon/stay-with-volumes"),
         Some(("release", m)) => {
             let slot = m.get_one::<String>("slot").map_or("", String::as_str);
-            let mut path = format!("/pontoon/release?slot={}", percent_encode(slot));
+            let mut path = format!("/pontoon/release?slot={}", percent::encode(slot));
             if let Some(node) = m.get_one::<String>("to") {
-                path += &format!("&to={}", percent_encode(node));
+                path += &format!("&to={}", percent::encode(node));
             }
             request(m, "POST", &path).map(drop)
         }
         Some(("token", m)) => run_token(m),
         Some(("approve", m)) => {
             let node = m.get_one::<String>("node").map_or("", String::as_str);
-            let path = format!("/pontoon/approve-node?node={}", percent_encode(node));
+            let path = format!("/pontoon/approve-node?node={}", percent::encode(node));
             request(m, "POST", &path).map(drop)
         }
         Some(("rotate-keys", m)) => request(m, "POST", "/pontoon/rotate-keys").map(drop),
@@ -157,7 +158,7 @@ fn run_token(matches: &ArgMatches) -> Result<()> {
         }
         Some(("rm", m)) => {
             let id = m.get_one::<String>("id").map_or("", String::as_str);
-            let path = format!("{PATH}/remove?id={}", percent_encode(id));
+            let path = format!("{PATH}/remove?id={}", percent::encode(id));
             request(m, "POST", &path)?;
         }
         _ => {}

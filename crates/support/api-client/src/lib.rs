@@ -8,6 +8,7 @@ pub mod tls;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use engine_types::system::ErrorResponse;
 use http_body_util::BodyExt as _;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::{Request, Response};
@@ -125,8 +126,8 @@ async fn exchange(
     if matches!(head.status.as_u16(), 101 | 200..=299 | 304) {
         return Ok(Response::from_parts(head, body));
     }
-    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    match json["message"].as_str() {
+    let error: ErrorResponse = serde_json::from_slice(&body).unwrap_or_default();
+    match error.message.as_deref() {
         // Docker's answer for an unknown route; an unknown container is a 404, too.
         Some("page not found") => {
             bail!("the daemon has no {path}: it is not a pontoon daemon, or an older one")

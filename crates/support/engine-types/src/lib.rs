@@ -39,4 +39,4 @@ pub use go::{
     Base64, Empty, StrSlice, Time, is_empty, no_items, null_default, null_values, str_slice,
 };
 pub use ports::{PortMap, PortSet};
-pub use request::{GoJson, from_json};
+pub use request::{GoJson, from_json, from_reply};

@@ -15,6 +15,11 @@ pub fn from_json<T: DeserializeOwned>(text: &[u8]) -> crate::Result<T> {
     T::deserialize(GoJson(&value)).map_err(|e| crate::Error::invalid(format!("invalid JSON: {e}")))
 }
 
+/// Decodes a daemon's reply by the same rules. Go writes `null` for an empty list, also as the whole reply.
+pub fn from_reply<T: Default + DeserializeOwned>(reply: &Value) -> Result<T, Error> {
+    crate::null_default(GoJson(reply))
+}
+
 /// Translates an error of `serde_json`, which can only be told apart by its text.
 fn syntax_error(text: &[u8], error: &Error) -> crate::Error {
     let words = error.to_string();
@@ -185,9 +190,10 @@ pub(crate) use embeds;
 mod tests {
     use serde_json::json;
 
-    use super::from_json;
+    use super::{from_json, from_reply};
     use crate::container::CreateRequest;
-    use crate::swarm::ServiceSpec;
+    use crate::swarm::{Node, ServiceSpec};
+    use crate::system::Info;
 
     fn read<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
         from_json(value.to_string().as_bytes()).unwrap()
@@ -239,6 +245,15 @@ mod tests {
         assert_eq!(create.config.env.unwrap(), [""]);
         assert_eq!(create.config.image, "exact");
         assert_eq!(create.host_config, Some(Default::default()));
+    }
+
+    #[test]
+    fn replies_may_have_nulls_and_unknown_values() {
+        let info = json!({"RegistryConfig": null, "NFd": -1, "NewField": 1});
+        assert_eq!(from_reply::<Info>(&info).unwrap(), Info::default());
+        assert!(from_reply::<Vec<Node>>(&json!(null)).unwrap().is_empty());
+        let node = json!({"Spec": null, "Status": {"State": "new"}});
+        assert_eq!(from_reply::<Node>(&node).unwrap().status.state, "new");
     }
 
     #[test]

@@ -2,9 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::*;
+
+/// The body of a reply with an error status.
+#[derive(Debug, Default, Deserialize)]
+pub struct ErrorResponse {
+    pub message: Option<String>,
+}
 
 /// One line of `GET /events`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -105,7 +111,7 @@ pub struct Info {
     #[serde(rename = "IPv4Forwarding")]
     pub ipv4_forwarding: bool,
     pub debug: bool,
-    #[serde(rename = "NFd")]
+    #[serde(rename = "NFd", deserialize_with = "count_or_zero")]
     pub n_fd: usize,
     pub oom_kill_disable: bool,
     pub n_goroutines: usize,
@@ -162,6 +168,11 @@ pub struct Info {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub discovered_devices: Vec<DeviceInfo>,
     pub warnings: Option<Vec<String>>,
+}
+
+/// Reads a count for which dockerd sends -1 if it is unknown.
+fn count_or_zero<'de, D: Deserializer<'de>>(d: D) -> std::result::Result<usize, D::Error> {
+    Ok(usize::try_from(i64::deserialize(d)?).unwrap_or(0))
 }
 
 /// A device that `--device` can name.

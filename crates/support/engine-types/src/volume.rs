@@ -55,7 +55,7 @@ pub struct CreateRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListResponse {
-    #[serde(rename = "Volumes")]
+    #[serde(rename = "Volumes", deserialize_with = "crate::null_default")]
     pub volumes: Vec<Volume>,
     #[serde(rename = "Warnings")]
     pub warnings: Option<Vec<String>>,

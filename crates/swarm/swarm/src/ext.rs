@@ -41,6 +41,18 @@ pub trait TaskExt {
     fn named_slot(&self) -> (&str, u64);
 }
 
+/// Whether a task keeps the network with this id from being removed.
+pub fn holds_network(task: &pb::Task, id: &str) -> bool {
+    let mut planned = task.spec.iter().flat_map(|spec| &spec.networks);
+    let mut attached = task
+        .networks
+        .iter()
+        .flat_map(|attachment| &attachment.network);
+    let is_on_it =
+        planned.any(|config| config.target == id) || attached.any(|network| network.id == id);
+    is_on_it && task.should_run() && !task.ended()
+}
+
 impl TaskExt for pb::Task {
     fn observed(&self) -> pb::TaskState {
         self.status

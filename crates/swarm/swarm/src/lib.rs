@@ -51,6 +51,6 @@ mod testing;
 mod tls;
 
 pub use allocator::host_networks;
-pub use ext::{REQUESTED_DRIVER_LABEL, task_name};
+pub use ext::{REQUESTED_DRIVER_LABEL, holds_network, task_name};
 pub use orchestrator::is_up_to_date;
 pub use scheduler::standalone;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
+use encodings::fnv;
 use ipnet::IpNet;
 
 use super::balance::NetnsCookie;
@@ -255,7 +256,7 @@ pub fn endpoint_entry(endpoint: &FilteredEndpoint, netns: NetnsCookie, index: u3
     [(link_key(netns, index), value.concat())].into()
 }
 
-/// Returns the key of `struct subnet`, and an id for the subnet (FNV-1a).
+/// Returns the key of `struct subnet`, and an id for the subnet.
 fn subnet_key(rules: u64, subnet: IpNet) -> (Vec<u8>, u64) {
     let bits = 64 + 128 - u32::from(subnet.max_prefix_len() - subnet.prefix_len());
     let key = [
@@ -264,9 +265,7 @@ fn subnet_key(rules: u64, subnet: IpNet) -> (Vec<u8>, u64) {
         &sixteen_bytes(subnet.network()),
     ]
     .concat();
-    let id = key.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-    });
+    let id = fnv::hash64(key.iter().copied());
     (key, id)
 }
 

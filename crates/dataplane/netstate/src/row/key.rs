@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use encodings::fnv;
 use ipnet::IpNet;
 
 use super::nft::{Family, Rule, Table, Value};
@@ -172,7 +173,5 @@ impl Row {
 pub fn rule_hash(rule: &Rule) -> u64 {
     const ENCODING: &str = "1";
     let text = format!("{ENCODING} {}", Body(&rule.body));
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    })
+    fnv::hash64(text.bytes())
 }

@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 
+use encodings::fnv;
+
 use crate::netlink::wire::{self, Msg, attr, attrs, ip_bytes};
 use crate::row::{BridgePort, Link, LinkKind, Mac, VethPeer, VxlanMode};
 
@@ -117,10 +119,7 @@ pub fn delete_group() -> Msg {
 /// The alias marks a link as ours, but cannot be set on creation. If the daemon dies in between, the group tells its
 /// successor that the link is ours. The same number marks ESP keys and policies.
 pub fn creation_group(mark: &str) -> u32 {
-    let hash = mark.bytes().fold(0x811c_9dc5, |hash: u32, byte| {
-        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-    });
-    hash & 0x7fff_ffff
+    fnv::hash32(mark.bytes()) & 0x7fff_ffff
 }
 
 /// Links and namespaces that a new link refers to.

@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 
 use axum::Router;
 use axum::extract::State;
+use encodings::percent;
 use engine_types::container::{CreateRequest, CreateResponse};
 use engine_types::{Error, ErrorKind, Result, id};
 use placement::inventory::{Container, Inventory, Labels, Question};
 use placement::{Needs, Survey, Usage, choose, compose};
 
-use super::messages::{escape, post_json};
+use super::messages::post_json;
 use super::{index, volumes};
 use crate::backend::Api;
 use crate::body::Json;
@@ -115,8 +116,8 @@ async fn create(
     }
     let target = format!(
         "/containers/create?name={}&platform={}",
-        escape(&choice.container.name),
-        escape(platform)
+        percent::encode(&choice.container.name),
+        percent::encode(platform)
     );
     let request = post_json(&request)?;
     let mut response: CreateResponse =

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use encodings::percent;
 use engine_types::{Error, Result};
 use gotmpl::{MissingKey, Template, Value, tmap};
 use regex::Regex;
@@ -58,7 +59,13 @@ impl Details {
             attributes.insert("tag".to_owned(), self.tag.clone());
         }
         let pairs = attributes.iter();
-        let pairs = pairs.map(|(name, value)| format!("{}={}", escape(name), escape(value)));
+        let pairs = pairs.map(|(name, value)| {
+            format!(
+                "{}={}",
+                percent::encode_form(name),
+                percent::encode_form(value)
+            )
+        });
         pairs.collect::<Vec<_>>().join(",")
     }
 
@@ -159,20 +166,6 @@ fn functions(template: Template) -> Template {
 pub(crate) fn short(id: &str) -> &str {
     let digits = id.strip_prefix("sha256:").unwrap_or(id);
     digits.get(..12).unwrap_or(digits)
-}
-
-fn escape(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                escaped.push(char::from(byte));
-            }
-            b' ' => escaped.push('+'),
-            _ => escaped.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    escaped
 }
 
 fn hostname() -> String {

@@ -2,12 +2,10 @@
 
 use std::io;
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 use serde_json::{Value, json};
-use subprocess::Call;
+use subprocess::systemctl;
 
 pub fn is_booted() -> bool {
     Path::new("/run/systemd/system").is_dir()
@@ -61,20 +59,7 @@ pub(crate) fn put_in_scope(spec: &mut Value, slice: &str, id: &str, signal: i32,
 
 /// Removes the CPU quota of a container's scope. crun removes only that of its own group below it.
 pub(crate) async fn remove_cpu_quota(id: &str) -> io::Result<()> {
-    let mut command = Command::new("systemctl");
-    command.args([
-        "set-property",
-        "--runtime",
-        &format!("docker-{id}.scope"),
-        "CPUQuota=",
-    ]);
-    let output = Call::new(command, Duration::from_secs(30)).output().await?;
-    if !output.status.success() {
-        return Err(io::Error::other(
-            String::from_utf8_lossy(&output.stderr).trim(),
-        ));
-    }
-    Ok(())
+    systemctl::set_property(&format!("docker-{id}.scope"), "CPUQuota=").await
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 use std::net::IpAddr;
 
+use encodings::fnv;
 use ipnet::IpNet;
 use netstate::{Link, LinkKind, Mac, Ns, Row, VxlanMode};
 use serde::Deserialize;
@@ -43,13 +44,8 @@ pub(super) fn mac(public: IpAddr, found: Option<Mac>) -> Mac {
             Mac([OWN_MACS[0], OWN_MACS[1], a, b, c, d])
         }
         IpAddr::V6(ip) => {
-            // FNV-1a. The lowest two bits of the first byte mark a unicast address that no manufacturer gave out.
-            let hash = ip
-                .octets()
-                .iter()
-                .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-                    (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-                });
+            // The lowest two bits of the first byte mark a unicast address that no manufacturer gave out.
+            let hash = fnv::hash64(ip.octets());
             let [a, b, c, d, e, f, ..] = hash.to_be_bytes();
             Mac([a & 0xfc | 0x02, b, c, d, e, f])
         }

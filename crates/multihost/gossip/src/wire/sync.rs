@@ -1,5 +1,7 @@
 //! Pontoon's additions to NetworkDB: pushes with receipts, and anti-entropy by digests. Docker's nodes never get them.
 
+use encodings::fnv;
+
 /// A datagram with all entries of the sender whose Lamport times are above `after`, up to `upto`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Push {
@@ -109,9 +111,7 @@ pub struct Summary {
 /// protocol.
 pub fn hash(text: &str, number: u64) -> u64 {
     let bytes = text.bytes().chain(number.to_le_bytes());
-    let mut hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    });
+    let mut hash = fnv::hash64(bytes);
     for (shift, factor) in [(30, 0xbf58_476d_1ce4_e5b9), (27, 0x94d0_49bb_1331_11eb)] {
         hash = (hash ^ (hash >> shift)).wrapping_mul(factor);
     }

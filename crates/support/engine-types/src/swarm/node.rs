@@ -199,6 +199,23 @@ pub struct Node {
     pub manager_status: Option<ManagerStatus>,
 }
 
+impl Node {
+    /// Returns the address at which a manager listens, or `None` for a worker.
+    pub fn manager_addr(&self) -> Option<&str> {
+        Some(self.manager_status.as_ref()?.addr.as_str())
+    }
+
+    pub fn is_reachable_manager(&self) -> bool {
+        let status = self.manager_status.as_ref();
+        status.is_some_and(|status| status.reachability == "reachable")
+    }
+
+    pub fn is_leader(&self) -> bool {
+        let status = self.manager_status.as_ref();
+        status.is_some_and(|status| status.leader)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Platform {

@@ -1,6 +1,7 @@
 //! `docker service logs`: the lines of a service's tasks on all nodes.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use encodings::percent;
 use engine::{Attached, LogOptions, StdStream};
 use engine_types::Result;
 use swarm_wire::pb;
@@ -136,7 +137,7 @@ fn format_line(message: pb::LogMessage, timestamps: bool, details: bool) -> (Std
         all.sort();
         let pairs: Vec<_> = all
             .iter()
-            .map(|(k, v)| format!("{}={}", escape(k), escape(v)))
+            .map(|(k, v)| format!("{}={}", percent::encode_form(k), percent::encode_form(v)))
             .collect();
         line.put(pairs.join(",").as_bytes());
         line.put_u8(b' ');
@@ -147,21 +148,6 @@ fn format_line(message: pb::LogMessage, timestamps: bool, details: bool) -> (Std
         false => StdStream::Stdout,
     };
     (stream, line.freeze())
-}
-
-/// Go's `url.QueryEscape`.
-fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                out.push(byte.into())
-            }
-            b' ' => out.push('+'),
-            other => out.push_str(&format!("%{other:02X}")),
-        }
-    }
-    out
 }
 
 #[cfg(test)]

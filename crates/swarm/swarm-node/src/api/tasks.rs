@@ -11,6 +11,15 @@ use crate::convert::{self, TASK_STATE};
 use crate::node::Cluster;
 
 impl Cluster {
+    /// Whether the managers still count a standalone container on the network with this id.
+    pub async fn has_attachments(&self, network: &str) -> Result<bool> {
+        let view = self.view().await?;
+        Ok(view
+            .tasks
+            .values()
+            .any(|task| task.service_id.is_empty() && swarm::holds_network(task, network)))
+    }
+
     pub async fn tasks(&self, filters: &Filters) -> Result<Vec<api::Task>> {
         filters.validate(&[
             "name",

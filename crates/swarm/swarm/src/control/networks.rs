@@ -9,7 +9,7 @@ use tonic::Status;
 use super::refusal::Refusal;
 use super::{Control, names};
 use crate::allocator::{check_network, network_request};
-use crate::ext::{NetworkExt, ServiceExt, TaskExt};
+use crate::ext::{NetworkExt, ServiceExt};
 use crate::id::new_id;
 
 const PREDEFINED: &str = "com.docker.swarm.predefined";
@@ -99,20 +99,10 @@ fn check_unused(state: &State, id: &str) -> Result<(), Refusal> {
         )));
     }
     let by_task = |task: &&Arc<pb::Task>| {
-        let attached = |attachment: &pb::NetworkAttachment| {
-            attachment
-                .network
-                .as_ref()
-                .is_some_and(|network| network.id == id)
-        };
-        let planned = task.spec.iter().flat_map(|spec| &spec.networks).any(on_it);
         // Tasks of a removed service are about to be stopped.
         let service_removed =
             !task.service_id.is_empty() && !state.services.contains_key(&task.service_id);
-        task.should_run()
-            && !task.ended()
-            && !service_removed
-            && (planned || task.networks.iter().any(attached))
+        !service_removed && crate::holds_network(task, id)
     };
     match state.tasks.values().find(by_task) {
         Some(task) => Err(Refusal::precondition(format!(
