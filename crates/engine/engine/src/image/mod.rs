@@ -7,6 +7,7 @@ pub(crate) mod file;
 pub(crate) mod layers;
 pub(crate) mod load;
 mod manage;
+pub(crate) mod pin;
 pub(crate) mod pull;
 mod push;
 pub(crate) mod reference;

@@ -19,6 +19,8 @@ pub(super) struct State {
     pub images: BTreeMap<String, Arc<Image>>,
     /// `repository:tag` and `repository@digest of the manifest` to id.
     pub references: BTreeMap<String, String>,
+    /// Images whose layers are being read, once for each reader.
+    pub pinned: Vec<Arc<Image>>,
 }
 
 type UserOfImage = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -48,6 +50,7 @@ impl Images {
         let state = State {
             images: images.collect(),
             references: references.into_iter().collect(),
+            pinned: Vec::new(),
         };
         Ok(Self {
             layers: Layers::open(data_root.join("layers"))?,
@@ -216,10 +219,13 @@ impl Images {
             .any(|named| named == id)
     }
 
-    /// Diff ids of the layers of all images.
+    /// Diff ids of the layers of all images, including removed ones that are still pinned.
     pub fn layers_in_use(&self) -> Result<BTreeSet<String>> {
+        let state = lock(&self.state);
+        let images = Vec::from_iter(state.images.values().chain(&state.pinned).cloned());
+        drop(state);
         let mut layers = BTreeSet::new();
-        for image in self.all() {
+        for image in images {
             layers.extend(image.parsed()?.rootfs.diff_ids);
         }
         Ok(layers)
@@ -257,6 +263,6 @@ fn image_row(image: &Image) -> Result<Write> {
     })
 }
 
-fn no_such_image(name: &str) -> Error {
+pub(super) fn no_such_image(name: &str) -> Error {
     Error::not_found(format!("No such image: {name}"))
 }

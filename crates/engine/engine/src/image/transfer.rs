@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::load;
+use super::pin::PinnedLayers;
 use super::reference::Reference;
 use super::save;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
@@ -118,6 +119,7 @@ impl Engine {
                 )));
             }
         }
+        let pinned = PinnedLayers::new(self, selected.iter().map(|s| s.image.clone()).collect())?;
         let (send, receive) = mpsc::channel(8);
         for image in &selected {
             self.image_event("save", &image.image.id, None);
@@ -126,6 +128,7 @@ impl Engine {
         tokio::task::spawn_blocking(move || {
             let mut out = ChunkWriter::new(send);
             let result = save::write(&inner.images, &selected, &mut out);
+            drop(pinned);
             out.finish(result);
         });
         Ok(receive)

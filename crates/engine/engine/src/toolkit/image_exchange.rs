@@ -18,6 +18,7 @@ use super::images::ImageStore;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::error::{Doing, blocking};
 use crate::image::file::ImageFile;
+use crate::image::pin::PinnedLayers;
 
 /// A low level, because a layer is compressed again for each node.
 const ZSTD_LEVEL: i32 = 1;
@@ -71,11 +72,13 @@ impl ImageStore {
 
     /// Streams a layer, which must be one of the image `id`.
     pub fn send_layer(&self, id: &str, diff_id: &str) -> Result<Chunks> {
-        let diff_ids = self.images().find(id)?.parsed()?.rootfs.diff_ids;
+        let image = self.images().find(id)?;
+        let diff_ids = image.parsed()?.rootfs.diff_ids;
         let Some(diff_id) = diff_ids.into_iter().find(|own| own == diff_id) else {
             return Err(Error::not_found(format!("image {id} has no such layer")));
         };
         let layers = self.images().layers.clone();
+        let pinned = PinnedLayers::new(&self.engine, vec![image])?;
         let compress = move |out: &mut ChunkWriter| {
             let mut out = zstd::Encoder::new(out, ZSTD_LEVEL).doing("compress a layer")?;
             layers.write_tar(&diff_id, &mut out)?;
@@ -86,6 +89,7 @@ impl ImageStore {
         tokio::task::spawn_blocking(move || {
             let mut out = ChunkWriter::new(send);
             let result = compress(&mut out);
+            drop(pinned);
             out.finish(result);
         });
         Ok(chunks)

@@ -11,6 +11,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::engine::Engine;
 use crate::image::file::ImageFile;
+use crate::image::pin::PinnedLayers;
 use crate::image::reference::{Reference, canonical, repository};
 use crate::image::store::Images;
 use crate::image::{load, save};
@@ -81,6 +82,8 @@ impl ImageStore {
     /// Writes an image as `docker save` does.
     pub fn save(&self, id: &str, out: &mut impl Write) -> Result<()> {
         let selected = save::select(self.images(), &[id.to_owned()])?;
+        let images = selected.iter().map(|s| s.image.clone()).collect();
+        let _pinned = PinnedLayers::new(&self.engine, images)?;
         save::write(self.images(), &selected, out)
     }
 

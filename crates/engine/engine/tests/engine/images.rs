@@ -43,6 +43,38 @@ fn a_saved_image_is_the_same_after_loading() {
     });
 }
 
+#[lab::test(quick)]
+fn an_image_that_is_removed_during_a_save_is_saved_whole() {
+    in_world(async |world| {
+        let engine = &world.engine;
+        let layers = || crate::world::entries(&world.config.data_root.join("layers"));
+        // Far more than a save buffers, so it waits for its reader.
+        let content = vec![7_u8; 64 << 10];
+        let mut tar = tar::Builder::new(Vec::new());
+        for number in 0..64 {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            header.set_mode(0o644);
+            tar.append_data(&mut header, format!("file{number}"), &content[..])
+                .unwrap();
+        }
+        world.import("big:1", tar.into_inner().unwrap()).await;
+        let names = ["big:1".to_owned()];
+        let first = engine.image_save(&names, &[]).await.unwrap();
+        let second = engine.image_save(&names, &[]).await.unwrap();
+        let expected = collect(first).await;
+
+        engine.image_remove("big:1", false, true).await.unwrap();
+        engine.image_remove("busybox", false, true).await.unwrap();
+        assert_eq!(layers().len(), 1, "only the layer that is read stays");
+        let archive = collect(second).await;
+        assert_eq!(registry::digest(&archive), registry::digest(&expected));
+        while !layers().is_empty() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    });
+}
+
 async fn load(engine: &engine::Engine, archive: Vec<u8>) -> Vec<String> {
     let mut progress = engine.image_load(chunks(archive), &[]).await.unwrap();
     let mut lines = Vec::new();

@@ -1,0 +1,54 @@
+//! Keeps an image's layers on disk while they are read, even if the image is removed meanwhile.
+
+use std::sync::Arc;
+
+use engine_types::Result;
+
+use super::file::Image;
+use super::store::no_such_image;
+use crate::engine::Engine;
+use crate::error::lock;
+
+/// Keeps the layers of some images until it is dropped. It holds no lock, so other layers can be
+/// removed however slow the reader is.
+pub(crate) struct PinnedLayers {
+    engine: Engine,
+    images: Vec<Arc<Image>>,
+}
+
+impl PinnedLayers {
+    /// Fails if one of the images has been removed since it was looked up.
+    pub fn new(engine: &Engine, images: Vec<Arc<Image>>) -> Result<Self> {
+        let mut state = lock(&engine.inner.images.state);
+        if let Some(gone) = images.iter().find(|i| !state.images.contains_key(&i.id)) {
+            return Err(no_such_image(&gone.id));
+        }
+        state.pinned.extend_from_slice(&images);
+        Ok(Self {
+            engine: engine.clone(),
+            images,
+        })
+    }
+}
+
+impl Drop for PinnedLayers {
+    fn drop(&mut self) {
+        let mut state = lock(&self.engine.inner.images.state);
+        let mut needs_sweep = false;
+        for image in &self.images {
+            if let Some(index) = state.pinned.iter().position(|i| i.id == image.id) {
+                state.pinned.swap_remove(index);
+            }
+            needs_sweep |= !state.images.contains_key(&image.id);
+        }
+        drop(state);
+        if needs_sweep && let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let engine = self.engine.clone();
+            runtime.spawn(boxed::future(async move {
+                if let Err(error) = engine.sweep_layers().await {
+                    tracing::warn!(%error, "failed to remove unused layers");
+                }
+            }));
+        }
+    }
+}
