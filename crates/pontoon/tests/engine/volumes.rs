@@ -268,3 +268,28 @@ fn parts_of_volumes_and_images_are_mounted() {
     h1.ok("docker rm -f c1");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_bad_subpath_fails_the_start_and_other_volumes_are_filled() {
+    if skip_on_docker("Docker 20.10 mounts no subpaths") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("docker run --rm -v data:/v busybox ln -s .. /v/outside");
+    for (subpath, reason) in [
+        ("outside", "escapes the base directory"),
+        ("missing", "cannot access path"),
+    ] {
+        h1.ok(&format!(
+            "docker create --name c1 --mount src=data,dst=/x,volume-subpath={subpath} \
+             -v other:/etc busybox true"
+        ));
+        let error = h1.sh("docker start c1").stderr;
+        assert!(error.contains(reason), "{subpath}: {error}");
+        h1.ok("docker run --rm -v other:/x busybox grep root: /x/passwd");
+        h1.ok("docker rm c1 && docker volume rm other");
+    }
+    h1.ok("docker volume rm data");
+    lab.assert_clean();
+}

@@ -60,22 +60,29 @@ impl Inner {
         let _locks = self.volumes.lock_for_filling(&copied).await;
         let (inner, id, record) = (self.clone(), id.to_owned(), record.clone());
         blocking(move || {
-            let _sources = match inner.open_sources(&id, &mut copied) {
-                // The start will say that a subpath is missing.
-                Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
-                other => other?,
-            };
-            copied.retain(|mounted| {
+            let mut opened = Vec::new();
+            for (number, mut mounted) in copied.into_iter().enumerate() {
+                let user = format!("{id}-{number}");
+                match inner.open_sources(&user, std::slice::from_mut(&mut mounted)) {
+                    Ok(sources) => opened.push((mounted, sources)),
+                    Err(error) => match error.kind {
+                        // The start will say that the subpath is missing or leaves the volume.
+                        ErrorKind::NotFound | ErrorKind::InvalidParameter => {}
+                        _ => return Err(error),
+                    },
+                }
+            }
+            opened.retain(|(mounted, _)| {
                 let entries = std::fs::read_dir(&mounted.point.source);
                 entries.is_ok_and(|mut entries| entries.next().is_none())
             });
-            if copied.is_empty() {
+            if opened.is_empty() {
                 return Ok(());
             }
             inner.mount_rootfs(&id, &record)?;
             let rootfs = inner.rootfs(&id);
             let filled = Root::open(&rootfs).and_then(|root| {
-                copied.iter().try_for_each(|mounted| {
+                opened.iter().try_for_each(|(mounted, _)| {
                     let inside = Path::new(&mounted.point.destination);
                     fill::fill(&root, inside, Path::new(&mounted.point.source))
                 })
