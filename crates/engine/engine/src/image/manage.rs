@@ -9,7 +9,7 @@ use registry::Platform;
 use serde_json::{Value, json};
 
 use super::file::{Image, ImageFile};
-use super::reference::{Reference, repository};
+use super::reference::{Reference, full_name, repository};
 use super::remove::{User, deleted};
 use crate::engine::Engine;
 use crate::error::blocking;
@@ -364,7 +364,12 @@ pub(super) fn flag(filters: &Filters, key: &str) -> Result<Option<bool>> {
 
 /// Whether a `reference` filter matches the whole name or the repository alone.
 fn matches(pattern: &str, name: &str) -> bool {
-    let repository = repository(name);
+    // Only a pattern that names Docker Hub sees full names: `*/*/*` must not select `busybox`.
+    let name = match pattern.starts_with("docker.io/") {
+        true => full_name(name),
+        false => name.to_owned(),
+    };
+    let repository = repository(&name);
     glob(pattern.as_bytes(), name.as_bytes()) || glob(pattern.as_bytes(), repository.as_bytes())
 }
 
@@ -379,5 +384,25 @@ fn glob(pattern: &[u8], text: &[u8]) -> bool {
         (Some(b'?'), Some(c)) if *c != b'/' => glob(&pattern[1..], &text[1..]),
         (Some(p), Some(c)) if p == c => glob(&pattern[1..], &text[1..]),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::matches;
+
+    #[test]
+    fn the_reference_filter_matches_short_and_full_names() {
+        for (pattern, name, expected) in [
+            ("app", "app:1", true),
+            ("docker.io/library/app", "app:1", true),
+            ("docker.io/library/app:*", "app:1", true),
+            ("docker.io/library/app:2", "app:1", false),
+            ("docker.io/me/app", "me/app:1", true),
+            ("docker.io/*/app", "example.test/app:1", false),
+            ("*/*/*", "app:1", false),
+        ] {
+            assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
+        }
     }
 }

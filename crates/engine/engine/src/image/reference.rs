@@ -102,6 +102,12 @@ pub fn canonical(repository: &str) -> String {
     }
 }
 
+/// Adds the registry to `repository:tag` or `repository@digest`.
+pub(crate) fn full_name(name: &str) -> String {
+    let repository = repository(name);
+    canonical(repository) + &name[repository.len()..]
+}
+
 pub(crate) fn is_registry(first: &str) -> bool {
     first.contains(['.', ':']) || first == "localhost"
 }

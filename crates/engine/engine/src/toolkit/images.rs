@@ -12,7 +12,7 @@ use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::engine::Engine;
 use crate::image::file::ImageFile;
 use crate::image::pin::PinnedLayers;
-use crate::image::reference::{Reference, canonical, repository};
+use crate::image::reference::{Reference, full_name};
 use crate::image::store::Images;
 use crate::image::{load, save};
 
@@ -144,10 +144,4 @@ impl ImageStore {
         }
         Ok(id)
     }
-}
-
-/// Adds the registry to `repository:tag` or `repository@digest`.
-fn full_name(name: &str) -> String {
-    let repository = repository(name);
-    canonical(repository) + &name[repository.len()..]
 }
