@@ -43,7 +43,7 @@ async fn create(
     request: Request,
 ) -> Reply {
     let mut create: Option<CreateRequest> = body::read_json(request).await?;
-    let Some(create) = &mut create else {
+    let Some(create) = create.as_mut().filter(|c| c.config != Config::default()) else {
         return Err(Error::invalid("config cannot be empty in order to create a container").into());
     };
     api.backend

@@ -106,3 +106,17 @@ fn fields_of_containers_and_volumes_take_effect_or_are_refused() {
     );
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_container_without_a_config_is_refused() {
+    if skip_on_docker("Docker 20.10 words this error differently") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let reason = "config cannot be empty";
+    for body in ["{}", r#"{"HostConfig": {}}"#] {
+        assert_refused(&h1, "POST /containers/create", body, reason);
+    }
+    lab.assert_clean();
+}

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use axum::Router;
 use axum::extract::State;
 use encodings::percent;
-use engine_types::container::{CreateRequest, CreateResponse};
+use engine_types::container::{Config, CreateRequest, CreateResponse};
 use engine_types::{Error, ErrorKind, Result, id};
 use placement::inventory::{Container, Inventory, Labels, Question};
 use placement::{Needs, Survey, Usage, choose, compose};
@@ -57,7 +57,7 @@ async fn create(
     params: Params,
     Json(request): Json<Option<CreateRequest>>,
 ) -> Reply {
-    let Some(mut request) = request else {
+    let Some(mut request) = request.filter(|r| r.config != Config::default()) else {
         return Err(Error::invalid("config cannot be empty in order to create a container").into());
     };
     let platform = params.text("platform");
