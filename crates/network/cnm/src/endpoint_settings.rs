@@ -6,7 +6,7 @@ use engine_types::network::{EndpointIPAMConfig, EndpointSettings};
 use engine_types::{Error, Result};
 use ipnet::IpNet;
 
-use crate::model::{Network, Pool, interface_options, is_predefined};
+use crate::model::{Network, interface_options, is_predefined};
 
 /// Returns what is wrong with the settings, one line each (moby's `validateEndpointSettings`). `network` is `None` if this host
 /// does not know it yet.
@@ -48,13 +48,6 @@ pub(crate) fn fail_if_any(faults: &[String]) -> Result<()> {
 
 /// Returns why users cannot choose this address on the network.
 fn refusal(network: &Network, address: &IpAddr) -> Option<String> {
-    let of_family = |p: &&Pool| p.subnet.addr().is_ipv4() == address.is_ipv4();
-    if !network.pools.iter().filter(of_family).any(|p| p.chosen) {
-        return Some(
-            "user specified IP address is supported only when connecting to networks with user configured subnets"
-                .into(),
-        );
-    }
     let inside = network.pool_of(address).is_some();
     (!inside).then(|| format!("no configured subnet or ip-range contain the IP address {address}"))
 }

@@ -99,3 +99,19 @@ fn smallest_and_largest_subnets_are_usable() {
     h1.ok("docker rm -f first s1 s2 && docker network rm one two six");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn static_address_can_be_in_a_subnet_of_the_default_pools() {
+    if skip_on_docker("Docker before 29 needs --subnet for --ip") {
+        return;
+    }
+    let pools = ["--default-address-pool", "base=10.90.0.0/16,size=24"];
+    let lab = TestLab::with_flags(&[1], &pools);
+    let [h1] = lab.hosts();
+    h1.ok("docker network create auto");
+    run(&h1, "c1", "--network auto --ip 10.90.1.77");
+    run(&h1, "c2", "--network auto");
+    assert!(can_ping(&h1, "c2", "10.90.1.77"));
+    h1.ok("docker rm -f c1 c2 && docker network rm auto");
+    lab.assert_clean();
+}

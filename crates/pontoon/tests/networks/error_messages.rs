@@ -81,8 +81,8 @@ fn networks() {
             row("docker run --rm --network net --ip 10.9.0.1 busybox true", 125,
                 "invalid config for network net: invalid endpoint settings:\nno configured subnet or ip-range contain the IP address 10.9.0.1")
                 .in_20_10("Invalid address 10.9.0.1: It does not belong to any of this network's subnets"),
-            row("docker run --rm --network auto --ip 172.18.0.9 busybox true", 125,
-                "invalid config for network auto: invalid endpoint settings:\nuser specified IP address is supported only when connecting to networks with user configured subnets")
+            row("docker run --rm --network auto --ip 10.9.0.1 busybox true", 125,
+                "invalid config for network auto: invalid endpoint settings:\nno configured subnet or ip-range contain the IP address 10.9.0.1")
                 .in_20_10("user specified IP address is supported only when connecting to networks with user configured subnets"),
             row("docker run --rm --ip 172.17.0.9 busybox true", 125,
                 "user specified IP address is supported on user defined networks only…")

@@ -120,8 +120,7 @@ fn addresses_are_checked_when_a_container_is_created() {
         assert_eq!(
             create("bridge", "172.17.0.9").await,
             "invalid config for network bridge: invalid endpoint settings:\nuser specified IP address is supported on \
-             user defined networks only\nuser specified IP address is supported only when connecting to networks with \
-             user configured subnets"
+             user defined networks only"
         );
         assert_eq!(
             create("later", "10.1").await,

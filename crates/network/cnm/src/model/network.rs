@@ -95,7 +95,7 @@ pub struct Pool {
     /// VXLAN network identifier.
     #[serde(default)]
     pub vni: Option<u32>,
-    /// The user chose the subnet, so users may choose containers' addresses, too.
+    /// The user chose the subnet. Releases up to 0.4.0 allow static addresses only then.
     #[serde(default)]
     pub chosen: bool,
     /// The pool's id at the IPAM plugin.

@@ -367,15 +367,15 @@ async fn static_addresses_are_checked_and_assigned() {
         ),
         (
             "auto",
-            "172.18.0.9",
+            "10.9.0.1",
             ErrorKind::InvalidParameter,
-            "invalid endpoint settings:\nuser specified IP address is supported only when connecting to networks with user configured subnets",
+            "invalid endpoint settings:\nno configured subnet or ip-range contain the IP address 10.9.0.1",
         ),
         (
             "bridge",
             "172.17.0.9",
             ErrorKind::InvalidParameter,
-            "invalid endpoint settings:\nuser specified IP address is supported on user defined networks only\nuser specified IP address is supported only when connecting to networks with user configured subnets",
+            "invalid endpoint settings:\nuser specified IP address is supported on user defined networks only",
         ),
     ];
     for (network, ip, kind, expected) in table {
