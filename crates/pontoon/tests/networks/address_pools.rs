@@ -115,3 +115,25 @@ fn static_address_can_be_in_a_subnet_of_the_default_pools() {
     h1.ok("docker rm -f c1 c2 && docker network rm auto");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn interface_with_ipv6_disabled_takes_no_ipv6_address() {
+    if skip_on_docker("Docker 20.10 has no sysctls for endpoints") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("docker network create --ipv6 --subnet fd00:92::/64 --subnet 10.92.0.0/24 six");
+    for (name, value) in [("c1", 1), ("c2", 0)] {
+        run(&h1, name, "");
+        h1.ok(&format!(
+            "docker network connect --driver-opt com.docker.network.endpoint.sysctls=net.ipv6.conf.IFNAME.disable_ipv6={value} six {name}"
+        ));
+    }
+    let addresses = |name: &str| h1.ok(&format!("docker exec {name} ip addr show eth1"));
+    assert!(!addresses("c1").contains("inet6"));
+    assert!(addresses("c2").contains("fd00:92::2/64"));
+    assert!(can_ping(&h1, "c2", "10.92.0.2"));
+    h1.ok("docker rm -f c1 c2 && docker network rm six");
+    lab.assert_clean();
+}

@@ -33,6 +33,14 @@ pub(crate) fn interface_sysctls(settings: &EndpointSettings) -> impl Iterator<It
     sysctls(settings).filter_map(parse_sysctl)
 }
 
+/// Whether the sysctls disable IPv6 on the interface. The kernel then refuses its IPv6 addresses.
+pub(crate) fn disables_ipv6(settings: &EndpointSettings) -> bool {
+    interface_sysctls(settings).any(|[table, key, value]| {
+        (table, key) == ("net.ipv6.conf", "disable_ipv6")
+            && value.parse::<i32>().is_ok_and(|n| n != 0)
+    })
+}
+
 /// Returns what is wrong with the sysctls, if anything.
 pub(crate) fn sysctl_fault(settings: &EndpointSettings) -> Option<String> {
     let invalid = sysctls(settings).find(|sysctl| parse_sysctl(sysctl).is_none())?;

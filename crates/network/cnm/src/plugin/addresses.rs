@@ -11,7 +11,7 @@ use super::client::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
 use super::lookup::ipam_plugin;
 use crate::context::Context;
 use crate::endpoint_settings::static_addresses;
-use crate::model::{GivenAddresses, Network, Sandbox};
+use crate::model::{GivenAddresses, Network, Sandbox, interface_options};
 
 /// Requests an address of each family that the network has. Returns `None` if no plugin allocates its addresses.
 pub(crate) async fn request_addresses(
@@ -38,6 +38,9 @@ pub(crate) async fn request_addresses(
         mac,
     };
     for v6 in [false, true] {
+        if v6 && interface_options::disables_ipv6(settings) {
+            continue;
+        }
         let wanted = wanted.iter().find(|ip| ip.is_ipv6() == v6).copied();
         let purpose = Purpose::Endpoint { name: &name, mac };
         match request_address(network, ipam.as_ref(), v6, wanted, &purpose).await {

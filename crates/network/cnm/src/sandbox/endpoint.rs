@@ -118,7 +118,9 @@ pub(crate) fn new_endpoint(
         _ => state.allocate(&network.id, &wanted)?,
     };
     (endpoint.ipv4, endpoint.ipv6) = (allocated.ipv4, allocated.ipv6);
-    if sandbox.spec.ipv6_disabled && given.is_none() {
+    if (sandbox.spec.ipv6_disabled && given.is_none())
+        || interface_options::disables_ipv6(&endpoint.settings)
+    {
         state.release(&network.id, endpoint.ipv6.take());
     }
     if capability.macs {
