@@ -10,6 +10,12 @@ pub enum Error {
     Overlap,
     #[error("all predefined address pools have been fully subnetted")]
     NoPool,
+    #[error("no predefined address pool has a free /{0} subnet")]
+    NoPoolOfSize(u8),
+    #[error(
+        "subnet {0} only gives a size: it cannot have an ip-range, a gateway or auxiliary addresses"
+    )]
+    SizeOnly(IpNet),
     #[error("no available addresses on this pool")]
     NoAddress,
     #[error("Address already in use")]

@@ -27,6 +27,7 @@ pub struct Request<'a> {
 /// The settings of one subnet. Empty ones are left to the planner.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SubnetRequest<'a> {
+    /// With an unspecified address, as in `0.0.0.0/26`, it asks for any free subnet of that size.
     pub subnet: &'a str,
     pub range: &'a str,
     pub gateway: &'a str,
@@ -64,7 +65,7 @@ pub struct Plan {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedSubnet {
-    /// Its position in [`Request::subnets`]; `None` if it is from a default pool.
+    /// Its position in [`Request::subnets`]; `None` if it was not requested.
     pub requested: Option<usize>,
     pub subnet: IpNet,
     pub gateway: IpAddr,
@@ -83,10 +84,18 @@ pub fn plan_network(request: &Request, taken: &Taken, policy: &Policy) -> Result
     for subnet in existing {
         let _ = pools.claim(subnet);
     }
-    subnets.iter().try_for_each(|s| pools.claim(s.subnet))?;
+    let is_size_only = |s: &PlannedSubnet| s.subnet.addr().is_unspecified();
+    for planned in subnets.iter().filter(|s| !is_size_only(s)) {
+        pools.claim(planned.subnet)?;
+    }
+    for planned in subnets.iter_mut().filter(|s| is_size_only(s)) {
+        let (v6, size) = (planned.subnet.addr().is_ipv6(), planned.subnet.prefix_len());
+        let free = default_subnet(&mut pools, v6, size, policy)?;
+        *planned = SubnetRequest::default().plan(free, planned.requested)?;
+    }
     for (v6, enabled) in [(false, request.ipv4), (true, request.ipv6)] {
         if enabled && !subnets.iter().any(|s| s.subnet.addr().is_ipv6() == v6) {
-            let free = default_subnet(&mut pools, v6, policy)?;
+            let free = default_subnet(&mut pools, v6, 0, policy)?;
             subnets.push(SubnetRequest::default().plan(free, None)?);
         }
     }
@@ -98,15 +107,15 @@ pub fn plan_network(request: &Request, taken: &Taken, policy: &Policy) -> Result
 
 /// Takes a subnet of the default pools. A route such as `10.0.0.0/8` can cover them all: then the
 /// widest of the hosts' networks are given up first.
-fn default_subnet(pools: &mut Pools, v6: bool, policy: &Policy) -> Result<IpNet, Error> {
+fn default_subnet(pools: &mut Pools, v6: bool, size: u8, policy: &Policy) -> Result<IpNet, Error> {
     let mut hosts = policy.host_networks.to_vec();
     loop {
         let avoid = [policy.avoid, &hosts].concat();
-        if let Ok(free) = pools.take_default(v6, &avoid) {
+        if let Ok(free) = pools.take_sized(v6, size, &avoid) {
             return Ok(free);
         }
         let Some(widest) = hosts.iter().map(IpNet::prefix_len).min() else {
-            pools.take_default(v6, &[])?;
+            pools.take_sized(v6, size, &[])?;
             return Err(Error::PoolsAvoided);
         };
         hosts.retain(|network| network.prefix_len() > widest);
@@ -155,6 +164,11 @@ impl Request<'_> {
             if !self.ipv4 && subnet.addr().is_ipv4() {
                 let why = format!("IPv4 is disabled, and {subnet} is a subnet of it");
                 return Err(Error::Config(why));
+            }
+            let has_addresses = [request.range, request.gateway] != [""; 2]
+                || request.reserved.is_some_and(|all| !all.is_empty());
+            if subnet.addr().is_unspecified() && has_addresses {
+                return Err(Error::SizeOnly(subnet));
             }
             request.plan(subnet, Some(n))
         });

@@ -91,6 +91,12 @@ impl Pools {
 
     /// Allocates the first subnet of the default pools that overlaps neither an allocated one nor `avoid`.
     pub fn take_default(&mut self, v6: bool, avoid: &[IpNet]) -> Result<IpNet, Error> {
+        self.take_sized(v6, 0, avoid)
+    }
+
+    /// Allocates as [`Self::take_default`] does, with the prefix length `size`. 0 stands for each pool's own, as in
+    /// `--subnet 0.0.0.0/0`.
+    pub fn take_sized(&mut self, v6: bool, size: u8, avoid: &[IpNet]) -> Result<IpNet, Error> {
         let taken = |subnet: &IpNet| {
             self.overlapping(subnet)
                 .or_else(|| avoid.iter().copied().find(|a| overlap(a, subnet)))
@@ -99,8 +105,14 @@ impl Pools {
             .defaults
             .iter()
             .filter(|pool| pool.base.addr().is_ipv6() == v6)
-            .find_map(|pool| first_free(pool, taken))
-            .ok_or(Error::NoPool)?;
+            .find_map(|pool| match size {
+                0 => first_free(pool, taken),
+                _ => first_free(&DefaultPool { size, ..*pool }, taken),
+            })
+            .ok_or(match size {
+                0 => Error::NoPool,
+                _ => Error::NoPoolOfSize(size),
+            })?;
         self.claim(free)?;
         Ok(free)
     }

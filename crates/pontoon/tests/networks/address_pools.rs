@@ -137,3 +137,31 @@ fn interface_with_ipv6_disabled_takes_no_ipv6_address() {
     h1.ok("docker rm -f c1 c2 && docker network rm six");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn unspecified_subnet_gets_a_free_one_and_keeps_it() {
+    if skip_on_docker("Docker before 29 takes 0.0.0.0/26 literally") {
+        return;
+    }
+    let pools = ["--default-address-pool", "base=10.90.0.0/16,size=24"];
+    let lab = TestLab::with_flags(&[1], &pools);
+    let [h1] = lab.hosts();
+    let refused = h1.sh("docker network create --subnet 0.0.0.0/26 --gateway 0.0.0.1 n1");
+    assert!(refused.stderr.contains("only gives a size"));
+    h1.ok("docker network create --ipv6 --subnet 0.0.0.0/26 --subnet ::/120 n1");
+    h1.kill_daemon().unwrap();
+    h1.restart_daemon().unwrap();
+    h1.ok("docker network create --subnet 0.0.0.0/26 n2");
+    assert_eq!(
+        [subnet(&h1, "n1"), subnet(&h1, "n2")],
+        ["10.90.1.0/26", "10.90.1.64/26"]
+    );
+    run(&h1, "c1", "--network n1");
+    let addresses = h1.ok("docker exec c1 ip addr show eth0");
+    for expected in ["10.90.1.2/26", "inet6 fd", "::2/120"] {
+        assert!(addresses.contains(expected), "{addresses}");
+    }
+    assert!(can_ping(&h1, "c1", "10.90.1.1"));
+    h1.ok("docker rm -f c1 && docker network rm n1 n2");
+    lab.assert_clean();
+}

@@ -27,6 +27,11 @@ const REQUESTS: &[(&str, &str)] = &[
     ("", "default4 +1; 1 VNI"),
     ("--ipv6", "default4 +1, default6 +1; 1 VNI"),
     ("--ipv6 --ipv4=false", "default6 +1; 1 VNI"),
+    ("--subnet 0.0.0.0/0", "default4 +1; 1 VNI"),
+    (
+        "--subnet 0.0.0.0/24 --gateway 0.0.0.1",
+        "it cannot have an ip-range, a gateway or auxiliary addresses",
+    ),
     ("--subnet 10.1.0.0/24", "10.1.0.0/24 10.1.0.1; 1 VNI"),
     (
         "--subnet 10.1.0.0/16",

@@ -13,20 +13,36 @@ use crate::model::{Network, Pool};
 impl State {
     /// Gives the network a subnet for each of its families. Free ones do not overlap any subnet in `avoid`.
     pub fn take_pools(&mut self, network: &mut Network, avoid: &[IpNet]) -> Result<()> {
-        let configs = network.ipam.config.clone().unwrap_or_default();
+        let mut configs = network.ipam.config.clone();
+        let written = configs
+            .iter()
+            .flatten()
+            .filter_map(|config| config.subnet.parse::<IpNet>().ok());
+        let mut avoid = avoid.to_vec();
+        avoid.extend(written.filter(|subnet| !subnet.addr().is_unspecified()));
         let families = [(false, network.enable_ipv4), (true, network.enable_ipv6)];
         for (v6, _) in families.into_iter().filter(|(_, enabled)| *enabled) {
             let parsed = configs
-                .iter()
-                .filter_map(|config| Some((config, config.subnet.parse::<IpNet>().ok()?)));
+                .iter_mut()
+                .flatten()
+                .filter_map(|config| Some((config.subnet.parse::<IpNet>().ok()?, config)));
             let mut found = false;
-            for (config, subnet) in parsed.filter(|(_, s)| s.addr().is_ipv6() == v6) {
+            for (subnet, config) in parsed.filter(|(s, _)| s.addr().is_ipv6() == v6) {
                 found = true;
-                self.pools.claim(subnet).map_err(Error::forbidden)?;
-                network.pools.push(chosen_pool(config, subnet));
+                let mut pool = chosen_pool(config, subnet);
+                if subnet.addr().is_unspecified() {
+                    pool.subnet = self.take_sized(&pool, &avoid).map_err(Error::invalid)?;
+                    config.subnet = pool.subnet.to_string();
+                } else {
+                    self.pools.claim(subnet).map_err(Error::forbidden)?;
+                }
+                network.pools.push(pool);
             }
             if !found {
-                let subnet = self.pools.take_default(v6, avoid).map_err(Error::invalid)?;
+                let subnet = self
+                    .pools
+                    .take_default(v6, &avoid)
+                    .map_err(Error::invalid)?;
                 network.pools.push(Pool {
                     subnet,
                     range: None,
@@ -38,7 +54,21 @@ impl State {
                 });
             }
         }
+        network.ipam.config = configs;
         Ok(())
+    }
+
+    /// Takes a free subnet for a pool such as `0.0.0.0/26`, which only gives a size.
+    fn take_sized(
+        &mut self,
+        pool: &Pool,
+        avoid: &[IpNet],
+    ) -> std::result::Result<IpNet, ipam::Error> {
+        if pool.range.is_some() || pool.gateway.is_some() || !pool.aux.is_empty() {
+            return Err(ipam::Error::SizeOnly(pool.subnet));
+        }
+        let (v6, size) = (pool.subnet.addr().is_ipv6(), pool.subnet.prefix_len());
+        self.pools.take_sized(v6, size, avoid)
     }
 
     /// Claims the subnets that an IPAM plugin gave a network of a built-in driver.

@@ -92,3 +92,20 @@ fn widest_networks_of_hosts_are_given_up_first() {
         assert_eq!(plan.subnets[0].subnet.to_string(), expected);
     }
 }
+
+#[test]
+fn unspecified_subnets_get_free_ones_of_their_size() {
+    let taken = Taken::default();
+    let wanted = ["0.0.0.0/26", "10.0.0.0/25", "0.0.0.0/0"];
+    let planned = plan(&wanted, &taken, &[], 0).unwrap().subnets;
+    let subnets: Vec<_> = planned.iter().map(|s| s.subnet).collect();
+    assert_eq!(
+        subnets,
+        nets(&["10.0.0.128/26", "10.0.0.0/25", "10.0.1.0/24"])
+    );
+    assert_eq!(planned[0].gateway.to_string(), "10.0.0.129");
+    assert_eq!(
+        plan(&["0.0.0.0/7"], &taken, &[], 0),
+        Err(Error::NoPoolOfSize(7))
+    );
+}
