@@ -289,3 +289,21 @@ fn macvlan_parent_can_be_a_vlan_subinterface() {
     );
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn macvlan_without_addresses_gives_a_bare_link() {
+    if skip_on_docker("Docker 20.10 cannot disable IPv4") {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = lab.hosts();
+    create_lan(&h1, "-d macvlan -o parent=eth0 --ipv4=false");
+    run(&h1, "c1", "--network lan --cap-add NET_ADMIN");
+    assert!(!h1.ok("docker exec c1 ip addr show eth0").contains("inet"));
+    h1.ok("docker exec c1 ip addr add 198.18.1.150/24 dev eth0");
+    wait_until(5, "the container reaches the other host", || {
+        can_ping(&h1, "c1", &h2.addr.to_string())
+    });
+    h1.ok("docker rm -f c1 && docker network rm lan");
+    lab.assert_clean();
+}

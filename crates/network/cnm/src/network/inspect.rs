@@ -164,9 +164,14 @@ pub(crate) fn address_use(
     let remote = state.remote.get(&network.id).into_iter();
     let remote = remote.flat_map(|remote| remote.peers.destinations().copied());
     used.extend(own.chain(remote).map(|address| address.addr()));
+    let known = state.network(&network.id).ok();
     let status = |config: &IPAMConfig| {
-        let mut space =
-            ipam::Addresses::new(config.subnet.parse().ok()?, config.ip_range.parse().ok());
+        let subnet: IpNet = config.subnet.parse().ok()?;
+        // The settings may have a subnet of a disabled family.
+        if known.is_some_and(|known| known.pool_of(&subnet.addr()).is_none()) {
+            return None;
+        }
+        let mut space = ipam::Addresses::new(subnet, config.ip_range.parse().ok());
         let fixed = config
             .auxiliary_addresses
             .iter()

@@ -20,7 +20,8 @@ pub(crate) fn allocate_subnets(
     let capability = state.driver(network)?.capability();
     let has_driver_plugin = state.has_driver_plugin(network);
     if capability.addresses {
-        if !network.enable_ipv4 && !network.enable_ipv6 {
+        // On a parent link, containers can get their addresses elsewhere, as by DHCP.
+        if !network.enable_ipv4 && !network.enable_ipv6 && !state.has_parent_link(network) {
             return Err(Error::invalid("IPv4 or IPv6 must be enabled"));
         }
         match network.has_ipam_plugin() {

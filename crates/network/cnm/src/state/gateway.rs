@@ -64,6 +64,9 @@ impl State {
     }
 
     pub fn endpoint_gateway(&self, network: &Network, endpoint: &Endpoint) -> Gateway {
+        if network.pools.is_empty() && self.has_parent_link(network) {
+            return Gateway::Nowhere;
+        }
         match self.driver(network) {
             Ok(driver) if !network.internal => driver.endpoint_gateway(network, endpoint),
             _ => Gateway::Nowhere,

@@ -89,6 +89,12 @@ impl State {
         }
     }
 
+    /// Whether containers are directly on a link of the host, as with macvlan and ipvlan. The host has no route for them.
+    pub fn has_parent_link(&self, network: &Network) -> bool {
+        self.driver(network)
+            .is_ok_and(|driver| driver.parent(network).is_some())
+    }
+
     /// The network's subnets that no other network of this host may have. Subnets of a control plane, and of plugins that
     /// drive the network as well, are not checked.
     pub fn claimed_pools(&self, network: &Network) -> Vec<IpNet> {
