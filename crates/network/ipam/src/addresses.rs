@@ -54,6 +54,28 @@ impl Addresses {
         Ok(self.mark_taken(free))
     }
 
+    /// Allocates the lowest address that is also free in those `others` that have the same subnet.
+    pub fn take_beside(&mut self, others: &[Self]) -> Result<IpAddr, Error> {
+        let (mut candidate, last) = self.range.ok_or(Error::NoAddress)?;
+        loop {
+            let free = others
+                .iter()
+                .filter(|other| other.subnet == self.subnet)
+                .chain([&*self])
+                .try_fold(candidate, |from, space| space.used.first_gap(from, last))
+                .ok_or(Error::NoAddress)?;
+            if free == candidate {
+                return Ok(self.mark_taken(free));
+            }
+            candidate = free;
+        }
+    }
+
+    pub fn is_used(&self, address: IpAddr) -> bool {
+        let number = pools::number(address);
+        self.subnet.contains(&address) && self.used.first_gap(number, number).is_none()
+    }
+
     /// Allocates the next free address after the last one taken, and starts over at the end. So a released address is reused
     /// as late as possible.
     pub fn take_serial(&mut self) -> Result<IpAddr, Error> {

@@ -1,6 +1,6 @@
 //! Allocates subnets in one address space.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -59,6 +59,8 @@ pub struct Pools {
     /// By address family and first address. As claimed subnets do not overlap each other, a new one can only overlap its
     /// neighbours in this order.
     claimed: BTreeMap<(bool, u128), IpNet>,
+    /// The ranges of the networks that share a claimed subnet.
+    shared: BTreeMap<IpNet, BTreeSet<Option<IpNet>>>,
 }
 
 impl Pools {
@@ -67,6 +69,7 @@ impl Pools {
         Self {
             defaults,
             claimed: BTreeMap::new(),
+            shared: BTreeMap::new(),
         }
     }
 
@@ -131,6 +134,29 @@ impl Pools {
         if self.claimed.get(&key(subnet)) == Some(&subnet.trunc()) {
             self.claimed.remove(&key(subnet));
         }
+    }
+
+    /// Allocates `subnet` so that others can share exactly this subnet, each with a different range.
+    pub fn claim_shared(&mut self, subnet: IpNet, range: Option<IpNet>) -> Result<(), Error> {
+        if !self.shared.contains_key(&subnet) {
+            self.claim(subnet)?;
+        }
+        match self.shared.entry(subnet).or_default().insert(range) {
+            true => Ok(()),
+            false => Err(Error::Overlap),
+        }
+    }
+
+    /// Releases a range, and `subnet` unless others still share it.
+    pub fn release_shared(&mut self, subnet: &IpNet, range: Option<IpNet>) {
+        if let Some(ranges) = self.shared.get_mut(subnet) {
+            ranges.remove(&range);
+            if !ranges.is_empty() {
+                return;
+            }
+        }
+        self.shared.remove(subnet);
+        self.release(subnet);
     }
 
     /// Returns an allocated subnet that overlaps with `subnet`.

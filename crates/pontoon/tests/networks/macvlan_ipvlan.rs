@@ -307,3 +307,45 @@ fn macvlan_without_addresses_gives_a_bare_link() {
     h1.ok("docker rm -f c1 && docker network rm lan");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn macvlan_networks_share_a_subnet_but_no_address() {
+    if skip_on_docker("Docker 20.10 allows one network on a parent") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let create = |rest: &str| {
+        format!("docker network create -d macvlan -o parent=eth0 --subnet 10.7.0.0/24 {rest}")
+    };
+    let assert_refused = |command: &str, why: &str| {
+        let error = h1.sh(command).stderr;
+        assert!(error.contains(why), "{command}: {error}");
+    };
+    h1.ok(&create("--ip-range 10.7.0.0/25 wide"));
+    run(&h1, "c1", "--network wide");
+    h1.ok(&create("--ip-range 10.7.0.0/26 narrow"));
+    h1.kill_daemon().unwrap();
+    h1.restart_daemon().unwrap();
+    run(&h1, "c2", "--network narrow");
+    wait_until(5, "the second container has the next address", || {
+        can_ping(&h1, "c1", "10.7.0.3")
+    });
+    assert_refused(&create("--ip-range 10.7.0.0/25 same"), "Pool overlaps");
+    assert_refused(
+        &create("--ip-range 10.7.0.0/27 --gateway 10.7.0.2 third"),
+        "already in use",
+    );
+    assert_refused(
+        "docker run --rm --network narrow --ip 10.7.0.2 busybox true",
+        "already in use",
+    );
+    // The subnet is released with its last network.
+    let bridge = "docker network create --subnet 10.7.0.0/24 --ip-range 10.7.0.128/25 other";
+    h1.ok("docker rm -f c1 c2 && docker network rm wide");
+    assert_refused(bridge, "Pool overlaps");
+    h1.ok("docker network rm narrow");
+    h1.ok(bridge);
+    h1.ok("docker network rm other");
+    lab.assert_clean();
+}

@@ -72,9 +72,9 @@ pub(super) fn load_state(
         state
             .drivers
             .add_plugin_driver(&network.driver, network.scope);
-        for subnet in state.claimed_pools(network) {
-            if let Err(error) = state.pools.claim(subnet) {
-                tracing::warn!(network = %network.name, %subnet, %error, "cannot reserve the subnet of a stored network");
+        for pool in state.claimed_pools(network) {
+            if let Err(error) = state.claim_pool(network, pool) {
+                tracing::warn!(network = %network.name, subnet = %pool.subnet, %error, "cannot reserve the subnet of a stored network");
             }
         }
         state.networks.apply(stored);

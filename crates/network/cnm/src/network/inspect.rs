@@ -165,6 +165,13 @@ pub(crate) fn address_use(
     let remote = remote.flat_map(|remote| remote.peers.destinations().copied());
     used.extend(own.chain(remote).map(|address| address.addr()));
     let known = state.network(&network.id).ok();
+    for other in known.into_iter().flat_map(|n| state.sharing_subnet(n)) {
+        let endpoints = state.endpoints_on(&other.network.id);
+        used.extend(endpoints.flat_map(|(_, endpoint)| endpoint.ips()));
+        for pool in &other.network.pools {
+            used.extend(pool.gateway.iter().chain(pool.aux.values()));
+        }
+    }
     let status = |config: &IPAMConfig| {
         let subnet: IpNet = config.subnet.parse().ok()?;
         // The settings may have a subnet of a disabled family.

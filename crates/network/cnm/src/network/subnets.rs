@@ -38,9 +38,25 @@ pub(crate) fn allocate_subnets(
         let skip = (skip(skip_gateway.0, false), skip(skip_gateway.1, true));
         choose_gateways(network, skip)?;
     }
+    check_gateways(state, network)?;
     network.announcements()?;
     state.check_policy(network, false)?;
     validate(state, network)
+}
+
+/// Fails if a container on another network with the same subnet has a gateway's address.
+fn check_gateways(state: &State, network: &Network) -> Result<()> {
+    for other in state.sharing_subnet(network) {
+        let mut used = state
+            .endpoints_on(&other.network.id)
+            .flat_map(|(_, e)| e.ips());
+        if let Some(ip) = used.find(|ip| network.pools.iter().any(|p| p.gateway == Some(*ip))) {
+            return Err(Error::forbidden(format!(
+                "failed to allocate gateway ({ip}): Address already in use"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Lets the driver check a network, also against its other ones.

@@ -34,6 +34,15 @@ impl State {
     fn allocate_one(&mut self, id: &str, v6: bool, want: Option<IpAddr>) -> Result<Option<IpNet>> {
         let unknown = || Error::not_found(format!("network {id} not found"));
         let managed = self.network(id).is_ok_and(|n| self.is_managed(n));
+        let others = self
+            .network(id)
+            .map(|n| self.sharing_subnet(n))
+            .unwrap_or_default();
+        let others: Vec<_> = others
+            .into_iter()
+            .flat_map(|entry| &entry.addresses)
+            .cloned()
+            .collect();
         let (network, spaces) = self.networks.addresses_mut(id).ok_or_else(unknown)?;
         let mut spaces = spaces
             .iter_mut()
@@ -51,6 +60,9 @@ impl State {
                 };
                 let space = spaces.find(|space| space.subnet().contains(&ip));
                 let space = space.ok_or_else(outside)?;
+                if others.iter().any(|other| other.is_used(ip)) {
+                    return Err(Error::forbidden(ipam::Error::InUse));
+                }
                 space.claim(ip).map_err(|error| match error {
                     ipam::Error::InUse => Error::forbidden(error),
                     _ => Error::invalid(error),
@@ -65,7 +77,8 @@ impl State {
                         network.name, network.id
                     ))
                 };
-                let taken = spaces.find_map(|space| Some((space.take().ok()?, space.subnet())));
+                let taken = spaces
+                    .find_map(|space| Some((space.take_beside(&others).ok()?, space.subnet())));
                 taken.ok_or_else(exhausted)?
             }
         };

@@ -7,7 +7,7 @@ use engine_types::{Error, Result};
 use ipnet::IpNet;
 
 use super::State;
-use super::networks::address_space;
+use super::networks::{NetworkEntry, address_space};
 use crate::model::{Network, Pool};
 
 impl State {
@@ -33,8 +33,10 @@ impl State {
                 if subnet.addr().is_unspecified() {
                     pool.subnet = self.take_sized(&pool, &avoid).map_err(Error::invalid)?;
                     config.subnet = pool.subnet.to_string();
+                } else if network.pool_of(&subnet.addr()).is_some() {
+                    return Err(Error::forbidden(ipam::Error::Overlap));
                 } else {
-                    self.pools.claim(subnet).map_err(Error::forbidden)?;
+                    self.claim_pool(network, &pool)?;
                 }
                 network.pools.push(pool);
             }
@@ -83,10 +85,42 @@ impl State {
         Ok(())
     }
 
+    pub fn claim_pool(&mut self, network: &Network, pool: &Pool) -> Result<()> {
+        let claimed = match self.can_share_subnets(network) {
+            true => self.pools.claim_shared(pool.subnet, pool.range),
+            false => self.pools.claim(pool.subnet),
+        };
+        claimed.map_err(Error::forbidden)
+    }
+
     pub fn release_pools(&mut self, network: &Network) {
-        for subnet in self.claimed_pools(network) {
-            self.pools.release(&subnet);
+        for pool in self.claimed_pools(network) {
+            match self.can_share_subnets(network) {
+                true => self.pools.release_shared(&pool.subnet, pool.range),
+                false => self.pools.release(&pool.subnet),
+            }
         }
+    }
+
+    fn can_share_subnets(&self, network: &Network) -> bool {
+        self.has_parent_link(network) && !network.has_ipam_plugin()
+    }
+
+    /// Returns the other networks that share a subnet with this one, and therefore its addresses.
+    pub fn sharing_subnet(&self, network: &Network) -> Vec<&NetworkEntry> {
+        if !self.can_share_subnets(network) {
+            return Vec::new();
+        }
+        let is_own = |pool: &Pool| network.pools.iter().any(|own| own.subnet == pool.subnet);
+        let shares = |other: &Network| {
+            other.id != network.id
+                && other.pools.iter().any(is_own)
+                && self.can_share_subnets(other)
+        };
+        self.networks
+            .values()
+            .filter(|entry| shares(&entry.network))
+            .collect()
     }
 
     /// Whether containers are directly on a link of the host, as with macvlan and ipvlan. The host has no route for them.
@@ -95,13 +129,12 @@ impl State {
             .is_ok_and(|driver| driver.parent(network).is_some())
     }
 
-    /// The network's subnets that no other network of this host may have. Subnets of a control plane, and of plugins that
+    /// The network's pools that are checked for overlaps on this host. Subnets of a control plane, and of plugins that
     /// drive the network as well, are not checked.
-    pub fn claimed_pools(&self, network: &Network) -> Vec<IpNet> {
+    pub fn claimed_pools<'a>(&self, network: &'a Network) -> &'a [Pool] {
         let unchecked = self.is_managed(network)
             || (network.has_ipam_plugin() && self.has_driver_plugin(network));
-        let pools = network.pools.iter().filter(|_| !unchecked);
-        pools.map(|pool| pool.subnet).collect()
+        if unchecked { &[] } else { &network.pools }
     }
 }
 
