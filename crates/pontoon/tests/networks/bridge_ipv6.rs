@@ -283,3 +283,23 @@ fn ports_are_published_for_ipv4_and_ipv6() {
     eventually_eq(10, "both".to_string(), || connect(&h2, "fd99::1 8100"));
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_link_local_client_is_refused_and_does_not_hang() {
+    if skip_on_docker("Docker's proxy answers it") {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("ip addr add fe80::1/64 dev eth0 nodad && docker network create --ipv6 dual");
+    h2.ok("ip addr add fe80::2/64 dev eth0 nodad");
+    h1.ok("docker run -d --stop-timeout 0 --network dual -p 8080:80 busybox httpd -f");
+    h2.ok("ping -c 1 -w 10 fe80::1%eth0");
+    // curl ends with 7 if it cannot connect, and with 28 at its time limit.
+    assert_eq!(
+        h2.sh("curl -gs -m 10 'http://[fe80::1%25eth0]:8080/'")
+            .status,
+        7
+    );
+    lab.assert_clean();
+}

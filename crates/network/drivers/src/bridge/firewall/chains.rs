@@ -1,9 +1,8 @@
 //! The chains of the firewall's table. They are the same for all networks: what differs is in the sets.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use cnm::driver::{Firewall, Host};
-use ipnet::Ipv6Net;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
 use netstate::{LOOPBACK_REPLY_MARK, Row};
 
@@ -13,8 +12,8 @@ use super::sets::{
 };
 use super::{host_input_rules, local_tasks};
 use crate::nftables::{
-    ACCEPT, DROP, IpTable, PortMap, RETURN, base, differs, equals, in_set, in_subnet, not_in_set,
-    priority, set_address,
+    ACCEPT, DROP, IpTable, PortMap, base, differs, equals, in_set, in_subnet, not_in_set, priority,
+    set_address,
 };
 
 /// Interfaces whose packets may have loopback addresses. On WSL, `loopback0` brings packets from Windows on the same machine.
@@ -107,13 +106,10 @@ fn restore_loopback(table: &IpTable) -> Vec<Vec<Statement>> {
 }
 
 /// Translates packets to published ports of the host.
+///
+/// The kernel does not forward those of a link-local IPv6 client, and tells it so. Without the translation, that client
+/// would connect to the socket that reserves the port, and wait for ever.
 fn translate_published(table: &IpTable, host: &Host) -> Vec<Vec<Statement>> {
-    let mut rules = Vec::new();
-    if table.v6 {
-        // Containers are on another link than link-local clients and could not answer them.
-        let link_local = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
-        rules.push(vec![in_subnet(table.saddr, link_local.into()), RETURN]);
-    }
     let to_host = if host.unsupported.fib[usize::from(table.v6)] {
         Statement::AddrtypeLocal
     } else {
@@ -123,11 +119,10 @@ fn translate_published(table: &IpTable, host: &Host) -> Vec<Vec<Statement>> {
         }
     };
     // One route lookup serves all maps.
-    rules.push(vec![
+    vec![vec![
         to_host,
         Statement::Verdict(Verdict::Jump(TO_HOST.into())),
-    ]);
-    rules
+    ]]
 }
 
 fn find_port(table: &IpTable) -> Vec<Vec<Statement>> {
