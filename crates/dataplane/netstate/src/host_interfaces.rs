@@ -16,6 +16,7 @@ pub struct HostInterface {
     /// The mark of the program that manages it, if that is one of ours.
     pub alias: String,
     pub mtu: u32,
+    pub is_up: bool,
     pub addresses: Vec<HostAddress>,
 }
 
@@ -43,6 +44,7 @@ pub fn host_interfaces() -> io::Result<Vec<HostInterface>> {
             index: link.index,
             alias: link.alias,
             mtu: link.mtu,
+            is_up: link.up,
             addresses: Vec::new(),
         };
         interfaces.insert(link.index, interface);

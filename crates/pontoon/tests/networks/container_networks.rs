@@ -1,7 +1,7 @@
-//! Networks and aliases that a container gets when it is created.
+//! Networks and aliases that a container gets when it is created, and how it leaves them.
 
-use crate::common::container::{inspect, resolve};
-use crate::common::{Shell as _, TestLab, skip_part_on_docker};
+use crate::common::container::{inspect, resolve, run};
+use crate::common::{Shell as _, TestLab, skip_on_docker, skip_part_on_docker};
 use lab::Host;
 
 const NETWORKS: &str = "{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}";
@@ -98,5 +98,24 @@ fn container_does_not_join_a_new_network_of_the_same_name() {
     }
     h1.ok("docker network rm app && docker network disconnect app ran");
     assert_eq!(inspect(&h1, "ran", NETWORKS), "");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_container_leaves_its_gateway_although_its_other_link_is_down() {
+    if skip_on_docker("Docker 20.10 may choose another gateway") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("docker network create a && docker network create b");
+    run(&h1, "c", "--network a --cap-add NET_ADMIN");
+    h1.ok("docker network connect b c && docker exec c ip link set eth1 down");
+    h1.ok("docker network disconnect a c");
+    assert!(!h1.ok("docker exec c ip -o link").contains("eth0"));
+    assert_eq!(inspect(&h1, "c", NETWORKS).trim(), "b");
+    h1.ok("docker network connect a c");
+    assert!(h1.ok("docker exec c ip route").contains("default via"));
+    h1.ok("docker restart c");
     lab.assert_clean();
 }

@@ -140,7 +140,7 @@ impl Controller {
         transition(context, scope, |_, _| Ok(Some(sandbox))).await
     }
 
-    async fn interfaces_of(&self, sandbox: &Sandbox) -> Result<Vec<HostInterface>> {
+    pub(super) async fn interfaces_of(&self, sandbox: &Sandbox) -> Result<Vec<HostInterface>> {
         let Some(ns) = sandbox.ns() else {
             return Ok(Vec::new());
         };

@@ -77,7 +77,12 @@ impl Controller {
     }
 
     /// With `force`, continues after errors and returns the last.
-    pub async fn disconnect(&self, container_id: &str, network: &str, force: bool) -> Result<()> {
+    pub async fn disconnect(
+        &self,
+        container_id: &str,
+        network: &str,
+        mut force: bool,
+    ) -> Result<()> {
         let context = &self.0;
         let _lock = context.lock_sandbox(container_id).await;
         let (network, endpoint) = {
@@ -99,17 +104,31 @@ impl Controller {
                 "cannot disconnect container from host network - container was created in host network mode",
             ));
         }
-        let scope = TransitionScope {
-            container: container_id,
-            networks: vec![network.id.clone()],
-            force,
+        let leave = |force| {
+            let id = network.id.clone();
+            let scope = TransitionScope {
+                container: container_id,
+                networks: vec![id.clone()],
+                force,
+            };
+            transition(context, scope, move |state, _| {
+                let mut sandbox = state.sandbox(container_id)?.clone();
+                sandbox.endpoints.retain(|e| e.network != id);
+                Ok(Some(sandbox))
+            })
         };
-        let left = transition(context, scope, |state, _| {
-            let mut sandbox = state.sandbox(container_id)?.clone();
-            sandbox.endpoints.retain(|e| e.network != network.id);
-            Ok(Some(sandbox))
-        });
-        let left = left.await;
+        let mut left = leave(force).await;
+        // The default route cannot move to a link that the container has set down. It must leave all the same.
+        if left.is_err() && !force && self.has_link_down(container_id).await {
+            force = true;
+            left = leave(force).await;
+            if let Err(error) = &left
+                && self.has_lost_link(container_id, &endpoint.ifname).await
+            {
+                tracing::warn!(container_id, %error, "the container has left a network, but another of its links is down");
+                left = Ok(());
+            }
+        }
         if left.is_ok() || force {
             if endpoint.attached {
                 detach(context, &network, container_id).await;
@@ -118,6 +137,28 @@ impl Controller {
             events.emit("disconnect", &network, Some(container_id));
         }
         left
+    }
+
+    async fn has_link_down(&self, container_id: &str) -> bool {
+        let Ok(sandbox) = self.0.state().sandbox(container_id).cloned() else {
+            return false;
+        };
+        let links = self.interfaces_of(&sandbox).await.unwrap_or_default();
+        links.iter().any(|link| {
+            !link.is_up
+                && sandbox
+                    .endpoints
+                    .iter()
+                    .any(|endpoint| endpoint.ifname == link.name)
+        })
+    }
+
+    async fn has_lost_link(&self, container_id: &str, name: &str) -> bool {
+        let Ok(sandbox) = self.0.state().sandbox(container_id).cloned() else {
+            return false;
+        };
+        let links = self.interfaces_of(&sandbox).await;
+        links.is_ok_and(|links| links.iter().all(|link| link.name != name))
     }
 }
 
