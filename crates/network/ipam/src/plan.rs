@@ -89,7 +89,8 @@ pub fn plan_network(request: &Request, taken: &Taken, policy: &Policy) -> Result
         pools.claim(planned.subnet)?;
     }
     for planned in subnets.iter_mut().filter(|s| is_size_only(s)) {
-        let (v6, size) = (planned.subnet.addr().is_ipv6(), planned.subnet.prefix_len());
+        let v6 = planned.subnet.addr().is_ipv6();
+        let size = planned.subnet.prefix_len();
         let free = default_subnet(&mut pools, v6, size, policy)?;
         *planned = SubnetRequest::default().plan(free, planned.requested)?;
     }

@@ -141,9 +141,10 @@ impl Pools {
         if !self.shared.contains_key(&subnet) {
             self.claim(subnet)?;
         }
-        match self.shared.entry(subnet).or_default().insert(range) {
-            true => Ok(()),
-            false => Err(Error::Overlap),
+        if self.shared.entry(subnet).or_default().insert(range) {
+            Ok(())
+        } else {
+            Err(Error::Overlap)
         }
     }
 

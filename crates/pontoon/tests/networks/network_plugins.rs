@@ -610,3 +610,23 @@ fn restarted_daemon_restores_plugin_endpoints() {
     drop(plugin);
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_refused_network_leaves_the_subnet_to_its_owner() {
+    let dir = tempfile::tempdir().unwrap();
+    let (lab, h1) = lab_with_plugins(&dir);
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
+    let create = "docker network create --subnet 10.78.1.0/24";
+    h1.ok(&format!("{create} first"));
+    for driver in [plugin.name.as_str(), "default"] {
+        let output = h1.sh(&format!("{create} --ipam-driver {driver} second"));
+        assert!(
+            output.stderr.contains("overlap"),
+            "{driver}: {}",
+            output.stderr
+        );
+    }
+    assert_eq!(h1.ok("ip route show 10.78.1.0/24").lines().count(), 1);
+    assert_eq!(bodies(&plugin.calls(), "IpamDriver.ReleasePool").len(), 1);
+    lab.assert_clean();
+}

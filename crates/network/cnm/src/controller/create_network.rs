@@ -190,7 +190,14 @@ async fn allocate_and_install(
 ) -> Result<()> {
     let avoid = reserved_subnets(context).await;
     let skip_gateway = plugin::skips_gateway(context, network).await?;
-    plugin::request_pools(context, network, skip_gateway).await?;
+    let given = plugin::request_pools(context, network, skip_gateway).await;
+    let claimed = given.and_then(|()| context.state().claim_given_pools(network));
+    if claimed.is_err() {
+        // On this host, a claim on one of these subnets is another network's.
+        plugin::release_pools(context, network).await;
+        network.pools.clear();
+        return claimed;
+    }
     allocate_subnets(&mut context.state(), network, &avoid, skip_gateway)?;
     plugin::create_network(context, network).await?;
     let installed = install(context, lock, network).await;

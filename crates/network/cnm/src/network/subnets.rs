@@ -24,12 +24,9 @@ pub(crate) fn allocate_subnets(
         if !network.enable_ipv4 && !network.enable_ipv6 && !state.has_parent_link(network) {
             return Err(Error::invalid("IPv4 or IPv6 must be enabled"));
         }
-        match network.has_ipam_plugin() {
-            // Subnets of different built-in networks must not overlap. Those of network plugins are not checked.
-            true if has_driver_plugin => {}
-            true => state.claim_given_pools(network)?,
-            false if has_driver_plugin && network.ipam.driver == "null" => {}
-            false => state.take_pools(network, avoid)?,
+        let has_no_ipam = has_driver_plugin && network.ipam.driver == "null";
+        if !network.has_ipam_plugin() && !has_no_ipam {
+            state.take_pools(network, avoid)?;
         }
     }
     let driver = state.driver(network)?;

@@ -69,13 +69,16 @@ impl State {
         if pool.range.is_some() || pool.gateway.is_some() || !pool.aux.is_empty() {
             return Err(ipam::Error::SizeOnly(pool.subnet));
         }
-        let (v6, size) = (pool.subnet.addr().is_ipv6(), pool.subnet.prefix_len());
-        self.pools.take_sized(v6, size, avoid)
+        self.pools.take_sized(
+            pool.subnet.addr().is_ipv6(),
+            pool.subnet.prefix_len(),
+            avoid,
+        )
     }
 
     /// Claims the subnets that an IPAM plugin gave a network of a built-in driver.
     pub fn claim_given_pools(&mut self, network: &Network) -> Result<()> {
-        for (i, pool) in network.pools.iter().enumerate() {
+        for (i, pool) in self.claimed_pools(network).iter().enumerate() {
             if let Err(error) = self.pools.claim(pool.subnet) {
                 let claimed = network.pools.iter().take(i);
                 claimed.for_each(|pool| self.pools.release(&pool.subnet));
@@ -86,18 +89,20 @@ impl State {
     }
 
     pub fn claim_pool(&mut self, network: &Network, pool: &Pool) -> Result<()> {
-        let claimed = match self.can_share_subnets(network) {
-            true => self.pools.claim_shared(pool.subnet, pool.range),
-            false => self.pools.claim(pool.subnet),
+        let claimed = if self.can_share_subnets(network) {
+            self.pools.claim_shared(pool.subnet, pool.range)
+        } else {
+            self.pools.claim(pool.subnet)
         };
         claimed.map_err(Error::forbidden)
     }
 
     pub fn release_pools(&mut self, network: &Network) {
         for pool in self.claimed_pools(network) {
-            match self.can_share_subnets(network) {
-                true => self.pools.release_shared(&pool.subnet, pool.range),
-                false => self.pools.release(&pool.subnet),
+            if self.can_share_subnets(network) {
+                self.pools.release_shared(&pool.subnet, pool.range)
+            } else {
+                self.pools.release(&pool.subnet)
             }
         }
     }
