@@ -6,18 +6,13 @@ use x509_parser::prelude::{
     ParsedExtension, X509Certificate, X509Extension, X509Version, parse_x509_certificate,
 };
 
+use crate::name_constraints;
 use crate::refusal::{Refusal, quoted};
 use crate::signature::is_signed_by;
-use crate::{name_constraints, web_pki};
+use crate::web_pki::{self, Purpose};
 
 /// Bounds the time and the depth of a search through the certificates that a stranger has sent.
 const MAX_SIGNATURES: usize = 32;
-
-#[derive(Clone, Copy)]
-pub enum Purpose {
-    Client,
-    Server,
-}
 
 /// Checks everything but the peer's name, and that the peer has the key.
 pub fn verify(

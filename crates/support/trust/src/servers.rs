@@ -11,8 +11,9 @@ use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_parser::parse_x509_certificate;
 
-use crate::chain::{self, Purpose};
+use crate::chain;
 use crate::files::{certificates, in_file};
+use crate::web_pki::Purpose;
 
 /// The servers that a client trusts.
 #[derive(Clone, Debug)]

@@ -8,7 +8,11 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
 
-use crate::chain::Purpose;
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    Client,
+    Server,
+}
 
 /// Returns webpki's objection to a chain, which leads from the leaf to the root.
 pub fn objection(chain: &[CertificateDer<'_>], purpose: Purpose, now: UnixTime) -> Option<Error> {
