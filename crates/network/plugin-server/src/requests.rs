@@ -125,6 +125,7 @@ pub fn endpoint(request: &CreateEndpoint, network: &Network) -> Result<(Endpoint
         names: Vec::new(),
         is_gateway: false,
         has_conntrack_zones: false,
+        is_down: false,
         attached: false,
         joined: None,
         id,

@@ -93,6 +93,7 @@ fn endpoint(id: char, last: u8) -> Endpoint {
         names: Vec::new(),
         is_gateway: false,
         has_conntrack_zones: false,
+        is_down: false,
         attached: false,
         joined: None,
     }

@@ -77,12 +77,7 @@ impl Controller {
     }
 
     /// With `force`, continues after errors and returns the last.
-    pub async fn disconnect(
-        &self,
-        container_id: &str,
-        network: &str,
-        mut force: bool,
-    ) -> Result<()> {
+    pub async fn disconnect(&self, container_id: &str, network: &str, force: bool) -> Result<()> {
         let context = &self.0;
         let _lock = context.lock_sandbox(container_id).await;
         let (network, endpoint) = {
@@ -104,7 +99,7 @@ impl Controller {
                 "cannot disconnect container from host network - container was created in host network mode",
             ));
         }
-        let leave = |force| {
+        let leave = |down: Vec<String>| {
             let id = network.id.clone();
             let scope = TransitionScope {
                 container: container_id,
@@ -114,19 +109,18 @@ impl Controller {
             transition(context, scope, move |state, _| {
                 let mut sandbox = state.sandbox(container_id)?.clone();
                 sandbox.endpoints.retain(|e| e.network != id);
+                for endpoint in &mut sandbox.endpoints {
+                    endpoint.is_down = down.contains(&endpoint.ifname);
+                }
                 Ok(Some(sandbox))
             })
         };
-        let mut left = leave(force).await;
-        // The default route cannot move to a link that the container has set down. It must leave all the same.
-        if left.is_err() && !force && self.has_link_down(container_id).await {
-            force = true;
-            left = leave(force).await;
-            if let Err(error) = &left
-                && self.has_lost_link(container_id, &endpoint.ifname).await
-            {
-                tracing::warn!(container_id, %error, "the container has left a network, but another of its links is down");
-                left = Ok(());
+        let mut left = leave(Vec::new()).await;
+        if left.is_err() && !force {
+            // The default route cannot move to a link that the container has set down. It must leave all the same.
+            let down = self.links_down(container_id).await;
+            if !down.is_empty() {
+                left = leave(down).await;
             }
         }
         if left.is_ok() || force {
@@ -139,26 +133,18 @@ impl Controller {
         left
     }
 
-    async fn has_link_down(&self, container_id: &str) -> bool {
+    /// Returns the names of the endpoints' interfaces that are down.
+    async fn links_down(&self, container_id: &str) -> Vec<String> {
         let Ok(sandbox) = self.0.state().sandbox(container_id).cloned() else {
-            return false;
+            return Vec::new();
         };
         let links = self.interfaces_of(&sandbox).await.unwrap_or_default();
-        links.iter().any(|link| {
-            !link.is_up
-                && sandbox
-                    .endpoints
-                    .iter()
-                    .any(|endpoint| endpoint.ifname == link.name)
-        })
-    }
-
-    async fn has_lost_link(&self, container_id: &str, name: &str) -> bool {
-        let Ok(sandbox) = self.0.state().sandbox(container_id).cloned() else {
-            return false;
-        };
-        let links = self.interfaces_of(&sandbox).await;
-        links.is_ok_and(|links| links.iter().all(|link| link.name != name))
+        let is_down = |name: &String| links.iter().any(|link| link.name == *name && !link.is_up);
+        let names = sandbox
+            .endpoints
+            .into_iter()
+            .map(|endpoint| endpoint.ifname);
+        names.filter(is_down).collect()
     }
 }
 

@@ -193,7 +193,7 @@ async fn allocate_and_install(
     let given = plugin::request_pools(context, network, skip_gateway).await;
     let claimed = given.and_then(|()| context.state().claim_given_pools(network));
     if claimed.is_err() {
-        // On this host, a claim on one of these subnets is another network's.
+        // Nothing was claimed on this host, so a release here could free another network's subnet.
         plugin::release_pools(context, network).await;
         network.pools.clear();
         return claimed;

@@ -158,7 +158,7 @@ fn gateway_rows(
     let hops = driver.next_hops(network, endpoint);
     let mut rows = Vec::new();
     let mut attached = sandbox.spec.interfaces.iter();
-    if !attached.any(|interface| interface.is_gateway(v6)) {
+    if !endpoint.is_down && !attached.any(|interface| interface.is_gateway(v6)) {
         rows.push(Row::Route(Route {
             ns: ns.clone(),
             dst: default_route(v6),

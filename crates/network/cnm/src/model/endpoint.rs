@@ -38,6 +38,9 @@ pub struct Endpoint {
     /// their open connections are in no zone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_conntrack_zones: bool,
+    /// Its link was down when the container last left a network, so it has no default route.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_down: bool,
 }
 
 impl disk::json::Record for Endpoint {

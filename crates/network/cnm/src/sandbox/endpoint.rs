@@ -80,6 +80,7 @@ pub(crate) fn new_endpoint(
         service: None,
         is_gateway: false,
         has_conntrack_zones: network.ingress && !state.host.unsupported.zones,
+        is_down: false,
         attached: false,
         joined: None,
     };

@@ -58,6 +58,7 @@ fn endpoint(ipv4: &str, ipv6: Option<&str>) -> Endpoint {
         names: vec![],
         is_gateway: false,
         has_conntrack_zones: true,
+        is_down: false,
         attached: false,
         joined: None,
     }
