@@ -30,8 +30,14 @@ impl State {
             for (subnet, config) in parsed.filter(|(s, _)| s.addr().is_ipv6() == v6) {
                 found = true;
                 let mut pool = chosen_pool(config, subnet);
-                if subnet.addr().is_unspecified() {
-                    pool.subnet = self.take_sized(&pool, &avoid).map_err(Error::invalid)?;
+                // `0.0.0.0/26` only gives a size, unless it comes with addresses.
+                let has_addresses =
+                    pool.range.is_some() || pool.gateway.is_some() || !pool.aux.is_empty();
+                if subnet.addr().is_unspecified() && !has_addresses {
+                    pool.subnet = self
+                        .pools
+                        .take_sized(v6, subnet.prefix_len(), &avoid)
+                        .map_err(Error::invalid)?;
                     config.subnet = pool.subnet.to_string();
                 } else if network.pool_of(&subnet.addr()).is_some() {
                     return Err(Error::forbidden(ipam::Error::Overlap));
@@ -58,22 +64,6 @@ impl State {
         }
         network.ipam.config = configs;
         Ok(())
-    }
-
-    /// Takes a free subnet for a pool such as `0.0.0.0/26`, which only gives a size.
-    fn take_sized(
-        &mut self,
-        pool: &Pool,
-        avoid: &[IpNet],
-    ) -> std::result::Result<IpNet, ipam::Error> {
-        if pool.range.is_some() || pool.gateway.is_some() || !pool.aux.is_empty() {
-            return Err(ipam::Error::SizeOnly(pool.subnet));
-        }
-        self.pools.take_sized(
-            pool.subnet.addr().is_ipv6(),
-            pool.subnet.prefix_len(),
-            avoid,
-        )
     }
 
     /// Claims the subnets that an IPAM plugin gave a network of a built-in driver.
