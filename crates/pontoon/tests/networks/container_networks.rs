@@ -109,13 +109,13 @@ fn a_container_leaves_its_gateway_although_its_other_link_is_down() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     h1.ok("docker network create a && docker network create b");
-    run(&h1, "c", "--network a --cap-add NET_ADMIN");
-    h1.ok("docker network connect b c && docker exec c ip link set eth1 down");
-    h1.ok("docker network disconnect a c");
-    assert!(!h1.ok("docker exec c ip -o link").contains("eth0"));
-    assert_eq!(inspect(&h1, "c", NETWORKS).trim(), "b");
-    h1.ok("docker network connect a c");
-    assert!(h1.ok("docker exec c ip route").contains("default via"));
-    h1.ok("docker restart c");
+    run(&h1, "c1", "--network a --cap-add NET_ADMIN");
+    h1.ok("docker network connect b c1 && docker exec c1 ip link set eth1 down");
+    h1.ok("docker network disconnect a c1");
+    assert!(!h1.ok("docker exec c1 ip -o link").contains("eth0"));
+    assert_eq!(inspect(&h1, "c1", NETWORKS).trim(), "b");
+    h1.ok("docker network connect a c1");
+    assert!(h1.ok("docker exec c1 ip route").contains("default via"));
+    h1.ok("docker restart c1");
     lab.assert_clean();
 }
