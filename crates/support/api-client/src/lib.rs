@@ -81,11 +81,14 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub async fn connect(host: &str) -> Result<Box<dyn Stream>> {
     let unreachable = || format!("cannot connect to the daemon at {host}: is it running?");
     Ok(match host.split_once("://") {
-        Some(("unix", socket)) => Box::new(
-            UnixStream::connect(socket)
-                .await
-                .with_context(unreachable)?,
-        ),
+        Some(("unix", socket)) => match UnixStream::connect(socket).await {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                bail!(
+                    "cannot connect to the daemon at {host}: {error}. Use root, or a member of the socket's group, which is usually docker"
+                )
+            }
+            stream => Box::new(stream.with_context(unreachable)?),
+        },
         Some(("tcp", address)) => {
             let tcp = TcpStream::connect(address)
                 .await
