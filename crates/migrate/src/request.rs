@@ -34,6 +34,8 @@ pub struct Request {
     pub dropped_settings: BTreeMap<String, String>,
     /// The `--cgroup-parent` of dockerd.
     pub dockers_cgroup_parent: Option<String>,
+    /// The host runs Pontoon's networks beside Docker.
+    pub is_in_mesh: bool,
     /// The alias of Pontoon's own links.
     pub kernel_mark: &'static str,
 }

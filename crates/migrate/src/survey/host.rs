@@ -17,6 +17,9 @@ pub fn check(engines: &Engines<'_, impl Host>, plan: &mut Plan) -> Result<()> {
     };
     plan.node = node.node;
     plan.refused.extend(node.refused);
+    if engines.request.is_in_mesh && to == Side::Pontoon {
+        plan.first.push("this host is in a mesh beside Docker, which would keep Pontoon from starting: run pontoon mesh leave".to_owned());
+    }
     for side in [from, to] {
         let names = engines.processes(side)?.join(", ");
         let stops_them = engines.request.manages_units && side == from;

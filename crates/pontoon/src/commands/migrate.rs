@@ -153,6 +153,7 @@ fn request(matches: &ArgMatches) -> Result<Request> {
             && migrate::has_units(),
         daemon: None,
         dropped_settings: Default::default(),
+        is_in_mesh: install::host::beside_docker::is_installed(),
         kernel_mark: KERNEL_MARK,
     };
     if !request.manages_units {

@@ -113,3 +113,26 @@ fn an_old_docker_or_a_closed_firewall_is_named_and_no_host_stays_changed() {
     m2.ok("pontoon mesh ls && ! pontoon mesh ls | grep h1");
     assert_clean(lab, &[&m1, &m2]);
 }
+
+#[lab::test(full, busy)]
+fn a_host_of_a_mesh_does_not_migrate() {
+    let Some(lab) = lab(1) else { return };
+    let [h1] = lab.hosts();
+    let [m1] = boot([&h1]);
+    m1.ok("pontoon mesh add localhost && docker volume create kept && systemctl stop docker.socket docker");
+    let output = m1.sh("pontoon migrate --apply 2>&1");
+    assert!(
+        output.stdout.contains("run pontoon mesh leave"),
+        "{}",
+        output.stdout
+    );
+    assert_ne!(output.status, 0);
+    m1.ok("test -d /var/lib/docker/volumes/kept && systemctl start docker");
+    let output = m1.sh("setpriv --reuid 65534 --regid 65534 --clear-groups pontoon network ls -H unix:///run/docker.sock 2>&1");
+    assert!(
+        output.stdout.contains("the socket's group"),
+        "{}",
+        output.stdout
+    );
+    assert_clean(lab, &[&m1]);
+}
