@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::time::Instant;
 
 /// What was done with an object that exists with a value, or does not exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     Create(u64),
     Update(u64),
@@ -32,9 +32,31 @@ fn apply(object: Option<u64>, action: Action) -> Option<Option<u64>> {
     }
 }
 
+/// The value of an unanswered write that nobody has read.
+const UNREAD: u64 = u64::MAX;
+
 pub fn is_linearizable(history: &[Operation]) -> bool {
+    // Unanswered writes that nobody has read are all alike. Told apart, each would double the search.
+    let is_unread = |value| {
+        history
+            .iter()
+            .all(|other| other.action != Action::Read(Some(value)))
+    };
+    let mut history = history.to_vec();
+    history.retain(|operation| {
+        operation.end.is_some()
+            || !matches!(operation.action, Action::Update(value) if is_unread(value))
+    });
+    for operation in history
+        .iter_mut()
+        .filter(|operation| operation.end.is_none())
+    {
+        if matches!(operation.action, Action::Create(value) if is_unread(value)) {
+            operation.action = Action::Create(UNREAD);
+        }
+    }
     search(
-        history,
+        &history,
         &mut vec![false; history.len()],
         None,
         &mut HashSet::new(),
@@ -55,7 +77,9 @@ fn search(
     if !tried.insert((done.clone(), object)) {
         return false;
     }
-    let next: Vec<_> = left().filter(|n| history[*n].start <= first_end).collect();
+    let mut next: Vec<_> = left().filter(|n| history[*n].start <= first_end).collect();
+    let mut unanswered = HashSet::new();
+    next.retain(|n| history[*n].end.is_some() || unanswered.insert(history[*n].action));
     next.into_iter().any(|n| {
         let Some(object) = apply(object, history[n].action) else {
             return false;
@@ -102,6 +126,13 @@ mod tests {
             (Read(Some(2)), 3, Some(4)),
             (Read(Some(1)), 5, Some(6)),
         ]));
+        // Sixty unknown changes explain no value that nobody has written, and the search ends.
+        let unknown = (1..=20).flat_map(|value| [Create(value), Update(100 + value), Remove]);
+        let mut many = Vec::from_iter(unknown.map(|action| (action, 0, None)));
+        many.extend([(Read(Some(107)), 1, Some(2)), (Read(None), 3, Some(4))]);
+        assert!(check(&many));
+        many.push((Read(Some(99)), 5, Some(6)));
+        assert!(!check(&many));
         // An unknown change takes effect late, or never.
         let unknown = [
             (Create(1), 0, Some(1)),
