@@ -446,7 +446,6 @@ fn a_swarm_of_an_earlier_release_with_its_own_units_is_upgraded() {
     }
     swarm_init(&h1);
     swarm_join(&h2, &h1);
-    create_overlay(&h1);
     run_overlay_pair(&h1, &h2);
     admin.node(&binary(), &format!("upgrade -H ssh://{}", h1.addr), 0);
     assert_eq!(

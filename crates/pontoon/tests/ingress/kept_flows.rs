@@ -190,8 +190,13 @@ impl Table {
     }
 }
 
+fn skip_on_docker_without_ipvs() -> bool {
+    !Path::new("/proc/net/ip_vs").exists()
+        && skip_on_docker("Docker's load balancing needs the module ip_vs")
+}
+
 fn flows_are_kept_or_reset(is_anywhere: bool) {
-    if is_anywhere && skip_on_docker("Docker has no tunnel") {
+    if (is_anywhere && skip_on_docker("Docker has no tunnel")) || skip_on_docker_without_ipvs() {
         return;
     }
     let mut lab = TestLab::swarm(&[2]);
@@ -440,6 +445,9 @@ fn a_service_without_tasks_refuses_connections() {
 
 #[lab::test(full)]
 fn haproxy_holds_ten_thousand_connections_through_an_update() {
+    if skip_on_docker_without_ipvs() {
+        return;
+    }
     let lab = TestLab::swarm(&[3]);
     let [h1, h2, h3] = lab.hosts();
     let client = lab.outside();
