@@ -119,7 +119,8 @@ fn a_host_of_a_mesh_does_not_migrate() {
     let Some(lab) = lab(1) else { return };
     let [h1] = lab.hosts();
     let [m1] = boot([&h1]);
-    m1.ok("pontoon mesh add localhost && docker volume create kept && systemctl stop docker.socket docker");
+    m1.ok(&format!("pontoon mesh add {}", h1.addr));
+    m1.ok("docker volume create kept && systemctl stop docker.socket docker");
     let output = m1.sh("pontoon migrate --apply 2>&1");
     assert!(
         output.stdout.contains("run pontoon mesh leave"),
