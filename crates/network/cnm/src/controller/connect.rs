@@ -115,7 +115,13 @@ impl Controller {
                 Ok(Some(sandbox))
             })
         };
-        let mut left = leave(Vec::new()).await;
+        // A forced change is not rolled back, so it gets no second try.
+        let down = if force {
+            self.links_down(container_id).await
+        } else {
+            Vec::new()
+        };
+        let mut left = leave(down).await;
         if left.is_err() && !force {
             // The default route cannot move to a link that the container has set down. It must leave all the same.
             let down = self.links_down(container_id).await;
