@@ -146,7 +146,7 @@ fn unspecified_subnet_gets_a_free_one_and_keeps_it() {
     let pools = ["--default-address-pool", "base=10.90.0.0/16,size=24"];
     let lab = TestLab::with_flags(&[1], &pools);
     let [h1] = lab.hosts();
-    h1.ok("docker network create -d macvlan -o parent=eth0 --subnet 0.0.0.0/5 --gateway 7.0.0.1 literal");
+    h1.ok("docker network create -d macvlan -o parent=eth0 --subnet 0.0.0.0/5 literal");
     h1.ok("docker network rm literal");
     h1.ok("docker network create --ipv6 --subnet 0.0.0.0/26 --subnet ::/120 n1");
     h1.kill_daemon().unwrap();

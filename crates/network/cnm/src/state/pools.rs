@@ -30,10 +30,13 @@ impl State {
             for (subnet, config) in parsed.filter(|(s, _)| s.addr().is_ipv6() == v6) {
                 found = true;
                 let mut pool = chosen_pool(config, subnet);
-                // `0.0.0.0/26` only gives a size, unless it comes with addresses.
+                // `0.0.0.0/26` only gives a size, unless it comes with addresses or is larger than any private range.
                 let has_addresses =
                     pool.range.is_some() || pool.gateway.is_some() || !pool.aux.is_empty();
-                if subnet.addr().is_unspecified() && !has_addresses {
+                if subnet.addr().is_unspecified()
+                    && !has_addresses
+                    && !(1..8).contains(&subnet.prefix_len())
+                {
                     pool.subnet = self
                         .pools
                         .take_sized(v6, subnet.prefix_len(), &avoid)
