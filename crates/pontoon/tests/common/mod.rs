@@ -68,6 +68,18 @@ pub fn answer_limit(seconds: u64) -> u64 {
     limit.as_secs().min(10)
 }
 
+pub fn kernel_has_ipvs() -> bool {
+    let check = "test -e /proc/net/ip_vs || grep -q /ip_vs.ko /lib/modules/$(uname -r)/modules.dep";
+    let output = std::process::Command::new("sh")
+        .args(["-c", check])
+        .output();
+    let has = output.unwrap().status.success();
+    if !has {
+        lab::skip("this kernel has no IPVS");
+    }
+    has
+}
+
 /// Reports the test as skipped if it runs against Docker's own daemon, and returns whether it does.
 #[must_use]
 pub fn skip_on_docker(reason: &str) -> bool {

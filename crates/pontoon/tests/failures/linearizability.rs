@@ -78,6 +78,7 @@ fn search(
         return false;
     }
     let mut next: Vec<_> = left().filter(|n| history[*n].start <= first_end).collect();
+    // Unanswered calls that have started are interchangeable if their actions are equal.
     let mut unanswered = HashSet::new();
     next.retain(|n| history[*n].end.is_some() || unanswered.insert(history[*n].action));
     next.into_iter().any(|n| {

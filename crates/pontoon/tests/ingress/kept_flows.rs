@@ -11,8 +11,8 @@ use crate::common::container::{can_ping, pid, run};
 use crate::common::dns_server::dig_short;
 use crate::common::swarm::{CREATE_SERVICE, task_on, update_state, virtual_ips, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, start_daemon, wait_for_listener,
-    wait_until,
+    Shell as _, TestLab, eventually_eq, is_docker, kernel_has_ipvs, skip_on_docker, start_daemon,
+    wait_for_listener, wait_until,
 };
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingress/flows.py");
@@ -191,8 +191,7 @@ impl Table {
 }
 
 fn skip_on_docker_without_ipvs() -> bool {
-    !Path::new("/proc/net/ip_vs").exists()
-        && skip_on_docker("Docker's load balancing needs the module ip_vs")
+    is_docker() && !kernel_has_ipvs()
 }
 
 fn flows_are_kept_or_reset(is_anywhere: bool) {

@@ -9,23 +9,11 @@ use crate::common::http_service::{CLIENT_ADDRESS_SERVER, send_requests, set_of};
 use crate::common::mixed_swarm::Engine::{Docker, Pontoon};
 use crate::common::mixed_swarm::{Engine, container_of, swarm};
 use crate::common::swarm::{CREATE_SERVICE, replicas};
-use crate::common::{Shell as _, TestLab, wait_until};
+use crate::common::{Shell as _, TestLab, kernel_has_ipvs, wait_until};
 use lab::Host;
 
 /// Seconds to wait for anything: enough for an emulated machine.
 const TIMEOUT: u64 = 120;
-
-fn kernel_has_ipvs() -> bool {
-    let check = "test -e /proc/net/ip_vs || grep -q /ip_vs.ko /lib/modules/$(uname -r)/modules.dep";
-    let output = std::process::Command::new("sh")
-        .args(["-c", check])
-        .output();
-    let has = output.unwrap().status.success();
-    if !has {
-        lab::skip("this kernel has no IPVS");
-    }
-    has
-}
 
 #[lab::test(full)]
 fn services_are_balanced_with_a_docker_worker() {
