@@ -114,8 +114,13 @@ fn a_container_leaves_its_gateway_although_its_other_link_is_down() {
     h1.ok("docker network disconnect a c1");
     assert!(!h1.ok("docker exec c1 ip -o link").contains("eth0"));
     assert_eq!(inspect(&h1, "c1", NETWORKS).trim(), "b");
+    let has_default_route = || h1.ok("docker exec c1 ip route").contains("default via");
     h1.ok("docker network connect a c1");
-    assert!(h1.ok("docker exec c1 ip route").contains("default via"));
+    assert!(has_default_route());
+    h1.ok("docker network disconnect a c1");
+    h1.kill_daemon().unwrap();
+    h1.restart_daemon().unwrap();
+    assert!(has_default_route());
     h1.ok("docker restart c1");
     lab.assert_clean();
 }
