@@ -337,6 +337,10 @@ fn macvlan_networks_share_a_subnet_but_no_address() {
         "already in use",
     );
     assert_refused(
+        &create("--ip-range 10.7.0.0/27 --aux-address printer=10.7.0.3 third"),
+        "already in use",
+    );
+    assert_refused(
         "docker run --rm --network narrow --ip 10.7.0.2 busybox true",
         "already in use",
     );

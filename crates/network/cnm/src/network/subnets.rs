@@ -35,23 +35,27 @@ pub(crate) fn allocate_subnets(
         let skip = (skip(skip_gateway.0, false), skip(skip_gateway.1, true));
         choose_gateways(network, skip)?;
     }
-    check_gateways(state, network)?;
+    check_reserved(state, network)?;
     network.announcements()?;
     state.check_policy(network, false)?;
     validate(state, network)
 }
 
-/// Fails if a container on another network with the same subnet has a gateway's address.
-fn check_gateways(state: &State, network: &Network) -> Result<()> {
-    for other in state.sharing_subnet(network) {
-        let mut used = state
-            .endpoints_on(&other.network.id)
-            .flat_map(|(_, e)| e.ips());
-        if let Some(ip) = used.find(|ip| network.pools.iter().any(|p| p.gateway == Some(*ip))) {
-            return Err(Error::forbidden(format!(
-                "failed to allocate gateway ({ip}): Address already in use"
-            )));
-        }
+/// Fails if a container on another network with the same subnet has the address of a gateway, or an auxiliary one.
+fn check_reserved(state: &State, network: &Network) -> Result<()> {
+    let others = state.sharing_subnet(network);
+    let endpoints = others
+        .iter()
+        .flat_map(|other| state.endpoints_on(&other.network.id));
+    for ip in endpoints.flat_map(|(_, endpoint)| endpoint.ips()) {
+        let purpose = match network.pool_of(&ip) {
+            Some((_, pool)) if pool.gateway == Some(ip) => "gateway",
+            Some((_, pool)) if pool.aux.values().any(|aux| *aux == ip) => "secondary ip address",
+            _ => continue,
+        };
+        return Err(Error::forbidden(format!(
+            "failed to allocate {purpose} ({ip}): Address already in use"
+        )));
     }
     Ok(())
 }
