@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::common::background::Background;
 use crate::common::registry::{Options, Registry};
-use crate::common::{Shell as _, TestLab, eventually_eq, start_daemon};
+use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon};
 use lab::Host;
 
 const INSECURE: &[&str] = &["--insecure-registry", "198.18.0.0/15"];
@@ -57,6 +57,16 @@ fn images_are_pushed_and_pulled() {
     h1.ok(&format!("docker tag {image}:1 {}/other", registry.address));
     let mounted = h1.ok(&format!("docker push {}/other", registry.address));
     assert!(mounted.contains(": Mounted from tools/app\n"), "{mounted}");
+    // What 0.4.0 has recorded is not trusted.
+    if !is_docker() {
+        h1.ok(&format!(
+        "for file in {}/data/layers/*/verified-blobs.json; do mv $file ${{file%/*}}/blobs.json; done",
+        h1.dir().display()
+    ));
+        h1.ok(&format!("docker tag {image}:1 {}/third", registry.address));
+        let uploaded = h1.ok(&format!("docker push {}/third", registry.address));
+        assert!(uploaded.contains(": Pushed\n"), "{uploaded}");
+    }
 
     // `docker run` pulls what is missing.
     let run = h2.sh(&format!("docker run --rm {image}:1"));

@@ -126,11 +126,12 @@ fn task_gets_the_stop_signal_once_no_node_sends_it_connections() {
     create("web", "h2", "-p 8080:80");
     create("busy", "h2", "-p 8081:80");
     create("last", "h2", "-p 8082:80");
+    create("sending", "h2", "-p 8083:80");
     let client = format!(
         "sh -c '(echo a; sleep 60) | busybox nc {} 8081'",
         hosts[2].addr
     );
-    for port in [8080, 8081, 8082] {
+    for port in 8080..=8083 {
         wait_until(10, "every node's published port reaches the task", || {
             let answers = |host: &Host| {
                 let ask = format!("echo a | busybox nc -w 1 {} {port}", host.addr);
@@ -149,6 +150,17 @@ fn task_gets_the_stop_signal_once_no_node_sends_it_connections() {
         )
     };
     let (quiet, busy) = (delay("web"), delay("busy"));
+    // This client reads nothing, so the task has data that is not acknowledged.
+    let client = format!("sh -c 'yes | busybox nc {} 8083 | sleep 60'", hosts[2].addr);
+    let stalled = Background::start(&hosts[0], &client);
+    wait_until(10, "the task's send queue is not empty", || {
+        let queued =
+            "docker exec $(docker ps -qf name=sending) netstat -tn | awk '/^tcp/ && $3 > 0'";
+        !hosts[1].ok(queued).is_empty()
+    });
+    let sending = delay("sending");
+    assert!(sending >= 2000, "{sending} ms");
+    drop(stalled);
     // A lost node does not confirm: the task waits for it up to a limit.
     lab.network().partition(&["h3"]).unwrap();
     let lost = delay("last");
