@@ -202,10 +202,6 @@ impl Tunnel {
             let udp = socket.map_or_else(|| bind(config.listen), Udp::inherit);
             let udp =
                 udp.with_context(|| format!("cannot receive packets at {}", config.listen))?;
-            if config.swarm().is_some() {
-                udp.allow_fragments(framing.load().needs_fragments())?;
-                udp.report_destinations()?;
-            }
             Ok((tun, udp))
         });
         Ok(Self {
@@ -288,6 +284,11 @@ impl Tunnel {
         }
         let sources = Sources::default();
         for (tun, udp) in self.ends.drain(..) {
+            // The predecessor has used this socket until now, and 0.3.0 takes any control message for a GRO size.
+            if self.swarm_host.is_some() {
+                udp.allow_fragments(self.framing.load().needs_fragments())?;
+                udp.report_destinations()?;
+            }
             let (port, framing) = (self.config.vxlan_port, self.framing.clone());
             let tcp = self.swarm_host.as_ref().map(|host| host.tcp.clone());
             let sockets = Sockets {

@@ -113,7 +113,11 @@ impl PingMonitor {
     }
 
     pub fn in_netns(host: &Host, netns: &str, address: &str) -> Self {
-        let line = format!("nsenter --net={netns} ping -D -O -i 0.1 -W 1 {address}");
+        Self::every(0.1, host, netns, address)
+    }
+
+    pub fn every(seconds: f32, host: &Host, netns: &str, address: &str) -> Self {
+        let line = format!("nsenter --net={netns} ping -D -O -i {seconds} -W 1 {address}");
         Self(Background::start(host, &line))
     }
 

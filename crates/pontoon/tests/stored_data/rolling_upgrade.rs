@@ -180,13 +180,15 @@ fn upgrade_relayed_mesh(order: [usize; 3]) {
     }
     eventually_eq(60, "h1:direct h2:own h3:relayed".into(), || host_states(h2));
     eventually_eq(60, "h1:direct h2:relayed h3:own".into(), || host_states(h3));
-    let pings = PingMonitor::in_netns(
+    // The old and the new tunnel process share their sockets for only some milliseconds.
+    let pings = PingMonitor::every(
+        0.005,
         h2,
         "/proc/self/ns/net",
         mesh_hosts(h2)[2]["Address"].as_str().unwrap(),
     );
     let ping_on = || {
-        let enough = pings.answers() + 200;
+        let enough = pings.answers() + 3000;
         wait_until(60, "pings are answered", || pings.answers() > enough);
     };
     for host in order.map(|index| &hosts[index]) {
