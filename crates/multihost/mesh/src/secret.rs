@@ -2,7 +2,8 @@
 
 use std::num::NonZeroU32;
 
-use aws_lc_rs::{hmac, pbkdf2};
+use aws_lc_rs::hmac;
+use ring::pbkdf2;
 pub use tunnel::{HostKey, PublicKey};
 use zeroize::Zeroize as _;
 
@@ -54,6 +55,15 @@ impl Secret {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The bytes are those of Python's `hashlib.pbkdf2_hmac`.
+    #[test]
+    fn a_password_gives_the_same_secret_in_every_release() {
+        assert_eq!(
+            Secret::new("one").0[..8],
+            [174, 12, 107, 12, 96, 116, 122, 241]
+        );
+    }
 
     #[test]
     fn keys_differ_by_purpose() {
