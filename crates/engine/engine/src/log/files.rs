@@ -1,9 +1,11 @@
 //! The files of one log, and their rotation.
 //!
-//!     container.log        the file that conmon writes to
-//!     container.log.7      the same file (a hard link), under a number that never changes
-//!     container.log.6.gz   an older file
-//!     container.log.tmp    the next file, empty: a hard link to container.log.8
+//! ```text
+//! container.log        the file that conmon writes to
+//! container.log.7      the same file (a hard link), under a number that never changes
+//! container.log.6.gz   an older file
+//! container.log.tmp    the next file, empty: a hard link to container.log.8
+//! ```
 //!
 //! To rotate, conmon opens `container.log.tmp` and renames it to `container.log`. The daemon asks for that when the file has
 //! reached `max-size`, and deletes the oldest files. conmon keeps what it wrote in either case, so no line is lost, however late

@@ -1,9 +1,11 @@
 //! Volumes are folders below `<data-root>/volumes`, with labels and options beside the data.
 //!
-//!     volumes/<name>/_data         what containers see
-//!     volumes/<name>/labels.json   if it has labels
-//!     volumes/<name>/options.json  if it has a file system of its own
-//!     volumes/<name>/driver        instead of _data: the name of the plugin that has the volume
+//! ```text
+//! volumes/<name>/_data         what containers see
+//! volumes/<name>/labels.json   if it has labels
+//! volumes/<name>/options.json  if it has a file system of its own
+//! volumes/<name>/driver        instead of _data: the name of the plugin that has the volume
+//! ```
 //!
 //! Nothing else is stored about volumes. Their users are found in the containers' records.
 
