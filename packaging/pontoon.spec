@@ -31,7 +31,7 @@ and docker.socket. Removing this package takes both back.
 cd %{_sourcedir}
 mkdir -p %{buildroot}
 cp -a root/. %{buildroot}
-install -Dm644 -t %{buildroot}/usr/share/doc/pontoon *.md docs/*.md LICENSE debian/copyright
+install -Dm644 -t %{buildroot}/usr/share/doc/pontoon *.md docs/* LICENSE debian/copyright
 
 %pre
 #include before-package.sh
