@@ -172,7 +172,7 @@ soak:
 	$(if $(filter-out $(ALL_MODES),$(or $(MODES),none)),$(error set MODES to some of: $(ALL_MODES)))
 	$(MAKE) build
 	@scripts/setup full
-	# It needs only std. Cargo would build all crates again, with the features of the tests' dependencies.
+	@# The probe needs only std. Cargo would build all crates again, with the features of the tests' dependencies.
 	rustc --edition 2024 -O crates/pontoon/examples/probe.rs --out-dir target/release/examples
 	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --locked --workspace --test failures --test host -- --ignored --nocapture --test-threads=1 $(MODES:%=soak::%)
 
