@@ -59,10 +59,11 @@ fn images_are_pushed_and_pulled() {
     assert!(mounted.contains(": Mounted from tools/app\n"), "{mounted}");
     // What 0.4.0 has recorded is not trusted.
     if !is_docker() {
+        let layers = h1.dir().join("data/layers");
         h1.ok(&format!(
-        "for file in {}/data/layers/*/verified-blobs.json; do mv $file ${{file%/*}}/blobs.json; done",
-        h1.dir().display()
-    ));
+            "for file in {}/*/verified-blobs.json; do mv $file ${{file%/*}}/blobs.json; done",
+            layers.display()
+        ));
         h1.ok(&format!("docker tag {image}:1 {}/third", registry.address));
         let uploaded = h1.ok(&format!("docker push {}/third", registry.address));
         assert!(uploaded.contains(": Pushed\n"), "{uploaded}");

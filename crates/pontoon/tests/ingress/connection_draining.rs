@@ -151,7 +151,7 @@ fn task_gets_the_stop_signal_once_no_node_sends_it_connections() {
     };
     let (quiet, busy) = (delay("web"), delay("busy"));
     // This client reads nothing, so the task has data that is not acknowledged.
-    let client = format!("sh -c 'yes | busybox nc {} 8083 | sleep 60'", hosts[2].addr);
+    let client = format!("bash -c 'yes >/dev/tcp/{}/8083'", hosts[2].addr);
     let stalled = Background::start(&hosts[0], &client);
     wait_until(10, "the task's send queue is not empty", || {
         let queued =
