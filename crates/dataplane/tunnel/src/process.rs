@@ -284,7 +284,8 @@ impl Tunnel {
         }
         let sources = Sources::default();
         for (tun, udp) in self.ends.drain(..) {
-            // The predecessor has used this socket until now, and 0.3.0 takes any control message for a GRO size.
+            // These options must not be set earlier. A predecessor may have read from this socket until now,
+            // and 0.3.0 takes any control message for a GRO size.
             if self.swarm_host.is_some() {
                 udp.allow_fragments(self.framing.load().needs_fragments())?;
                 udp.report_destinations()?;
