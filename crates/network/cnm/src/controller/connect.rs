@@ -115,17 +115,15 @@ impl Controller {
                 Ok(Some(sandbox))
             })
         };
+        // The default route cannot move to a link that the container has set down. It must leave all the same.
+        let down = self.links_down(container_id).await;
+        let had_link_down = !down.is_empty();
         // A forced change is not rolled back, so it gets no second try.
-        let down = if force {
-            self.links_down(container_id).await
-        } else {
-            Vec::new()
-        };
-        let mut left = leave(down).await;
+        let mut left = leave(if force { down } else { Vec::new() }).await;
         if left.is_err() && !force {
-            // The default route cannot move to a link that the container has set down. It must leave all the same.
+            // A link may have been healed or set down since the first look.
             let down = self.links_down(container_id).await;
-            if !down.is_empty() {
+            if had_link_down || !down.is_empty() {
                 left = leave(down).await;
             }
         }
