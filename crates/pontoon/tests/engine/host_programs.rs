@@ -271,3 +271,32 @@ fn a_client_attaches_while_the_runtime_starts_the_container() {
     drop((start, client));
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_container_resolves_its_name_from_its_first_moment() {
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    // The container runs for a while before the daemon hears of it.
+    let late = r#"case " $* " in *" start "*) runc "$@" && exec sleep 2;; esac; exec runc "$@""#;
+    let broken = r#"case " $* " in *" start "*) echo unwilling >&2; exit 1;; esac; exec runc "$@""#;
+    let [late, broken] = [("late", late), ("broken", broken)].map(|(name, script)| {
+        let runtime = write_script(&h1, name, script);
+        format!("--add-runtime={name}={}", runtime.display())
+    });
+    start_daemon(&h1, &[&late, &broken]);
+    h1.import_busybox().unwrap();
+    h1.ok("docker network create net");
+    let run = "docker run --network net";
+    h1.ok(&format!(
+        "{run} --name first --runtime late busybox nslookup -type=a first."
+    ));
+
+    // A start that fails leaves no name behind.
+    h1.ok(&format!(
+        "{run} -d --name never --runtime broken busybox sleep 60 2>&1 | grep unwilling"
+    ));
+    h1.ok(&format!(
+        "{run} --name other busybox sh -c 'nslookup -type=a other. && ! nslookup -type=a never.'"
+    ));
+    lab.assert_clean();
+}

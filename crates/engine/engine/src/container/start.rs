@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   mount root file system ─┐
-//!                           ├─► config.json ─► conmon: runc create ─► attach waiting clients ─► runc start
+//!                           ├─► config.json ─► conmon: runc create ─► publish names ─► attach waiting clients ─► runc start
 //!   create sandbox ─────────┘
 //! ```
 
@@ -217,6 +217,8 @@ impl Engine {
             handle: pidfd(pid)?,
             outputs: Mutex::default(),
         };
+        // The process may look up its own name at once.
+        self.announce_names(container).await;
         self.serve_waiting_clients(container, &process)?;
         let started_at = Time::now();
         inner
@@ -236,7 +238,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Records that the container runs, publishes the event and its names, and watches for its exit.
+    /// Records that the container runs, publishes the event, and watches for its exit.
     async fn handle_start(&self, container: &Arc<Container>, process: Process, started_at: Time) {
         container.change(|record| record_start(record, process.pid, started_at));
         let process = Arc::new(process);
@@ -250,7 +252,6 @@ impl Engine {
         // would be lost.
         self.inner.save_soon(container);
         container.phase.send_modify(|phase| phase.running = true);
-        self.announce_names(container).await;
         self.inner.event(container, "start", &[]);
         self.tend_log(container).await;
         self.watch_exit(container);

@@ -85,7 +85,7 @@ impl Controller {
         }
     }
 
-    /// Publishes the container's names. Call it when the container runs and is healthy.
+    /// Publishes the container's names. Call it before the process starts, or once a task is healthy.
     pub async fn activate(&self, container_id: &str) -> Result<()> {
         amend(&self.0, container_id, |sandbox| sandbox.active = true).await
     }

@@ -93,7 +93,7 @@ pub struct Sandbox {
     /// 64 hex digits
     pub id: String,
     pub spec: SandboxSpec,
-    /// Whether the container can be found by its names: it runs and is healthy.
+    /// Whether the container can be found by its names. A task has to be healthy for that.
     pub active: bool,
     pub endpoints: Vec<Endpoint>,
     pub mappings: Vec<Mapping>,
