@@ -176,7 +176,7 @@ soak:
 	rustc --edition 2024 -O crates/pontoon/examples/probe.rs --out-dir target/release/examples
 	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --locked --workspace --test failures --test host -- --ignored --nocapture --test-threads=1 $(MODES:%=soak::%)
 
-vm: build
+vm: static
 	@scripts/setup vm
 	scripts/test-vm all
 

@@ -12,11 +12,15 @@ fn main() -> ExitCode {
 }
 
 /// In a static program, the crate `getrandom` polls `/dev/random`, which takes minutes after a boot
-/// without a hardware generator. Reading `/dev/urandom` makes the kernel gather entropy at once.
+/// without a hardware generator. The system call makes the kernel gather entropy at once; reading
+/// `/dev/urandom` does that only on newer kernels.
 fn seed_kernel_rng() {
-    if let Ok(mut random) = std::fs::File::open("/dev/urandom") {
-        let _ = std::io::Read::read_exact(&mut random, &mut [0]);
+    unsafe extern "C" {
+        fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> isize;
     }
+    let mut byte = 0;
+    // SAFETY: The kernel writes at most this one byte.
+    unsafe { getrandom(&raw mut byte, 1, 0) };
 }
 
 /// A static glibc would load the modules that `/etc/nsswitch.conf` names, and crash with those of
