@@ -222,9 +222,10 @@ fn daemon_json_has_the_effect_of_flags() {
         h1.ok("docker exec c1 grep ^nameserver /etc/resolv.conf"),
         "nameserver 192.0.2.7"
     );
+    // Docker lists its labels in any order.
     assert_eq!(
-        h1.ok("docker info -f '{{.Labels}} {{.Debug}}'"),
-        "[a=b c=d] true"
+        h1.ok("docker info -f '{{range .Labels}}{{println .}}{{end}}{{.Debug}}' | sort"),
+        "a=b\nc=d\ntrue"
     );
     h1.ok("docker network create net");
     assert_eq!(

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::common::background::Background;
 use crate::common::registry::{Options, Registry};
-use crate::common::{Shell as _, TestLab, eventually_eq, is_docker, start_daemon};
+use crate::common::{
+    Shell as _, TestLab, eventually_eq, is_docker, skip_part_on_docker, start_daemon,
+};
 use lab::Host;
 
 const INSECURE: &[&str] = &["--insecure-registry", "198.18.0.0/15"];
@@ -97,12 +99,12 @@ fn images_are_pushed_and_pulled() {
     let pulled = h2.ok(&format!("docker pull {image}@{digest}"));
     let lines: Vec<&str> = pulled.lines().collect();
     assert!(lines[0].ends_with(": Pulling from tools/app"), "{pulled}");
-    for part in [
-        "Pulling fs layer",
-        "Verifying Checksum",
-        "Download complete",
-        "Pull complete",
-    ] {
+    // Docker drops a line of progress if the next one follows at once.
+    assert!(
+        pulled.contains(": Verifying Checksum\n") || skip_part_on_docker(),
+        "{pulled}"
+    );
+    for part in ["Pulling fs layer", "Download complete", "Pull complete"] {
         assert!(pulled.contains(&format!(": {part}\n")), "{part}: {pulled}");
     }
     let name = format!("{image}@{digest}");

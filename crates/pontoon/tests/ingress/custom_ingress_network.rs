@@ -4,7 +4,9 @@ use crate::common::http_service::{CLIENT_ADDRESS_SERVER, send_requests, set_of};
 use crate::common::swarm::{
     CREATE_SERVICE, network_names, remove_ingress_network, task_on, wait_for_replicas,
 };
-use crate::common::{Shell as _, TestLab, skip_part_on_docker, swarm_init, swarm_join, wait_until};
+use crate::common::{
+    Shell as _, TestLab, is_docker, skip_part_on_docker, swarm_init, swarm_join, wait_until,
+};
 
 /// The CLI prints this if the network is an ingress network.
 const WARNING: &str = "WARNING! Before removing the routing-mesh network, make sure all the nodes in your swarm run the same \
@@ -33,7 +35,18 @@ fn routing_mesh_works_on_custom_ingress_and_gwbridge() {
     let reason = format!("ingress network cannot be removed because service {id} depends on it");
     assert!(refused.stderr.contains(&reason), "{}", refused.stderr);
     assert!(refused.stdout.contains(WARNING), "{}", refused.stdout);
+    // Docker keeps the old ingress sandbox if the network is removed while a task starts or stops.
+    if is_docker() {
+        wait_for_replicas(30, &h1, "web", "1/1");
+    }
     h1.ok("docker service rm web");
+    if is_docker() {
+        for host in [&h1, &h2] {
+            wait_until(30, "the task is gone", || {
+                host.ok("docker ps -aq").is_empty()
+            });
+        }
+    }
     h1.sh("echo n | docker network rm ingress");
     assert!(network_names(&h1).contains("ingress"));
     remove_ingress_network(20, &h1, "ingress");
