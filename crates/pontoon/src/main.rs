@@ -12,8 +12,8 @@ fn main() -> ExitCode {
 }
 
 /// In a static program, the crate `getrandom` polls `/dev/random`, which takes minutes after a boot
-/// without a hardware generator. The system call makes the kernel gather entropy at once; reading
-/// `/dev/urandom` does that only on newer kernels.
+/// without a hardware generator. `getrandom(2)` makes the kernel gather entropy at once. On Linux
+/// 5.10, reading `/dev/urandom` does not.
 fn seed_kernel_rng() {
     unsafe extern "C" {
         fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> isize;
