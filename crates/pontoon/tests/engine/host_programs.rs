@@ -285,7 +285,7 @@ fn a_container_resolves_its_name_from_its_first_moment() {
     });
     start_daemon(&h1, &[&late, &broken]);
     h1.import_busybox().unwrap();
-    // Here an unknown name fails at once. After a timeout, nslookup would ask again.
+    // On an internal network, an unknown name fails at once. Elsewhere nslookup would retry and hide the race.
     h1.ok("docker network create --internal net");
     let run = "docker run --network net";
     h1.ok(&format!(

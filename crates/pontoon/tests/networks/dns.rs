@@ -229,7 +229,10 @@ fn containers_on_internal_networks_do_not_use_the_hosts_nameservers() {
     assert_eq!(dig_short(&h1, &p1, "server"), at);
     // With Debian's patch for CVE-2024-29018, 20.10 does not ask a server inside the network either.
     let answer = dig_short(&h1, &p2, "own.inside.test");
-    assert!(answer == "192.0.2.99" || skip_part_on_docker(), "{answer}");
+    assert!(
+        answer == "192.0.2.99" || (answer.is_empty() && skip_part_on_docker()),
+        "{answer}"
+    );
     // The host's servers, and their cached answers, are used only while the container has a network that is not internal.
     h1.ok("docker network connect net c1");
     wait_for_resolver(&h1, &p1);
