@@ -175,11 +175,20 @@ pub fn find_program(name: &str) -> Result<Option<String>> {
         // This program may have the same name. The kernel marks that of one which was upgraded since.
         let path = Path::new(program.trim_end_matches(" (deleted)"));
         let found = path.file_name().is_some_and(|file| file == name);
-        if found && *program != own.to_string_lossy() && file(&process.path(), "ns/net") == here {
+        if found
+            && *program != own.to_string_lossy()
+            && file(&process.path(), "ns/net") == here
+            && !is_helper(&process.path())
+        {
             return Ok(Some(process.file_name().display().to_string()));
         }
     }
     Ok(None)
+}
+
+/// dockerd runs `/proc/self/exe` for small jobs. Such a helper lacks the daemon's flags, and can outlive it.
+fn is_helper(process: &Path) -> bool {
+    std::fs::read(process.join("comm")).is_ok_and(|name| name == b"exe\n")
 }
 
 /// Fails if containers of a stopped daemon still run in this network namespace: starting here would cut them off.
@@ -193,5 +202,37 @@ pub fn check_other_containers(data_root: &Path, exec_root: &Path) -> Result<()> 
             other.data_root.display(),
             other.exec_root.display()
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::process::{Command, Stdio};
+
+    use super::find_program;
+
+    #[test]
+    fn a_daemon_is_found_but_not_its_helper() {
+        let dir = tempfile::tempdir().unwrap();
+        let name = format!("daemon{}", std::process::id());
+        let program = dir.path().join(&name);
+        // If this process wrote the file, another test's fork could keep it busy.
+        let copied = Command::new("cp").arg("/bin/sh").arg(&program).status();
+        assert!(copied.unwrap().success());
+        let mut child = Command::new(program)
+            .args(["-c", "echo; read x; exec /proc/self/exe -c 'echo; read x'"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut input = child.stdin.take().unwrap();
+        let mut output = child.stdout.take().unwrap();
+        for expected in [Some(child.id().to_string()), None] {
+            output.read_exact(&mut [0]).unwrap();
+            assert_eq!(find_program(&name).unwrap(), expected);
+            input.write_all(b"\n").unwrap();
+        }
+        assert!(child.wait().unwrap().success());
     }
 }
