@@ -40,6 +40,13 @@ pub(crate) fn remove(lab: &str) {
     });
 }
 
+/// Removes the cgroups of one host, whose processes have ended.
+pub(crate) fn remove_host(lab: &str, host: &str) {
+    for parent in existing(lab) {
+        remove_tree(&parent.join(host));
+    }
+}
+
 /// A cgroup's files go with it; only directories are removed, leaves first.
 fn remove_tree(dir: &Path) {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();

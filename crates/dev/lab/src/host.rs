@@ -129,8 +129,8 @@ impl Host {
         Ok(())
     }
 
-    /// Simulates a power cut: kills all processes of the host and removes its mounts and files in memory (`/run`). Its
-    /// network link remains. Only with [`Self::add_disk`] does it lose what was not synced.
+    /// Simulates a power cut: kills all processes of the host and removes its cgroups, mounts and files in memory (`/run`).
+    /// Its network link remains. Only with [`Self::add_disk`] does it lose what was not synced.
     pub fn power_off(&self) -> Result<()> {
         let processes = cleanup::Scope::new(&self.mark(), &self.netns(), &self.cgroup());
         // Not after they have ended: unmounting a container's files syncs the disk.
@@ -139,6 +139,7 @@ impl Host {
             self.copy_disk()
         });
         processes.kill()?;
+        cgroup::remove_host(&self.lab, &self.name);
         cleanup::unmount_below(&self.dir());
         if let Some(copy) = copy {
             self.boot_from(copy?)?;
