@@ -178,7 +178,7 @@ pub fn find_program(name: &str) -> Result<Option<String>> {
         if found
             && *program != own.to_string_lossy()
             && file(&process.path(), "ns/net") == here
-            && !is_helper(&process.path())
+            && is_main_process(&process.path())
         {
             return Ok(Some(process.file_name().display().to_string()));
         }
@@ -186,9 +186,10 @@ pub fn find_program(name: &str) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// dockerd runs `/proc/self/exe` for small jobs. Such a helper lacks the daemon's flags, and can outlive it.
-fn is_helper(process: &Path) -> bool {
-    std::fs::read(process.join("comm")).is_ok_and(|name| name == b"exe\n")
+/// Whether the process exists and is no helper. dockerd starts its helpers as `/proc/self/exe`, which
+/// the kernel names `exe`. They lack the daemon's flags, and can outlive it.
+fn is_main_process(process: &Path) -> bool {
+    std::fs::read(process.join("comm")).is_ok_and(|name| name != b"exe\n")
 }
 
 /// Fails if containers of a stopped daemon still run in this network namespace: starting here would cut them off.
@@ -217,7 +218,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let name = format!("daemon{}", std::process::id());
         let program = dir.path().join(&name);
-        // If this process wrote the file, another test's fork could keep it busy.
+        // If this process wrote the file, another test's fork could cause ETXTBSY.
         let copied = Command::new("cp").arg("/bin/sh").arg(&program).status();
         assert!(copied.unwrap().success());
         let mut child = Command::new(program)
