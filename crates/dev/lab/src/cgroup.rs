@@ -30,21 +30,27 @@ pub(crate) fn thaw(lab: &str) {
     }
 }
 
-/// Removes the lab's cgroups; a process that has just died may hold its cgroup for a moment.
+/// Removes the lab's cgroups.
 pub(crate) fn remove(lab: &str) {
-    process::wait_until(Duration::from_secs(5), || {
-        for parent in existing(lab) {
-            remove_tree(&parent);
-        }
-        existing(lab).is_empty()
-    });
+    remove_all(|| existing(lab));
 }
 
-/// Removes the cgroups of one host, whose processes have ended.
-pub(crate) fn remove_host(lab: &str, host: &str) {
-    for parent in existing(lab) {
-        remove_tree(&parent.join(host));
-    }
+/// Removes the cgroups of one host. Returns whether they are gone.
+pub(crate) fn remove_host(lab: &str, host: &str) -> bool {
+    remove_all(|| {
+        let cgroups = existing(lab).into_iter().map(|parent| parent.join(host));
+        cgroups.filter(|cgroup| cgroup.is_dir()).collect()
+    })
+}
+
+/// A process that has just died may hold its cgroup for a moment.
+fn remove_all(remaining: impl Fn() -> Vec<PathBuf>) -> bool {
+    process::wait_until(Duration::from_secs(5), || {
+        for cgroup in remaining() {
+            remove_tree(&cgroup);
+        }
+        remaining().is_empty()
+    })
 }
 
 /// A cgroup's files go with it; only directories are removed, leaves first.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
 use crate::process::MARK;
 use crate::run::{Output, collect, enter};
@@ -139,7 +139,9 @@ impl Host {
             self.copy_disk()
         });
         processes.kill()?;
-        cgroup::remove_host(&self.lab, &self.name);
+        if !cgroup::remove_host(&self.lab, &self.name) {
+            bail!("{}: the cgroups are still in use", self.name);
+        }
         cleanup::unmount_below(&self.dir());
         if let Some(copy) = copy {
             self.boot_from(copy?)?;

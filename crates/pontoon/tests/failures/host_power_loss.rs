@@ -26,7 +26,7 @@ fn swarm_recovers_when_all_hosts_lose_power() {
     };
     wait_until(20, "all tasks run and resolve", ready);
     for host in [&h1, &h2] {
-        // Where cgroup v2 and v1 have it.
+        // The host's cgroup has the first path with cgroup v2, and the second with v1.
         let cgroups =
             ["", "/pids"].map(|hierarchy| format!("/sys/fs/cgroup{hierarchy}{}", host.cgroup()));
         let has_cgroup = || cgroups.iter().any(|path| std::fs::exists(path).unwrap());
