@@ -50,6 +50,11 @@ if [ -d /run/systemd/system ]; then
 		systemctl start pontoon.socket pontoon.service
 	fi
 fi
+#include dockers-place.sh
+# An earlier release may have moved the host.
+if has_dockers_name; then
+	take_dockers_place
+fi
 
 %preun
 if [ "$1" = 0 ]; then

@@ -5,15 +5,24 @@
 #   2. Its units have the names docker.service and docker.socket, which hide those of Docker's packages.
 #   3. The scripts of Docker's .deb packages neither start nor stop these units, and apt keeps the programs that Pontoon runs.
 #      Those of its .rpm packages cannot be kept from disabling the units, so dnf refuses to remove these packages.
-#   4. docker -H ssh:// finds a docker command.
+#   4. The host has a docker command, and Compose if its package sources have that.
 units=/etc/systemd/system
 # systemctl disable removes the names in /etc. Those here stay, so that the running units keep them.
 lasting=/usr/local/lib/systemd/system
+# systemctl enable refuses a name that it finds in /etc. It looks into $early first, so a generator repeats the names there.
+early=/run/systemd/generator.early
+generator=/usr/local/lib/systemd/system-generators/pontoon-docker-names
+# Scripts at these two paths run the programs in $unpacked, unless the host has got its own.
+cli=/usr/local/bin/docker
+compose=/usr/local/lib/docker/cli-plugins/docker-compose
+unpacked=/usr/local/lib/pontoon
 aside=.before-pontoon
 mark="# Written by Pontoon, which is in Docker's place."
 
 property() { systemctl show --value --property "$2" "$1" 2>/dev/null || true; }
 is_alias() { case $(readlink "$1") in *pontoon.s*) ;; *) false ;; esac; }
+is_ours() { grep -qsxF "$mark" "$1"; }
+is_free() { is_ours "$1" || { [ ! -e "$1" ] && [ ! -L "$1" ]; }; }
 has_dockers_name() { is_alias $units/docker.service || is_alias $lasting/docker.service; }
 has_dockers_unit() { property docker.service ExecStart | grep -q dockerd; }
 
@@ -92,10 +101,19 @@ take_dockers_names() {
 		# systemctl enable brings the name in /etc back, where a package's script would otherwise mask it.
 		printf '[Install]\nAlias=docker.%s\n' $kind | put 644 $units/pontoon.$kind.d/docker-name.conf
 	done
+	put 755 $generator <<-END
+		#!/bin/sh
+		$mark
+		for link in $units/docker.socket $units/docker.service; do
+		  case \$(readlink \$link) in *pontoon.s*) ln -sf "\$(readlink -f \$link)" "\$2/\${link##*/}" ;; esac
+		done
+	END
+	# While an image is built, no systemd runs the generator.
+	[ -d /run/systemd/system ] || { mkdir -p $early && $generator - $early; }
 }
 
 tell_apt() {
-	if [ ! -e /usr/sbin/policy-rc.d ] || grep -qxF "$mark" /usr/sbin/policy-rc.d; then
+	if is_free /usr/sbin/policy-rc.d; then
 		put 755 /usr/sbin/policy-rc.d <<-END
 			#!/bin/sh
 			$mark
@@ -110,6 +128,90 @@ tell_apt() {
 	# They may have come with Docker's package, and would go with it. Pontoon's own package depends on them.
 	[ -e /usr/bin/pontoon ] || apt-mark showauto runc crun containerd.io conmon tini | xargs -r apt-mark -qq manual
 }
+
+# apt with lists of its own in the current folder, so that it can run while another apt installs Pontoon.
+private_apt() {
+	timeout 120 apt-get -qq -oDir::State::Lists="$PWD/lists" -oDir::Cache="$PWD" -oAcquire::Languages=none \
+		-oAcquire::Retries=1 -oAcquire::http::Timeout=10 "$@"
+}
+
+# files_of PACKAGE: downloads the package into the current folder, and prints its files as a tar archive.
+files_of() {
+	if [ -d /var/lib/dpkg ]; then
+		[ -d lists ] || { mkdir -p lists/partial && private_apt update >&2; } || true
+		private_apt download "$1" >&2 && dpkg-deb --fsys-tarfile "$1"_*.deb
+	else
+		# Unlike apt, dnf does not check what it only downloads.
+		timeout 120 dnf -qy download "$1" >&2 &&
+			LC_ALL=C rpmkeys --checksig "$1"-[0-9]*.rpm | grep -q 'signatures OK$' && cat "$1"-[0-9]*.rpm | rpm2archive - | gunzip
+	fi
+}
+
+# unpack FILE PACKAGE...: copies a program into $unpacked, from the first package whose program runs here.
+# Installing the package could bring an engine, or conflict with a package that the user installs later.
+unpack() {
+	file=$1
+	shift
+	[ ! -x "$unpacked/${file##*/}" ] || return 0
+	for package; do
+		# Even for --version, docker 20.10 connects to the socket, which would start the daemon.
+		files_of "$package" | tar -x --occurrence ".$file" && [ ! -L ".$file" ] && DOCKER_HOST=unix:///dev/null ".$file" --version &&
+			sync ".$file" && mv ".$file" $unpacked && return
+	done
+	return 1
+} </dev/null >/dev/null 2>&1
+
+# wrapper NAME FOLDERS: prints a script that runs the first program of this name in the folders, or else the unpacked one.
+wrapper() {
+	cat <<-END
+		#!/bin/sh
+		$mark
+		folders=$2:$unpacked IFS=:
+		for folder in \$folders; do
+		  [ ! -x "\$folder/$1" ] || [ "\$folder/$1" -ef "\$0" ] || exec "\$folder/$1" "\$@"
+		done
+		unset IFS
+	END
+}
+
+add_cli() {
+	is_ours $cli || { is_free $cli && ! command -v docker >/dev/null; } || return 0
+	unpack /usr/bin/docker docker-ce-cli docker-cli docker.io || [ -x /usr/bin/docker ] ||
+		echo "Cannot download a docker command from this host's package sources. Until you install one, $cli is a script that serves only docker -H ssh://, although command -v docker finds it." >&2
+	# shellcheck disable=SC2016 # The wrapper expands it.
+	put 755 $cli <<-END
+		$(wrapper docker '${PATH#*/usr/local/bin:}:/usr/bin')
+		line="\$*"
+		case \$line in *"system dial-stdio") exec pontoon dial-stdio \${line%system dial-stdio} ;; esac
+		echo "This host has no docker command. Use docker -H ssh:// from another one, or install docker-cli or docker.io." >&2
+		exit 127
+	END
+}
+
+add_compose() {
+	for file in /usr/local/lib*/docker/cli-plugins/docker-compose /usr/lib*/docker/cli-plugins/docker-compose; do
+		[ ! -e "$file" ] || return 0
+	done
+	unpack /usr/libexec/docker/cli-plugins/docker-compose docker-compose-plugin docker-compose-v2 docker-compose || return 0
+	put 755 $compose <<-END
+		$(wrapper docker-compose /usr/local/libexec/docker/cli-plugins:/usr/lib/docker/cli-plugins:/usr/libexec/docker/cli-plugins)
+		exit 127
+	END
+}
+
+add_commands() (
+	# apt and rpm leave these folders out.
+	PATH=$PATH:/usr/local/sbin:/usr/local/bin:/snap/bin
+	# A migration must not wait for downloads while its containers are stopped.
+	if command -v dockerd >/dev/null && command -v docker >/dev/null && ! is_ours $cli; then return; fi
+	umask 022
+	rm -rf $unpacked/download
+	mkdir -p $unpacked/download
+	trap 'rm -r $unpacked/download' EXIT
+	cd $unpacked/download || return
+	add_cli
+	add_compose
+)
 
 take_dockers_place() {
 	stopped=
@@ -133,27 +235,19 @@ take_dockers_place() {
 	start_units
 	[ ! -d /var/lib/dpkg ] || tell_apt
 	[ ! -d /etc/dnf ] || printf '%s\n' "$mark" docker-ce moby-engine | put 644 /etc/dnf/protected.d/pontoon.conf
-	if ! command -v docker >/dev/null; then
-		put 755 /usr/local/bin/docker <<-END
-			#!/bin/sh
-			$mark
-			[ ! -x /usr/bin/docker ] || exec /usr/bin/docker "\$@"
-			line="\$*"
-			case \$line in *"system dial-stdio") exec pontoon dial-stdio \${line%system dial-stdio} ;; esac
-			echo "This host has no docker command. Use docker -H ssh:// from another one, or install docker-cli or docker.io." >&2
-			exit 127
-		END
-	fi
+	add_commands
 }
 
 leave_dockers_place() {
 	[ -e $units/pontoon.socket.d/docker.conf ] || has_dockers_name || return 0
 	stop_units
-	for file in /usr/sbin/policy-rc.d /etc/dnf/protected.d/pontoon.conf /usr/local/bin/docker; do
-		if grep -qsxF "$mark" $file; then rm $file; fi
+	for file in /usr/sbin/policy-rc.d /etc/dnf/protected.d/pontoon.conf $generator $cli $compose; do
+		if is_ours "$file"; then rm "$file"; fi
 	done
+	[ ! -e $unpacked/docker-compose ] || rmdir ${compose%/*} ${compose%/*/*} 2>/dev/null || true
+	rm -rf $unpacked/docker $unpacked/docker-compose $unpacked/download
 	for kind in socket service; do
-		for link in $units/docker.$kind $lasting/docker.$kind; do
+		for link in $units/docker.$kind $lasting/docker.$kind $early/docker.$kind; do
 			if is_alias "$link"; then rm "$link"; fi
 		done
 		rm -f $units/pontoon.$kind.d/docker-name.conf
@@ -162,7 +256,7 @@ leave_dockers_place() {
 		[ ! -e "$file" ] || mv -n "$file" "${file%"$aside"}"
 	done
 	rm -f $units/pontoon.socket.d/docker.conf
-	rmdir $units/pontoon.socket.d $units/pontoon.service.d 2>/dev/null || true
+	rmdir $units/pontoon.socket.d $units/pontoon.service.d ${generator%/*} $unpacked 2>/dev/null || true
 	[ -z "$stopped" ] || rm -f /run/docker.sock
 	start_units
 }

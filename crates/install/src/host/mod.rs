@@ -124,8 +124,9 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
         check_restart()?;
         steps.push(Step::Restart);
     }
-    // Earlier releases took only the socket.
-    let may_lack_part = is_outdated || property("docker.service", "Id") != SERVICE;
+    // Earlier releases took only the socket, and the command may have gone with Docker's package.
+    let may_lack_part =
+        is_outdated || property("docker.service", "Id") != SERVICE || !is_installed("docker");
     if !has_docker() && (is_free || (Path::new(DOCKERS_SOCKET).exists() && may_lack_part)) {
         if !is_stopped {
             check_restart()?;

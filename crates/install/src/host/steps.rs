@@ -52,7 +52,10 @@ impl Display for Step {
                 f,
                 "purge the removed package pontoon, but keep its data and settings"
             ),
-            Self::TakeDockersPlace => write!(f, "take Docker's socket and the name docker.service"),
+            Self::TakeDockersPlace => write!(
+                f,
+                "take Docker's socket and the name docker.service, and get a docker command if there is none"
+            ),
             Self::LeaveDockersPlace => {
                 write!(f, "give up Docker's socket and the name docker.service")
             }

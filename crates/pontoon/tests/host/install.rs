@@ -12,8 +12,7 @@ fn the_program_installs_upgrades_and_removes_itself() {
     }
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
-    let machine = Machine::boot(&h1);
-    std::fs::copy(binary(), machine.root().join("pontoon")).unwrap();
+    let machine = boot_with_program(&h1);
     machine.ok("dpkg -P runc conmon");
     let before = machine.footprint();
     assert!(
@@ -98,6 +97,92 @@ fn the_program_installs_upgrades_and_removes_itself() {
     );
     machine
         .ok("! systemctl is-active pontoon && ! systemctl cat pontoon.socket | grep docker.sock");
+    lab.assert_clean();
+}
+
+/// Boots a machine that has the program as `/pontoon`.
+fn boot_with_program(host: &lab::Host) -> Machine {
+    let machine = Machine::boot(host);
+    std::fs::copy(binary(), machine.root().join("pontoon")).unwrap();
+    machine
+}
+
+#[lab::test(full, busy)]
+fn systemctl_docker_means_docker_until_a_migration_and_pontoon_afterwards() {
+    if skip_on_docker("install is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let machine = boot_with_program(&h1);
+    machine.ok("apt-get update -q && apt-get install -qy --no-install-recommends docker.io");
+    machine.ok("/pontoon install && systemctl enable pontoon");
+    machine.ok("systemctl disable --now docker.socket docker && systemctl is-enabled pontoon && ! pgrep -x dockerd");
+
+    machine.ok("systemctl enable --now docker && pontoon migrate --apply");
+    machine.assert_is_in_dockers_place();
+    machine.ok("systemctl disable --now docker.socket docker && ! systemctl is-enabled pontoon && ! systemctl is-active pontoon");
+    machine.ok("systemctl mask docker && ! systemctl start docker && systemctl unmask docker");
+    machine.assert_is_in_dockers_place();
+
+    // The scripts of older packages mask their unit when they are removed.
+    machine.ok("apt-get remove -qy docker.io && DPKG_MAINTSCRIPT_PACKAGE=docker.io deb-systemd-helper mask docker.service");
+    machine.ok("pontoon install && systemctl restart docker");
+    machine.assert_is_in_dockers_place();
+    machine.use_socket("/run/docker.sock");
+    lab.assert_clean();
+}
+
+#[lab::test(full, busy)]
+fn a_host_gets_docker_and_compose_from_its_sources_and_its_own_ones_win() {
+    if skip_on_docker("install is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let machine = boot_with_program(&h1);
+
+    let said = machine.ok("mv /etc/apt/sources.list / && /pontoon install 2>&1");
+    assert!(said.contains("serves only docker -H ssh://"), "{said}");
+    assert_eq!(machine.sh("docker ps").status, 127);
+    machine.ok(
+        r"(printf 'GET /_ping HTTP/1.0\r\n\r\n'; sleep 2) | docker system dial-stdio | grep '200 OK'",
+    );
+    assert_eq!(machine.ok("pontoon install"), "Nothing to do");
+
+    // Debian 12 has no Compose plugin, so the source gets one that prints its own path.
+    h1.ok(&format!(
+        r#"cd {}/repo && mkdir -p compose/DEBIAN compose/usr/libexec/docker/cli-plugins &&
+        printf 'Package: docker-compose\nVersion: 2\nArchitecture: all\n' >compose/DEBIAN/control &&
+        echo '#!/bin/sh
+        [ $1 = docker-cli-plugin-metadata ] || exec echo $0
+        echo {{\"SchemaVersion\": \"0.1.0\", \"Vendor\": \"lab\"}}' | install /dev/stdin compose/usr/libexec/docker/cli-plugins/docker-compose &&
+        dpkg-deb -b compose && dpkg-scanpackages . >Packages"#,
+        machine.root().display()
+    ));
+    let said = machine.ok("mv /sources.list /etc/apt && echo >>/pontoon && /pontoon install 2>&1");
+    assert!(!said.contains("serves only"), "{said}");
+    machine.assert_is_in_dockers_place();
+    machine.ok("! command -v dockerd");
+    assert_eq!(
+        machine.ok("docker compose"),
+        "/usr/local/lib/pontoon/docker-compose"
+    );
+
+    machine.ok("apt-get update -q && apt-get install -qy docker-compose");
+    assert_eq!(
+        machine.ok("docker compose"),
+        "/usr/libexec/docker/cli-plugins/docker-compose"
+    );
+    for path in ["/usr/bin/docker", "/usr/local/bin/docker"] {
+        let own = format!("echo 'echo {path}' >{path} && chmod +x {path} && docker");
+        assert_eq!(machine.ok(&own), path);
+    }
+    machine.ok("echo >>/pontoon && /pontoon install && pontoon install --undo");
+    assert_eq!(
+        machine.ok("docker && find /usr/local -name '*docker*' -o -name '*pontoon*'"),
+        "/usr/local/bin/docker\n/usr/local/bin/docker"
+    );
     lab.assert_clean();
 }
 

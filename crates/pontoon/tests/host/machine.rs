@@ -89,6 +89,18 @@ impl Machine {
         files + &self.host.ok("ip -o link | cut -d: -f2; nft list tables")
     }
 
+    /// Runs what provisioning scripts run on a host with Docker. `enable` comes twice, because it writes links.
+    pub fn assert_is_in_dockers_place(&self) {
+        for line in [
+            "systemctl enable --now docker",
+            "systemctl enable --now docker.socket docker.service",
+            "systemctl is-enabled docker && systemctl is-enabled pontoon",
+            "docker version -f {{.Server.Version}} | grep pontoon",
+        ] {
+            self.ok(line);
+        }
+    }
+
     /// Has the host's `docker` command use a socket of the machine.
     pub fn use_socket(&self, path: &str) {
         let _ = std::fs::remove_file(self.host.socket());

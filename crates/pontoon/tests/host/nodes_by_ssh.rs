@@ -221,6 +221,7 @@ fn three_bare_servers_run_an_application_that_outlasts_reboots_and_an_upgrade() 
     let begin = std::time::Instant::now();
     let said = laptop("pontoon node add --init admin@server-h1 admin@server-h2 admin@server-h3");
     assert!(said.contains("root's rights"), "{said}");
+    machines[1].ok("runuser -u admin -- docker ps");
     laptop("DOCKER_BUILDKIT=0 docker --context pontoon-h1 build -t shop app");
     laptop(said.rsplit_once("Next: ").unwrap().1);
     let data = page();
@@ -231,6 +232,7 @@ fn three_bare_servers_run_an_application_that_outlasts_reboots_and_an_upgrade() 
         machine.use_socket("/run/docker.sock");
     }
     assert_eq!(page(), data);
+    machines[1].assert_is_in_dockers_place();
     laptop("echo >>bin/pontoon && pontoon node upgrade -H ssh://admin@server-h1");
     assert_eq!(page(), data);
     lab.assert_clean();

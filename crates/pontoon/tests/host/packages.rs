@@ -47,6 +47,7 @@ fn install_use_upgrade_and_remove() {
 
     // In place of Docker: its socket and the names of its units.
     machine.ok("dpkg -i /pontoon-docker_*.deb && systemctl is-active docker.service docker.socket");
+    machine.assert_is_in_dockers_place();
     machine.use_socket("/run/docker.sock");
     let started = inspect(&h1, &task, "{{.State.Pid}} {{.State.StartedAt}}");
     let daemon = machine.ok("cat /run/pontoon.pid");
@@ -75,6 +76,26 @@ fn install_use_upgrade_and_remove() {
     lab.assert_clean();
 }
 
+/// apt holds dpkg's lock, and gives the packages' scripts a `PATH` without `/usr/local/bin`.
+#[lab::test(full, busy)]
+fn apt_brings_a_docker_command_unless_the_host_has_one() {
+    if skip_on_docker("the packages are Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let machine = Machine::boot(&h1);
+    machine.add_packages("deb");
+    let install = "apt-get install -qy --no-install-recommends /*.deb";
+    machine.ok(&format!("apt-get update -q && {install}"));
+    machine.assert_is_in_dockers_place();
+    machine.ok("apt-get remove -qy pontoon-docker && ! command -v docker");
+
+    machine.ok(&format!("cp /bin/echo /usr/local/bin/docker && {install}"));
+    machine.ok("apt-get remove -qy pontoon && cmp /bin/echo /usr/local/bin/docker");
+    lab.assert_clean();
+}
+
 /// rpm does not know Debian's packages, so it cannot check the dependencies.
 #[lab::test(full, busy)]
 fn the_rpm_installs_upgrades_and_leaves() {
@@ -87,6 +108,7 @@ fn the_rpm_installs_upgrades_and_leaves() {
     machine.add_packages("rpm");
     machine
         .ok("rpm -i --nodeps /*.rpm && systemctl is-active docker && systemctl is-enabled pontoon");
+    machine.assert_is_in_dockers_place();
     machine.use_socket("/run/docker.sock");
     h1.import_busybox().unwrap();
     run(&h1, "web", "");
