@@ -49,6 +49,7 @@ pub use host::Host;
 pub use image::busybox_tar;
 pub use lab_macros::test;
 pub use logs::keep_log;
+pub use mounts::hide_named_namespaces;
 pub use paths::ROOT;
 pub use router::Router;
 pub use run::{Output, in_netns};

@@ -2,12 +2,24 @@
 
 use std::path::{Path, PathBuf};
 
+use rustix::mount::{MountFlags, mount};
+
 #[derive(Debug)]
 pub(crate) struct Mount {
     /// The mounted part of the file system. For a namespace: `net:[4026532177]`.
     pub root: String,
     pub at: PathBuf,
     pub fstype: String,
+}
+
+/// Hides the machine's named network namespaces. The caller needs a private mount namespace.
+///
+/// `ip` opens each of them to name a veth's peer, and prints an error for those that are not
+/// mounted here.
+pub fn hide_named_namespaces() -> std::io::Result<()> {
+    let dir = "/run/netns";
+    std::fs::create_dir_all(dir)?;
+    Ok(mount("tmpfs", dir, "tmpfs", MountFlags::empty(), None)?)
 }
 
 /// In the order in which they were made.

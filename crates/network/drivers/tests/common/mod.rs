@@ -22,6 +22,7 @@ pub fn isolated(test: impl AsyncFnOnce()) {
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET | UnshareFlags::NEWNS) }.unwrap();
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     mount_change("/", private).unwrap();
+    lab::hide_named_namespaces().unwrap();
     mount("tmpfs", "/mnt", "tmpfs", MountFlags::empty(), None).unwrap();
     run("ip link set lo up");
     let runtime = tokio::runtime::Builder::new_multi_thread()

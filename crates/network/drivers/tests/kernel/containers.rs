@@ -73,3 +73,16 @@ fn two_hundred_containers_connect_concurrently() {
         assert_eq!(run("ip -o link show master $(ip -o link | grep -o br-[0-9a-f]*: | tr -d : | head -1) | wc -l").trim(), "203");
     });
 }
+
+#[lab::test(full)]
+fn other_namespaces_of_the_machine_do_not_show_in_a_commands_output() {
+    // The first namespaces stand for a machine on which another program is adding a named one.
+    isolated(async || {
+        run("mount -t tmpfs tmpfs /run && mkdir /run/netns && touch /run/netns/foreign");
+    });
+    isolated(async || {
+        run("touch /mnt/peer && unshare --net=/mnt/peer true");
+        run("ip link add name near type veth peer name far netns /mnt/peer");
+        assert_eq!(run("ip -o link show near | wc -l").trim(), "1");
+    });
+}

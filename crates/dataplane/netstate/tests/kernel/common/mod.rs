@@ -25,6 +25,7 @@ pub fn isolated<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
         MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
     )
     .unwrap();
+    lab::hide_named_namespaces().unwrap();
     mount("tmpfs", "/mnt", "tmpfs", MountFlags::empty(), None).unwrap();
     run("ip link set lo up");
     tokio::runtime::Builder::new_current_thread()
