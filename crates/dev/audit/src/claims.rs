@@ -47,23 +47,11 @@ fn remove_nulls(value: &mut Value) {
     }
 }
 
-/// Whether a label asks for a policy, or for another choice of tasks or addresses than Docker's.
-pub(crate) fn steers_traffic(labels: &Labels) -> bool {
-    let prefixes = [
-        "pontoon.allow",
-        "pontoon.policy",
-        "pontoon.balance",
-        "pontoon.publish",
-    ];
-    labels
-        .keys()
-        .any(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)))
-}
-
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Listed {
     pub id: String,
+    pub labels: Labels,
 }
 
 #[derive(Default, Deserialize)]
@@ -94,6 +82,7 @@ pub struct Drift {
 pub struct Container {
     pub id: String,
     pub name: String,
+    pub image: String,
     pub state: State,
     pub config: Config,
     pub host_config: HostConfig,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use lab::Host;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -46,7 +47,7 @@ struct Route {
 
 /// A container's network namespace.
 pub struct Namespace {
-    process: PathBuf,
+    pub process: PathBuf,
     pub path: PathBuf,
     pub links: Vec<Link>,
     /// The gateways of the main table's default routes.
@@ -129,8 +130,8 @@ pub fn cgroup_dir(hierarchy: &str, cgroup: &str) -> PathBuf {
 }
 
 /// Returns the folder of a process's cgroup, as [`cgroup_dir`] chooses it.
-pub fn cgroup_of(pid: u32, hierarchy: &str) -> Option<PathBuf> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+pub fn cgroup_of(process: &Path, hierarchy: &str) -> Option<PathBuf> {
+    let text = std::fs::read_to_string(process.join("cgroup")).ok()?;
     let find = |prefix: &str| {
         text.lines()
             .find_map(|line| Some(line.split_once(prefix)?.1))
@@ -139,6 +140,19 @@ pub fn cgroup_of(pid: u32, hierarchy: &str) -> Option<PathBuf> {
         hierarchy,
         find(&format!(":{hierarchy}:")).or(find("0::"))?,
     ))
+}
+
+/// Finds the namespaces of a host's running containers without its daemon.
+pub fn namespaces_of(host: &Host) -> Result<Vec<Namespace>> {
+    let parent = cgroup_dir("pids", &host.cgroup());
+    let mut namespaces = Vec::new();
+    for id in names_in(&parent).iter().filter(|id| is_id(id, 64)) {
+        let pids = std::fs::read_to_string(parent.join(id).join("cgroup.procs"))?;
+        if let Some(pid) = pids.lines().next() {
+            namespaces.push(Namespace::read(Path::new("/proc").join(pid))?);
+        }
+    }
+    Ok(namespaces)
 }
 
 /// Lists a folder, which may be missing.

@@ -1,7 +1,6 @@
 //! Nothing is left of the containers and networks that were removed.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use anyhow::Result;
 
@@ -88,9 +87,9 @@ pub fn check(node: &Node, faults: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-pub fn check_beside_docker(node: &Node, root: &Path, faults: &mut Vec<String>) -> Result<()> {
+pub fn check_beside_docker(node: &Node, faults: &mut Vec<String>) -> Result<()> {
     let host = &node.host.name;
-    let dir = root.join("run/pontoon-mesh");
+    let dir = node.root.join("run/pontoon-mesh");
     let mut namespaces = BTreeSet::from_iter(names_in(&dir.join("netns")));
     let mut anchors = 0;
     let mut endpoints = 0;

@@ -3,6 +3,8 @@
 //! The claims come from the Engine API. The facts come from `/proc`, cgroups, `ip` and packets.
 //! It shares no code with the daemon, and changes nothing but the counters of those packets.
 //!
+//! It covers all hosts. One that is stopped, cut off or not ready is a fault, unless the [`Scope`] names it.
+//!
 //! One audit is a snapshot, in which a change that is under way looks like a fault. So callers
 //! repeat it until it finds none, or their time is up.
 #![forbid(unsafe_code)]
@@ -13,6 +15,7 @@ mod kernel;
 mod leftovers;
 mod links;
 mod names;
+mod policy;
 mod processes;
 mod site;
 mod summary;
@@ -23,13 +26,16 @@ pub use site::{Node, Scope, Site};
 impl Site<'_> {
     /// Returns a sentence for each fault.
     pub fn faults(&self) -> Result<Vec<String>> {
+        if !self.gaps.is_empty() {
+            return Ok(self.gaps.clone());
+        }
         let mut faults = Vec::new();
         processes::check_tasks(self, &mut faults);
         links::check_owners(self, &mut faults);
         for node in self.pontoon_nodes() {
             links::check(node, &mut faults);
-            if let Some(root) = &node.beside_docker {
-                leftovers::check_beside_docker(node, root, &mut faults)?;
+            if node.beside_docker {
+                leftovers::check_beside_docker(node, &mut faults)?;
             } else {
                 processes::check_containers(node, &mut faults);
                 leftovers::check(node, &mut faults)?;

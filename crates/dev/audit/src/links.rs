@@ -83,14 +83,16 @@ pub fn check_owners(site: &Site, faults: &mut Vec<String>) {
     for sandbox in site.sandboxes() {
         let host = &sandbox.node.host.name;
         let endpoints = sandbox.endpoints();
-        for address in sandbox.namespace.addresses() {
+        for address in sandbox
+            .namespace
+            .addresses()
+            .filter(|own| sandbox.node.announces(*own))
+        {
             let place = match endpoints
                 .iter()
                 .find(|(_, network)| network.contains(address))
             {
-                Some((_, network)) if network.driver == "overlay" && site.is_whole => {
-                    network.id.clone()
-                }
+                Some((_, network)) if network.driver == "overlay" => network.id.clone(),
                 Some((_, network)) => format!("{host} {}", network.id),
                 None => host.clone(),
             };

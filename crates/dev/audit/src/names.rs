@@ -9,6 +9,7 @@ use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 
 use crate::claims::Network;
+use crate::kernel::Namespace;
 use crate::site::{Sandbox, Site};
 
 /// More answers than these would overflow a socket's buffer.
@@ -22,7 +23,8 @@ const SILENCE: Duration = Duration::from_millis(30);
 pub type Zone = BTreeMap<String, BTreeSet<IpAddr>>;
 
 pub fn check(site: &Site, faults: &mut Vec<String>) -> Result<()> {
-    for client in site.probed() {
+    let strays = BTreeSet::from_iter(site.strays.iter().flat_map(Namespace::addresses));
+    for client in site.probed().filter(|client| client.node.is_pontoon()) {
         let mut endpoints = client.endpoints();
         endpoints.retain(|(_, network)| network.has_names());
         if endpoints.is_empty()
@@ -60,7 +62,8 @@ pub fn check(site: &Site, faults: &mut Vec<String>) -> Result<()> {
         for part in expected.chunks(NAMES).take(4) {
             let mut answers = look_up(client, part)?;
             for (name, addresses) in part {
-                let found = answers.remove(name).unwrap_or_default();
+                let mut found = answers.remove(name).unwrap_or_default();
+                found.retain(|address| addresses.contains(address) || !strays.contains(address));
                 if found != *addresses {
                     faults.push(format!(
                         "{client} finds {name} at {found:?} instead of {addresses:?}"
@@ -88,16 +91,16 @@ fn zone(site: &Site, client: Sandbox, network: &Network) -> Zone {
         let Some(endpoint) = sandbox.endpoint_beside(&client, network) else {
             continue;
         };
-        let own = Vec::from_iter(endpoint.addresses());
+        let own = Vec::from_iter(
+            endpoint
+                .addresses()
+                .filter(|own| sandbox.node.announces(*own)),
+        );
         add(container.name(), &own);
         for name in &endpoint.dns_names {
             add(name, &own);
         }
-        let Some(service) = site
-            .services
-            .iter()
-            .find(|service| container.is_of(service))
-        else {
+        let Some(service) = site.service_of(container) else {
             continue;
         };
         let shared = Vec::from_iter(service.addresses_on(&network.id));

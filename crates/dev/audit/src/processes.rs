@@ -13,10 +13,13 @@ pub fn check_containers(node: &Node, faults: &mut Vec<String>) {
             faults.push(format!("{host}: no running container has the cgroup {id}"));
         }
     }
+    // A host with a system of its own has only cgroup v2.
+    let has_system = node.host.system_pid().is_some();
+    let hierarchy = if has_system { "unified" } else { "freezer" };
     for container in running() {
         let name = container.name();
         let status = &container.state.status;
-        let cgroup = cgroup_of(container.state.pid, "freezer").unwrap_or_default();
+        let cgroup = cgroup_of(&node.process_of(container), hierarchy).unwrap_or_default();
         let has = |file, text| {
             std::fs::read_to_string(cgroup.join(file)).is_ok_and(|found| found.contains(text))
         };
@@ -39,10 +42,11 @@ pub fn check_containers(node: &Node, faults: &mut Vec<String>) {
 }
 
 pub fn check_tasks(site: &Site, faults: &mut Vec<String>) {
-    if !site.is_whole {
+    if !site.has_manager {
         return;
     }
-    let running = site.containers().filter(|container| container.runs());
+    let containers = site.present_nodes().flat_map(|node| &node.containers);
+    let running = containers.filter(|container| container.runs());
     let mut unclaimed = BTreeSet::from_iter(running.filter_map(|container| container.task_id()));
     let mut slots = BTreeSet::new();
     for task in site.tasks.iter().filter(|task| !task.service_id.is_empty()) {
@@ -52,8 +56,7 @@ pub fn check_tasks(site: &Site, faults: &mut Vec<String>) {
             // A node that has left reports no more states.
             if state == "running"
                 && site
-                    .nodes
-                    .iter()
+                    .present_nodes()
                     .any(|node| node.membership.node_id == task.node_id)
             {
                 faults.push(format!("task {id} is running, but has no process"));

@@ -2,21 +2,21 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use lab::{Host, Lab};
 
 use crate::claims::{
     Container, Drift, Endpoint, Info, Listed, Membership, Network, Service, SwarmNode, Task, get,
-    steers_traffic,
 };
-use crate::kernel::Namespace;
+use crate::kernel::{Namespace, namespaces_of};
 
 /// So many containers of each host send packets, so that a dense host takes a bounded time.
 const CLIENTS: usize = 12;
 
-/// Names, ports and a client that a test adds to the audit.
+/// Additions to the audit, and the exceptions that a test names.
 #[derive(Default)]
 pub struct Scope {
     /// Names that may have existed, and have to be gone unless something has them now.
@@ -25,14 +25,22 @@ pub struct Scope {
     pub ports: Vec<u16>,
     /// A client that reaches all hosts. Without one, each host tries its own ports.
     pub outside: Option<Host>,
+    /// The hosts that are stopped, cut off or not ready. If their daemon answers, each is audited alone.
+    pub absent: Vec<String>,
+    /// The id of the container and the name of the network, for each `network connect` that has failed beside Docker.
+    pub failed_connects: Vec<(String, String)>,
 }
 
 pub struct Site<'a> {
     pub(crate) scope: &'a Scope,
     /// The hosts whose daemon runs.
     pub nodes: Vec<Node>,
-    /// All daemons are Pontoon's, run and reach each other. Otherwise each host is audited alone.
-    pub is_whole: bool,
+    /// Sentences about the hosts that are absent and not named, or named and not absent.
+    pub(crate) gaps: Vec<String>,
+    /// The containers of absent hosts. The others may still announce them and send them connections.
+    pub(crate) strays: Vec<Namespace>,
+    /// Without a manager, the services and tasks are unknown.
+    pub(crate) has_manager: bool,
     pub services: Vec<Service>,
     pub tasks: Vec<Task>,
 }
@@ -44,8 +52,11 @@ pub struct Node {
     pub(crate) membership: Membership,
     /// `None` for Docker's daemon.
     pub(crate) drift: Option<Drift>,
-    /// The `/` of a host whose containers are Docker's, on Pontoon's networks.
-    pub(crate) beside_docker: Option<PathBuf>,
+    /// The host's `/`.
+    pub(crate) root: PathBuf,
+    /// The host's containers are Docker's, on Pontoon's networks.
+    pub(crate) beside_docker: bool,
+    is_absent: bool,
     namespaces: BTreeMap<String, Namespace>,
 }
 
@@ -62,39 +73,82 @@ impl<'a> Site<'a> {
         let mut site = Self {
             scope,
             nodes: Vec::new(),
-            is_whole: !lab.loses_packets(),
+            gaps: Vec::new(),
+            strays: Vec::new(),
+            has_manager: false,
             services: Vec::new(),
             tasks: Vec::new(),
         };
         for name in lab.hosts() {
             let host = lab.host(name)?;
-            if host.daemon_pid().is_some() {
-                site.nodes.push(Node::observe(host, Path::new("/"))?);
-            } else if let Some(node) = observe_beside_docker(&host)? {
-                site.nodes.push(node);
-            } else if host.log().exists() {
-                site.is_whole = false;
+            let is_absent = scope.absent.contains(&host.name);
+            if is_absent {
+                site.strays.extend(namespaces_of(&host)?);
+            }
+            let mut node = if root_of(&host).join("run/pontoon-mesh").exists() {
+                observe_beside_docker(&host, scope)?
+            } else if host.daemon_pid().is_some() || host.daemon_answers() {
+                Node::observe(host)?
+            } else {
+                continue;
+            };
+            node.is_absent = is_absent;
+            site.nodes.push(node);
+        }
+        let listed = site.ask_manager(lab)?;
+        for name in lab.hosts() {
+            let host = lab.host(name)?;
+            let is_named = scope.absent.contains(&host.name);
+            match site.absence(lab, &host, &listed) {
+                Some(why) if !is_named => site.gaps.push(format!(
+                    "{name} {why}: bring it back, or name it with `lab.without(&{name})`"
+                )),
+                None if is_named => site
+                    .gaps
+                    .push(format!("the test names {name} as absent, but it is not")),
+                _ => {}
             }
         }
-        let members = Vec::from_iter(site.nodes.iter().filter(|node| node.is_in_swarm()));
-        let mut ready: Vec<SwarmNode> = Vec::new();
-        if site.is_whole
-            && let Some(manager) = members
-                .iter()
-                .find(|node| node.membership.control_available)
-        {
-            site.services = get(&manager.host, "/services")?;
-            site.tasks = get(&manager.host, "/tasks")?;
-            ready = get(&manager.host, "/nodes")?;
-            ready.retain(|node| node.status.state == "ready");
-        }
-        site.is_whole &= members.iter().all(|member| {
-            ready
-                .iter()
-                .any(|node| node.id == member.membership.node_id)
-        });
-        site.is_whole &= site.nodes.iter().all(|node| node.drift.is_some());
         Ok(site)
+    }
+
+    /// Reads the services and tasks, and returns the swarm's nodes.
+    fn ask_manager(&mut self, lab: &Lab) -> Result<Vec<SwarmNode>> {
+        let manager = self
+            .present_nodes()
+            .find(|node| node.membership.control_available && !lab.is_cut_off(&node.host.name));
+        let Some(manager) = manager.map(|node| node.host.clone()) else {
+            return Ok(Vec::new());
+        };
+        self.has_manager = true;
+        self.services = get(&manager, "/services")?;
+        self.tasks = get(&manager, "/tasks")?;
+        // A service's labels count as those of its tasks.
+        for container in self.nodes.iter_mut().flat_map(|node| &mut node.containers) {
+            if let Some(service) = self.services.iter().find(|s| container.is_of(s)) {
+                container.config.labels.extend(service.spec.labels.clone());
+            }
+        }
+        get(&manager, "/nodes")
+    }
+
+    /// Says why a host cannot be audited together with the others.
+    fn absence(&self, lab: &Lab, host: &Host, listed: &[SwarmNode]) -> Option<&'static str> {
+        let Some(node) = self.nodes.iter().find(|node| node.host.name == host.name) else {
+            return host.log().exists().then_some("has lost its daemon");
+        };
+        if lab.is_cut_off(&host.name) {
+            return Some("is cut off");
+        }
+        let is_ready = if self.has_manager || self.scope.absent.is_empty() {
+            listed
+                .iter()
+                .any(|own| own.id == node.membership.node_id && own.status.state == "ready")
+        } else {
+            // The managers are among the absent hosts.
+            node.membership.local_node_state == "active"
+        };
+        (node.is_in_swarm() && !is_ready).then_some("is not a ready node of the swarm")
     }
 
     /// Counts the repairs of all daemons since their starts.
@@ -110,45 +164,36 @@ impl<'a> Site<'a> {
         self.nodes.iter().flat_map(|node| &node.containers)
     }
 
-    pub(crate) fn pontoon_nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| node.drift.is_some())
+    pub(crate) fn service_of(&self, container: &Container) -> Option<&Service> {
+        self.services
+            .iter()
+            .find(|service| container.is_of(service))
     }
 
+    pub(crate) fn pontoon_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| node.is_pontoon())
+    }
+
+    pub(crate) fn present_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| !node.is_absent)
+    }
+
+    /// Lists all sandboxes but those that an absent host has on shared networks.
     pub(crate) fn sandboxes(&self) -> impl Iterator<Item = Sandbox<'_>> {
-        self.pontoon_nodes().flat_map(Node::sandboxes)
+        let all = self.nodes.iter().flat_map(Node::sandboxes);
+        all.filter(|sandbox| !sandbox.is_stranded())
     }
 
     /// Lists the sandboxes that the audit sends packets from and to.
     pub(crate) fn probed(&self) -> impl Iterator<Item = Sandbox<'_>> {
-        self.pontoon_nodes()
-            .flat_map(|node| node.sandboxes().filter(|s| self.is_open(s)).take(CLIENTS))
-    }
-
-    /// Whether the audit knows that the sandbox takes and answers packets.
-    pub(crate) fn is_open(&self, sandbox: &Sandbox) -> bool {
-        let container = sandbox.container;
-        let mut services = self
-            .services
+        self.nodes
             .iter()
-            .filter(|service| container.is_of(service));
-        let is_known = |network: &Network| {
-            network.is_modelled()
-                && !steers_traffic(&network.labels)
-                && !steers_traffic(&network.options)
-                && (self.is_whole || network.scope == "local")
-        };
-        container.state.status == "running"
-            && !steers_traffic(&container.config.labels)
-            && !services.any(|service| steers_traffic(&service.spec.labels))
-            && sandbox
-                .endpoints()
-                .iter()
-                .all(|(_, network)| is_known(network))
+            .flat_map(|node| node.sandboxes().filter(Sandbox::is_open).take(CLIENTS))
     }
 }
 
 impl Node {
-    fn observe(host: Host, root: &Path) -> Result<Self> {
+    fn observe(host: Host) -> Result<Self> {
         let version: serde_json::Value = get(&host, "/version")?;
         let is_pontoon = version.to_string().to_lowercase().contains("pontoon");
         let mut node = Self {
@@ -158,23 +203,43 @@ impl Node {
             membership: get::<Info>(&host, "/info")?.swarm,
             networks: get(&host, "/networks")?,
             containers: Vec::new(),
-            beside_docker: None,
+            root: root_of(&host),
+            beside_docker: false,
+            is_absent: false,
             namespaces: BTreeMap::new(),
             host,
         };
-        for Listed { id } in get::<Vec<_>>(&node.host, "/containers/json?all=1")? {
-            let container: Container = get(&node.host, &format!("/containers/{id}/json"))?;
+        let images: Vec<Listed> = get(&node.host, "/images/json")?;
+        for Listed { id, .. } in get::<Vec<_>>(&node.host, "/containers/json?all=1")? {
+            let mut container: Container = get(&node.host, &format!("/containers/{id}/json"))?;
+            // An image's labels count for no policy.
+            if let Some(image) = images.iter().find(|image| image.id == container.image) {
+                let labels = &mut container.config.labels;
+                labels.retain(|key, value| image.labels.get(key) != Some(value));
+            }
             let is_shared = container.host_config.network_mode.starts_with("container:")
                 || container.network_settings.networks.contains_key("host");
             if container.runs() && !is_shared {
-                node.namespaces.insert(
-                    id,
-                    Namespace::read(root.join(format!("proc/{}", container.state.pid)))?,
-                );
+                node.namespaces
+                    .insert(id, Namespace::read(node.process_of(&container))?);
             }
             node.containers.push(container);
         }
         Ok(node)
+    }
+
+    pub(crate) fn is_pontoon(&self) -> bool {
+        self.drift.is_some()
+    }
+
+    /// Docker's nodes announce no IPv6 addresses.
+    pub(crate) fn announces(&self, address: IpAddr) -> bool {
+        self.is_pontoon() || address.is_ipv4()
+    }
+
+    /// Returns the folder of a container's process in `/proc`.
+    pub(crate) fn process_of(&self, container: &Container) -> PathBuf {
+        self.root.join(format!("proc/{}", container.state.pid))
     }
 
     /// Lists the networks on which the host itself has an address. Older releases lack that route.
@@ -189,7 +254,7 @@ impl Node {
         self.membership.local_node_state != "inactive"
     }
 
-    pub(crate) fn is_on_gateway_bridge(&self, address: std::net::IpAddr) -> bool {
+    pub(crate) fn is_on_gateway_bridge(&self, address: IpAddr) -> bool {
         self.networks
             .iter()
             .any(|network| network.name == "docker_gwbridge" && network.contains(address))
@@ -225,6 +290,29 @@ impl<'a> Sandbox<'a> {
         all
     }
 
+    /// Whether the audit knows that packets reach the sandbox, if its policy allows them.
+    pub fn is_open(&self) -> bool {
+        self.container.state.status == "running"
+            && !self.is_stranded()
+            && self
+                .endpoints()
+                .iter()
+                .all(|(_, network)| network.is_modelled())
+    }
+
+    fn is_stranded(&self) -> bool {
+        self.node.is_absent
+            && self
+                .endpoints()
+                .iter()
+                .any(|(_, network)| network.scope != "local")
+    }
+
+    pub fn address_on(&self, network: &Network, is_ipv6: bool) -> Option<IpAddr> {
+        let mut addresses = self.container.endpoint_on(&network.id)?.addresses();
+        addresses.find(|own| own.is_ipv6() == is_ipv6 && self.node.announces(*own))
+    }
+
     /// Returns the endpoint on a network of `other`. A swarm's bridge is another one on each host.
     pub fn endpoint_beside(&self, other: &Self, network: &Network) -> Option<&'a Endpoint> {
         if network.driver == "bridge" && self.node.host.name != other.node.host.name {
@@ -240,26 +328,41 @@ impl std::fmt::Display for Sandbox<'_> {
     }
 }
 
+fn root_of(host: &Host) -> PathBuf {
+    let systemd = host.system_pid();
+    systemd.map_or("/".into(), |pid| format!("/proc/{pid}/root").into())
+}
+
 /// Describes a host that keeps Docker as if it had Pontoon's engine: each network of the driver stands for the mesh's overlay.
-fn observe_beside_docker(host: &Host) -> Result<Option<Node>> {
-    let systemd = std::fs::read_to_string(host.dir().join("system.pid")).unwrap_or_default();
-    let root = PathBuf::from(format!("/proc/{}/root", systemd.trim()));
-    if !root.join("run/pontoon-mesh").exists() {
-        return Ok(None);
-    }
-    let mut node = Node::observe(host.with_socket(root.join("run/docker.sock")), &root)?;
+fn observe_beside_docker(host: &Host, scope: &Scope) -> Result<Node> {
+    let root = root_of(host);
+    let mut node = Node::observe(host.with_socket(root.join("run/docker.sock")))?;
     // After a failed `network connect`, dockerd deletes the endpoint but leaves it in the container's record.
     for listed in &node.networks {
         let network: Network = get(&node.host, &format!("/networks/{}", listed.id))?;
         for container in &mut node.containers {
-            if container.runs() && !network.containers.contains_key(&container.id) {
-                container.network_settings.networks.remove(&network.name);
+            if container.runs()
+                && !network.containers.contains_key(&container.id)
+                && container
+                    .network_settings
+                    .networks
+                    .remove(&network.name)
+                    .is_some()
+            {
+                let connect = (container.id.clone(), network.name.clone());
+                ensure!(
+                    scope.failed_connects.contains(&connect),
+                    "{}{}: dockerd has lost its endpoint on network {}, and the test names no failed connect",
+                    host.name,
+                    container.name,
+                    network.name
+                );
             }
         }
     }
     node.host = host.with_socket(root.join("run/pontoon.sock"));
     node.drift = Some(get(&node.host, "/pontoon/drift")?);
-    node.beside_docker = Some(root);
+    node.beside_docker = true;
     for container in &mut node.containers {
         for endpoint in container.network_settings.networks.values_mut() {
             // The first name is the container's, which Docker does not store again after a rename.
@@ -287,5 +390,5 @@ fn observe_beside_docker(host: &Host) -> Result<Option<Node>> {
         }
         *network = shared;
     }
-    Ok(Some(node))
+    Ok(node)
 }

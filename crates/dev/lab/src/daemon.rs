@@ -69,6 +69,11 @@ impl Host {
         daemon.process.is_alive().then_some(daemon.process.pid)
     }
 
+    /// Whether a daemon answers on the host's socket, whoever has started it.
+    pub fn daemon_answers(&self) -> bool {
+        ping(self).is_ok()
+    }
+
     /// Starts the daemon again with the same flags.
     pub fn restart_daemon(&self) -> Result<()> {
         self.stop_daemon()?;

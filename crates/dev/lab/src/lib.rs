@@ -179,15 +179,10 @@ impl Lab {
         self.apply()
     }
 
-    /// Whether packets between hosts get lost: by a partition, at random or for their size.
-    pub fn loses_packets(&self) -> bool {
-        let State {
-            cuts,
-            loss,
-            swallowed,
-            ..
-        } = &self.state;
-        !cuts.is_empty() || !swallowed.is_empty() || loss.values().any(|percent| *percent > 0)
+    /// Whether a partition names the host, or the host loses all its packets.
+    pub fn is_cut_off(&self, host: &str) -> bool {
+        let is_parted = self.state.cuts.iter().any(|cut| cut.contains(host));
+        is_parted || self.state.loss.get(host) == Some(&100)
     }
 
     /// Ends all partitions, losses and limits.

@@ -114,6 +114,7 @@ pub fn binary() -> PathBuf {
 pub struct TestLab {
     lab: Option<Lab>,
     is_audited: bool,
+    scope: audit::Scope,
 }
 
 impl TestLab {
@@ -137,6 +138,7 @@ impl TestLab {
         let mut lab = Self {
             lab: Some(Lab::in_memory(hosts_per_segment).unwrap()),
             is_audited: true,
+            scope: audit::Scope::default(),
         };
         for host in lab.all_hosts() {
             std::fs::create_dir_all(host.dir()).unwrap();
@@ -177,6 +179,13 @@ impl TestLab {
         self.lab.as_ref().unwrap().host("outside").unwrap()
     }
 
+    /// Names a host that is stopped, cut off or not ready at the end. The audit demands all others.
+    #[must_use]
+    pub fn without(mut self, host: &Host) -> Self {
+        self.scope.absent.push(host.name.clone());
+        self
+    }
+
     /// Leaves the audit out of [`Self::assert_clean`], for a test that ends in a state that it would refuse.
     #[must_use]
     pub fn without_audit(mut self, reason: &str) -> Self {
@@ -193,7 +202,7 @@ impl TestLab {
     /// [`Self::assert_clean`] for tests that cause errors: these may be in the logs.
     pub fn assert_clean_except(mut self, expected: impl Fn(&str) -> bool) {
         if self.is_audited && !is_docker() {
-            let scope = audit::Scope::default();
+            let scope = std::mem::take(&mut self.scope);
             let faults = lasting_faults(|| audit::Site::observe(self.network(), &scope)?.faults());
             assert!(faults.is_empty(), "the audit found:\n{}", faults.join("\n"));
         }

@@ -109,6 +109,7 @@ fn a_node_that_went_down_meanwhile_does_not_bring_its_tasks_back() {
     wait_until(60, "the stand-in ends", || !has_stand_in());
     assert!(!knows_client());
     wait_for_addresses(&h1, "tasks.db", 0);
+    h2.start_daemon().unwrap();
     lab.assert_clean();
 }
 
@@ -139,6 +140,7 @@ fn the_stand_in_of_a_daemon_without_peers_calls_the_other_nodes() {
     wait_for_calls(4);
     h1.kill_daemon().unwrap();
     wait_for_calls(1);
+    h1.start_daemon().unwrap();
     lab.assert_clean();
 }
 
@@ -173,6 +175,7 @@ fn a_mesh_keeps_containers_for_the_grace_period() {
     });
     let kept = since.elapsed();
     assert!(kept >= Duration::from_secs(30), "{kept:?}");
+    h2.start_daemon().unwrap();
     lab.assert_clean();
 }
 

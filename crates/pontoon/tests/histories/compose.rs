@@ -97,16 +97,19 @@ fn play(steps: &[String]) -> Result<(), Failure> {
     );
     let mut absent = BTreeSet::new();
     let mut written = BTreeMap::new();
-    for (index, step) in steps.iter().enumerate() {
+    let wait_for_nodes = || {
         wait_until(90, "the nodes are back", || {
-            !absent.is_empty()
-                || all
-                    .sh("docker info")
-                    .stdout
-                    .matches("Status: ready")
-                    .count()
-                    == hosts.len()
-        });
+            all.sh("docker info")
+                .stdout
+                .matches("Status: ready")
+                .count()
+                == hosts.len()
+        })
+    };
+    for (index, step) in steps.iter().enumerate() {
+        if absent.is_empty() {
+            wait_for_nodes();
+        }
         let mut found = Vec::new();
         match step.split_once(' ').unwrap() {
             ("cut", name) => {
@@ -152,6 +155,8 @@ fn play(steps: &[String]) -> Result<(), Failure> {
             });
         }
     }
+    lab.network().heal().unwrap();
+    wait_for_nodes();
     lab.assert_clean();
     Ok(())
 }

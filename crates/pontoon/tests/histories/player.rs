@@ -33,6 +33,7 @@ pub fn scope(lab: &TestLab) -> Scope {
         names: vocabulary::names(),
         ports: vocabulary::ports(),
         outside: Some(lab.outside()),
+        ..Scope::default()
     }
 }
 
@@ -138,9 +139,6 @@ pub fn play(hosts: usize, steps: &[String], must_succeed: bool) -> Result<(), Fa
 /// Lists the work that the swarm has yet to do.
 fn unsettled(site: &Site) -> Vec<String> {
     let mut faults = Vec::new();
-    if !site.is_whole {
-        faults.push("a node is not ready".to_owned());
-    }
     for service in &site.services {
         let name = &service.spec.name;
         let wanted = site.tasks.iter().filter(|task| {

@@ -181,7 +181,7 @@ fn faults_of_the_host() {
     assert_finds(&h1, "", "", "engines problem Docker's daemon runs");
     h1.stop_daemon().unwrap();
     assert_finds(&h1, "", "", "link docker0, rules in iptables' table filter");
-    lab.assert_clean();
+    lab.without(&h1).assert_clean();
 }
 
 /// Waits until there is no problem, and no warning about the daemon's state.
@@ -307,7 +307,8 @@ fn faults_of_the_daemon_and_its_databases() {
         "",
         "problem this manager is locked\n  docker swarm unlock",
     );
-    lab.assert_clean_except(|line| line.contains("tasks.db"));
+    lab.without(&h1)
+        .assert_clean_except(|line| line.contains("tasks.db"));
 }
 
 #[lab::test(full)]
@@ -322,6 +323,7 @@ fn manager_without_a_quorum() {
     assert_sound(&h2);
     h1.kill_daemon().unwrap();
     eventually_eq(40, true, || findings(&h2, "", "").contains("swarm problem"));
+    h1.start_daemon().unwrap();
     lab.assert_clean();
 }
 

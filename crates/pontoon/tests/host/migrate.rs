@@ -190,7 +190,7 @@ fn a_host_moves_without_copies_and_back() {
         h1.ok(&format!("find {root}/layers/*/diff -type f -links 1")),
         ""
     );
-    lab.assert_clean();
+    lab.without(&h1).assert_clean();
 }
 
 #[lab::test(full)]
@@ -206,7 +206,7 @@ fn a_host_moves_to_another_file_system_and_back() {
     ));
     move_and_move_back(&h1, &h2, &root);
     h1.ok(&format!("umount {root}"));
-    lab.assert_clean();
+    lab.without(&h1).assert_clean();
 }
 
 /// Docker 20.10 does not use that store, but its containerd has one.

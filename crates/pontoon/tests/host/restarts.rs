@@ -38,6 +38,7 @@ fn a_mounted_api_socket_survives_and_requests_wait() {
         !h1.socket().exists(),
         "clients wait only while a container has the socket"
     );
+    h1.start_daemon().unwrap();
     lab.assert_clean();
 }
 

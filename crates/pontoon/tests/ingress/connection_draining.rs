@@ -171,7 +171,7 @@ fn task_gets_the_stop_signal_once_no_node_sends_it_connections() {
     assert!((500..1500).contains(&busy), "{busy} ms");
     assert!((2000..3500).contains(&lost), "{lost} ms");
     drop(connection);
-    lab.assert_clean();
+    lab.without(&hosts[2]).assert_clean();
 }
 
 /// A server for persistent connections. It answers each line with `more`; after SIGTERM it answers `last` and closes the connection.
@@ -254,5 +254,5 @@ fn requests_avoid_tasks_of_a_lost_node() {
         });
         assert_eq!(send_requests(&outside, "", &own, 8080, 30).failed, 0);
     }
-    lab.assert_clean();
+    lab.without(&hosts[1]).assert_clean();
 }

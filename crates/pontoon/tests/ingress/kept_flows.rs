@@ -247,7 +247,7 @@ fn flows_are_kept_or_reset(is_anywhere: bool) {
         lab.network().partition(&["h2"]).unwrap();
         table.settled(&[&h1], 1)
     });
-    lab.assert_clean();
+    lab.without(&h2).assert_clean();
 }
 
 #[lab::test(full)]
@@ -381,7 +381,7 @@ fn a_lost_connection_is_reset_although_another_task_remembers_its_port() {
         return;
     }
     let mut lab = TestLab::swarm(&[3]);
-    let [h1, h2, _] = lab.hosts();
+    let [h1, h2, h3] = lab.hosts();
     let client = lab.outside();
     create_server(&h1, "--mode global --constraint node.role==worker");
     let mut answers = BTreeSet::new();
@@ -404,7 +404,7 @@ fn a_lost_connection_is_reset_although_another_task_remembers_its_port() {
         file.display()
     ));
     assert_eq!(faults_of(held), "");
-    lab.assert_clean();
+    lab.without(&h3).assert_clean();
 }
 
 #[lab::test(full)]

@@ -168,7 +168,7 @@ fn publish_labels_set_bind_address_and_source_address() {
         own.addr
     ));
     assert_eq!(send_requests(neighbour, "", "127.0.0.1", 8081, 2).failed, 2);
-    lab.assert_clean();
+    lab.without(neighbour).assert_clean();
 }
 
 /// Answers each datagram with the sender's address and the datagram's length.

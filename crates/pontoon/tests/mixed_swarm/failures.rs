@@ -74,6 +74,7 @@ fn a_stand_in_ends_when_it_finds_a_docker_manager() {
             .unwrap()
             .contains("a manager runs Docker")
     });
+    worker.start_daemon().unwrap();
     lab.assert_clean();
 }
 
@@ -103,7 +104,7 @@ fn lost_node_disappears_from_dns_and_peers() {
         h1.ok("docker node ls -f name=h3 --format '{{.Status}}'")
     });
     h1.ok("docker node rm h3");
-    lab.assert_clean();
+    lab.without(h3).assert_clean();
 }
 
 #[lab::test(full)]

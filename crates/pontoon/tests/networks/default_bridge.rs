@@ -116,5 +116,6 @@ fn existing_bridge_or_none_instead_of_docker0() {
     }
     h1.stop_daemon().unwrap();
     assert!(h1.ok("ip -4 -o addr show br9").contains("10.51.0.9/24"));
+    h1.start_daemon().unwrap();
     lab.assert_clean();
 }

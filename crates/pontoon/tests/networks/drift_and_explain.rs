@@ -242,6 +242,7 @@ fn explain_and_drift_on_one_host() {
     assert_eq!(output.status, 1);
     let text = format!("pontoon: cannot connect to the daemon at unix://{socket}: is it running?");
     assert!(output.stderr.starts_with(&text), "{}", output.stderr);
+    h1.start_daemon().unwrap();
     lab.assert_clean();
 }
 

@@ -219,5 +219,5 @@ fn hosts_are_relayed_move_and_are_replaced() {
     wait_until(10, "the network can be removed", || {
         h3.sh("docker network rm my-net").status == 0
     });
-    lab.assert_clean();
+    lab.without(h4).without(h5).assert_clean();
 }

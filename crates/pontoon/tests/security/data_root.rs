@@ -98,5 +98,5 @@ fn dockers_data_root_is_refused_and_left_unchanged() {
             .contains("busybox")
     );
     other.stop_daemon().unwrap();
-    lab.assert_clean();
+    lab.without(&host).without(&other).assert_clean();
 }

@@ -132,7 +132,7 @@ fn a_router_stays_one_and_the_plugin_makes_none() {
     // Any bridge may be one of Docker's.
     assert_eq!(ways(), "bridged bridges");
     drop(plugin);
-    lab.assert_clean();
+    lab.without(&host).assert_clean();
 }
 
 /// Sends datagrams to a closed port in frames of its own, as a container with `NET_RAW` can.
@@ -201,5 +201,6 @@ fn containers_never_reach_the_hosts_loopback() {
     host.stop_daemon().unwrap();
     host.ok("nft flush ruleset");
     assert_eq!(arrivals(), 1);
+    host.start_daemon().unwrap();
     lab.assert_clean();
 }

@@ -48,5 +48,5 @@ fn removed_manager_is_refused_also_for_calls_that_it_forwards() {
     h1.ok(&format!("docker node rm -f {removed}"));
     // 7 is PERMISSION_DENIED.
     assert_eq!([list_nodes(""), list_nodes(&forwarding)], ["7", "7"]);
-    lab.assert_clean();
+    lab.without(&h2).assert_clean();
 }

@@ -48,7 +48,10 @@ fn workers_at_home_have_everything_and_outlast_addresses_and_relays() {
     services_work(&hosts, &lab.outside());
     connections_live(&hosts, lab.network());
     a_removed_node_is_out(&hosts);
-    lab.assert_clean();
+    for index in [1, 4, 5, 6] {
+        hosts[index].start_daemon().unwrap();
+    }
+    lab.without(&hosts[3]).assert_clean();
 }
 
 fn services_work(hosts: &[Host; 7], outside: &Host) {

@@ -89,5 +89,6 @@ fn a_worker_needs_only_the_join_address_and_the_switch_is_not_lost() {
     eventually_eq(60, 0, || h1.sh("docker exec job.1 true").status);
     assert_eq!(h1.ok("docker service ps -q job"), task);
     h2.start_daemon().unwrap();
+    h2.ok("docker swarm leave --force");
     lab.assert_clean();
 }

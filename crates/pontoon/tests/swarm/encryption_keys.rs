@@ -92,5 +92,5 @@ fn keys_are_replaced_without_losing_a_packet_and_nodes_that_slept_catch_up() {
 
     h1.ok("docker rm -f c1");
     h2.ok("docker rm -f c2");
-    lab.assert_clean();
+    lab.without(h3).assert_clean();
 }

@@ -80,5 +80,5 @@ fn node_with_an_expired_certificate_comes_back_once_it_is_approved() {
     eventually_eq(10, "Ready Leader".to_owned(), || {
         h1.sh(own).stdout.trim().to_owned()
     });
-    lab.assert_clean();
+    lab.without(&h2).without(&h3).assert_clean();
 }

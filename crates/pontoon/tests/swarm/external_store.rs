@@ -185,9 +185,9 @@ fn consul_and_zookeeper() {
     if skip_on_docker("Pontoon's layout of the store is not Docker's") {
         return;
     }
-    let lab = TestLab::without_daemons(&[2]);
-    let [h1, h2] = lab.hosts();
     for kind in StoreServer::installed(&[StoreServer::Consul, StoreServer::ZooKeeper]) {
+        let lab = TestLab::without_daemons(&[2]);
+        let [h1, h2] = lab.hosts();
         let mut store = Store::new(kind, &h1);
         store.start_daemon(&h1);
         store.start_daemon(&h2);
@@ -213,10 +213,8 @@ fn consul_and_zookeeper() {
         }
         start_and_remove_many(&lab.hosts::<2>(), 8, "app");
         remove_all(&[&h1, &h2]);
-        h1.stop_daemon().unwrap();
-        h2.stop_daemon().unwrap();
+        lab.assert_clean();
     }
-    lab.assert_clean();
 }
 
 #[lab::test(full)]

@@ -108,8 +108,8 @@ fn nodes_wait_for_their_vpn_and_send_nothing_beside_it() {
     assert_eq!(addresses, ["198.19.78.1", "198.19.78.22"]);
     assert_eq!(leaks.map(|read| read()), ["packets 0"; 2]);
     assert!(!warnings(h1).contains("waits"));
-    drop(vpns);
     lab.assert_clean();
+    drop(vpns);
 }
 
 #[lab::test(full)]
@@ -148,8 +148,8 @@ fn hosts_of_a_store_wait_for_their_vpn_and_avoid_their_own_networks() {
     let vpn2 = start_vpn(h2, h1, 2);
     wait_for_pings(h1, h2);
     assert_eq!(leaks(), "packets 0");
-    drop((vpn1, vpn2, etcd));
     lab.assert_clean();
+    drop((vpn1, vpn2, etcd));
 }
 
 #[lab::test(full)]

@@ -227,5 +227,6 @@ fn transfers_and_rollbacks_outlast_the_manager_that_built_the_image() {
     });
     h2.ok("docker service rollback -d shop_web");
     wait_for_tasks(&h4, "shop_web", &[&first]);
+    h1.start_daemon().unwrap();
     lab.assert_clean();
 }

@@ -151,7 +151,7 @@ fn nodes_join_are_listed_are_updated_and_leave() {
     // The host can create a new swarm.
     swarm_init(&h1);
     assert_eq!(h1.ok("docker node ls -q | wc -l"), "1");
-    lab.assert_clean();
+    lab.without(&h3).assert_clean();
 }
 
 #[lab::test(full)]

@@ -140,9 +140,9 @@ fn consul_and_zookeeper() {
     if skip_on_docker("Docker's managers have no external store") {
         return;
     }
-    let lab = TestLab::without_daemons(&[3]);
-    let [h1, h2, h3] = lab.hosts();
     for kind in StoreServer::installed(&[StoreServer::Consul, StoreServer::ZooKeeper]) {
+        let lab = TestLab::without_daemons(&[3]);
+        let [h1, h2, h3] = lab.hosts();
         let store = Store::new(kind, &h3);
         let flag = format!("--swarm-store={}", store.location());
         for host in [&h1, &h2] {
@@ -162,10 +162,9 @@ fn consul_and_zookeeper() {
         h1.start_daemon().unwrap();
         for host in [&h1, &h2] {
             host.ok("docker swarm leave --force");
-            host.stop_daemon().unwrap();
         }
+        lab.assert_clean();
     }
-    lab.assert_clean();
 }
 
 #[lab::test(full)]

@@ -1,7 +1,7 @@
 //! The service, dockerd and the host stop and start.
 
 use super::{address, answer, assert_clean, lab, mesh, netns, pings, server};
-use crate::common::{Shell as _, connect, eventually_eq};
+use crate::common::{Shell as _, connect, eventually_eq, lasting_faults};
 
 #[lab::test(full, busy)]
 fn restarts_lose_no_packet_and_a_crash_leaves_dockers_names() {
@@ -141,4 +141,26 @@ fn a_host_boots_without_its_peers() {
     eventually_eq(90, "db".to_owned(), || answer(&h2, "app", "db 80"));
     assert_eq!(connect(&h2, &format!("{} 80", address(&h1, "db"))), "db");
     assert_clean(lab, &[&m1, &m2]);
+}
+
+#[lab::test(full, busy)]
+fn the_audit_excuses_only_the_failed_connect_that_the_test_names() {
+    let Some(mut lab) = lab(1) else { return };
+    let [h1] = lab.hosts();
+    let [m1] = mesh([&h1]);
+    h1.ok("docker network create local");
+    let id = h1.ok(&server("app", "--network local"));
+    let connect =
+        "docker network connect net app --driver-opt com.docker.network.endpoint.ifname=eth0";
+    assert_ne!(h1.sh(connect).status, 0);
+    let mut scope = audit::Scope::default();
+    scope.failed_connects.push((id.clone(), "local".into()));
+    let refusal = audit::Site::observe(lab.network(), &scope).err().unwrap();
+    let text = "h1/app: dockerd has lost its endpoint on network net";
+    assert!(refusal.to_string().contains(text), "{refusal}");
+    scope.failed_connects.push((id, "net".into()));
+    let faults = lasting_faults(|| audit::Site::observe(lab.network(), &scope)?.faults());
+    assert_eq!(faults, [""; 0]);
+    h1.ok("docker rm -f app");
+    assert_clean(lab, &[&m1]);
 }

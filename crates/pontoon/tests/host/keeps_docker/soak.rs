@@ -11,6 +11,8 @@ use crate::machine::soak_minutes;
 const NETWORKS: [&str; 4] = ["net", "small", "small", "local"];
 /// The number of usable addresses in a /28, without the gateway and two anchors.
 const SMALL: usize = 11;
+/// Begins the line with the container's id and the network of a connect that has left no endpoint.
+const FAILED_CONNECT: &str = "failed-connect:";
 /// Each fault has whether it may lose packets.
 const FAULTS: [(&str, bool); 6] = [
     ("true", false),
@@ -36,7 +38,11 @@ fn command(random: &mut Random, host: &str) -> String {
                 random.pick(&["no", "always"])
             ),
         ),
-        3 | 4 => format!("docker network connect --alias {alias} {network} {name}"),
+        3 | 4 => format!(
+            "docker network connect --alias {alias} {network} {name} || {{
+                 id=$(docker inspect -f {{{{.Id}}}} {name}) && ! docker network inspect {network} | grep -q $id &&
+                 echo {FAILED_CONNECT}$id {network}; }}"
+        ),
         5 => format!("docker network disconnect {network} {name}"),
         6 => format!("docker rename {name} {host}-{}", random.below(3)),
         7 => format!("pontoon network {} net", random.pick(&["expose", "hide"])),
@@ -93,9 +99,17 @@ fn play(duration: Duration) {
                 ),
             )
         });
-        on_all(scripts, |(machine, script)| {
-            println!("--- {}\n{}", machine.host.name, machine.sh(script).stderr)
-        });
+        let outputs = on_all(scripts, |(machine, script)| machine.sh(script));
+        for (machine, output) in machines.iter().zip(outputs) {
+            println!("--- {}\n{}", machine.host.name, output.stderr);
+            for line in output.stdout.lines() {
+                if let Some(connect) = line.strip_prefix(FAILED_CONNECT)
+                    && let Some((id, network)) = connect.split_once(' ')
+                {
+                    scope.failed_connects.push((id.into(), network.into()));
+                }
+            }
+        }
         lab.network().heal().unwrap();
         let faults = lasting_faults(|| audit::Site::observe(lab.network(), &scope)?.faults());
         assert!(faults.is_empty(), "{faults:#?}");

@@ -192,6 +192,8 @@ struct Reader {
     /// The lab's arguments, without `swarm`.
     hosts: String,
     background: Vec<Background>,
+    /// The hosts whose last `systemctl` on the page was `stop`.
+    stopped: Vec<Host>,
     /// Everything that commands have printed.
     printed: String,
 }
@@ -298,7 +300,10 @@ impl Reader {
 
     fn end_lab(&mut self) {
         // The audit needs a store that runs in the background.
-        if let Some(lab) = self.lab.take() {
+        if let Some(mut lab) = self.lab.take() {
+            for host in self.stopped.drain(..) {
+                lab = lab.without(&host);
+            }
             lab.assert_clean();
         }
         self.background.clear();
@@ -339,6 +344,10 @@ impl Reader {
         let host = self.host(&command.host);
         let text = with_own_paths(&host, &self.complete(&command.text));
         if let Some(arguments) = text.strip_prefix("systemctl ") {
+            self.stopped.retain(|other| other.name != host.name);
+            if arguments.starts_with("stop ") {
+                self.stopped.push(host.clone());
+            }
             return systemctl(&host, arguments);
         }
         let environment = format!("cd {0} && PATH={0}/bin:$PATH", host.dir().display());
