@@ -6,4 +6,4 @@ mod tasks;
 
 pub use self::managers::ManagerListener;
 pub use self::nodes::{Answers, LISTING_TIMEOUT, Nodes, read_json, silence};
-pub use self::tasks::reach_tasks;
+pub use self::tasks::{inspect_task, reach_tasks};

@@ -1,15 +1,22 @@
 //! On a manager, requests about a container that is not here go to the node of the task of that name.
 
+use std::time::Duration;
+
 use axum::extract::{Request, State};
+use axum::http::Method;
 use axum::middleware::Next;
 use engine_types::container::ExecCreateResponse;
-use engine_types::{Error, ErrorKind};
+use engine_types::swarm::Task;
+use engine_types::{Error, ErrorKind, Result};
+use serde_json::{Map, Value, json};
 use swarm_node::Asker;
 
 use super::nodes::{Nodes, read_json};
 use crate::backend::Api;
-use crate::reply::{Reply, created};
+use crate::reply::{Reply, created, ok};
 
+/// How long `docker inspect` waits for a task's node before it shows the task alone.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The requests that reach a task. Only the swarm starts, changes and removes its container.
 const ACTIONS: [&str; 13] = [
     "archive",
@@ -68,12 +75,35 @@ pub async fn reach_tasks(
         if action == "exec" {
             return nodes.create_exec(node_id, &target, request).await;
         }
-        if action == "json" {
-            container.check_inspect(reference)?;
+        if action == "json"
+            && let Some(task) = container.inspected_task(reference)?
+        {
+            return inspect_task(task, nodes.ask(node_id, Method::GET, &target)).await;
         }
         return Ok(nodes.forward(node_id, &target, request).await?);
     }
     Ok(next.run(request).await)
+}
+
+/// Answers with the fields of a task and of its container, whose full names are the same.
+/// `docker exec` needs the container's. `docker inspect` sends the same request, and scripts read either.
+pub async fn inspect_task(task: &Task, container: impl Future<Output = Result<Value>>) -> Reply {
+    let answer = tokio::time::timeout(INSPECT_TIMEOUT, container).await;
+    let answer = answer.unwrap_or_else(|_| Err(Error::unavailable("its node does not answer")));
+    // After this status, `docker inspect` goes on to the task.
+    let missing = |error| Error::not_found(format!("No such container: task {}: {error}", task.id));
+    let container = answer.map_err(missing)?;
+    let container: Map<String, Value> = serde_json::from_value(container).map_err(Error::system)?;
+    let mut both = json!(task);
+    // Templates fail on a key that is left out.
+    both["Slot"] = json!(task.slot);
+    both["Status"]["Err"] = json!(task.status.err);
+    both["NetworksAttachments"] = json!(task.networks_attachments.as_deref().unwrap_or_default());
+    // Go takes both `ID` and `Id` for the container's id, and keeps the later one.
+    for (key, value) in container {
+        both[key] = value;
+    }
+    ok(&both)
 }
 
 impl Nodes {

@@ -18,7 +18,7 @@ use super::names::Naming;
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
-use crate::remote::Nodes;
+use crate::remote::{Nodes, inspect_task};
 use crate::reply::{Reply, ok};
 use crate::routing::{any, delete, get, post};
 
@@ -89,14 +89,21 @@ async fn inspect(
     Path(reference): Path<String>,
     uri: Uri,
 ) -> Reply {
-    if let Some(container) = api.backend.cluster.task_container(&reference)? {
-        container.check_inspect(&reference)?;
+    let details = details(&api, &nodes, &reference, &uri);
+    if let Some(container) = api.backend.cluster.task_container(&reference)?
+        && let Some(task) = container.inspected_task(&reference)?
+    {
+        return inspect_task(task, details).await;
     }
-    let (found, path) = locate(&api, &nodes, &reference, Need::KnownHolders).await?;
+    ok(&details.await?)
+}
+
+async fn details(api: &Api, nodes: &Nodes, reference: &str, uri: &Uri) -> Result<Value> {
+    let (found, path) = locate(api, nodes, reference, Need::KnownHolders).await?;
     let NodeEngine {
         id, name, address, ..
     } = &found.node;
-    let target = with_query(&format!("{path}/json"), &uri);
+    let target = with_query(&format!("{path}/json"), uri);
     let mut container: Value = nodes.ask(id, Method::GET, &target).await?;
     placement::read_back::container(&mut container);
     let ports = container
@@ -121,7 +128,7 @@ async fn inspect(
         "Node",
         json!({"ID": id, "Name": name, "IP": address}),
     );
-    ok(&container)
+    Ok(container)
 }
 
 async fn stats(

@@ -67,7 +67,8 @@ async fn work(node: &Node, asker: HostId, question: Value) -> Result<Value> {
             Question::Leave => node.change(|own| own.remove_host(asker)).await?.into(),
             _ if asker != node.id && !local.is_open => {
                 bail!(
-                    "its daemon runs with --manager-access=false, or with an authorization plugin"
+                    "its daemon runs with --manager-access=false, or with an authorization plugin; \
+                     a host that was upgraded from 0.4.0 or earlier needs --manager-access=true"
                 )
             }
             Question::Traffic { seconds } => json!(local.networks.traffic(seconds).await?),

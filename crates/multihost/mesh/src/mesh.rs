@@ -41,8 +41,8 @@ pub struct Config {
     pub excluded_interfaces: Vec<String>,
     pub tunnel: tunnel::Supervisor,
     pub stand_in: stand_in::StandIn,
-    /// Other hosts may ask for flows, policies and diagnoses.
-    pub is_open: bool,
+    /// Other hosts may ask for flows, policies and diagnoses. `None` if the user has not said.
+    pub is_open: Option<bool>,
 }
 
 /// This host's part in a mesh.
@@ -69,10 +69,11 @@ impl Mesh {
         let secret = password::read(path, known.is_some(), &config.hosts).await;
         let secret = secret
             .with_context(|| format!("cannot use --mesh-password-file {}", path.display()))?;
+        let is_open_by_default = state_file::is_open_by_default(&config.dir, known.as_ref())?;
         let local = Arc::new(Local {
             networks,
             containers: OnceLock::new(),
-            is_open: config.is_open,
+            is_open: config.is_open.unwrap_or(is_open_by_default),
         });
         let around = Surroundings {
             dir: config.dir,

@@ -49,3 +49,35 @@ pub fn save(dir: &Path, identity: &Identity) -> Result<()> {
     let saved = json::save(&path, identity, Survives::PowerCut);
     saved.with_context(|| format!("cannot write {}", path.display()))
 }
+
+/// `access.json`: whether other hosts may read this one's flows and policies, unless the user says.
+#[derive(Serialize, Deserialize)]
+struct Access {
+    is_open: bool,
+}
+
+impl json::Record for Access {
+    const FORMAT: u32 = 1;
+}
+
+/// Hosts showed nothing to each other before protocol 3, and an upgrade from there does not change that.
+pub fn is_open_by_default(dir: &Path, known: Option<&Identity>) -> Result<bool> {
+    let path = dir.join("access.json");
+    let stored: Option<Access> =
+        json::load(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    if let Some(access) = stored {
+        return Ok(access.is_open);
+    }
+    let own = known.and_then(|identity| identity.records.hosts.get(&identity.id));
+    if own.is_none_or(|host| host.tunnel.is_some()) {
+        return Ok(true);
+    }
+    if let Err(error) = json::save(&path, &Access { is_open: false }, Survives::PowerCut) {
+        // The daemon has to start on a full disk, so that users can make room.
+        tracing::warn!(
+            "cannot write {}: {error}: set manager-access to false, or a later start shows this host's flows to the mesh",
+            path.display()
+        );
+    }
+    Ok(false)
+}

@@ -16,7 +16,8 @@ pub fn command() -> Command {
         .long_about(
             "Install this program as a systemd service, or upgrade to it.\n\n\
              Puts the program, its units and its manual into /usr/local, gets runc, conmon and an init program from apt or dnf, and starts \
-             the daemon, also on Docker's socket and as docker.service. Under sudo, the user joins the group docker, which gives root's rights. \
+             the daemon, also on Docker's socket and as docker.service. A host without a docker command gets its distribution's. \
+             Under sudo, the user joins the group docker, which gives root's rights. \
              On a host with Docker, it starts nothing: pontoon migrate does. \
              An upgrade restarts the daemon, and containers keep running.",
         )

@@ -31,6 +31,10 @@ pub async fn start(
         }
         return Ok(None);
     };
+    let mut is_open = settings.manager_access;
+    if !settings.authorization_plugins.is_empty() {
+        is_open = Some(false);
+    }
     let config = mesh::Config {
         dir: settings.data_root.join("mesh"),
         hosts: wanted.hosts.clone(),
@@ -39,7 +43,7 @@ pub async fn start(
         excluded_interfaces: settings.tunnel_excluded_interfaces.clone(),
         tunnel: tunnel::supervise(socket, arguments),
         stand_in: stand_in.clone(),
-        is_open: settings.manager_access && settings.authorization_plugins.is_empty(),
+        is_open,
     };
     let mesh = Mesh::start(config, networks.clone(), kernel).await;
     mesh.context("cannot start the mesh").map(Some)

@@ -323,7 +323,8 @@ fn cluster_config(
         engine_version: ENGINE_VERSION.into(),
         stand_in: stand_in.clone(),
         engine_api: manager_connections,
-        manager_access: settings.manager_access,
+        manager_access: settings.manager_access.unwrap_or(true),
+        reserves_limits: settings.swarm_endpoint_reserves_limits,
         tunnels,
     })
 }

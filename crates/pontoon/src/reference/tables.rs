@@ -38,7 +38,7 @@ pub const OPTIONS: &[[&str; 4]] = &[
     ["pontoon.moved-from", "label of a task, set by Pontoon", "none; a node's name",
      "The node on which the task's slot has left its volumes."],
     ["pontoon.movable", "label of a volume, set by Pontoon", "none; `true`",
-     "The volume [follows its first container](one-engine.md#data). The swarm's endpoint hides it."],
+     "The volume [may follow its first container](one-engine.md#data). The swarm's endpoint hides it."],
     ["pontoon.requested", "label of a container, set by Pontoon", "none; a JSON list",
      "The rules and `NODE/VOLUME` names of its request, which the swarm's endpoint shows in their place."],
     ["pontoon.requested-driver", "label of a network, set by Pontoon", "none; `bridge` or empty",

@@ -56,8 +56,9 @@ pub struct Settings {
     pub hosts: Vec<String>,
     /// Where the whole swarm is served as one engine.
     pub swarm_endpoints: Vec<String>,
-    /// Managers may use this node's API.
-    pub manager_access: bool,
+    pub swarm_endpoint_reserves_limits: bool,
+    /// Managers may use this node's API. `None` if the user has not said.
+    pub manager_access: Option<bool>,
     pub tunnel_excluded_interfaces: Vec<String>,
     /// For all TCP sockets of the API.
     pub tls: Option<Tls>,
@@ -195,8 +196,11 @@ impl Settings {
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
             swarm_endpoints: swarm_endpoints(options)?,
+            swarm_endpoint_reserves_limits: options.bool("swarm-endpoint-reserves-limits", false),
             tunnel_excluded_interfaces: excluded_interfaces(options)?,
-            manager_access: options.bool("manager-access", true),
+            manager_access: options
+                .is_set("manager-access")
+                .then(|| options.bool("manager-access", true)),
             tls: tls::read(options).context("invalid TLS configuration")?,
             metrics_address: options
                 .non_empty("metrics-addr")

@@ -467,13 +467,14 @@ impl<'a> Search<'a> {
         }
         // Clients keep finding its published ports at the same address.
         left.prefer("its home", |(node, _)| self.is_home(node));
-        // A file server may admit only the node on which its volume was created.
         let should_stay = |volume: &volume::CreateRequest| {
-            self.needs.company != Company::Alone
-                || volume
-                    .driver_opts
-                    .as_ref()
-                    .is_some_and(|options| !options.is_empty())
+            // Scripts expect their volumes on the manager, and back them up into its folders.
+            let labels = volume.labels.as_ref();
+            let is_of_project = labels.is_some_and(|labels| labels.contains_key(compose::PROJECT));
+            // A file server may admit only the node on which its volume was created.
+            let options = volume.driver_opts.as_ref();
+            let has_options = options.is_some_and(|options| !options.is_empty());
+            !is_of_project || has_options || self.needs.company != Company::Alone
         };
         left.prefer("its new volumes", |(_, has)| {
             has.movable_volumes.values().any(should_stay)

@@ -27,6 +27,8 @@ pub struct Config {
     pub engine_api: swarm::engine_stream::Connections,
     /// Whether the managers of other nodes may use it.
     pub manager_access: bool,
+    /// On the swarm's endpoint, `--cpus` and `--memory` count as reservations.
+    pub reserves_limits: bool,
     pub tunnels: Tunnels,
     pub stand_in: stand_in::StandIn,
 }

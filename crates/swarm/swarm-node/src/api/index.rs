@@ -13,7 +13,8 @@ use crate::node::Cluster;
 impl Cluster {
     /// Needs no quorum.
     pub fn planner(&self, wanted: Usage) -> Result<Planner> {
-        Planner::new(self.manager()?.view(), wanted)
+        let reserves_limits = self.node.config.reserves_limits;
+        Planner::new(self.manager()?.view(), wanted, reserves_limits)
     }
 
     /// Needs no quorum.

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use engine_types::{Error, Result};
+use engine_types::{Error, Result, swarm as api};
 use raft_store::State;
 use swarm_wire::pb;
 
 use super::lookup::{Named as _, find};
+use crate::convert;
 use crate::node::Cluster;
 
 /// The length of ids in listings. A shorter prefix of a task's id could be an ordinary word.
@@ -17,27 +18,29 @@ pub struct TaskContainer {
     pub node_id: String,
     /// The container's name on its node.
     pub name: String,
-    /// The reference is the id of the task.
-    is_task_id: bool,
+    /// The task, if the reference also names it as an object: by its id or its full name.
+    task: Option<api::Task>,
 }
 
 impl TaskContainer {
-    /// Fails for a task's id. `docker inspect` asks for a container first, and has to go on to the task.
-    pub fn check_inspect(&self, reference: &str) -> Result<()> {
-        if self.is_task_id {
+    /// Returns the task that `docker inspect` shows together with its container. Fails for a task's
+    /// id, because the command asks for a container first, and has to go on to the task alone.
+    pub fn inspected_task(&self, reference: &str) -> Result<Option<&api::Task>> {
+        let task = self.task.as_ref();
+        if task.is_some_and(|task| task.id.starts_with(reference)) {
             return Err(Error::not_found(format!(
                 "No such container: {reference}: that is a task, whose container is {}",
                 self.name
             )));
         }
-        Ok(())
+        Ok(task)
     }
 
     fn of(task: &pb::Task) -> Self {
         Self {
             node_id: task.node_id.clone(),
             name: swarm::task_name(task),
-            is_task_id: false,
+            task: None,
         }
     }
 }
@@ -75,7 +78,7 @@ impl Cluster {
             )));
         }
         Ok(Some(TaskContainer {
-            is_task_id: task.id.starts_with(reference),
+            task: names_task(task).then(|| convert::task_json(task)),
             ..TaskContainer::of(task)
         }))
     }
