@@ -91,8 +91,14 @@ obstacle() {
 	fi
 }
 
+# is_switched_off UNIT: whether the administrator has disabled or masked a name that Pontoon had. Packages note their own masks.
+is_switched_off() {
+	is_alias "$lasting/$1" && ! is_alias "$units/$1" && [ ! -e "/var/lib/systemd/deb-systemd-helper-masked/$1" ]
+}
+
 take_dockers_names() {
 	for kind in socket service; do
+		! is_switched_off docker.$kind || continue
 		fragment=$(property pontoon.$kind FragmentPath)
 		for dir in $units $lasting; do
 			(umask 022 && mkdir -p "$dir")
@@ -129,9 +135,17 @@ tell_apt() {
 	[ -e /usr/bin/pontoon ] || apt-mark showauto runc crun containerd.io conmon tini | xargs -r apt-mark -qq manual
 }
 
+# with_deadline COMMAND...: once a package source has not answered in time, none is asked again.
+with_deadline() {
+	[ ! -e timed-out ] || return 1
+	timeout 120 "$@" || { [ $? != 124 ] || : >timed-out; false; }
+}
+
 # apt with lists of its own in the current folder, so that it can run while another apt installs Pontoon.
 private_apt() {
-	timeout 120 apt-get -qq -oDir::State::Lists="$PWD/lists" -oDir::Cache="$PWD" -oAcquire::Languages=none \
+	# The host's hooks would take these lists for the real ones.
+	printf '#clear APT::Update::%s;\n' Pre-Invoke Post-Invoke Post-Invoke-Success >apt.conf
+	with_deadline apt-get -qq -c apt.conf -oDir::State::Lists="$PWD/lists" -oDir::Cache="$PWD" -oAcquire::Languages=none \
 		-oAcquire::Retries=1 -oAcquire::http::Timeout=10 "$@"
 }
 
@@ -142,7 +156,7 @@ files_of() {
 		private_apt download "$1" >&2 && dpkg-deb --fsys-tarfile "$1"_*.deb
 	else
 		# Unlike apt, dnf does not check what it only downloads.
-		timeout 120 dnf -qy download "$1" >&2 &&
+		with_deadline dnf -qy download "$1" >&2 &&
 			LC_ALL=C rpmkeys --checksig "$1"-[0-9]*.rpm | grep -q 'signatures OK$' && cat "$1"-[0-9]*.rpm | rpm2archive - | gunzip
 	fi
 }
@@ -162,13 +176,14 @@ unpack() {
 } </dev/null >/dev/null 2>&1
 
 # wrapper NAME FOLDERS: prints a script that runs the first program of this name in the folders, or else the unpacked one.
+# It does not search the PATH, where another wrapper may call this one.
 wrapper() {
 	cat <<-END
 		#!/bin/sh
 		$mark
 		folders=$2:$unpacked IFS=:
 		for folder in \$folders; do
-		  [ ! -x "\$folder/$1" ] || [ "\$folder/$1" -ef "\$0" ] || exec "\$folder/$1" "\$@"
+		  [ ! -f "\$folder/$1" ] || [ ! -x "\$folder/$1" ] || [ "\$folder/$1" -ef "\$0" ] || exec "\$folder/$1" "\$@"
 		done
 		unset IFS
 	END
@@ -176,11 +191,10 @@ wrapper() {
 
 add_cli() {
 	is_ours $cli || { is_free $cli && ! command -v docker >/dev/null; } || return 0
-	unpack /usr/bin/docker docker-ce-cli docker-cli docker.io || [ -x /usr/bin/docker ] ||
+	[ -x /usr/bin/docker ] || unpack /usr/bin/docker docker-ce-cli docker-cli docker.io ||
 		echo "Cannot download a docker command from this host's package sources. Until you install one, $cli is a script that serves only docker -H ssh://, although command -v docker finds it." >&2
-	# shellcheck disable=SC2016 # The wrapper expands it.
 	put 755 $cli <<-END
-		$(wrapper docker '${PATH#*/usr/local/bin:}:/usr/bin')
+		$(wrapper docker /usr/bin:/usr/sbin:/snap/bin)
 		line="\$*"
 		case \$line in *"system dial-stdio") exec pontoon dial-stdio \${line%system dial-stdio} ;; esac
 		echo "This host has no docker command. Use docker -H ssh:// from another one, or install docker-cli or docker.io." >&2
@@ -192,6 +206,7 @@ add_compose() {
 	for file in /usr/local/lib*/docker/cli-plugins/docker-compose /usr/lib*/docker/cli-plugins/docker-compose; do
 		[ ! -e "$file" ] || return 0
 	done
+	is_free $compose || return 0
 	unpack /usr/libexec/docker/cli-plugins/docker-compose docker-compose-plugin docker-compose-v2 docker-compose || return 0
 	put 755 $compose <<-END
 		$(wrapper docker-compose /usr/local/libexec/docker/cli-plugins:/usr/lib/docker/cli-plugins:/usr/libexec/docker/cli-plugins)

@@ -122,7 +122,10 @@ fn systemctl_docker_means_docker_until_a_migration_and_pontoon_afterwards() {
     machine.ok("systemctl enable --now docker && pontoon migrate --apply");
     machine.assert_is_in_dockers_place();
     machine.ok("systemctl disable --now docker.socket docker && ! systemctl is-enabled pontoon && ! systemctl is-active pontoon");
-    machine.ok("systemctl mask docker && ! systemctl start docker && systemctl unmask docker");
+    machine.ok("systemctl mask docker && ! systemctl start docker");
+    machine
+        .ok("echo >>/pontoon && /pontoon install && systemctl is-enabled docker | grep -x masked");
+    machine.ok("systemctl unmask docker");
     machine.assert_is_in_dockers_place();
 
     // The scripts of older packages mask their unit when they are removed.
@@ -160,10 +163,12 @@ fn a_host_gets_docker_and_compose_from_its_sources_and_its_own_ones_win() {
         dpkg-deb -b compose && dpkg-scanpackages . >Packages"#,
         machine.root().display()
     ));
+    machine.ok(r#"echo 'APT::Update::Post-Invoke-Success {"touch /updated";};' >/etc/apt/apt.conf.d/stamp"#);
     let said = machine.ok("mv /sources.list /etc/apt && echo >>/pontoon && /pontoon install 2>&1");
     assert!(!said.contains("serves only"), "{said}");
     machine.assert_is_in_dockers_place();
-    machine.ok("! command -v dockerd");
+    machine.ok("! command -v dockerd && test ! -e /updated");
+    machine.ok("mkdir /tmp/docker && cd /tmp && PATH=$PATH:. docker ps");
     assert_eq!(
         machine.ok("docker compose"),
         "/usr/local/lib/pontoon/docker-compose"

@@ -89,6 +89,11 @@ fn apt_brings_a_docker_command_unless_the_host_has_one() {
     let install = "apt-get install -qy --no-install-recommends /*.deb";
     machine.ok(&format!("apt-get update -q && {install}"));
     machine.assert_is_in_dockers_place();
+    // An alias alone would make the units look enabled.
+    machine.ok(&format!(
+        "systemctl disable docker docker.socket && {install} --reinstall"
+    ));
+    machine.ok("! systemctl is-enabled pontoon && systemctl enable docker docker.socket");
     machine.ok("apt-get remove -qy pontoon-docker && ! command -v docker");
 
     machine.ok(&format!("cp /bin/echo /usr/local/bin/docker && {install}"));
