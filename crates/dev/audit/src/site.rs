@@ -135,7 +135,8 @@ impl<'a> Site<'a> {
     /// Says why a host cannot be audited together with the others.
     fn absence(&self, lab: &Lab, host: &Host, listed: &[SwarmNode]) -> Option<&'static str> {
         let Some(node) = self.nodes.iter().find(|node| node.host.name == host.name) else {
-            return host.log().exists().then_some("has lost its daemon");
+            let had_daemon = host.log().exists() || has_enabled_unit(host);
+            return had_daemon.then_some("has lost its daemon");
         };
         if lab.is_cut_off(&host.name) {
             return Some("is cut off");
@@ -331,6 +332,16 @@ impl std::fmt::Display for Sandbox<'_> {
 fn root_of(host: &Host) -> PathBuf {
     let systemd = host.system_pid();
     systemd.map_or("/".into(), |pid| format!("/proc/{pid}/root").into())
+}
+
+/// Whether the host has a systemd that is to run Pontoon's engine.
+fn has_enabled_unit(host: &Host) -> bool {
+    let root = host.system_root();
+    let link = root.join("etc/systemd/system/multi-user.target.wants/pontoon.service");
+    // The removal of a package leaves the link, but not the unit.
+    let unit = std::fs::read_link(link).unwrap_or_default();
+    unit.strip_prefix("/")
+        .is_ok_and(|unit| root.join(unit).exists())
 }
 
 /// Describes a host that keeps Docker as if it had Pontoon's engine: each network of the driver stands for the mesh's overlay.
