@@ -1,13 +1,11 @@
 //! On a manager, requests about a container that is not here go to the node of the task of that name.
 
-use std::time::Duration;
-
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::middleware::Next;
 use engine_types::container::ExecCreateResponse;
 use engine_types::swarm::Task;
-use engine_types::{Error, ErrorKind, Result};
+use engine_types::{Error, ErrorKind};
 use serde_json::{Map, Value, json};
 use swarm_node::Asker;
 
@@ -15,8 +13,6 @@ use super::nodes::{Nodes, read_json};
 use crate::backend::Api;
 use crate::reply::{Reply, created, ok};
 
-/// How long `docker inspect` waits for a task's node before it shows the task alone.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The requests that reach a task. Only the swarm starts, changes and removes its container.
 const ACTIONS: [&str; 13] = [
     "archive",
@@ -78,7 +74,7 @@ pub async fn reach_tasks(
         if action == "json"
             && let Some(task) = container.inspected_task(reference)?
         {
-            return inspect_task(task, nodes.ask(node_id, Method::GET, &target)).await;
+            return inspect_task(task, nodes.ask(node_id, Method::GET, &target).await?);
         }
         return Ok(nodes.forward(node_id, &target, request).await?);
     }
@@ -87,12 +83,7 @@ pub async fn reach_tasks(
 
 /// Answers with the fields of a task and of its container, whose full names are the same.
 /// `docker exec` needs the container's. `docker inspect` sends the same request, and scripts read either.
-pub async fn inspect_task(task: &Task, container: impl Future<Output = Result<Value>>) -> Reply {
-    let answer = tokio::time::timeout(INSPECT_TIMEOUT, container).await;
-    let answer = answer.unwrap_or_else(|_| Err(Error::unavailable("its node does not answer")));
-    // After this status, `docker inspect` goes on to the task.
-    let missing = |error| Error::not_found(format!("No such container: task {}: {error}", task.id));
-    let container = answer.map_err(missing)?;
+pub fn inspect_task(task: &Task, container: Value) -> Reply {
     let container: Map<String, Value> = serde_json::from_value(container).map_err(Error::system)?;
     let mut both = json!(task);
     // Templates fail on a key that is left out.

@@ -93,7 +93,7 @@ async fn inspect(
     if let Some(container) = api.backend.cluster.task_container(&reference)?
         && let Some(task) = container.inspected_task(&reference)?
     {
-        return inspect_task(task, details).await;
+        return inspect_task(task, details.await?);
     }
     ok(&details.await?)
 }

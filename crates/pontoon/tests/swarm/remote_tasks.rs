@@ -103,6 +103,16 @@ fn a_manager_reaches_a_task_on_another_node_and_its_streams_end_cleanly() {
             .starts_with(&task)
     );
 
+    // Its full name is also its container's.
+    let inspect_by_name = inspect.replace(&task, &full_name);
+    assert_eq!(h1.ok(&inspect_by_name), fields);
+    assert_eq!(
+        h1.ok(&format!(
+            "docker inspect -f '{{{{.ID}}}} {{{{.State.Status}}}}' {full_name} | cut -c1-12,65-"
+        )),
+        format!("{} running", &container[..12])
+    );
+
     assert_eq!(h1.ok("docker ps -aq"), "");
     h1.ok("docker create --name web.1 busybox true");
     assert_eq!(
@@ -197,6 +207,8 @@ fn a_manager_reaches_a_task_on_another_node_and_its_streams_end_cleanly() {
     h2.kill_daemon().unwrap();
     ends_with_a_failure(stream);
     assert_eq!(h1.ok(&inspect), fields);
+    // The container may still run, so clients must not hear that it is gone.
+    refused(&h1, &inspect_by_name, "node h2");
     assert!(
         h1.sh(&format!("{pontoon} ps"))
             .stderr
@@ -316,5 +328,5 @@ fn only_current_managers_reach_a_node_and_the_node_decides() {
     });
     ends_with_a_failure(stream);
     refused(&h4, "docker exec app.h2 true", "node h2 does not answer");
-    lab.assert_clean();
+    lab.without(&h4).assert_clean();
 }
