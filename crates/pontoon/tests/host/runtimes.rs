@@ -14,6 +14,26 @@ for device in "c 1 3" "c 5 1" "c 240 1" "c 240 2" "b 240 1" "c 241 7"; do
   (: >/dev/probe) 2>&1 | grep -q "not permitted" || echo $device w
 done"#;
 
+/// Stands in for NVIDIA's runtime, which opens crun's filter for its devices without a rule in the
+/// configuration. Its hook mounts one of them.
+const VENDORS_RUNTIME: &str = r#"
+mknod /dev/gpu c 240 2
+ln -s ../gpu /dev/char/240:2
+mkdir -p /etc/cdi
+cat >/etc/cdi/gpu.json <<END
+{"cdiVersion": "0.5.0", "kind": "example.com/gpu", "devices": [{"name": "0", "containerEdits":
+  {"hooks": [{"hookName": "createRuntime", "path": "/vendor-hook"}]}}]}
+END
+cat >/vendor-hook <<'END'
+#!/bin/sh -ex
+exec 2>/vendor-hook.log
+state=$(tr -d ' \n\\')
+field() { echo "$state" | sed -E "s/.*\"$1\":\"?([^\",}]*).*/\1/"; }
+nsenter -t $(field pid) -m sh -c 'touch $0 && mount --bind /dev/gpu $0' $(field root)/dev/gpu
+sed -i -E 's/("major": *)240/\1239/' $(field bundle)/config.json
+END
+chmod +x /vendor-hook"#;
+
 #[lab::test(full, busy)]
 fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
     if skip_on_docker("the choice of a runtime is Pontoon's") {
@@ -77,6 +97,13 @@ fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
     eventually_eq(20, "2".to_owned(), scopes);
     h1.ok("docker rm -f runc crun third");
     eventually_eq(20, "0".to_owned(), scopes);
+    machine.ok(VENDORS_RUNTIME);
+    let with_hook = h1.ok(&format!(
+        "docker run --rm --device example.com/gpu=0 --device-cgroup-rule 'c 240:1 rw' --device-cgroup-rule 'c 240:2 rw' \
+         --mount type=bind,src=/dev/char/240:1,dst=/dev/bound busybox sh -c '{OPEN_DEVICES}' || cat {}/vendor-hook.log",
+        machine.root().display()
+    ));
+    assert_eq!(with_hook, "c 1 3 r\nc 1 3 w\nc 240 2 r\nc 240 2 w");
     let all = h1.ok(&format!(
         "docker run --rm --privileged busybox sh -c '{OPEN_DEVICES}' | wc -l"
     ));

@@ -208,7 +208,7 @@ impl Engine {
         if inner.runtimes.was_created_by_crun(&container.id) {
             let group = cgroup::new_path(parent, &container.id);
             blocking(move || {
-                device_filter::attach(&group, &bundle).doing("limit the container's devices")
+                device_filter::attach(&group, &bundle, pid).doing("limit the container's devices")
             })
             .await?;
         }

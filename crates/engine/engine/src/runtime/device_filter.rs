@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
 use serde::Deserialize;
@@ -59,6 +60,16 @@ struct Rule {
 }
 
 impl Rule {
+    fn for_characters(major: i32, minor: Option<i32>) -> Self {
+        Self {
+            allow: true,
+            r#type: "c".into(),
+            major: Some(major),
+            minor,
+            access: "rwm".into(),
+        }
+    }
+
     /// Lists what a request must have: the offset of a word in `bpf_cgroup_dev_ctx`, a mask, and the value.
     fn conditions(&self) -> Vec<(i16, i32, i32)> {
         let rights = [('m', 1 << 16), ('r', 2 << 16), ('w', 4 << 16)];
@@ -95,7 +106,7 @@ impl Rule {
 struct Instruction(u8, u8, i16, i32);
 
 /// Applies the rules of a container's configuration to its cgroup, before its process starts.
-pub(crate) fn attach(group: &str, bundle: &Path) -> io::Result<()> {
+pub(crate) fn attach(group: &str, bundle: &Path, pid: i32) -> io::Result<()> {
     // In a user namespace, containers cannot create device files, and the daemon cannot load a filter.
     if in_user_namespace() {
         return Ok(());
@@ -114,13 +125,8 @@ pub(crate) fn attach(group: &str, bundle: &Path) -> io::Result<()> {
             "c 5:1 rw",
         );
     }
-    rules.extend(STANDARD.map(|(major, minor)| Rule {
-        allow: true,
-        r#type: "c".into(),
-        major: Some(major),
-        minor,
-        access: "rwm".into(),
-    }));
+    rules.extend(STANDARD.map(|(major, minor)| Rule::for_characters(major, minor)));
+    rules.extend(mounted_by_hooks(&spec, &format!("/proc/{pid}"))?);
     let program = load(&compile(&rules))?;
     let group = File::open(format!("/sys/fs/cgroup{group}"))?;
     let request = [
@@ -131,6 +137,47 @@ pub(crate) fn attach(group: &str, bundle: &Path) -> io::Result<()> {
     ];
     // SAFETY: the request has no pointers.
     unsafe { bpf(PROG_ATTACH, &request) }.map(drop)
+}
+
+/// Allows the character devices that a hook has mounted. NVIDIA's hook adds them to the filters
+/// that exist while it runs, which is before this one is attached.
+fn mounted_by_hooks(spec: &Value, process: &str) -> io::Result<Vec<Rule>> {
+    let has_hook = |stage| spec["hooks"][stage].get(0).is_some();
+    if !has_hook("prestart") && !has_hook("createRuntime") {
+        return Ok(Vec::new());
+    }
+    let number_of = |path: &str| {
+        let file = std::fs::metadata(path).ok()?;
+        file.file_type().is_char_device().then(|| file.rdev())
+    };
+    // A user's bind mount of a device or of its folder gives no right to open it.
+    let mut bound_devices = Vec::new();
+    let mut bound_folders = Vec::new();
+    for mount in spec["mounts"].as_array().into_iter().flatten() {
+        if let Some(source) = mount["source"].as_str()
+            && source.starts_with('/')
+        {
+            bound_devices.extend(number_of(source));
+            bound_folders.extend(mount["destination"].as_str());
+        }
+    }
+    let table = std::fs::read(format!("{process}/mountinfo"))?;
+    let mut rules = Vec::new();
+    for line in String::from_utf8_lossy(&table).lines() {
+        if let Some(path) = line.split(' ').nth(4)
+            && path.starts_with("/dev/")
+            && !bound_folders
+                .iter()
+                .any(|folder| Path::new(path).starts_with(folder))
+            && let Some(number) = number_of(&format!("{process}/root{path}"))
+            && !bound_devices.contains(&number)
+        {
+            let (major, minor) = (libc::major(number), libc::minor(number));
+            rules.push(Rule::for_characters(major as i32, Some(minor as i32)));
+        }
+    }
+    rules.retain(|rule| !rule.opens_console());
+    Ok(rules)
 }
 
 fn compile(rules: &[Rule]) -> Vec<Instruction> {
