@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need Debian 12, and root for network namespaces. Without root, `make test` skips what needs it.
 
-.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories twin soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories twin soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -16,7 +16,7 @@ endif
 
 ARCHITECTURE = $(shell dpkg --print-architecture)
 STATIC = target/static/$(ARCHITECTURE)/pontoon
-LAST_RELEASE := e4f13a2
+LAST_RELEASE := be25e5f
 AREAS := $(patsubst crates/pontoon/tests/%/main.rs,%,$(wildcard crates/pontoon/tests/*/main.rs))
 
 help:
@@ -25,6 +25,8 @@ help:
 	@echo "make test      the lints and the quick tests; writes nothing to the tree"
 	@echo "make test-full also the other end-to-end tests; FAILED=1 repeats what failed, and AREA=… runs some of:"
 	@echo "               lints crates vm $(AREAS)"
+	@echo "make promise-test  the last release's own tests and pages against this program, and a comparison of their flags, routes,"
+	@echo "               metrics and files. ALL=1 also runs tests that have not been edited since; AREA=…, FROM=<commit>, FAILED=1"
 	@echo "make test-all  the long tests that make test-full leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
 	@echo
 	@echo "make build     the optimised program, as target/release/pontoon"
@@ -106,6 +108,10 @@ slow-links-test:
 	@scripts/setup full
 	PONTOON_E2E_LINKS=slow cargo nextest run --locked --workspace --no-fail-fast --profile slow-links
 	@scripts/test-report target/nextest/slow-links/junit.xml
+
+promise-test:
+	@scripts/setup full
+	@scripts/promise-test $(if $(ALL),--all) $(if $(FAILED),--failed) '$(or $(FROM),$(LAST_RELEASE))' $(AREA)
 
 upgrade-test:
 	@scripts/setup full

@@ -14,10 +14,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Each push runs the areas of `make test-full`, and `make test` as a newcomer does.
+        # Each push runs the areas of `make test-full`, `make promise-test`, and `make test` as a newcomer does.
         area: >-
           ${{ fromJSON(github.event_name == 'schedule' && '["all"]' ||
-          '["quick", "lints", "crates", "vm", "clients", "engine", "failures", "histories", "host", "ingress",
+          '["quick", "promise", "lints", "crates", "vm", "clients", "engine", "failures", "histories", "host", "ingress",
           "mixed_swarm", "networks", "security", "stored_data", "swarm"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
@@ -59,6 +59,7 @@ jobs:
         run: |
           case $PART in
           quick) make test ;;
+          promise) make promise-test ;;
           all) make test-all ;;
           *) make test-full "AREA=$PART" ;;
           esac
@@ -69,6 +70,7 @@ jobs:
           path: |
             target/test-logs
             target/test-all
+            target/releases/*/target/test-logs
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')

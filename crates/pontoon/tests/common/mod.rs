@@ -24,6 +24,7 @@ pub mod markdown;
 pub mod mesh;
 pub mod mixed_swarm;
 pub mod plugin;
+pub mod promise;
 pub mod proxy_header;
 pub mod random;
 pub mod registry;

@@ -8,6 +8,7 @@ mod beside_docker;
 mod doctor;
 mod firewall;
 mod install;
+mod installed_files;
 mod keeps_docker;
 mod machine;
 mod migrate;

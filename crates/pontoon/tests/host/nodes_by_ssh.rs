@@ -6,6 +6,7 @@ use lab::{Host, Router};
 
 use crate::common::anywhere::switch_on;
 use crate::common::background::{Background, PingMonitor};
+use crate::common::promise::earlier_release;
 use crate::common::swarm::{create_overlay, run_overlay_pair, swarm_init, swarm_join};
 use crate::common::{
     Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
@@ -435,8 +436,11 @@ fn a_swarm_of_an_earlier_release_with_its_own_units_is_upgraded() {
     let machines = [&h1, &h2].map(|host| admin.boot(host));
     let unit = "[Service]\nType=notify\nExecStart=/usr/local/bin/pontoon daemon --data-root /srv/data\nDelegate=yes\nKillMode=process\n";
     for machine in &machines {
-        let earlier = std::env::var("PONTOON_RELEASE_BINARY").unwrap();
-        std::fs::copy(earlier, machine.root().join("usr/local/bin/pontoon")).unwrap();
+        std::fs::copy(
+            earlier_release(),
+            machine.root().join("usr/local/bin/pontoon"),
+        )
+        .unwrap();
         std::fs::write(
             machine.root().join("etc/systemd/system/pontoon.service"),
             unit,

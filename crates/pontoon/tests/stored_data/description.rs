@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use lab::Host;
 use serde_json::Value;
 
+use crate::common::promise::Promise;
 use crate::common::{Shell as _, eventually_eq};
 
 /// Values that change by themselves, or with the program.
@@ -100,32 +101,27 @@ pub fn flatten(path: &str, value: &Value, line: &mut impl FnMut(String)) {
     }
 }
 
-/// Release 0.4.0 showed a pinned image as a label in the service's spec.
-fn as_shown_today(line: &str) -> String {
-    let label = line.split_once(".Spec.TaskTemplate.ContainerSpec.Labels.pontoon.image = ");
-    match label.and_then(|(service, pin)| Some((service, pin.split(' ').nth(1)?))) {
-        Some((service, id)) => format!("{service}.PinnedImage = {id:?}"),
-        None => line.to_owned(),
-    }
-}
-
-/// Waits until the hosts show every value of `before` again. New values do not count.
-pub fn assert_nothing_lost(before: &BTreeSet<String>, hosts: &[Host], rebooted: bool) {
-    let before = BTreeSet::from_iter(before.iter().map(|line| as_shown_today(line)));
+/// Returns the values of a release that have to stay.
+pub fn promise(release: &str, mut before: BTreeSet<String>, rebooted: bool) -> Promise {
     let at_boot = if rebooted { CHANGING_AT_BOOT } else { &[] };
     // Which manager leads is not stored.
     let changing = [CHANGING, at_boot, &[".ManagerStatus.Leader"]].concat();
-    let is_constant = |line: &&String| !changing.iter().any(|part| line.contains(part));
-    assert!(
-        before.iter().filter(is_constant).count() > 100,
-        "{before:?}"
-    );
-    eventually_eq(45, Vec::new(), || {
-        let now = describe(hosts);
-        before
-            .difference(&now)
-            .filter(is_constant)
-            .cloned()
-            .collect()
-    });
+    before.retain(|line| !changing.iter().any(|part| line.contains(part)));
+    assert!(before.len() > 100, "{before:?}");
+    Promise::new(release, "stored data", before)
+}
+
+/// Waits until the hosts show every promised value again.
+pub fn assert_nothing_lost(promise: &Promise, hosts: &[Host]) {
+    eventually_eq(45, Vec::new(), || promise.breaks(&describe(hosts)));
+    // Release 0.4.0 has shown a pinned image in a label.
+    for line in &promise.lines {
+        if let Some((owner, pin)) =
+            line.split_once(".Spec.TaskTemplate.ContainerSpec.Labels.pontoon.image = ")
+        {
+            let service = owner.rsplit(' ').next().unwrap();
+            let inspect = format!("docker inspect -f '{{{{.PinnedImage}}}}' {service}");
+            assert_eq!(pin.split(' ').nth(1), Some(&*hosts[0].ok(&inspect)));
+        }
+    }
 }

@@ -5,9 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{Shell as _, binary};
-use crate::description::{assert_nothing_lost, describe, flatten};
-use crate::site::{Sharing, Site, earlier_release};
+use crate::common::mesh::host_states;
+use crate::common::promise::{earlier_release, release};
+use crate::common::{Shell as _, binary, eventually_eq, wait_until};
+use crate::description::{assert_nothing_lost, describe, flatten, promise};
+use crate::site::{Sharing, Site};
 
 const TAR: &str = "tar --xattrs --xattrs-include=* --numeric-owner --sparse";
 
@@ -21,7 +23,7 @@ fn lab_dir(site: &Site) -> PathBuf {
     site.hosts[0].dir().parent().unwrap().to_owned()
 }
 
-fn opens(release: &str, sharing: Sharing) {
+fn unpack(release: &str, sharing: Sharing) -> Site {
     let site = Site::new(sharing);
     let (dir, archive) = (lab_dir(&site), archive(release, sharing));
     let (shown, archive) = (dir.display(), archive.display());
@@ -32,10 +34,18 @@ fn opens(release: &str, sharing: Sharing) {
             "while read -r key; do {put} \"$key\" || exit; done <{shown}/etcd.json"
         ));
     }
+    site
+}
+
+fn opens(release: &str, sharing: Sharing) {
+    let site = unpack(release, sharing);
     site.on_both(site.starter(&binary()));
-    let before = std::fs::read_to_string(dir.join("objects.txt")).unwrap();
-    let before = before.lines().map(str::to_owned).collect();
-    assert_nothing_lost(&before, &site.hosts, true);
+    let before = std::fs::read_to_string(lab_dir(&site).join("objects.txt")).unwrap();
+    let before = promise(release, before.lines().map(str::to_owned).collect(), true);
+    if sharing == Sharing::Swarm {
+        before.assert_entries_apply();
+    }
+    assert_nothing_lost(&before, &site.hosts);
     site.assert_works();
     site.lab.assert_clean();
 }
@@ -110,6 +120,56 @@ fn cluster_store_of_e4f13a2_opens() {
     opens("e4f13a2", Sharing::ClusterStore);
 }
 
+#[lab::test(quick)]
+fn swarm_of_be25e5f_opens() {
+    opens("be25e5f", Sharing::Swarm);
+}
+
+#[lab::test(quick)]
+fn anywhere_of_be25e5f_opens() {
+    opens("be25e5f", Sharing::Anywhere);
+}
+
+#[lab::test(quick)]
+fn swarm_store_of_be25e5f_opens() {
+    opens("be25e5f", Sharing::SwarmStore);
+}
+
+#[lab::test(quick)]
+fn mesh_of_be25e5f_opens() {
+    opens("be25e5f", Sharing::Mesh);
+}
+
+#[lab::test(quick)]
+fn cluster_store_of_be25e5f_opens() {
+    opens("be25e5f", Sharing::ClusterStore);
+}
+
+#[lab::test(full)]
+fn an_upgrade_shows_a_hosts_flows_to_the_mesh_only_if_its_release_did() {
+    const REFUSED: &str = "needs --manager-access=true";
+    const ANSWERED: &str = r#""Silent":[]"#;
+    for (release, by_default) in [("e4f13a2", REFUSED), ("be25e5f", ANSWERED)] {
+        let mut site = unpack(release, Sharing::Mesh);
+        let [h1, h2] = site.hosts.clone();
+        let ask = format!(
+            "curl -s --unix-socket {} 'h/pontoon/traffic?mesh=1' 'h/pontoon/explain?node=h2&from=on-h2&to=on-h1'",
+            h1.socket().display()
+        );
+        let wait_for = |text: &str| wait_until(60, text, || h1.ok(&ask).contains(text));
+        site.on_both(site.starter(&binary()));
+        eventually_eq(60, "h1:own h2:direct".into(), || host_states(&h1));
+        wait_for(by_default);
+        h2.restart_daemon().unwrap();
+        wait_for(by_default);
+        h2.stop_daemon().unwrap();
+        site.more_flags = "--manager-access";
+        site.starter(&binary())(&h2);
+        wait_for(ANSWERED);
+        site.lab.assert_clean();
+    }
+}
+
 /// The release wrote this journal in the last step of `pontoon migrate --apply`.
 #[test]
 fn migration_journal_of_e4f13a2_opens() {
@@ -148,7 +208,7 @@ fn write(sharing: Sharing) {
         ));
         files += " etcd.json";
     }
-    let archive = archive(&std::env::var("PONTOON_RELEASE").unwrap(), sharing);
+    let archive = archive(&release(), sharing);
     std::fs::create_dir_all(archive.parent().unwrap()).unwrap();
     site.hosts[0].ok(&format!(
         "{TAR} -C {} -czf {} {files}",

@@ -1,4 +1,4 @@
-//! Nothing stored is lost: in a power cut, or in an upgrade from an earlier release.
+//! Nothing is lost in a power cut, or in an upgrade from an earlier release.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[path = "../common/mod.rs"]
@@ -6,6 +6,7 @@ mod common;
 
 mod description;
 mod fixtures;
+mod interface;
 mod power_cuts;
 mod rolling_upgrade;
 mod site;

@@ -12,11 +12,12 @@ use crate::common::container::address;
 use crate::common::etcd::Etcd;
 use crate::common::flannel::Agent;
 use crate::common::mesh::{PASSWORD, host_states, mesh_flags, mesh_hosts};
+use crate::common::promise::{earlier_release, release};
 use crate::common::registry::{Options, Registry};
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, wait_until};
-use crate::description::{assert_nothing_lost, describe};
-use crate::site::{Sharing, Site, earlier_release, fetches};
+use crate::description::{assert_nothing_lost, describe, promise};
+use crate::site::{Sharing, Site, fetches};
 
 /// Replaces the host's program as a package does.
 fn install(host: &Host, program: &Path) {
@@ -40,7 +41,7 @@ fn upgrade(sharing: Sharing, order: [usize; 2]) -> Site {
         fetches(h2, "on-h2", "on-h1");
     };
     names_resolve();
-    let before = describe(&site.hosts);
+    let before = promise(&release(), describe(&site.hosts), false);
     let pings = PingMonitor::start(h2, "on-h2", &address(h1, "on-h1", "app"));
     for host in order.map(|index| &site.hosts[index]) {
         install(host, &binary());
@@ -56,7 +57,7 @@ fn upgrade(sharing: Sharing, order: [usize; 2]) -> Site {
         wait_until(60, "pings are answered", || pings.answers() > enough);
     }
     assert_eq!(pings.lost(), Vec::<String>::new());
-    assert_nothing_lost(&before, &site.hosts, false);
+    assert_nothing_lost(&before, &site.hosts);
     site.assert_works();
     site
 }

@@ -3,7 +3,7 @@
 //! The fixtures were written by [`Site::fill`]. An object that is added there must not be demanded
 //! of older fixtures.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use lab::Host;
 
@@ -28,19 +28,16 @@ pub enum Sharing {
 }
 
 /// The image has no program, which keeps the fixtures small.
-const BUSYBOX: &str = "--mount type=bind,src=/bin/busybox,dst=/bin/busybox,readonly";
-const SERVER: &str = "pages busybox httpd -f -h /www";
+pub const BUSYBOX: &str = "--mount type=bind,src=/bin/busybox,dst=/bin/busybox,readonly";
+pub const SERVER: &str = "pages busybox httpd -f -h /www";
 
 pub struct Site {
     pub lab: TestLab,
     pub hosts: [Host; 2],
     pub etcd: Option<Etcd>,
     pub sharing: Sharing,
-}
-
-/// The program of an earlier release, which `scripts/with-release` builds.
-pub fn earlier_release() -> PathBuf {
-    std::env::var_os("PONTOON_RELEASE_BINARY").unwrap().into()
+    /// Flags for both daemons, in which `DIR` stands for the host's folder.
+    pub more_flags: &'static str,
 }
 
 impl Site {
@@ -53,6 +50,7 @@ impl Site {
             etcd: has_etcd.then(|| Etcd::start(&lab.outside())),
             lab,
             sharing,
+            more_flags: "",
         }
     }
 
@@ -72,6 +70,7 @@ impl Site {
     pub fn starter(&self, program: &Path) -> impl Fn(&Host) + Sync + use<> {
         let (sharing, first, program) = (self.sharing, self.hosts[0].addr, program.to_owned());
         let outside = self.lab.outside().addr;
+        let more_flags = self.more_flags;
         move |host| {
             let flags = match sharing {
                 Sharing::Swarm | Sharing::Anywhere | Sharing::Managers => {
@@ -90,7 +89,9 @@ impl Site {
                     format!("--mesh={first} --mesh-password-file={file}")
                 }
             };
-            let flags: Vec<_> = flags.split(' ').collect();
+            let flags =
+                format!("{flags} {more_flags}").replace("DIR", host.dir().to_str().unwrap());
+            let flags: Vec<_> = flags.split_whitespace().collect();
             host.spawn_pontoon(&program, &flags).unwrap();
         }
     }

@@ -38,7 +38,7 @@ fn on_all<T: Sync, R: Send, const N: usize>(all: [T; N], work: impl Fn(&T) -> R 
 }
 
 /// Boots servers with a current Docker, which reach each other by ssh. The first one has Pontoon's program in `/usr/sbin`.
-fn boot<const N: usize>(hosts: [&Host; N]) -> [Machine; N] {
+pub fn boot<const N: usize>(hosts: [&Host; N]) -> [Machine; N] {
     let keys = hosts[0].dir().join("keys").display().to_string();
     hosts[0].ok(&format!("mkdir {keys} && cd {keys} && ssh-keygen -qN '' -t ed25519 -f id_ed25519 && cp *.pub authorized_keys && echo StrictHostKeyChecking accept-new >config"));
     let machines = on_all(hosts, |host| {
