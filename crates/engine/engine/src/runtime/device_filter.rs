@@ -172,8 +172,9 @@ fn mounted_by_hooks(spec: &Value, process: &str) -> io::Result<Vec<Rule>> {
             && let Some(number) = number_of(&format!("{process}/root{path}"))
             && !bound_devices.contains(&number)
         {
-            let (major, minor) = (libc::major(number), libc::minor(number));
-            rules.push(Rule::for_characters(major as i32, Some(minor as i32)));
+            let major = libc::major(number) as i32;
+            let minor = libc::minor(number) as i32;
+            rules.push(Rule::for_characters(major, Some(minor)));
         }
     }
     rules.retain(|rule| !rule.opens_console());
