@@ -260,6 +260,10 @@ impl Paths {
         }
         if is_chosen && self.current != Some(route) && self.link != Some(route) {
             self.check();
+            // The peer may have found UDP narrow, and this node measures only a busy peer's path.
+            if route.endpoint().is_some_and(Endpoint::is_tcp) {
+                self.demand.want_best_path(now);
+            }
         }
     }
 
@@ -298,6 +302,9 @@ impl Paths {
     ) -> Option<Route> {
         let (route, path) = self.note_answer(now, ping)?;
         path.seen_at = Some(seen_at);
+        if has_tcp_hop && !path.has_tcp_hop {
+            path.lost_searches = None;
+        }
         path.has_tcp_hop = has_tcp_hop;
         self.choose(now);
         Some(route)
@@ -329,6 +336,7 @@ impl Paths {
                     .is_some_and(|at| is_private(at.address().ip()));
             (
                 is_silent,
+                path.is_narrow(now),
                 // A poor path comes after the relays, but before TCP.
                 path.verdict.is_poor(now) || path.rank(**route) >= Rank::Tcp,
                 path.rank(**route),
@@ -351,6 +359,7 @@ impl Paths {
                     .is_some_and(|at| around.local.is_lan(at.address().ip()));
             is_named
                 || path.verdict.is_poor(now)
+                || path.is_narrow(now)
                 || path.tries > 0
                 || path.is_usable(now)
                 || !path.has_paused(now, UNANSWERED_FOR)
@@ -409,8 +418,7 @@ impl Paths {
     fn relays_to_try(&self, now: Instant, around: &Surroundings) -> Vec<Ipv4Addr> {
         let is_busy = self.demand.is_busy(now);
         let Some(age) = self.search.map(|since| now - since) else {
-            let is_over_tcp = self.current().is_some_and(|path| path.rank >= Rank::Tcp);
-            return if is_busy && is_over_tcp {
+            return if is_busy && self.rank_in_use(now) >= Rank::Tcp {
                 around.homes.to_vec()
             } else {
                 Vec::new()
@@ -454,6 +462,15 @@ impl Paths {
         is_included && path.has_paused(now, pause)
     }
 
+    /// A narrow path has the last rank, so that all others are tried.
+    fn rank_in_use(&self, now: Instant) -> Rank {
+        match self.current() {
+            Some(current) if self.is_narrow(now, current.route) => Rank::RelayedOverTcp,
+            Some(current) => current.rank,
+            None => Rank::Lan,
+        }
+    }
+
     /// Whether to ping the route for another reason than a search.
     fn is_due(&self, now: Instant, route: Route, path: &PathState, around: &Surroundings) -> bool {
         if path.is_being_checked(now) {
@@ -475,7 +492,7 @@ impl Paths {
         if (is_current && is_busy) || (self.link == Some(route) && needs_link) {
             return path.has_paused(now, KEEPALIVE);
         }
-        let rank = self.current().map_or(Rank::Lan, |current| current.rank);
+        let rank = self.rank_in_use(now);
         let is_better = path.rank(route) < rank;
         let is_wanted = match route {
             Route::Via(relay) => is_busy && rank >= Rank::Tcp && around.homes.contains(&relay),

@@ -11,6 +11,7 @@
 
 mod demand;
 pub mod lazy;
+mod narrow;
 pub mod trial;
 
 use std::collections::BTreeMap;
@@ -119,6 +120,7 @@ struct PathState {
     tries: u8,
     is_lan: bool,
     verdict: Verdict,
+    lost_searches: Option<LostSearches>,
     has_tcp_hop: bool,
     /// Where the peer saw the last ping come from.
     seen_at: Option<SocketAddr>,
@@ -141,6 +143,13 @@ struct Train {
     route: Route,
     answers: u32,
     took: Duration,
+}
+
+/// The searches for a path's MTU of which no probe has arrived. See the module `narrow`.
+#[derive(Clone, Copy, Debug)]
+struct LostSearches {
+    count: u8,
+    last: Instant,
 }
 
 /// The result of a path's trials.

@@ -70,7 +70,10 @@ impl Paths {
             }
             return None;
         }
-        if age < PAUSE || self.trial.is_loaded || now > self.demand.carried? + PAUSE {
+        // A relay's link carries the packets of others, and only a trial shows whether its narrow path has recovered.
+        let is_in_use = self.demand.carried.is_some_and(|at| now <= at + PAUSE)
+            || (self.demand.needs_link(now) && self.has_narrow_path(now));
+        if age < PAUSE || self.trial.is_loaded || !is_in_use {
             return None;
         }
         let routes = self.routes_to_try(now, around)?;
@@ -146,6 +149,7 @@ impl Paths {
             let Some(path) = self.paths.get_mut(&train.route) else {
                 continue;
             };
+            path.handle_train(now, train.answers);
             let limit = if path.verdict.strikes == STRIKES {
                 least * 3 / 2
             } else {

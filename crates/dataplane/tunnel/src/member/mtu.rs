@@ -23,6 +23,8 @@ pub struct Mtu {
     pub epoch: u8,
     /// Data flows and [`Self::poll`] is being called, so a path that shrinks is soon noticed.
     pub is_watched: bool,
+    /// Not even the smallest probe of the last search has arrived. The caller resets this.
+    pub has_lost_all: bool,
     arrived: u16,
     /// When the search ended.
     settled: Option<Instant>,
@@ -88,8 +90,10 @@ impl Mtu {
         }
         if self.unanswered >= TRIES {
             self.unanswered = 0;
-            if self.settled.replace(now).is_some() || self.arrived == 0 {
+            let has_lost_all = self.arrived == 0;
+            if self.settled.replace(now).is_some() || has_lost_all {
                 self.reset();
+                self.has_lost_all = has_lost_all;
             }
         }
         if self.settled.is_some_and(|at| now >= at + SEARCH_EVERY) {

@@ -139,6 +139,7 @@ impl Swarm {
                         .contact()
                         .mtu(current.route)
                         .handle_answer(epoch, size);
+                    node.peer.paths().handle_arrived_probe(current.route);
                 }
             }
             None => {}

@@ -507,6 +507,31 @@ fn a_poor_path_is_left_until_it_has_recovered() {
 }
 
 #[test]
+fn a_path_that_passes_only_small_packets_is_left_for_tcp_until_it_has_recovered() {
+    for (sites, pair) in [
+        (&[Relay, PortKeeping][..], [0, 1]),
+        (&[Relay, PortKeeping, PortKeeping], [1, 2]),
+    ] {
+        let world = &mut World::new(1, sites);
+        talk(world, pair, 10);
+        world.mtu = 400;
+        talk(world, pair, 45);
+        for _ in 0..40 {
+            talk(world, pair, 10);
+            arrived(world, pair);
+            for [from, to] in [pair, [pair[1], pair[0]]] {
+                world.send(from, to, VXLAN, 1000);
+            }
+            world.run(500);
+            assert_eq!(arrived(world, pair), [1; 2], "{sites:?}");
+        }
+        world.mtu = 1500;
+        talk(world, pair, 90);
+        assert_eq!(world.path(pair[0], pair[1]).kind, PathKind::Direct);
+    }
+}
+
+#[test]
 fn an_excluded_interface_carries_no_path() {
     let world = &mut World::new(1, &[Relay, Relay]);
     let mut local = crate::local::Local::clone(&world.swarm(0).local().load());

@@ -197,5 +197,20 @@ impl Swarm {
             };
             self.send_padded(node, probe, size, hop, io);
         }
+        if std::mem::take(&mut mtu.has_lost_all) {
+            node.peer.paths().handle_lost_search(io.now, current.route);
+        }
+        if node.peer.paths().is_narrow(io.now, current.route) {
+            // The filter may be on the links to the relays too, which are only measured while they are busy.
+            let position = self.own.position.load();
+            let others = position
+                .homes
+                .iter()
+                .filter(|home| **home != node.peer.address);
+            for relay in others.filter_map(|home| self.relay(*home)) {
+                relay.peer.paths().demand.want_best_path(io.now);
+                relay.member.is_awake.store(true, Ordering::Relaxed);
+            }
+        }
     }
 }
