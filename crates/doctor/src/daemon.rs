@@ -32,6 +32,8 @@ pub fn check_warnings(report: &mut Report, info: &system::Info) {
         let (cause, advice) = text.split_once(". ").unwrap_or((text, ""));
         if cause.starts_with("subnet ") {
             report.warning("routing", cause, advice);
+        } else if cause.starts_with("IPv6 clients ") {
+            report.warning("firewall", cause, advice);
         } else if of_swarm.is_some_and(|all| all.contains(warning)) {
             report.warning("swarm", cause, advice);
         }

@@ -75,14 +75,27 @@ struct peer {
 	struct address backend;
 } COMPACT;
 
-// The service that a socket uses a backend for. Entries of closed sockets are never deleted: the kernel evicts the least
-// recently used ones.
+// The service that an unconnected UDP socket has sent datagrams to, by the backend that got them. Entries of closed sockets are never
+// deleted: the kernel evicts the least recently used ones.
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 1 << 14);
 	__type(key, struct peer);
 	__type(value, struct address);
 } peers SEC(".maps");
+
+struct connection {
+	struct address backend, service;
+} COMPACT;
+
+// The sockets that are connected to a service.
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1 << 18);
+	__type(key, __u64); // socket
+	__type(value, struct connection);
+} connected SEC(".maps");
 
 struct backend {
 	__u32 network;
@@ -159,7 +172,7 @@ struct {
 	__type(value, __u8); // unused
 } callers SEC(".maps");
 
-// How often `flows`, `sessions` or `callers` had no room.
+// How often `connected`, `flows`, `sessions` or `callers` had no room.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
@@ -283,6 +296,28 @@ static __always_inline void count_connection(__u64 socket, const struct backend 
 		decrement_load(backend);
 }
 
+// Returns false if there is no room. The socket's packets are routed then.
+static __always_inline bool note_connection(__u64 socket, const struct address *backend, const struct address *service)
+{
+	struct connection connection = { *backend, *service }, *former = bpf_map_lookup_elem(&connected, &socket);
+
+	// Datagrams of the former backend may still wait in the socket.
+	if (former) {
+		struct peer peer = { socket, former->backend };
+		bpf_map_update_elem(&peers, &peer, &former->service, BPF_ANY);
+	}
+	if (!bpf_map_update_elem(&connected, &socket, &connection, BPF_ANY))
+		return true;
+	count_overflow();
+	return false;
+}
+
+static __always_inline void forget(void *map, const void *key)
+{
+	if (bpf_map_lookup_elem(map, key))
+		bpf_map_delete_elem(map, key);
+}
+
 // Replaces a service's address by that of a backend. Only connections are counted, not datagrams.
 static __always_inline bool choose(struct bpf_sock_addr *ctx, __u32 network, struct address *address, bool connects)
 {
@@ -305,22 +340,19 @@ static __always_inline bool choose(struct bpf_sock_addr *ctx, __u32 network, str
 		return false;
 
 	struct backend backend = { service.network, *found };
-	if (!connects)
+	if (!connects) {
 		keep_session(socket, address, &backend);
-	else if (ctx->protocol != IPPROTO_UDP)
+		struct peer peer = { socket, backend.address };
+		bpf_map_update_elem(&peers, &peer, address, BPF_ANY);
+	} else if (!note_connection(socket, &backend.address, address)) {
+		return false;
+	} else if (ctx->protocol != IPPROTO_UDP) {
 		note_caller(bpf_get_netns_cookie(ctx), &backend);
+	}
 	if (counted)
 		count_connection(socket, &backend);
-	struct peer peer = { socket, backend.address };
-	bpf_map_update_elem(&peers, &peer, address, BPF_ANY);
 	*address = backend.address;
 	return true;
-}
-
-static __always_inline void forget_flow(__u64 socket)
-{
-	if (bpf_map_lookup_elem(&flows, &socket))
-		bpf_map_delete_elem(&flows, &socket);
 }
 
 static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *address, bool connects)
@@ -329,12 +361,19 @@ static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *a
 	__u32 *network = bpf_map_lookup_elem(&subnets, &subnet);
 	bool replaced = network && choose(ctx, *network, address, connects);
 
+	// The socket now asks a backend itself, so the answers must come from that backend's address.
+	if (network && !replaced) {
+		struct peer peer = { bpf_get_socket_cookie(ctx), *address };
+		forget(&peers, &peer);
+		if (connects)
+			forget(&connected, &peer.socket);
+	}
 	if (connects && ctx->protocol == IPPROTO_UDP) {
 		__u64 socket = bpf_get_socket_cookie(ctx);
 		// When the daemon connects a socket again, it still belongs to the container.
 		struct flow *former = bpf_map_lookup_elem(&flows, &socket);
 		__u64 cgroup = former ? former->cgroup : bpf_get_current_cgroup_id();
-		forget_flow(socket);
+		forget(&flows, &socket);
 		if (network) {
 			struct flow flow = { cgroup, *network, subnet.address, *address };
 			insert(&flows, &socket, &flow);
@@ -347,8 +386,13 @@ static __always_inline bool forward(struct bpf_sock_addr *ctx, struct address *a
 static __always_inline bool back(struct bpf_sock_addr *ctx, struct address *address)
 {
 	struct peer peer = { bpf_get_socket_cookie(ctx), *address };
-	struct address *service = bpf_map_lookup_elem(&peers, &peer);
+	struct connection *connection = bpf_map_lookup_elem(&connected, &peer.socket);
+	struct address *service;
 
+	if (connection && is_same(&connection->backend, address))
+		service = &connection->service;
+	else
+		service = bpf_map_lookup_elem(&peers, &peer);
 	if (!service)
 		return false;
 	*address = *service;
@@ -389,8 +433,9 @@ SEC("cgroup/sock_release") int release(struct bpf_sock *ctx)
 	__u64 socket = bpf_get_socket_cookie(ctx);
 
 	uncount_connection(socket);
+	forget(&connected, &socket);
 	if (ctx->protocol == IPPROTO_UDP) {
-		forget_flow(socket);
+		forget(&flows, &socket);
 		bpf_map_delete_elem(&sessions, &socket);
 	}
 	return 1;

@@ -88,6 +88,9 @@ struct place {
 	__u32 flags;
 };
 #define ROUTER 1u
+// Packets between a container with the first flag and one with the second have to pass the bridge, where rules may translate them.
+#define SELF_MANAGED 2u
+#define ON_DOCKER 4u
 // Packets to the container have to pass its policy filter (`policy_filter.bpf.c`). A port's number
 // can carry this flag.
 #define FILTERED (1u << 31)
@@ -184,6 +187,11 @@ static __always_inline struct place *find(__u32 vni, const struct mac *mac)
 	struct address address = { vni, *mac, 0 };
 
 	return bpf_map_lookup_elem(&places, &address);
+}
+
+static __always_inline bool needs_bridge(const struct place *here, const struct place *there)
+{
+	return here->flags & SELF_MANAGED && there->flags & ON_DOCKER;
 }
 
 // Another CPU may have noted a time after `now`.

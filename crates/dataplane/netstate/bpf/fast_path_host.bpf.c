@@ -44,7 +44,7 @@ static __always_inline int take(struct __sk_buff *skb, __u32 link_len)
 		return NEXT;
 	}
 	// The kernel has to copy a congestion mark.
-	if (!from || !to || !to->port || (tunnel->ip.tos & 3) == 3)
+	if (!from || !to || !to->port || needs_bridge(to, from) || (tunnel->ip.tos & 3) == 3)
 		return NEXT;
 	struct flow flow = { .host = from->host, .direction = RECEIVED, .frame = frame, .vni = vni };
 	if (!admit(skb, link_len + OVERHEAD, &flow, bpf_ktime_get_ns()))

@@ -66,7 +66,7 @@ SEC("classifier") int send(struct __sk_buff *skb)
 	// The MAC of another container. The bridge would learn it, and lead that container's packets here.
 	if (from && from->port != skb->ifindex)
 		return DROP;
-	if (!to)
+	if (!to || (from && needs_bridge(from, to)))
 		return NEXT;
 	if (to->port)
 		return to_container(skb, to->port | (to->flags & FILTERED));

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 
+use crate::apply::needs_deleted_link;
 use crate::desired::{Change, Desired};
 use crate::kernel::Kernel;
 use crate::observe::{Observed, owns_entries_of};
@@ -79,6 +80,8 @@ pub fn diff(
     {
         let old = match &key.item {
             Item::Netns
+            | Item::SelfManaged
+            | Item::ReceiveAgain
             | Item::Nft(..)
             | Item::ServiceClients(_)
             | Item::Service(..)
@@ -116,6 +119,9 @@ pub fn diff(
                 None => None,
             },
         };
+        if needs_deleted_link(row, desired, |name| observed.links.contains_key(name)) {
+            continue;
+        }
         let is_down = |name: &String| observed.links.get(name).is_some_and(|link| !link.up);
         let text = match (&old, &key.item) {
             (None, _) => format!("{row} was missing"),

@@ -17,6 +17,7 @@ use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::host_firewall::HostFirewall;
 use crate::netns;
+use crate::nftables::forward_filters::ForwardFilters;
 use crate::reconciler::{Counters, Job, Reconciler};
 use crate::report::{Comparison, FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::nft::Unsupported;
@@ -144,6 +145,11 @@ impl NetState {
         let started = self.call(move |reconciler| reconciler.keep_host_firewall(config));
         started.await??.wait().await;
         Ok(())
+    }
+
+    /// Tells what other programs' rules do to the packets that the host forwards.
+    pub async fn forward_filters(&self) -> Result<ForwardFilters, Error> {
+        self.call(Reconciler::forward_filters).await?
     }
 
     /// Removes all rows of an owner.

@@ -15,6 +15,8 @@ pub struct HostInterface {
     pub index: u32,
     /// The mark of the program that manages it, if that is one of ours.
     pub alias: String,
+    /// Such as `bridge` or `tun`; empty for hardware.
+    pub kind: String,
     pub mtu: u32,
     pub is_up: bool,
     pub addresses: Vec<HostAddress>,
@@ -43,6 +45,7 @@ pub fn host_interfaces() -> io::Result<Vec<HostInterface>> {
             name: link.name,
             index: link.index,
             alias: link.alias,
+            kind: link.kind,
             mtu: link.mtu,
             is_up: link.up,
             addresses: Vec::new(),

@@ -13,6 +13,7 @@ use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::handle::NetState;
+use crate::nftables::forward_filters::ForwardFilters;
 use crate::report::{Comparison, FastPathUse, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::Ns;
 use crate::row::nft::Unsupported;
@@ -28,6 +29,7 @@ pub trait KernelNetwork: Send + Sync + 'static {
     async fn reset_service_flows(&self, gone: GoneAddresses) -> Result<(), Error>;
     async fn has_parent(&self, kind: &'static str, links: Vec<String>) -> Result<bool, Error>;
     async fn link_kind(&self, name: String) -> Result<Option<String>, Error>;
+    async fn forward_filters(&self) -> Result<ForwardFilters, Error>;
     fn has_socket_balancing(&self) -> bool;
     fn has_egress_chains(&self) -> bool;
     fn has_bridge_chains(&self) -> bool;
@@ -72,6 +74,9 @@ impl KernelNetwork for NetState {
     }
     async fn link_kind(&self, name: String) -> Result<Option<String>, Error> {
         Self::link_kind(self, name).await
+    }
+    async fn forward_filters(&self) -> Result<ForwardFilters, Error> {
+        Self::forward_filters(self).await
     }
     fn has_socket_balancing(&self) -> bool {
         Self::has_socket_balancing(self)

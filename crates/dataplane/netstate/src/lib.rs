@@ -107,7 +107,8 @@ mod wireguard;
 mod xfrm;
 
 pub use bpf::{
-    NameGrant, ResolvedAddresses, SPOOFED_MAC_MARK, TUN_OFFLOAD_MARK, attach_tun_offload,
+    NameGrant, RECEIVE_AGAIN_MARK, ResolvedAddresses, SPOOFED_MAC_MARK, TUN_OFFLOAD_MARK,
+    attach_tun_offload,
 };
 pub use bridge_subnets::bridges_holding;
 pub use conntrack::delete::ConntrackFilter;
@@ -117,14 +118,14 @@ pub use docker_leftovers::{docker_leftovers, release_docker_bridges, remove_dock
 pub use error::Error;
 pub use features::{Feature, missing_features, missing_modules};
 pub use handle::{Config, NetState};
-pub use host_firewall::{HostFirewall, clear_host_firewall, iptables};
+pub use host_firewall::{HostFirewall, RELAY_PROBES, clear_host_firewall, iptables};
 pub use host_interfaces::{HostAddress, HostInterface, default_route_links, host_interfaces};
 pub use interface::{KernelNetwork, run_in};
 pub use localnet::LOOPBACK_REPLY_MARK;
 pub use neighbour_cache::flush_neighbours;
 pub use netlink::netns_cookie;
 pub use netns::{borrow_netns, move_into, run_in_netns};
-pub use nftables::inspection::dropping_forward_chains;
+pub use nftables::forward_filters::{ForwardFilters, dropping_forward_chains};
 pub use nftables::owned::OwnedTable;
 pub use nftables::trace::Trace;
 pub use own_address::{ADDRESS_CHECK, address_change, has_address};
@@ -135,12 +136,12 @@ pub use report::{
     Comparison, Difference, FastPathUse, Fault, FoundLink, PROBE_TOS, RecentTraffic, SeenFlow,
     SeenFlows, Stats, Traffic,
 };
-pub use route_lookup::{ChosenRoute, route_to};
+pub use route_lookup::{ChosenRoute, has_foreign_rules, route_to};
 pub use row::{
     BalancePolicy, BridgePort, EspKey, EspPolicy, FilterMode, FilteredEndpoint, IpvlanFlag,
     IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, PolicyFilter,
     Ports, Proof, Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
-pub use service_flows::{GoneAddresses, TASK_TABLE, routed_flows};
+pub use service_flows::{GoneAddresses, TASK_TABLE, docker_macs, routed_flows};
 pub use unmanaged_route::add_unmanaged_route;
 pub use xfrm::{EspCounters, esp_counters, has_esp};

@@ -10,8 +10,9 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespace;
 use crate::netlink::Protocol;
 use crate::nftables::{messages, read};
+use crate::row::key::{Key, NftItem};
 use crate::row::nft::{Element, Family, Set, Table, Type, Value};
-use crate::row::{Ns, Row};
+use crate::row::{Mac, Ns, Row};
 use crate::sock_diag::{self, TCP};
 
 /// A transaction fails if one of its entries has just expired. So each deletes few of them, and the rest is listed again.
@@ -47,6 +48,29 @@ pub fn routed_flows(ns: &Ns, v6: bool) -> Set {
         interval: false,
         timeout: Some(60),
     }
+}
+
+/// Returns the set with the MACs of the containers on Docker's nodes. The [fast path](Row::FastPath) leaves the packets between these
+/// and [self-managed](Row::SelfManaged) containers to the bridge.
+pub fn docker_macs(ns: &Ns) -> Set {
+    Set {
+        table: Table {
+            ns: ns.clone(),
+            family: Family::Bridge,
+            name: ROUTER_TABLE.into(),
+        },
+        name: "docker_macs".into(),
+        key: vec![Type::Mac],
+        data: None,
+        interval: false,
+        timeout: None,
+    }
+}
+
+pub fn is_on_docker(desired: &Desired, ns: &Ns, mac: Mac) -> bool {
+    let set = docker_macs(ns);
+    let element = NftItem::Element(set.name, vec![Value::Mac(mac)], None);
+    desired.get(&Key::nft(&set.table, element)).is_some()
 }
 
 fn declared_maps(desired: &Desired, ns: &Ns) -> Vec<Set> {

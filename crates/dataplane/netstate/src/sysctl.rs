@@ -13,22 +13,33 @@ use crate::ethtool::Offload;
 use crate::namespaces::Namespace;
 use crate::netns::within;
 
+fn parts(key: &str) -> Vec<&str> {
+    let separator = if key.contains('/') { '/' } else { '.' };
+    key.split(separator).collect()
+}
+
 /// The file of a sysctl. `None` if the key is not below `net`.
 pub fn path(key: &str) -> Option<PathBuf> {
-    let parts: Vec<&str> = match key.contains('/') {
-        true => key.split('/').collect(),
-        false => key.split('.').collect(),
-    };
+    let parts = parts(key);
     let safe = parts.first() == Some(&"net") && !parts.iter().any(|p| p.is_empty() || *p == "..");
     safe.then(|| ["/proc/sys"].iter().chain(&parts).collect())
 }
 
-/// Whether this is a setting of a single link, which must exist before it can be set.
-pub fn is_of_link(key: &str) -> bool {
-    let parts: Vec<&str> = key.split(['.', '/']).collect();
-    parts.first() == Some(&"ethtool")
-        || matches!(parts.as_slice(), ["net", "ipv4" | "ipv6", "conf" | "neigh", link, _, ..]
-        if !matches!(*link, "all" | "default"))
+/// The link that a setting is for, which must exist before the setting can be written.
+pub fn link_of(key: &str) -> Option<&str> {
+    match parts(key)[..] {
+        [
+            "net",
+            "ipv4" | "ipv6",
+            "conf" | "neigh",
+            "all" | "default",
+            ..,
+        ] => None,
+        ["net", "ipv4" | "ipv6", "conf" | "neigh", link, _, ..] | ["ethtool", link, ..] => {
+            Some(link)
+        }
+        _ => None,
+    }
 }
 
 /// Compares two values. Tabs and spaces are the same to the kernel.
@@ -148,9 +159,10 @@ mod tests {
 
     #[test]
     fn recognises_settings_of_links() {
-        assert!(is_of_link("net.ipv6.conf.eth0.disable_ipv6"));
-        assert!(!is_of_link("net.ipv6.conf.default.disable_ipv6"));
-        assert!(!is_of_link("net.ipv4.ip_forward"));
-        assert!(is_of_link("ethtool/vxlan0/tx-checksumming"));
+        assert_eq!(link_of("net.ipv6.conf.eth0.disable_ipv6"), Some("eth0"));
+        assert_eq!(link_of("net/ipv4/conf/eth0.5/rp_filter"), Some("eth0.5"));
+        assert_eq!(link_of("net.ipv6.conf.default.disable_ipv6"), None);
+        assert_eq!(link_of("net.ipv4.ip_forward"), None);
+        assert_eq!(link_of("ethtool/vxlan0/tx-checksumming"), Some("vxlan0"));
     }
 }

@@ -79,6 +79,7 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     // A manager reports the overlaps on its own host, too.
     let mut warnings = BTreeSet::from_iter(backend.networks.overlap_warnings());
     warnings.extend(backend.networks.waiting());
+    warnings.extend(backend.networks.firewall_warnings());
     warnings.extend(info.swarm.warnings.iter().flatten().cloned());
     for warning in warnings {
         info.warnings.get_or_insert_default().push(warning);

@@ -69,6 +69,9 @@ pub struct EndpointRecord {
     /// The service's virtual IPv6 address, or empty.
     #[prost(string, tag = "1011")]
     pub virtual_ipv6: String,
+    /// The endpoint's connections to services are routed.
+    #[prost(bool, tag = "1012")]
+    pub routed_client: bool,
 }
 
 /// A published port of a service.

@@ -122,6 +122,7 @@ pub fn name_record(record: &NameRecord, service_disabled: bool) -> Bytes {
         task_aliases: record.task_aliases.clone(),
         service_disabled,
         direct: record.direct,
+        routed_client: record.is_routed_client,
         sticky: service.balance.sticky,
         least: service.balance.least_connections,
         prefer: match service.balance.prefer {
@@ -210,6 +211,7 @@ pub fn read_name(value: &Bytes) -> Option<Option<NameRecord>> {
         address: Some(address),
         address_v6: record.endpoint_ipv6.parse().ok().filter(IpAddr::is_ipv6),
         direct: record.direct,
+        is_routed_client: record.routed_client,
         zone: record.zone,
         service: Arc::new(ServiceBinding {
             id: record.service_id,

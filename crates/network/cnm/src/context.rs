@@ -24,7 +24,7 @@ use crate::policies::Policies;
 use crate::resolver_client::ResolverClient;
 use crate::state::State;
 use crate::store::{Records, SANDBOXES};
-use crate::userland_proxy::RelayedPort;
+use crate::userland_proxy::{RelayFilter, RelayedPort};
 
 /// The networks of this host. Clones are handles to the same ones.
 #[derive(Clone)]
@@ -74,6 +74,7 @@ pub(crate) struct Context {
     pub link_rows: tokio::sync::Mutex<Vec<Row>>,
     /// The ports that the port relay serves, by container. `None` until it has been told. Locked while they change.
     pub relayed_ports: tokio::sync::Mutex<Option<BTreeMap<String, BTreeSet<RelayedPort>>>>,
+    pub relay_filter: Mutex<RelayFilter>,
     /// Reasons why `--cluster-store` or `--subnet-lease` does not work yet, by flag.
     pub waiting: Mutex<BTreeMap<&'static str, String>>,
     /// How many packets the tunnel devices without a fast path had sent when they were last looked at.
@@ -123,6 +124,7 @@ impl Context {
             nodes_changed: Arc::default(),
             link_rows: tokio::sync::Mutex::default(),
             relayed_ports: tokio::sync::Mutex::default(),
+            relay_filter: Mutex::default(),
             waiting: Mutex::default(),
             sent_packets: Mutex::default(),
             state: Arc::new(Mutex::new(state)),

@@ -11,7 +11,8 @@ use netstate::nft::Unsupported;
 use netstate::{Ns, Row};
 use peers::RemoteEndpoint;
 
-use crate::model::{Endpoint, IngressPort, Mapping, Network, Scope, Service};
+use crate::model::{Endpoint, IngressPort, Mapping, Network, RoutedFlows, Scope, Service};
+use crate::userland_proxy::RelayedPort;
 
 /// The same arguments always give the same rows, also after a restart of the daemon.
 pub trait Driver: Send + Sync + 'static {
@@ -105,6 +106,10 @@ pub trait PublishesPorts {
         total: usize,
     ) -> Vec<Row>;
 
+    /// Rows that let the host's rules at the forward hook decide about the IPv6 clients of ports that are relayed to this network.
+    fn relay_filter_rows(&self, network: &Network, ports: &[&RelayedPort], host: &Host)
+    -> Vec<Row>;
+
     /// Rows of a legacy link: `from` may reach these protocols and ports of `to`, even if the network isolates containers from
     /// each other.
     fn link_rows(
@@ -152,10 +157,19 @@ pub trait SpansHosts {
     fn service_rows(&self, network: &Network, service: &Service, host: &Host) -> Vec<Row>;
 
     /// Rows that let a task take the packets that are routed to its service's address.
-    fn service_task_rows(&self, endpoint: &Endpoint, sandbox: &Ns, host: &Host) -> Vec<Row>;
+    fn service_task_rows(
+        &self,
+        endpoint: &Endpoint,
+        sandbox: &Ns,
+        flows: RoutedFlows,
+        host: &Host,
+    ) -> Vec<Row>;
 
-    /// Rows that make the connections of a sandbox on the network subject to load balancing.
+    /// Rows that balance the connections of a sandbox on the network in its sockets.
     fn service_client_rows(&self, network: &Network, sandbox: &Ns) -> Vec<Row>;
+
+    /// Rows that let a client reach all tasks of a service without that.
+    fn routed_client_rows(&self, network: &Network, client: &Endpoint, host: &Host) -> Vec<Row>;
 
     /// Rows of the node's ingress sandbox. Packets enter it by the endpoint `outside` and leave by `inside`.
     fn ingress_sandbox_rows(

@@ -1,13 +1,14 @@
 //! The interface to the crate `userland-proxy`: processes that forward connections where the kernel
 //! alone cannot. They keep running while the daemon is stopped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use async_trait::async_trait;
 use engine_types::Result;
 use ipnet::Ipv4Net;
+use netstate::{ForwardFilters, Row};
 use peers::ProxyHeader;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,18 @@ pub struct RelayedPort {
     pub to: SocketAddr,
     /// For a service's port: the network namespace in which to connect.
     pub ingress_sandbox: Option<PathBuf>,
+}
+
+/// The state of the rules that lead relayed IPv6 clients through the host's forward rules.
+#[derive(Default)]
+pub(crate) struct RelayFilter {
+    /// The host's rules when the rows were last made.
+    pub seen: ForwardFilters,
+    /// The rows that the kernel has, by owner. Each network is one.
+    pub rows: BTreeMap<String, Vec<Row>>,
+    pub has_failed: bool,
+    /// For `docker info`.
+    pub warnings: Vec<String>,
 }
 
 /// The most ports of services that IPv6 clients reach through the relay. Each costs a socket.

@@ -82,7 +82,13 @@ pub(crate) async fn check_kernel(
         .collect();
     differences.sort_by_key(|d| rank(&d.row));
     let Some(first) = differences.first() else {
-        report.ok("kernel", "all of them are in place");
+        let is_self_managed = |row: &Row| matches!(row, Row::SelfManaged(_));
+        let text = if route.rows.iter().any(is_self_managed) {
+            "those outside the containers are in place; a container that may change its own links and routes is not compared"
+        } else {
+            "all of them are in place"
+        };
+        report.ok("kernel", text);
         return Ok(());
     };
     let more = match differences.len() {
@@ -103,7 +109,7 @@ pub(crate) async fn check_kernel(
 /// Orders rows by dependency: those with a higher rank need those with a lower one.
 fn rank(row: &Row) -> u8 {
     match row {
-        Row::Netns(_) => 0,
+        Row::Netns(_) | Row::SelfManaged(_) => 0,
         Row::Link(_) => 1,
         Row::Address { .. } => 2,
         Row::Route(_)
@@ -120,6 +126,7 @@ fn rank(row: &Row) -> u8 {
         | Row::ServiceClients { .. }
         | Row::Service { .. }
         | Row::PolicyFilter(_)
+        | Row::ReceiveAgain
         | Row::FastPath { .. } => 6,
         Row::NftTable(_) => 7,
         Row::NftChain(_) | Row::NftSet(_) | Row::NftElement(_) | Row::NftRule(_) => 8,

@@ -16,6 +16,10 @@ struct FakeKernel(Comparison);
 
 #[async_trait]
 impl KernelNetwork for FakeKernel {
+    async fn forward_filters(&self) -> Result<netstate::ForwardFilters, netstate::Error> {
+        Ok(Default::default())
+    }
+
     async fn recent_traffic(
         &self,
         _: Vec<(Ns, String)>,

@@ -19,6 +19,9 @@ pub struct NameRecord {
     /// The endpoint takes packets to its service's address without translation. On the ingress network: it answers clients
     /// through the node that they asked.
     pub direct: bool,
+    /// Its connections to services are routed, so tasks have to keep them apart from those to their own addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_routed_client: bool,
     /// Engine label `zone` of its node; empty for none.
     pub zone: String,
     /// Empty (default) for a standalone container.

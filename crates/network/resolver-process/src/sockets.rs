@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use cnm::resolvers::{Ports, RESOLVER};
 use dns::{Dial, Upstream};
-use netstate::nft::Unsupported;
 use netstate::{Ns, OwnedTable, netns_cookie, run_in_netns};
 use rustix::net::netdevice::name_to_index;
 use socket2::{Domain, Socket, Type};
@@ -63,17 +62,13 @@ impl Inherited {
 pub fn redirect(netns: &Path, ports: Ports) -> io::Result<OwnedTable> {
     // A successor has a table of its own. The daemon would take one whose name begins with "pontoon" for a leftover.
     let name = format!("dns-of-pontoon-{}", std::process::id());
-    let add = |payload_writes| {
-        let unsupported = Unsupported {
-            payload_writes,
-            ..Unsupported::default()
-        };
+    let add = |uses_nat| {
         OwnedTable::add(&cnm::redirect_rows(
             ports,
             &Ns::Host,
             name.clone(),
             Some(FOR_DOCKER),
-            unsupported,
+            uses_nat,
         ))
     };
     run_in_netns(netns, || add(false).or_else(|_| add(true))).map_err(io::Error::other)?

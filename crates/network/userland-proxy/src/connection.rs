@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -37,21 +37,22 @@ pub async fn forward(client: TcpStream, port: RelayedPort) -> io::Result<()> {
 /// Opens a socket in the ingress sandbox, at the IPv4 address that stands for this client.
 fn socket_in(sandbox: &Path, client: SocketAddr) -> io::Result<TcpSocket> {
     let socket = netstate::run_in_netns(sandbox, TcpSocket::new_v4).map_err(io::Error::other)??;
-    defer_port(&socket)?;
+    // The choice of a port is left to `connect`, which can reuse those of closed connections.
+    enable(&socket, libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT)?;
     socket.bind((relayed_address(client.ip()), 0).into())?;
     Ok(socket)
 }
 
-/// Leaves the choice of a port to `connect`, which can reuse those of closed connections.
-fn defer_port(socket: &TcpSocket) -> io::Result<()> {
+/// Turns on a socket option.
+pub fn enable(socket: &impl AsRawFd, level: i32, option: i32) -> io::Result<()> {
     let on: libc::c_int = 1;
     let length = size_of_val(&on) as libc::socklen_t;
     // SAFETY: the socket is open, and the kernel reads only `length` bytes of `on`.
     let result = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
-            libc::IPPROTO_IP,
-            libc::IP_BIND_ADDRESS_NO_PORT,
+            level,
+            option,
             (&raw const on).cast(),
             length,
         )

@@ -18,7 +18,7 @@
 //! of the daemon, and stops it when no port does.
 //!
 //! **The port process** serves published ports in the host's namespace that the kernel does not translate: ports on the
-//! host's IPv6 addresses for containers and services with only IPv4, and all ports with `--iptables=false`. [`PortSupervisor`] sends it
+//! host's IPv6 addresses for containers and services with only IPv4, and all TCP and UDP ports with `--iptables=false`. [`PortSupervisor`] sends it
 //! the complete list of ports whenever the list changes.
 //!
 //! Invariant: a PROXY header is never a guess. If the client's address cannot be determined, the connection is closed.
@@ -26,6 +26,7 @@
 //! This crate does not decide which ports need a process: `cnm` does.
 
 mod connection;
+mod datagrams;
 mod listener;
 mod port_process;
 mod port_supervisor;

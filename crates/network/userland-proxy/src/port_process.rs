@@ -5,17 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use admission::Clients;
 use anyhow::Result;
 use cnm::RelayedPort;
 use sidecar::Control;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use crate::connection::forward;
+use crate::datagrams;
 use crate::listener::{accept, clients, listen, listen_alone};
 
 /// How long the process waits for another port when it has none.
@@ -37,6 +40,7 @@ async fn serve(clients: Clients) -> Result<()> {
     rustix::thread::set_name(c"pontoon-ports")?;
     let mut ports = Ports {
         clients: clients.clone(),
+        udp_flows: Arc::new(Semaphore::new(max_udp_flows())),
         listeners: BTreeMap::new(),
         waiting: BTreeSet::new(),
     };
@@ -70,9 +74,30 @@ async fn serve(clients: Clients) -> Result<()> {
     }
 }
 
+/// UDP's flows get at most an eighth of the open files.
+fn max_udp_flows() -> usize {
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let share = usize::try_from(files.unwrap_or(u64::MAX) / 8).unwrap_or(usize::MAX);
+    share.min(datagrams::MAX_FLOWS)
+}
+
+enum Listener {
+    Tcp(TcpListener),
+    Udp(UdpSocket),
+}
+
+fn open(port: &RelayedPort) -> io::Result<Listener> {
+    if port.protocol == "udp" {
+        datagrams::bind(port.at).map(Listener::Udp)
+    } else {
+        listen(port.at).map(Listener::Tcp)
+    }
+}
+
 /// The ports being served.
 struct Ports {
     clients: Clients,
+    udp_flows: Arc<Semaphore>,
     listeners: BTreeMap<RelayedPort, JoinHandle<()>>,
     /// Ports of services that are not available yet.
     waiting: BTreeSet<RelayedPort>,
@@ -88,10 +113,10 @@ impl Ports {
         let (of_services, of_containers): (Vec<_>, Vec<_>) =
             added.partition(|port| port.ingress_sandbox.is_some());
         for port in of_containers {
-            let mut bound = listen(port.at);
+            let mut bound = open(port);
             if bound.is_err() {
                 tokio::time::sleep(REBIND_PAUSE).await;
-                bound = listen(port.at);
+                bound = open(port);
             }
             let listener =
                 bound.map_err(|error| format!("cannot listen at {}: {error}", port.at))?;
@@ -121,7 +146,7 @@ impl Ports {
 
     fn serve_or_wait(&mut self, port: RelayedPort) -> io::Result<()> {
         match listen_alone(port.at) {
-            Ok(listener) => self.serve(port, listener),
+            Ok(listener) => self.serve(port, Listener::Tcp(listener)),
             // A host without IPv6 has no such clients.
             Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {}
             Err(error) => {
@@ -132,11 +157,17 @@ impl Ports {
         Ok(())
     }
 
-    fn serve(&mut self, port: RelayedPort, listener: TcpListener) {
+    fn serve(&mut self, port: RelayedPort, listener: Listener) {
         let key = port.clone();
-        let listening = accept(listener, self.clients.clone(), move |client| {
-            forward(client, port.clone())
-        });
-        self.listeners.insert(key, tokio::spawn(listening));
+        let task = match listener {
+            Listener::Tcp(listener) => {
+                let forward = move |client| forward(client, port.clone());
+                tokio::spawn(accept(listener, self.clients.clone(), forward))
+            }
+            Listener::Udp(socket) => {
+                tokio::spawn(datagrams::forward(socket, port.to, self.udp_flows.clone()))
+            }
+        };
+        self.listeners.insert(key, task);
     }
 }

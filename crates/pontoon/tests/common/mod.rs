@@ -18,6 +18,7 @@ pub mod engine_lab;
 pub mod error_table;
 pub mod etcd;
 pub mod flannel;
+pub mod flows;
 pub mod http_service;
 pub mod many_containers;
 pub mod markdown;

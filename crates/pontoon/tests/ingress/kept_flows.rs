@@ -1,7 +1,8 @@
 //! On each path to a service, a flow stays with its task, or is reset when that is gone. None hangs.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use lab::Host;
 
@@ -9,28 +10,14 @@ use crate::common::anywhere::switch_on;
 use crate::common::background::Background;
 use crate::common::container::{can_ping, pid, run};
 use crate::common::dns_server::dig_short;
+use crate::common::flows::{self, flows, mounts};
 use crate::common::swarm::{CREATE_SERVICE, task_on, update_state, virtual_ips, wait_for_replicas};
 use crate::common::{
     Shell as _, TestLab, eventually_eq, is_docker, kernel_has_ipvs, skip_on_docker, start_daemon,
     wait_for_listener, wait_until,
 };
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ingress/flows.py");
 const PORTS: &str = "-p 8080:80 -p 8080:80/udp";
-
-fn flows(arguments: &str) -> String {
-    format!("/usr/bin/python3 -Su {SCRIPT} {arguments}")
-}
-
-/// Returns the options that give a container the machine's programs, and these paths.
-fn mounts(more: &[&str]) -> String {
-    // `docker service update` sorts the mounts, and another order would replace the tasks.
-    let paths = BTreeSet::from_iter(["/lib", "/lib64", "/usr", SCRIPT].iter().chain(more));
-    let present = paths.iter().filter(|path| Path::new(path).exists());
-    present
-        .map(|path| format!(" --mount type=bind,src={path},dst={path},ro"))
-        .collect()
-}
 
 fn create_server(manager: &Host, options: &str) {
     manager.ok(&format!(
@@ -63,11 +50,20 @@ fn faults_of(mut client: Background) -> String {
     faults
 }
 
+/// Starts a container on both networks, and returns its process.
+fn join(host: &Host, name: &str, options: &str) -> String {
+    run(host, name, &format!("--network plain {options}"));
+    host.ok(&format!("docker network connect secret {name}"));
+    pid(host, name)
+}
+
 /// Clients on all paths. They run on one host, or ask its port.
 struct Table {
     host: Host,
     outside: Host,
     client_pid: String,
+    /// The process of a container that may forward packets. See [`Self::gateway`].
+    gateway_pid: OnceCell<String>,
     /// The service's addresses with their port, on the plain and on the encrypted network.
     targets: String,
     folder: PathBuf,
@@ -90,8 +86,7 @@ impl Table {
             "docker network create -d overlay --attachable --subnet 10.64.0.0/24 {ipv6} plain"
         ));
         manager.ok("docker network create -d overlay --attachable -o encrypted secret");
-        run(host, "client", "--network plain");
-        host.ok("docker network connect secret client");
+        let client_pid = join(host, "client", "");
         create_server(
             manager,
             &format!(
@@ -100,7 +95,8 @@ impl Table {
             ),
         );
         let mut table = Table {
-            client_pid: pid(host, "client"),
+            client_pid,
+            gateway_pid: OnceCell::new(),
             targets: String::new(),
             folder: host.dir(),
             host: host.clone(),
@@ -112,6 +108,12 @@ impl Table {
             table.targets += &format!(" {}:80", dig_short(host, &table.client_pid, query));
         }
         table
+    }
+
+    /// Starts the container at the first call. From then on, the tasks use conntrack for routed flows.
+    fn gateway(&self) -> &str {
+        self.gateway_pid
+            .get_or_init(|| join(&self.host, "gateway", "--cap-add NET_ADMIN"))
     }
 
     /// Waits until these hosts run `count` healthy tasks and the clients' names have no others. Returns their host names.
@@ -138,21 +140,19 @@ impl Table {
             flows(&format!("hold {} {protocols} {targets}", file.display()))
         };
         let inside = hold("TCP,UDP", &self.targets);
-        let pid = &self.client_pid;
-        // Only in the container's cgroup are sockets balanced. Otherwise packets are routed, like those that it forwards.
-        let join = format!(
-            "echo $$ >$(findmnt -nft cgroup2 -o TARGET)$(sed -n s/^0:://p /proc/{pid}/cgroup)/cgroup.procs"
-        );
+        let gateway = self.gateway();
         let mut paths = vec![
             (
                 "socket",
                 &self.host,
-                format!("sh -c '{join} && exec nsenter -t {pid} -n {inside}'"),
+                flows::inside(&self.client_pid, &inside),
             ),
+            ("routed", &self.host, flows::inside(gateway, &inside)),
+            // Outside of the container's cgroup, packets are like those that it forwards.
             (
-                "routed",
+                "forwarded",
                 &self.host,
-                format!("nsenter -t {pid} -n {inside}"),
+                format!("nsenter -t {gateway} -n {inside}"),
             ),
             (
                 "published",
@@ -273,6 +273,7 @@ fn a_host_without_daemon_follows(is_anywhere: bool) {
     h1.ok("docker node update --availability pause h2");
     let servers = [&h1, &h2];
     let table = Table::new(&lab, &away, "--constraint node.hostname!=h3", &servers);
+    table.gateway();
     away.kill_daemon().unwrap();
     table.row("scale-up", || {
         h1.ok("docker node update --availability active h2 && docker service scale -d web=3");

@@ -13,3 +13,4 @@ mod local_tasks;
 mod own_host;
 mod proxy_protocol;
 mod published_ports;
+mod users_rules;

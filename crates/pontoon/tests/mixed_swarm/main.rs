@@ -11,5 +11,6 @@ mod managers;
 mod migrate;
 mod overlay_networks;
 mod published_ports;
+mod routed_clients;
 mod services;
 mod seven_nodes;

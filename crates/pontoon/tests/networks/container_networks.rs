@@ -120,7 +120,9 @@ fn a_container_leaves_its_gateway_although_its_other_link_is_down() {
     h1.ok("docker network disconnect a c1");
     h1.kill_daemon().unwrap();
     h1.restart_daemon().unwrap();
-    assert!(has_default_route());
+    // The link stays as the container has set it.
+    assert!(!has_default_route());
     h1.ok("docker restart c1");
+    assert!(has_default_route());
     lab.assert_clean();
 }

@@ -189,3 +189,48 @@ fn engine_chooses_free_host_ports() {
     );
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn chosen_ports_spare_those_that_the_host_has_reserved() {
+    if skip_on_docker("Docker does so from 29.6 on") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("sysctl net.ipv4.ip_local_port_range='40000 40999' net.ipv4.ip_local_reserved_ports=40000-40899,40901");
+    run(&h1, "chosen", "-p 80 -p 81");
+    let ports = h1.ok("docker port chosen | sed -n 's/.*0.0.0.0://p' | sort | xargs");
+    assert_eq!(ports, "40900 40902");
+    run(&h1, "named", "-p 40000:80");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_port_follows_its_container_to_another_address_of_the_host() {
+    if skip_on_docker("Docker 20.10 has another order of gateways") {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("docker network create edge");
+    h1.ok("docker network create -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 private");
+    h1.ok(&format!(
+        "docker run -d --name web --stop-timeout 0 --network private -p 8080:80 {CLIENT_ADDRESS_SERVER}"
+    ));
+    let seen = |from: &Host, at: &str| client_address_seen(from, "", at, 8080);
+    let public = h1.addr.to_string();
+    for _ in 0..2 {
+        h1.ok("docker network connect edge web");
+        eventually_eq(10, h2.addr.to_string(), || seen(&h2, &public));
+        h1.ok("docker network disconnect edge web");
+        assert_eq!(h1.ok("docker port web 80"), "127.0.0.1:8080");
+        assert_eq!(seen(&h2, &public), "");
+        assert_ne!(seen(&h1, "127.0.0.1"), "");
+    }
+    // A connect that fails leaves the port reserved where it was.
+    run(&h1, "other", &format!("-p {public}:8080:80"));
+    let refused = h1.sh("docker network connect edge web").stderr;
+    assert!(refused.contains("port is already allocated"), "{refused}");
+    assert_eq!(h1.ok("ss -Hltn 'src 127.0.0.1:8080' | wc -l"), "1");
+    lab.assert_clean();
+}

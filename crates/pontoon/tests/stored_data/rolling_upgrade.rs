@@ -8,7 +8,7 @@ use lab::{Host, Router};
 use serde_json::json;
 
 use crate::common::background::PingMonitor;
-use crate::common::container::address;
+use crate::common::container::{address, can_ping, run};
 use crate::common::etcd::Etcd;
 use crate::common::flannel::Agent;
 use crate::common::mesh::{PASSWORD, host_states, mesh_flags, mesh_hosts};
@@ -246,4 +246,27 @@ fn flannel_with_another_prefix() {
         drop((agents, never_upgraded));
         lab.assert_clean();
     }
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn a_container_keeps_the_route_into_its_vpn() {
+    let lab = TestLab::without_daemons(&[1]);
+    let [host] = lab.hosts();
+    install(&host, &earlier_release());
+    host.spawn_pontoon(&host.dir().join("pontoon"), &[])
+        .unwrap();
+    host.import_busybox().unwrap();
+    host.ok("docker network create app");
+    run(&host, "db", "--network app");
+    run(&host, "vpn", "--network app --cap-add NET_ADMIN");
+    host.ok("docker exec vpn ip route replace default dev lo");
+    install(&host, &binary());
+    host.restart_daemon().unwrap();
+    assert!(can_ping(&host, "vpn", "db"));
+    host.ok("docker exec vpn ip route del default dev lo");
+    host.restart_daemon().unwrap();
+    assert!(!host.ok("docker exec vpn ip route").contains("default"));
+    host.ok("docker rm -f vpn");
+    lab.assert_clean();
 }

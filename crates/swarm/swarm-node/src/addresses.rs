@@ -120,6 +120,8 @@ impl Addresses {
 pub struct Interface {
     pub name: String,
     pub ip: IpAddr,
+    /// The interface is hardware, or stands for it: a bond, a VLAN, or a bridge with the default route.
+    pub is_card: bool,
 }
 
 /// Splits `10.0.0.1`, `10.0.0.1:2377`, `eth0`, `eth0:2377`, `[fe80::1]:2377` or `:2377` into host and port.
@@ -261,18 +263,20 @@ fn resolve(host: &str, interfaces: &[Interface]) -> Option<IpAddr> {
         .or_else(|| addresses().next())
 }
 
-/// Returns the host's address if it has only one. Loopback, link-local addresses and Docker's bridges do not count.
+/// Returns the host's address if it has only one. Loopback, link-local addresses and Docker's bridges do not count. Nor do
+/// other virtual links, such as a VPN's, if a network card has an address.
 pub fn only_address(interfaces: &[Interface]) -> Result<IpAddr> {
     let is_bridge =
         |name: &str| name == "docker0" || name == "docker_gwbridge" || name.starts_with("br-");
     let usable =
         |i: &&Interface| !i.ip.is_loopback() && !is_bridge(&i.name) && !is_link_local(i.ip);
     let of_family = |v4: bool| {
-        interfaces
-            .iter()
-            .filter(usable)
-            .filter(|i| i.ip.is_ipv4() == v4)
-            .collect::<Vec<_>>()
+        let mut all = Vec::from_iter(interfaces.iter().filter(usable));
+        all.retain(|i| i.ip.is_ipv4() == v4);
+        if all.iter().any(|i| i.is_card) {
+            all.retain(|i| i.is_card);
+        }
+        all
     };
     let mut found = of_family(true);
     if found.is_empty() {
@@ -301,12 +305,20 @@ pub fn is_link_local(ip: IpAddr) -> bool {
 
 /// Returns the addresses of all interfaces.
 pub fn interfaces() -> Result<Vec<Interface>> {
-    let all = if_addrs::get_if_addrs()
-        .map_err(|e| Error::system(format!("cannot list this host's addresses: {e}")))?;
+    let failed = |e| Error::system(format!("cannot list this host's addresses: {e}"));
+    let all = if_addrs::get_if_addrs().map_err(failed)?;
+    let mut cards = netstate::host_interfaces().map_err(failed)?;
+    let uplinks = netstate::default_route_links(&cards, false).map_err(failed)?;
+    cards.retain(|link| match link.kind.as_str() {
+        "" | "bond" | "team" | "vlan" => link.is_up,
+        "bridge" => uplinks.contains(&link.name),
+        _ => false,
+    });
     Ok(all
         .into_iter()
         .map(|i| Interface {
             ip: i.ip(),
+            is_card: cards.iter().any(|card| Some(card.index) == i.index),
             name: i.name,
         })
         .collect())
@@ -321,6 +333,7 @@ mod tests {
             .map(|(name, ip)| Interface {
                 name: (*name).into(),
                 ip: ip.parse().unwrap(),
+                is_card: name.starts_with("eth"),
             })
             .collect()
     }
@@ -395,6 +408,18 @@ mod tests {
             advertise("", any, None, &[]).unwrap_err().message,
             "could not find the system's IP address"
         );
+    }
+
+    #[test]
+    fn a_card_is_chosen_before_virtual_links() {
+        let chosen = |rows| only_address(&host(rows)).ok().map(|ip| ip.to_string());
+        let (card, vpn) = (("eth0", "10.1.0.1"), ("wg0", "10.2.0.1"));
+        let beside_others = [vpn, ("virbr0", "192.168.122.1"), card];
+        assert_eq!(chosen(&beside_others).unwrap(), card.1);
+        let without_card = [vpn];
+        assert_eq!(chosen(&without_card).unwrap(), vpn.1);
+        let two_cards = [card, vpn, ("eth1", "10.3.0.1")];
+        assert_eq!(chosen(&two_cards), None);
     }
 
     #[test]

@@ -207,6 +207,7 @@ impl Batch<'_> {
                     }
                     match routes.get(&row.key()) {
                         Some(seen) if entry::matches(row, &seen.row) => continue,
+                        _ if self.desired.is_self_managed(ns) => continue,
                         Some(seen) if seen.ours => {}
                         _ => {
                             let error = Error::new(

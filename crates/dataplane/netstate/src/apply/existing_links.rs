@@ -21,11 +21,13 @@ impl Batch<'_> {
             return self.recreate(link);
         };
         let master = self.master_index(link)?;
-        let own_netns = matches!(link.ns, Ns::Named(_));
+        let own_netns = matches!(link.ns, Ns::Named(_)) && !self.desired.is_self_managed(&link.ns);
+        let leaves_peer = self.desired.has_self_managed_peer(link);
         // A repair describes every veth as managed. Nobody would take the peer of a new pair.
         let is_handed_over = matches!(link.kind, LinkKind::VethUnmanagedPeer { .. });
-        let kind_changed =
-            !is_handed_over && matches!(old, Some(Row::Link(old)) if old.kind != link.kind);
+        let kind_changed = !is_handed_over
+            && !leaves_peer
+            && matches!(old, Some(Row::Link(old)) if old.kind != link.kind);
         match link_match::compare(link, &found, master, &self.kernel.mark, own_netns) {
             LinkMatch::Foreign => Err(refused("create", link, Errno::EXIST)),
             LinkMatch::UseAsIs if found.up => Ok(false),
@@ -45,6 +47,14 @@ impl Batch<'_> {
                     });
                     match peer_match {
                         Some((LinkMatch::Equal, _)) => {}
+                        // The MTU of both ends follows that of the network.
+                        Some((_, index))
+                            if leaves_peer && link.mtu.is_some_and(|mtu| mtu != found.mtu) =>
+                        {
+                            let change = link::change(index, None, link.mtu, None);
+                            self.change_link(link, &peer.ns, vec![change])?;
+                        }
+                        _ if leaves_peer => {}
                         Some((LinkMatch::Change, index)) => {
                             let change = link::change(index, peer.mac, link.mtu, None);
                             let [options, up] = link::configure(index, &self.kernel.mark, None);

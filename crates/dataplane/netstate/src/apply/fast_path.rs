@@ -15,6 +15,7 @@ use crate::report::{FastPathUse, RecentTraffic, Traffic};
 use crate::row::key::{Item, Key};
 use crate::row::{Link, LinkKind, Mac, Ns, Row};
 use crate::rtnetlink::{address, link};
+use crate::service_flows::is_on_docker;
 
 /// A `FastPath` row together with the row of its VXLAN device.
 #[derive(Clone, Copy)]
@@ -40,6 +41,20 @@ struct Container<'a> {
     link: &'a str,
     is_router: bool,
     is_filtered: bool,
+    is_self_managed: bool,
+}
+
+impl Container<'_> {
+    fn place(self, host: Ipv4Addr, port: Option<u32>) -> Place {
+        Place {
+            host,
+            port,
+            is_router: self.is_router,
+            is_filtered: self.is_filtered,
+            is_self_managed: self.is_self_managed,
+            is_on_docker: false,
+        }
+    }
 }
 
 /// Sysctls of containers that route packets, in both spellings.
@@ -130,6 +145,7 @@ impl<'a> Path<'a> {
             is_filtered: desired
                 .get(&Key::policy_filter(&link.ns, &link.name))
                 .is_some(),
+            is_self_managed: desired.has_self_managed_peer(link),
         })
     }
 
@@ -168,6 +184,8 @@ impl<'a> Path<'a> {
                 port: None,
                 is_router: false,
                 is_filtered: false,
+                is_self_managed: false,
+                is_on_docker: is_on_docker(desired, self.ns, mac),
             }),
             _ => None,
         }
@@ -244,9 +262,11 @@ impl Batch<'_> {
             }
         }
         // A container may begin to forward after its links were placed, as the ingress sandbox
-        // does when the daemon restarts.
+        // does when the daemon restarts. A sidecar makes it self-managed.
         for Change { key, .. } in changes {
-            if matches!(&key.item, Item::Sysctl(name) if FORWARDING.contains(&name.as_str()))
+            let forwards =
+                matches!(&key.item, Item::Sysctl(name) if FORWARDING.contains(&name.as_str()));
+            if (forwards || key.item == Item::SelfManaged)
                 && let Err(error) = self.kernel.place_links_again(&key.ns, desired)
             {
                 tracing::warn!(netns = %key.ns, %error, "cannot update a forwarding container in the fast path");
@@ -429,12 +449,7 @@ impl Kernel {
         within(namespace.fd(), || send.attach(link.index))
             .flatten()
             .map_err(failed)?;
-        let place = Place {
-            host: path.host,
-            port: Some(link.index),
-            is_router: container.is_router,
-            is_filtered: container.is_filtered,
-        };
+        let place = container.place(path.host, Some(link.index));
         let placed = fast_path.set_place(path.vni, container.mac, Some(place));
         placed.map_err(failed)
     }
@@ -540,13 +555,7 @@ impl Kernel {
         for (container, link) in containers.iter().zip(links) {
             let port = link.map(|link| link.index);
             inside.extend(port);
-            let place = Place {
-                host: path.host,
-                port,
-                is_router: container.is_router,
-                is_filtered: container.is_filtered,
-            };
-            expected.push((container.mac, Some(place)));
+            expected.push((container.mac, Some(container.place(path.host, port))));
         }
         let on_others = path.peers(desired).into_iter();
         let own: BTreeSet<Mac> = containers.iter().map(|own| own.mac).collect();

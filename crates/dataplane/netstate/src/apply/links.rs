@@ -104,8 +104,8 @@ impl Batch<'_> {
         }
         let names: Vec<&str> = links.iter().map(|link| link.name.as_str()).collect();
         let found = self.kernel.links(ns, &names)?.into_iter().flatten();
-        let ours =
-            |found: &ObservedLink| matches!(ns, Ns::Named(_)) || found.is_ours(&self.kernel.mark);
+        let owns_all = matches!(ns, Ns::Named(_)) && !self.desired.is_self_managed(ns);
+        let ours = |found: &ObservedLink| owns_all || found.is_ours(&self.kernel.mark);
         let indices: Vec<u32> = found.filter(ours).map(|found| found.index).collect();
         let mut messages = Vec::new();
         match indices.as_slice() {

@@ -12,9 +12,12 @@ mod links;
 mod moved_links;
 mod nftables;
 mod policy_filter;
+mod receive_again;
+mod self_managed;
 mod sequence;
 mod services;
 mod sysctls;
 mod wireguard;
 
 pub use batch::{Mode, Outcome};
+pub use self_managed::needs_deleted_link;

@@ -63,6 +63,7 @@ fn partition(changes: Vec<Change>, first: impl Fn(&Change) -> bool) -> (Vec<Chan
 
 impl Batch<'_> {
     fn run(&mut self, changes: Vec<Change>, mut nftables: BTreeMap<Ns, Work>) -> Result<(), Error> {
+        let changes = self.kernel.spare_self_managed(changes, self.desired)?;
         let is_esp = |c: &Change| matches!(c.key.item, Item::EspKey(..) | Item::EspPolicy(..));
         let (esp, changes) = partition(changes, is_esp);
         let (removed, wanted) = partition(changes, |c| c.new.is_none());
@@ -79,6 +80,7 @@ impl Batch<'_> {
         self.change_services(&removed)?;
         self.change_fast_paths(&removed);
         self.change_localnets(&removed)?;
+        self.change_receive_again(&removed);
         self.remove_entries(&removed, &removed_namespaces)?;
         self.remove_links(&removed)?;
         self.change_wireguard(&removed_wireguard)?;
@@ -98,15 +100,19 @@ impl Batch<'_> {
         let (link_sysctls, other_sysctls): (Vec<&Change>, Vec<&Change>) = wanted
             .iter()
             .filter(|c| matches!(c.key.item, Item::Sysctl(_)))
-            .partition(|c| matches!(&c.key.item, Item::Sysctl(key) if sysctl::is_of_link(key)));
+            .partition(
+                |c| matches!(&c.key.item, Item::Sysctl(key) if sysctl::link_of(key).is_some()),
+            );
         self.write_sysctls(&other_sysctls)?;
         self.change_filters(&wanted)?;
         self.create_links(&wanted)?;
         for (ns, mut work) in bound_to_links {
+            self.kernel.skip_deleted_links(&mut work, self.desired);
             self.change_nftables(ns, &mut work)?;
         }
         self.write_sysctls(&link_sysctls)?;
         self.change_localnets(&wanted)?;
+        self.change_receive_again(&wanted);
         self.change_wireguard(&wanted_wireguard)?;
         self.create_entries(&wanted)?;
         self.change_esp(&esp)?;

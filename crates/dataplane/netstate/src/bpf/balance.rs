@@ -289,6 +289,7 @@ mod tests {
         let expected = [
             "pontoon_backend 1 24 16 131072 1",
             "pontoon_callers 1 28 1 262144 1",
+            "pontoon_connect 1 8 32 262144 1",
             "pontoon_flows 1 8 44 65536 1",
             "pontoon_full 2 4 8 1 0",
             "pontoon_load 1 20 4 65536 1",

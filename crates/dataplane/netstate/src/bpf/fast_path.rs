@@ -41,6 +41,8 @@ const SENT: u8 = 0;
 const RECEIVED: u8 = 1;
 /// Flags of `struct place`.
 const ROUTER: u32 = 1;
+const SELF_MANAGED: u32 = 2;
+const ON_DOCKER: u32 = 4;
 const FILTERED: u32 = 1 << 31;
 
 /// The host where a container is. `port` is the index of its veth in the network's namespace if that is this host.
@@ -52,6 +54,10 @@ pub struct Place {
     pub is_router: bool,
     /// Packets to it have to pass its policy filter.
     pub is_filtered: bool,
+    /// It is on this host, in a [self-managed](crate::Row::SelfManaged) namespace.
+    pub is_self_managed: bool,
+    /// Its MAC is in [`docker_macs`](crate::docker_macs).
+    pub is_on_docker: bool,
 }
 
 /// The properties of a network's tunnels, and the links that packets cross between its namespace and that of its socket.
@@ -291,7 +297,10 @@ pub(super) fn place_key(vni: u32, mac: Mac) -> [u8; 12] {
 
 pub(super) fn place_value(place: Place) -> Vec<u8> {
     let host = u32::from_ne_bytes(place.host.octets());
-    let flags = u32::from(place.is_router) * ROUTER + u32::from(place.is_filtered) * FILTERED;
+    let flags = u32::from(place.is_router) * ROUTER
+        + u32::from(place.is_filtered) * FILTERED
+        + u32::from(place.is_self_managed) * SELF_MANAGED
+        + u32::from(place.is_on_docker) * ON_DOCKER;
     words([host, place.port.unwrap_or_default(), flags])
 }
 
@@ -306,6 +315,8 @@ pub(super) fn parse_place(value: &[u8]) -> Option<Place> {
         port: (port != 0).then_some(port),
         is_router: flags & ROUTER != 0,
         is_filtered: flags & FILTERED != 0,
+        is_self_managed: flags & SELF_MANAGED != 0,
+        is_on_docker: flags & ON_DOCKER != 0,
     })
 }
 

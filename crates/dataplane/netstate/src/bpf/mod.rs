@@ -8,6 +8,7 @@
 //! * `policy_names`: the addresses that rules about DNS names allow
 //! * `link`: attaches programs to links
 //! * `object`: loads the compiled programs and their maps
+//! * `receive_again`: returns a packet to the link that it came from
 //! * `service_maps`: the maps of services and their backends
 //! * `sys`: the system call
 //! * `tun_offload`: long VXLAN packets through TUN devices of older kernels
@@ -26,6 +27,7 @@ mod map_layouts;
 mod object;
 pub mod policy_filter;
 mod policy_names;
+pub mod receive_again;
 mod service_maps;
 mod sys;
 mod tun_offload;
@@ -34,5 +36,6 @@ pub use balance::{Balancer, NetnsCookie};
 pub use fast_path::{FastPath, Place, SPOOFED_MAC_MARK, Tunnel};
 pub use link::{Direction, LinkProgram, Slot};
 pub use policy_names::{NameGrant, ResolvedAddresses};
+pub use receive_again::RECEIVE_AGAIN_MARK;
 pub use sys::now;
 pub use tun_offload::{TUN_OFFLOAD_MARK, attach_tun_offload};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use self::members::{Member, Members};
 use self::peer_entries::{PeerEntries, PeerEntry};
 use crate::row::key::{Item, Key};
-use crate::row::{FilterKey, LinkKind, Ns, PolicyFilter, Row};
+use crate::row::{FilterKey, Link, LinkKind, Ns, PolicyFilter, Row};
 
 /// An owner's name, such as `network/<id>`, `endpoint/<id>` or `peer/<network>/<endpoint>`, and all its rows.
 pub type OwnerRows = (String, Vec<Row>);
@@ -351,6 +351,18 @@ impl Desired {
             ns: ns.clone(),
             item: Item::Netns,
         })
+    }
+
+    pub fn is_self_managed(&self, ns: &Ns) -> bool {
+        self.claims.contains_key(&Key {
+            ns: ns.clone(),
+            item: Item::SelfManaged,
+        })
+    }
+
+    /// Whether the link is a veth with its peer in a self-managed namespace.
+    pub fn has_self_managed_peer(&self, link: &Link) -> bool {
+        matches!(&link.kind, LinkKind::Veth { peer } if self.is_self_managed(&peer.ns))
     }
 
     pub fn len(&self) -> usize {

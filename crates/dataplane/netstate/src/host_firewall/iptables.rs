@@ -10,8 +10,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::Ipv6Addr;
 
+use ipnet::Ipv6Net;
 use subprocess::firewall::Iptables;
+
+/// The first packets of relayed IPv6 clients pass the forward hook with a destination in this prefix, which ends with the IPv4 address
+/// of their container. It is a part of the prefix for packets that are to be discarded (RFC 6666).
+pub const RELAY_PROBES: Ipv6Net =
+    Ipv6Net::new_assert(Ipv6Addr::new(0x100, 0, 0, 0, 0, 6, 0, 0), 96);
 
 const USER: &str = "DOCKER-USER";
 const OURS: &str = "PONTOON-FORWARD";
@@ -36,7 +43,8 @@ pub(super) fn keep(
     if is_hidden && bridges.is_none() && !has_chain(&listing, OURS) {
         return Ok(false);
     }
-    iptables.change("filter", &commands(&listing, bridges, complete))?;
+    let v6 = matches!(iptables, Iptables::V6 | Iptables::LegacyV6);
+    iptables.change("filter", &commands(&listing, bridges, complete, v6))?;
     Ok(bridges.is_some())
 }
 
@@ -117,7 +125,12 @@ fn is_plain(name: &str) -> bool {
             .all(|c| c.is_ascii_graphic() && !b"\"'\\".contains(&c))
 }
 
-fn commands(listing: &str, bridges: Option<&BTreeSet<String>>, complete: bool) -> Vec<String> {
+fn commands(
+    listing: &str,
+    bridges: Option<&BTreeSet<String>>,
+    complete: bool,
+    v6: bool,
+) -> Vec<String> {
     let mut commands = Vec::new();
     let create = |chain| (!has_chain(listing, chain)).then(|| format!("-N {chain}"));
     let (to_user, to_ours) = (format!("-j {USER}"), format!("-j {OURS}"));
@@ -139,6 +152,7 @@ fn commands(listing: &str, bridges: Option<&BTreeSet<String>>, complete: bool) -
         .iter()
         .filter(|name| is_plain(name))
         .flat_map(accept)
+        .chain(v6.then(|| format!("-d {RELAY_PROBES} -j ACCEPT")))
         .collect();
     let present = rules(listing, OURS);
     let stale = present
@@ -171,7 +185,7 @@ mod tests {
         assert!(drops_by_default(listing));
         let bridges = ["docker0", "br-+", "a\"b"].map(String::from).into();
         assert_eq!(
-            commands(listing, Some(&bridges), true),
+            commands(listing, Some(&bridges), true, false),
             [
                 "-N DOCKER-USER",
                 "-I FORWARD 1 -j DOCKER-USER",
@@ -188,9 +202,9 @@ mod tests {
         let listing = "-N DOCKER-USER\n-N PONTOON-FORWARD\n-A FORWARD -j DOCKER-USER\n\
                        -A FORWARD -j PONTOON-FORWARD\n-A PONTOON-FORWARD -i a -j ACCEPT";
         let none = BTreeSet::new();
-        assert_eq!(commands(listing, Some(&none), false), [""; 0]);
+        assert_eq!(commands(listing, Some(&none), false, false), [""; 0]);
         assert_eq!(
-            commands(listing, Some(&none), true),
+            commands(listing, Some(&none), true, false),
             ["-D PONTOON-FORWARD -i a -j ACCEPT"]
         );
     }

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::fields::{
-    CT_MARK, CT_ORIGINAL, CT_STATE, CT_STATUS, CT_ZONE, LINK_LAYER, Location, META_MARK,
-    META_NFPROTO, META_NFTRACE, META_PROTOCOL, NETWORK, TRANSPORT, VXLAN_VNI, WORD,
+    CT_DIRECTION, CT_DST_IP6, CT_MARK, CT_ORIGINAL, CT_PROTO_DST, CT_REPLY, CT_STATE, CT_STATUS,
+    CT_ZONE, LINK_LAYER, Location, META_MARK, META_NFPROTO, META_NFTRACE, META_PKTTYPE,
+    META_PROTOCOL, NETWORK, TRANSPORT, VXLAN_VNI, WORD,
 };
 use super::values;
 use crate::conntrack::delete::DST_NAT;
@@ -62,8 +63,8 @@ const DNAT: u32 = 1;
 /// Shift a port range instead of picking a port from it. The offset is counted from port 0.
 const NF_NAT_RANGE_PROTO_OFFSET: u32 = 1 << 5;
 
-const NFPROTO_IPV4: u8 = 2;
-const NFPROTO_IPV6: u8 = 10;
+pub(super) const NFPROTO_IPV4: u8 = 2;
+pub(super) const NFPROTO_IPV6: u8 = 10;
 
 /// Adds an attribute with the expressions of a rule. `set` finds a set in the rule's table.
 pub fn put<'a>(
@@ -178,7 +179,46 @@ impl Writer<'_> {
                     .be32(2, FIB_RESULT_OIFNAME)
                     .be32(3, FIB_SADDR);
             }),
+            Location::Hash { of, modulus } => {
+                self.load(of, REG32_HIGH);
+                self.expr("hash", |m| {
+                    m.be32(1, REG32_HIGH)
+                        .be32(2, reg)
+                        .be32(3, of.kind().bytes() as u32)
+                        .be32(4, modulus)
+                        .be32(5, Distribution::HASH_SEED);
+                });
+            }
         }
+    }
+
+    /// Loads a field of the connection's original direction into the first register.
+    fn load_original(&mut self, key: u32) {
+        self.expr("ct", |m| {
+            m.be32(1, REG32).be32(2, key).u8(3, CT_ORIGINAL);
+        });
+    }
+
+    /// Stores the first register as the zone of the connection's original direction.
+    fn store_zone(&mut self) {
+        self.expr("ct", |m| {
+            m.be32(2, CT_ZONE).u8(3, CT_ORIGINAL).be32(4, REG32);
+        });
+    }
+
+    /// Stores the first register as a port of TCP or UDP.
+    fn store_port(&mut self, protocol: u8, field: Field) -> Result<(), String> {
+        let checksum_offset = match protocol {
+            TCP => 16,
+            UDP => 6,
+            _ => return Err(format!("cannot set a port of protocol {protocol}")),
+        };
+        if field.kind() != Type::Port {
+            return Err(format!("{field} is not a port"));
+        }
+        let checksum = (NFT_PAYLOAD_CSUM_INET, checksum_offset);
+        self.store(field.location(), 2, Some(checksum));
+        Ok(())
     }
 
     /// Stores the first register. `checksum` is the kind and offset of the checksum to update.
@@ -203,7 +243,7 @@ impl Writer<'_> {
                 m.be32(2, key).be32(4, REG32);
             }),
             // No statement writes to these.
-            Location::Route(_) | Location::ReturnLink => {}
+            Location::Route(_) | Location::ReturnLink | Location::Hash { .. } => {}
         }
     }
 
@@ -348,8 +388,12 @@ impl Writer<'_> {
             }),
             Statement::CtEstablishedRelated => self.match_ct_bits(CT_STATE, ESTABLISHED_RELATED),
             Statement::CtStatusDnat => self.match_ct_bits(CT_STATUS, DST_NAT),
-            Statement::MatchMark { value, mask } => {
-                self.load(Field::MetaMark, REG32);
+            Statement::MatchMark { value, mask } | Statement::MatchCtMark { value, mask } => {
+                let field = match statement {
+                    Statement::MatchMark { .. } => Field::MetaMark,
+                    _ => Field::CtMark,
+                };
+                self.load(field, REG32);
                 self.mask(REG32, &mask.to_ne_bytes());
                 self.cmp(CMP_EQ, REG32, &value.to_ne_bytes());
             }
@@ -429,14 +473,11 @@ impl Writer<'_> {
                         m.be32(1, number).be32(2, *targets).be32(3, NFT_NG_RANDOM);
                     }),
                     Distribution::Hash(field) => {
-                        self.load(*field, REG32_HIGH);
-                        self.expr("hash", |m| {
-                            m.be32(1, REG32_HIGH)
-                                .be32(2, number)
-                                .be32(3, field.kind().bytes() as u32)
-                                .be32(4, *targets)
-                                .be32(5, Distribution::HASH_SEED);
-                        });
+                        let hash = Location::Hash {
+                            of: *field,
+                            modulus: *targets,
+                        };
+                        self.load_from(hash, WORD, number);
                     }
                 }
                 self.lookup(map, Some(REG32), false);
@@ -479,22 +520,24 @@ impl Writer<'_> {
                 field,
                 to,
             } => {
-                let checksum_offset = match *protocol {
-                    TCP => 16,
-                    UDP => 6,
-                    _ => return Err(format!("cannot set a port of protocol {protocol}")),
-                };
-                if field.kind() != Type::Port {
-                    return Err(format!("{field} is not a port"));
-                }
                 self.immediate(REG32, &to.to_be_bytes());
-                let checksum = (NFT_PAYLOAD_CSUM_INET, checksum_offset);
-                self.store(field.location(), 2, Some(checksum));
+                self.store_port(*protocol, *field)?;
+            }
+            Statement::UndoDnat { protocol } => {
+                self.load_original(CT_DST_IP6);
+                let checksum = (NFT_PAYLOAD_CSUM_NONE, 0);
+                self.store(Field::Ip6Daddr.location(), 16, Some(checksum));
+                self.load_original(CT_PROTO_DST);
+                self.store_port(*protocol, Field::ThDport)?;
+            }
+            Statement::ForThisHost => {
+                self.immediate(REG32, &[libc::PACKET_HOST]);
+                self.store(Location::Meta(META_PKTTYPE), 1, None);
             }
             Statement::Rewrite { field, to } => {
                 let checksum = match field {
                     _ if field.kind() != to.kind() => Err(format!("{field} cannot be set to {to}")),
-                    Field::EtherType => Ok(None),
+                    Field::EtherType | Field::EtherDaddr => Ok(None),
                     Field::IpSaddr | Field::IpDaddr => {
                         Ok(Some((NFT_PAYLOAD_CSUM_INET, IPV4_CHECKSUM)))
                     }
@@ -554,9 +597,17 @@ impl Writer<'_> {
                     offset: 10,
                 };
                 self.load_from(sender, 2, REG32);
-                self.expr("ct", |m| {
-                    m.be32(2, CT_ZONE).u8(3, CT_ORIGINAL).be32(4, REG32);
-                });
+                self.store_zone();
+            }
+            Statement::SetZone(zone) => {
+                self.immediate(REG32, &zone.to_ne_bytes());
+                self.store_zone();
+            }
+            Statement::ReplyInZone(zone) => {
+                self.load_from(Location::Ct(CT_DIRECTION), 1, REG32);
+                self.cmp(CMP_EQ, REG32, &[CT_REPLY]);
+                self.load_original(CT_ZONE);
+                self.cmp(CMP_EQ, REG32, &zone.to_ne_bytes());
             }
         }
         Ok(())

@@ -9,14 +9,19 @@ const META_OIFNAME: u32 = 7;
 pub const META_NFPROTO: u32 = 15;
 pub const META_NFTRACE: u32 = 12;
 const META_L4PROTO: u32 = 16;
+pub const META_PKTTYPE: u32 = 19;
 const META_IIFKIND: u32 = 26;
 const META_OIFKIND: u32 = 27;
 
 pub const CT_STATE: u32 = 0;
+pub const CT_DIRECTION: u32 = 1;
 pub const CT_STATUS: u32 = 2;
 pub const CT_MARK: u32 = 3;
+pub const CT_PROTO_DST: u32 = 12;
 pub const CT_ZONE: u32 = 17;
+pub const CT_DST_IP6: u32 = 22;
 pub const CT_ORIGINAL: u8 = 0;
+pub const CT_REPLY: u8 = 1;
 
 pub const LINK_LAYER: u32 = 0;
 pub const NETWORK: u32 = 1;
@@ -35,6 +40,7 @@ pub enum Location {
     Ct(u32),
     Route(u32),
     ReturnLink,
+    Hash { of: Field, modulus: u32 },
 }
 
 /// Size of a [`Word`].
@@ -65,8 +71,8 @@ impl Field {
             Field::L4Proto | Field::IpProtocol | Field::Ip6NextHeader => Type::Protocol,
             Field::ThSport | Field::ThDport => Type::Port,
             Field::IifName | Field::OifName | Field::IifKind | Field::OifKind => Type::Ifname,
-            Field::MetaMark | Field::CtMark => Type::Mark,
-            Field::EtherSaddr => Type::Mac,
+            Field::MetaMark | Field::CtMark | Field::ClientSlot { .. } => Type::Mark,
+            Field::EtherSaddr | Field::EtherDaddr => Type::Mac,
             Field::EtherType | Field::ArpOperation => Type::Port,
             Field::ArpTarget => Type::Ipv4,
             Field::Icmp6Type => Type::Protocol,
@@ -94,6 +100,7 @@ impl Field {
             Field::ThSport => payload(TRANSPORT, 0),
             Field::ThDport => payload(TRANSPORT, 2),
             Field::EtherSaddr => payload(LINK_LAYER, 6),
+            Field::EtherDaddr => payload(LINK_LAYER, 0),
             Field::EtherType => payload(LINK_LAYER, 12),
             Field::ArpOperation => payload(NETWORK, 6),
             Field::ArpTarget => payload(NETWORK, 24),
@@ -111,6 +118,10 @@ impl Field {
             Field::QuotedDport { v6 } => payload(TRANSPORT, if v6 { 50 } else { 30 }),
             Field::Nexthop { v6 } => Location::Route(if v6 { RT_NEXTHOP6 } else { RT_NEXTHOP4 }),
             Field::ReturnLink => Location::ReturnLink,
+            Field::ClientSlot { v6, slots } => Location::Hash {
+                of: Field::saddr(v6),
+                modulus: slots,
+            },
         }
     }
 }

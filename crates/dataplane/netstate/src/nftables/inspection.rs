@@ -5,30 +5,18 @@
 //!
 //! A rule is only found if it names the port, alone or in a set. Rules of `iptables-legacy` are not in nftables.
 
-use super::expressions::{CMP_EQ, NFTA_EXPR_DATA, NFTA_EXPR_NAME};
+use super::expressions::CMP_EQ;
 use super::fields::{LINK_LAYER, NETWORK, TRANSPORT, VXLAN_VNI};
-use super::read::{self, dump, field};
+use super::foreign_rules::{
+    CMP_DATA, CMP_OP, Expression, LOOKUP_DREG, LOOKUP_SET, META_KEY, PAYLOAD_BASE, PAYLOAD_DREG,
+    PAYLOAD_LEN, PAYLOAD_OFFSET, XT_INFO, expressions,
+};
+use super::read::{self, dump};
 use super::{messages as m, values};
-use crate::netlink::wire::{self, attr, attrs};
-use crate::netlink::{Nack, Protocol, Socket};
-use crate::row::nft::{Family, Hook, Table};
-use crate::row::{Ns, Row};
-
-// Attributes of expressions, from `nf_tables.h` and `nf_tables_compat.h`.
-const PAYLOAD_DREG: u16 = 1;
-const PAYLOAD_BASE: u16 = 2;
-const PAYLOAD_OFFSET: u16 = 3;
-const PAYLOAD_LEN: u16 = 4;
-const CMP_OP: u16 = 2;
-const CMP_DATA: u16 = 3;
-const LOOKUP_SET: u16 = 1;
-const LOOKUP_DREG: u16 = 3;
-const META_KEY: u16 = 2;
-const IMMEDIATE_DATA: u16 = 2;
-const DATA_VERDICT: u16 = 2;
-const VERDICT_CHAIN: u16 = 2;
-const XT_NAME: u16 = 1;
-const XT_INFO: u16 = 3;
+use crate::netlink::wire::{self, attr};
+use crate::netlink::{Nack, Socket};
+use crate::row::Ns;
+use crate::row::nft::{Family, Table};
 
 const META_LEN: u32 = 0;
 const META_PRANDOM: u32 = 24;
@@ -41,17 +29,7 @@ const PER_FLOW: &[&str] = &[
     "CT", "NOTRACK", "REJECT",
 ];
 
-struct Expression<'a> {
-    /// For an extension of iptables, its own name.
-    name: String,
-    data: &'a [u8],
-}
-
 impl Expression<'_> {
-    fn number(&self, kind: u16) -> Option<u32> {
-        wire::be32(attr(self.data, kind)?)
-    }
-
     /// Returns the header that a `payload` expression reads, and the first and the last byte in it.
     fn reads(&self) -> Option<(u32, u32, u32)> {
         attr(self.data, PAYLOAD_DREG).filter(|_| self.name == "payload")?;
@@ -70,9 +48,7 @@ impl Expression<'_> {
             },
             "meta" => !matches!(self.number(META_KEY), Some(META_LEN | META_PRANDOM)),
             // A jump or a verdict map can lead to any rule.
-            "immediate" => attr(self.data, IMMEDIATE_DATA)
-                .and_then(|data| attr(attr(data, DATA_VERDICT)?, VERDICT_CHAIN))
-                .is_none(),
+            "immediate" => self.jumps_to().is_none(),
             "lookup" => attr(self.data, LOOKUP_DREG).is_none(),
             name => PER_FLOW.contains(&name),
         }
@@ -110,42 +86,11 @@ impl Expression<'_> {
 /// Returns the expressions that may name a port: the first one that reads the destination port, and all after it. Returns none if
 /// the rule treats all packets of a flow alike.
 fn port_checks(rule: &[u8]) -> Vec<Expression<'_>> {
-    let list = attrs(field(rule, m::RULE_EXPRESSIONS).unwrap_or_default());
-    let expression = |(_, item)| {
-        let data = attr(item, NFTA_EXPR_DATA).unwrap_or_default();
-        let name = match wire::text(attr(item, NFTA_EXPR_NAME)?) {
-            name if name == "match" || name == "target" => wire::text(attr(data, XT_NAME)?),
-            name => name,
-        };
-        Some(Expression { name, data })
-    };
-    let all: Vec<_> = list.filter_map(expression).collect();
+    let all = expressions(rule);
     match all.iter().all(Expression::is_per_flow) {
         true => Vec::new(),
         false => all.into_iter().skip_while(|e| !e.reads_port()).collect(),
     }
-}
-
-/// Chains at the forward hook that drop by default and belong to neither `iptables` nor firewalld, such as `inet filter forward`.
-pub fn dropping_forward_chains() -> std::io::Result<Vec<String>> {
-    let mut socket = Socket::open(Protocol::Netfilter)?;
-    let mut found = Vec::new();
-    for table in read::tables(&mut socket, &Ns::Host).map_err(|nack| nack.errno)? {
-        let seen = read::table(&mut socket, &table).map_err(|nack| nack.errno)?;
-        for row in seen.iter().flat_map(|seen| seen.rows.values()) {
-            if let Row::NftChain(chain) = row
-                && chain
-                    .base
-                    .as_ref()
-                    .is_some_and(|b| b.hook == Hook::Forward && b.drop_by_default)
-                && (table.name.as_str(), chain.name.as_str()) != ("filter", "FORWARD")
-                && table.name != "firewalld"
-            {
-                found.push(format!("{} {} {}", table.family, table.name, chain.name));
-            }
-        }
-    }
-    Ok(found)
 }
 
 /// Whether a notification may change the answer of [`find`].

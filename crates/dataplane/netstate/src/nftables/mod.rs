@@ -10,6 +10,8 @@ pub mod cache;
 pub mod diff;
 mod expressions;
 mod fields;
+mod foreign_rules;
+pub mod forward_filters;
 pub mod inspection;
 pub mod messages;
 pub mod owned;

@@ -40,15 +40,10 @@ pub fn table(socket: &mut Socket, table: &Table) -> Result<Option<ObservedTable>
     let mut seen = ObservedTable::default();
     let mut add = |row: Row| seen.rows.insert(row.key(), row);
     add(Row::NftTable(table.clone()));
-    // Kernels do not filter every kind of dump by table.
-    let in_table =
-        |(_, body): &&Reply| field(body, m::TABLE).map(wire::text).as_deref() == Some(&table.name);
-    let chains = dump(socket, request(m::GETCHAIN))?;
-    for (_, body) in chains.iter().filter(in_table) {
-        if let Some(chain) = chain(table, body) {
-            seen.rules.entry(chain.name.clone()).or_default();
-            add(Row::NftChain(chain));
-        }
+    let in_table = |(_, body): &&Reply| is_in(table, body);
+    for chain in chains(socket, table)? {
+        seen.rules.entry(chain.name.clone()).or_default();
+        add(Row::NftChain(chain));
     }
     let sets = dump(socket, request(m::GETSET))?;
     for (_, body) in sets.iter().filter(in_table) {
@@ -69,6 +64,17 @@ pub fn table(socket: &mut Socket, table: &Table) -> Result<Option<ObservedTable>
         }
     }
     Ok(Some(seen))
+}
+
+/// Kernels do not filter every kind of dump by table.
+fn is_in(table: &Table, body: &[u8]) -> bool {
+    field(body, m::TABLE).map(wire::text).as_deref() == Some(&table.name)
+}
+
+pub(super) fn chains(socket: &mut Socket, table: &Table) -> Result<Vec<Chain>, Nack> {
+    let replies = dump(socket, request(table, m::GETCHAIN))?;
+    let own = replies.iter().filter(|(_, body)| is_in(table, body));
+    Ok(own.filter_map(|(_, body)| chain(table, body)).collect())
 }
 
 /// Reads the elements that rules have added to a set.

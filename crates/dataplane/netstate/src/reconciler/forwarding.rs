@@ -8,6 +8,7 @@ use std::io;
 
 use super::Reconciler;
 use crate::error::Error;
+use crate::host_interfaces::{default_route_links, host_interfaces};
 use crate::netns::within;
 use crate::row::{Ns, Row};
 use crate::sysctl;
@@ -33,6 +34,23 @@ impl Row {
 
 fn read_tag() -> io::Result<i32> {
     sysctl::read(TAG)?.parse().map_err(io::Error::other)
+}
+
+/// Lets the uplinks that take router advertisements go on doing so. With forwarding, the host would lose its IPv6 default route.
+fn keep_router_advertisements() -> io::Result<()> {
+    let links = host_interfaces()?;
+    let mut uplinks = default_route_links(&links, false)?;
+    uplinks.extend(default_route_links(&links, true)?);
+    let cards = links.into_iter().filter(|link| link.kind.is_empty());
+    uplinks.extend(cards.map(|card| card.name));
+    for link in uplinks {
+        let key = |name| format!("net/ipv6/conf/{link}/{name}");
+        let is = |name, value| sysctl::read(&key(name)).is_ok_and(|found| found == value);
+        if is("accept_ra", "1") && is("forwarding", "0") {
+            sysctl::write(&key("accept_ra"), "2")?;
+        }
+    }
+    Ok(())
 }
 
 impl Reconciler {
@@ -61,6 +79,9 @@ impl Reconciler {
             let tag = self.on_host(|| {
                 if sysctl::read(key).is_ok_and(|value| value == "0") {
                     sysctl::write(TAG, &(read_tag()? | bit).to_string())?;
+                    if key == FAMILIES[1].0 {
+                        keep_router_advertisements()?;
+                    }
                 }
                 read_tag()
             })?;

@@ -176,6 +176,10 @@ impl Reconciler {
             .for_each(Keeper::remove_undeclared);
         // Before their links, to which they still lead packets.
         let fast_paths = self.kernel.remove_undeclared_fast_paths(&self.desired);
+        if self.desired.get(&Row::ReceiveAgain.key()).is_none() {
+            // This fails on a host without eBPF, which has no such program either.
+            let _ = self.kernel.set_receive_again(false);
+        }
         let mut leftovers = Vec::new();
         let mut namespaces = self.desired.namespaces();
         namespaces.insert(Ns::Host);
@@ -278,6 +282,9 @@ impl Reconciler {
 
     /// Compares links, entries and sysctls of a namespace.
     fn drifts(&mut self, ns: &Ns) -> Result<Vec<Drift>, Error> {
+        if self.desired.is_self_managed(ns) {
+            return Ok(Vec::new());
+        }
         let remove_undeclared = self.remove_undeclared;
         let observed = self.kernel.observe(ns, &self.desired, remove_undeclared)?;
         let mark = &self.kernel.mark;
@@ -296,6 +303,7 @@ impl Reconciler {
         if undeclared {
             tables.extend(self.own_tables(ns));
         }
+        tables.retain(|table| !self.kernel.is_for_deleted_link(table, &self.desired));
         for table in tables {
             match self.kernel.read_table(&table) {
                 Ok(seen) => {

@@ -1,8 +1,12 @@
 //! Keeps the host's firewall in step with the rows.
 
+use subprocess::firewall::Iptables;
+
 use super::Reconciler;
 use crate::error::Error;
 use crate::host_firewall::{HostFirewall, Keeper, PendingUpdate};
+use crate::nftables::forward_filters::{self, ForwardFilters};
+use crate::row::Ns;
 
 impl Reconciler {
     pub fn keep_host_firewall(&mut self, config: HostFirewall) -> Result<PendingUpdate, Error> {
@@ -15,5 +19,22 @@ impl Reconciler {
             keeper.remove_undeclared();
         }
         Ok(keeper.pending_update())
+    }
+
+    pub fn forward_filters(&mut self) -> Result<ForwardFilters, Error> {
+        let mut filters = match self.forward_filters.take() {
+            Some(known) => known,
+            None => {
+                let what = "cannot read this host's firewall rules";
+                let socket = self.kernel.namespaces.get(&Ns::Host)?.netfilter();
+                let socket = socket.map_err(|e| Error::new(what, e))?;
+                let read = forward_filters::read(socket, &self.kernel.mark);
+                read.map_err(|nack| Error::new(what, nack.errno))?
+            }
+        };
+        self.forward_filters = Some(filters.clone());
+        // These rules are not in nftables.
+        filters.filters_ipv6 |= Iptables::V6.has_legacy_filter();
+        Ok(filters)
     }
 }

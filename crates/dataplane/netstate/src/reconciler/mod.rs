@@ -35,11 +35,12 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
+use crate::nftables::forward_filters::ForwardFilters;
 use crate::nftables::probe::Probe;
 use crate::report::{FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::{Ns, Row};
 use crate::rtnetlink::link;
-use crate::service_flows::GoneAddresses;
+use crate::service_flows::{GoneAddresses, docker_macs};
 
 /// The most jobs to run before looking at notifications.
 const JOBS_AT_ONCE: usize = 64;
@@ -134,6 +135,8 @@ pub struct Reconciler {
     /// For IPv4 and IPv6: rows that wait until we enable the host's forwarding.
     forwarding_restrictions: [Vec<Row>; 2],
     host_firewall: Option<Keeper>,
+    /// `None` after another program has changed the host's tables.
+    forward_filters: Option<ForwardFilters>,
     host_routes_changed: watch::Sender<()>,
     rtnetlink_monitor: Monitor,
     nftables_monitor: Monitor,
@@ -196,6 +199,7 @@ impl Reconciler {
             remove_undeclared: false,
             forwarding_restrictions: Default::default(),
             host_firewall: None,
+            forward_filters: None,
             host_routes_changed: watch::Sender::new(()),
             rtnetlink_monitor: listen(Protocol::Route, ROUTE_GROUPS)?,
             nftables_monitor: listen(Protocol::Netfilter, NFTABLES_GROUP)?,
@@ -437,6 +441,12 @@ impl Reconciler {
 
     pub fn reset_service_flows(&mut self, gone: &GoneAddresses) -> Result<(), Error> {
         let reset = self.kernel.reset_service_flows(&self.desired, gone);
+        // Connections to Docker's tasks are translated by conntrack.
+        let macs = Row::NftSet(docker_macs(&gone.router));
+        if self.desired.get(&macs.key()).is_some() {
+            let filters = gone.addresses.iter().copied().map(ConntrackFilter::Address);
+            self.delete_conntrack(&gone.router, &Vec::from_iter(filters))?;
+        }
         reset.map_err(|e| Error::new("cannot reset connections", e))
     }
 

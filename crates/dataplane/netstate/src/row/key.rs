@@ -22,6 +22,7 @@ pub struct Key {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Item {
     Netns,
+    SelfManaged,
     Link(String),
     Address(String, IpNet),
     Nexthop(u32),
@@ -37,6 +38,7 @@ pub enum Item {
     Service(u32, IpAddr),
     /// The VXLAN device.
     FastPath(String),
+    ReceiveAgain,
     /// All are in the host's namespace, because that of a link may not exist yet.
     PolicyFilter(FilterKey),
     /// The VTEP counts only for [`Mac::ANY`], which can have several.
@@ -111,6 +113,8 @@ impl Row {
     pub(crate) fn key(&self) -> Key {
         let (ns, item) = match self {
             Row::Netns(ns) => (ns, Item::Netns),
+            Row::SelfManaged(ns) => (ns, Item::SelfManaged),
+            Row::ReceiveAgain => (&Ns::Host, Item::ReceiveAgain),
             Row::Link(link) => (&link.ns, Item::Link(link.name.clone())),
             Row::Address { ns, link, address } => (ns, Item::Address(link.clone(), *address)),
             Row::Route(r) => (

@@ -50,6 +50,11 @@ pub enum BalancePolicy {
 pub enum Row {
     /// A named network namespace, with `lo` up.
     Netns(Ns),
+    /// The programs in this namespace may change its links, entries and sysctls. These are set up when their rows are declared,
+    /// and are never repaired. Our nftables tables there still are.
+    ///
+    /// If the namespace exists already, the rows that come with this one count as set up: a restarted daemon declares them so.
+    SelfManaged(Ns),
     Link(Link),
     Address {
         ns: Ns,
@@ -119,6 +124,11 @@ pub enum Row {
         /// host's, the local address has to be on a TUN device.
         crossing: String,
     },
+    /// A packet that the host sends to its loopback interface with [`RECEIVE_AGAIN_MARK`](crate::RECEIVE_AGAIN_MARK) arrives once
+    /// more on the link where it came in, in a multicast frame. Fragments are dropped instead.
+    ///
+    /// Rules have to work without this row. So a failure is logged, and not an error.
+    ReceiveAgain,
     PolicyFilter(Box<PolicyFilter>),
     Neighbour {
         ns: Ns,

@@ -168,6 +168,7 @@ pub enum Field {
     MetaMark,
     CtMark,
     EtherSaddr,
+    EtherDaddr,
     /// The EtherType, as a [`Value::Port`].
     EtherType,
     /// The ARP operation, as a [`Value::Port`]. For both ARP fields, an earlier statement of the rule must match the EtherType.
@@ -194,6 +195,17 @@ pub enum Field {
     },
     /// `fib saddr oifname`: the link by which a reply would leave.
     ReturnLink,
+    /// `jhash ip saddr mod slots`, as a [`Value::Mark`]. It has to be the last field of a key.
+    ClientSlot {
+        v6: bool,
+        slots: u32,
+    },
+}
+
+impl Field {
+    pub(crate) fn saddr(v6: bool) -> Self {
+        if v6 { Self::Ip6Saddr } else { Self::IpSaddr }
+    }
 }
 
 /// Four bytes of a packet or of its metadata, for [`Statement::Copy`].
@@ -259,6 +271,11 @@ pub enum Statement {
     CtStatusDnat,
     /// `meta mark & mask == value`
     MatchMark {
+        value: u32,
+        mask: u32,
+    },
+    /// `ct mark & mask == value`
+    MatchCtMark {
         value: u32,
         mask: u32,
     },
@@ -331,7 +348,7 @@ pub enum Statement {
         field: Field,
         to: u16,
     },
-    /// `ip daddr set value`: rewrites an address or the EtherType in this packet only, without connection tracking.
+    /// `ip daddr set value`: rewrites an address, the destination MAC or the EtherType in this packet only, without connection tracking.
     Rewrite {
         field: Field,
         to: Value,
@@ -369,4 +386,15 @@ pub enum Statement {
     /// `ct original zone set @ll,80,16`: tracks requests apart by the last two bytes of their source MAC. The chain must have the
     /// priority raw.
     ZoneBySender,
+    /// `ct original zone set zone`. The chain must have the priority raw.
+    SetZone(u16),
+    /// `ct direction reply ct original zone zone`
+    ReplyInZone(u16),
+    /// Gives this IPv6 packet the destination address and port that its connection had before DNAT. An earlier statement of the
+    /// rule must match the protocol, TCP or UDP.
+    UndoDnat {
+        protocol: u8,
+    },
+    /// `meta pkttype set host`: the packet counts as sent to the link's own MAC.
+    ForThisHost,
 }

@@ -228,6 +228,7 @@ impl Display for Field {
             Field::MetaMark => "meta mark",
             Field::CtMark => "ct mark",
             Field::EtherSaddr => "ether saddr",
+            Field::EtherDaddr => "ether daddr",
             Field::EtherType => "ether type",
             Field::ArpOperation => "arp operation",
             Field::ArpTarget => "arp daddr ip",
@@ -241,6 +242,10 @@ impl Display for Field {
             Field::QuotedDport { v6: true } => "@th,400,16",
             Field::Nexthop { .. } => "rt nexthop",
             Field::ReturnLink => "fib saddr oifname",
+            Field::ClientSlot { v6, slots } => {
+                let (client, seed) = (Field::saddr(*v6), Distribution::HASH_SEED);
+                return write!(f, "jhash {client} mod {slots} seed {seed:#x}");
+            }
         })
     }
 }
@@ -283,6 +288,9 @@ impl Display for Statement {
             Statement::CtStatusDnat => f.write_str("ct status dnat"),
             Statement::MatchMark { value, mask } => {
                 write!(f, "meta mark & {mask:#x} == {value:#x}")
+            }
+            Statement::MatchCtMark { value, mask } => {
+                write!(f, "ct mark & {mask:#x} == {value:#x}")
             }
             Statement::MatchVni(vni) => write!(f, "@th,96,24 {vni}"),
             Statement::AddrtypeLocal => f.write_str("xt match addrtype dst-type local"),
@@ -367,6 +375,16 @@ impl Display for Statement {
             Statement::DupMap { key, map } => nat_from_map(f, "dup", key, map),
             Statement::AnyTcpFlag(bits) => write!(f, "tcp flags & {bits:#x} != 0"),
             Statement::ZoneBySender => f.write_str("ct original zone set @ll,80,16"),
+            Statement::SetZone(zone) => write!(f, "ct original zone set {zone}"),
+            Statement::ReplyInZone(zone) => {
+                write!(f, "ct direction reply ct original zone {zone}")
+            }
+            Statement::UndoDnat { protocol } => write!(
+                f,
+                "ip6 daddr set ct original ip6 daddr {} dport set ct original proto-dst",
+                Value::Protocol(*protocol)
+            ),
+            Statement::ForThisHost => f.write_str("meta pkttype set host"),
         }
     }
 }

@@ -31,6 +31,10 @@ impl Display for Row {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Row::Netns(ns) => write!(f, "netns {ns}"),
+            Row::SelfManaged(ns) => write!(f, "self-managed netns {ns}"),
+            Row::ReceiveAgain => {
+                f.write_str("eBPF program on lo that returns packets to their link")
+            }
             Row::Link(link) => Display::fmt(link, f),
             Row::Address { ns, link, address } => {
                 write!(f, "address {address} dev {link}{}", In(ns))

@@ -18,8 +18,9 @@ const FRA_TABLE: u16 = 15;
 const FRA_MASK: u16 = 16;
 const FRA_PROTOCOL: u16 = 21;
 
-/// After the rule for the local table, before the one for the main table.
-const PRIORITY: u32 = 100;
+/// Just before the rule for the main table. The kernel gives a rule without a priority the one below the first rule's, so with a
+/// lower number we would change the order of a container's own rules.
+const PRIORITY: u32 = 32765;
 
 pub fn message(v6: bool, [mark, mask, table]: [u32; 3], kind: u16) -> Msg {
     // Without EXCL the kernel would add a second, equal rule.
@@ -30,8 +31,11 @@ pub fn message(v6: bool, [mark, mask, table]: [u32; 3], kind: u16) -> Msg {
     let family = if v6 { AF_INET6 } else { AF_INET };
     let fixed = [family, 0, 0, 0, 0, 0, 0, FR_ACT_TO_TBL, 0, 0, 0, 0];
     let mut msg = Msg::new(kind, flags, &fixed);
-    msg.u32(FRA_PRIORITY, PRIORITY)
-        .u32(FRA_MARK, mark)
+    // Releases up to 0.5.0 have added their rules with another priority.
+    if kind == RTM_NEWRULE {
+        msg.u32(FRA_PRIORITY, PRIORITY);
+    }
+    msg.u32(FRA_MARK, mark)
         .u32(FRA_MASK, mask)
         .u32(FRA_TABLE, table)
         .u8(FRA_PROTOCOL, PROTOCOL);
@@ -41,6 +45,12 @@ pub fn message(v6: bool, [mark, mask, table]: [u32; 3], kind: u16) -> Msg {
 /// Requests the rules of both address families.
 pub fn dump() -> Msg {
     Msg::new(RTM_GETRULE, 0, &[0; FIXED])
+}
+
+/// Whether a rule is neither the kernel's nor ours.
+pub fn is_foreign(body: &[u8]) -> bool {
+    let protocol = body.get(FIXED..).and_then(|rest| attr(rest, FRA_PROTOCOL));
+    !matches!(protocol, Some([libc::RTPROT_KERNEL | PROTOCOL]))
 }
 
 /// Returns `None` for rules without mark, mask or table.

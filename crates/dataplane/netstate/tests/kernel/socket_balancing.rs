@@ -428,3 +428,44 @@ fn a_restart_finds_its_programs_and_sweeps() {
         group.leave();
     });
 }
+
+#[lab::test(quick)]
+fn a_socket_is_told_the_address_that_it_has_asked() {
+    isolated(|| async {
+        let group = Cgroup::new("peers");
+        let state = start_on(&group).await;
+        group.enter();
+        state.set("sandbox", sandbox()).await.unwrap();
+        state.set("service", service(&BACKENDS[..1])).await.unwrap();
+        inside(&state, || {
+            let stream = TcpStream::connect((SERVICE, serve())).unwrap();
+            let server = UdpSocket::bind((BACKENDS[0], 53)).unwrap();
+            let open = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+            // Returns the sender of the answer to the datagram that the client has sent.
+            let sender = |client: &UdpSocket| {
+                let (_, from) = server.recv_from(&mut [0]).unwrap();
+                server.send_to(b"!", from).unwrap();
+                client.recv_from(&mut [0]).unwrap().1.ip()
+            };
+            let connected = open();
+            connected.connect((SERVICE, 53)).unwrap();
+            // More than the map of unconnected sockets holds.
+            for _ in 0..40_000 {
+                open().send_to(b"?", (SERVICE, 54)).unwrap();
+            }
+            assert_eq!(stream.peer_addr().unwrap().ip(), ip(SERVICE));
+            connected.send(b"?").unwrap();
+            assert_eq!(sender(&connected), ip(SERVICE));
+
+            let unconnected = open();
+            for address in [BACKENDS[0], SERVICE, BACKENDS[0]] {
+                unconnected.send_to(b"?", (address, 53)).unwrap();
+                assert_eq!(sender(&unconnected), ip(address));
+                connected.connect((address, 53)).unwrap();
+                assert_eq!(connected.peer_addr().unwrap().ip(), ip(address));
+            }
+        })
+        .await;
+        group.leave();
+    });
+}

@@ -159,7 +159,10 @@ impl Engine {
         };
         let user = find_user(container, &user).await?;
         let mut host = record.host_config.clone();
-        host.privileged |= options.privileged;
+        if options.privileged {
+            host.privileged = true;
+            self.inner.leave_network_to(&container.id, &host).await?;
+        }
         let config = self.inner.runtimes.config.load_full();
         let defaults = &config.defaults;
         let capabilities = capabilities::effective(&host)?;

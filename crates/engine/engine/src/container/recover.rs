@@ -24,6 +24,7 @@ use crate::runtime::bundle::{conmon_of, read_end};
 use crate::runtime::process::{ended, pidfd, read_pid};
 use crate::runtime::{cgroup, signal};
 use crate::spec::mounts::SHM_DIR;
+use crate::spec::security::may_change_network;
 use crate::state::container::{Container, Process};
 
 /// Attempts to restart a container at boot. There is no limit while something that it needs is missing or unavailable.
@@ -68,6 +69,11 @@ impl Engine {
             .filter(|container| container.process().is_some())
             .map(|container| container.id.clone())
             .collect();
+        for container in containers.iter().filter(|c| c.process().is_some()) {
+            if container.with(|record| may_change_network(&record.host_config)) {
+                inner.networks.restore_as_self_managed(&container.id);
+            }
+        }
         inner.networks.restore(&alive).await?;
         if inner.networks.has_lost_leased_subnet() {
             inner.renumber_default_bridge().await;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Instant;
 
-use cnm::model::{Mode, SandboxSpec};
+use cnm::model::{Mode, RoutedFlows, SandboxSpec};
 use cnm::{ConnectRequest, SandboxInfo};
+use engine_types::container::HostConfig;
 use engine_types::{Error, PortSet, Result};
 
 use super::reference::explain;
@@ -13,6 +14,8 @@ use crate::engine::{Engine, Inner};
 use crate::metrics::Action;
 use crate::model::legacy_link;
 use crate::model::record::{NetworkMode, Record};
+use crate::spec::namespaces::sysctls_before_links;
+use crate::spec::security::may_change_network;
 use crate::state::container::Container;
 
 impl Inner {
@@ -50,8 +53,23 @@ impl Inner {
                 }
             }
         }
+        if let Err(error) = self
+            .leave_network_to(&container.id, &record.host_config)
+            .await
+        {
+            self.remove_sandbox(&container.id).await;
+            return Err(with_context(error));
+        }
         self.metrics.record(Action::Network("allocate"), begin);
         Ok(sandbox)
+    }
+
+    /// Stops the repairs in the container's network namespace, which may be another's, if a process with these settings may change it.
+    pub async fn leave_network_to(&self, id: &str, settings: &HostConfig) -> Result<()> {
+        if may_change_network(settings) {
+            self.networks.leave_to_container(id).await?;
+        }
+        Ok(())
     }
 
     /// Moves the running containers of the default bridge into its new subnet. They keep running.
@@ -215,9 +233,20 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
         dns_search: list(&host.dns_search),
         extra_hosts: list(&host.extra_hosts),
         ipv6_disabled: disables_ipv6(host.sysctls.as_ref()),
-        // The runtime sets the sysctls, once. As rows of desired state they would be reset when a privileged container changes
-        // them.
-        sysctls: BTreeMap::new(),
+        // The runtime sets all others, once.
+        sysctls: sysctls_before_links(record),
+        user_sysctls: host
+            .sysctls
+            .iter()
+            .flatten()
+            .map(|(name, _)| name.replace('.', "/"))
+            .collect(),
+        is_self_managed: may_change_network(host)
+            && matches!(
+                record.network_mode(),
+                NetworkMode::None | NetworkMode::Network(_)
+            ),
+        routed_flows: RoutedFlows::Marked,
         may_relax_conntrack: !host
             .sysctls
             .iter()

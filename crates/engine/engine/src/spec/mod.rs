@@ -11,7 +11,7 @@ pub(crate) mod environment;
 pub(crate) mod facts;
 pub(crate) mod generate;
 pub(crate) mod mounts;
-mod namespaces;
+pub(crate) mod namespaces;
 mod profile;
 pub(crate) mod resources;
 pub(crate) mod seccomp;

@@ -68,5 +68,19 @@ pub(crate) fn sysctls(record: &Record) -> BTreeMap<String, String> {
         );
     }
     sysctls.extend(record.host_config.sysctls.clone().unwrap_or_default());
+    let early = sysctls_before_links(record);
+    sysctls.retain(|name, _| !early.contains_key(name));
+    sysctls
+}
+
+/// The container's sysctls that its sandbox gets before any link. Set by the runtime, this one would give a link-local address to the
+/// links that have only IPv4, and so open a way past all rules for IPv4.
+pub(crate) fn sysctls_before_links(record: &Record) -> BTreeMap<String, String> {
+    let mut sysctls = record.host_config.sysctls.clone().unwrap_or_default();
+    sysctls.retain(|name, value| {
+        name.replace('/', ".") == "net.ipv6.conf.all.disable_ipv6"
+            && value == "0"
+            && matches!(record.network_mode(), NetworkMode::Network(_))
+    });
     sysctls
 }

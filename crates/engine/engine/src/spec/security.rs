@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use engine_types::container::HostConfig;
 
+use super::capabilities;
 use crate::config::Defaults;
 
 const MASKED: &[&str] = &[
@@ -57,6 +58,17 @@ pub(crate) fn hidden_paths(host: &HostConfig) -> (Option<Vec<String>>, Option<Ve
     masked.extend(THERMAL.iter().map(String::as_str));
     let masked = paths(&host.masked_paths, &masked);
     (masked, paths(&host.readonly_paths, READONLY))
+}
+
+/// Whether the container's programs may change the links, routes, firewall or sysctls of their network namespace.
+pub(crate) fn may_change_network(host: &HostConfig) -> bool {
+    let capabilities = capabilities::effective(host).unwrap_or_default();
+    let has = |name| capabilities.iter().any(|held| held == name);
+    let read_only = hidden_paths(host).1.unwrap_or_default();
+    // The second capability can mount /proc/sys again.
+    has("CAP_NET_ADMIN")
+        || has("CAP_SYS_ADMIN")
+        || !read_only.iter().any(|path| path == "/proc/sys")
 }
 
 /// The value of a boolean security option (`name`, `name:true`, `name=false`). `None` if it is not given.

@@ -59,6 +59,7 @@ pub(super) fn load_state(
         nodes: BTreeSet::new(),
         path_mtus: BTreeMap::new(),
         remote: BTreeMap::new(),
+        with_routed_clients: BTreeSet::new(),
         pools: default_pools(config, store)?,
         ports,
         ingress_ports: IngressPorts::default(),

@@ -27,6 +27,7 @@ mod remove_network;
 mod restore;
 mod retry;
 mod sandbox;
+mod self_managed;
 mod start;
 mod traffic;
 mod transition;

@@ -97,4 +97,9 @@ impl Controller {
         let warning = |(flag, reason)| format!("WARNING: {flag} is waiting: {reason}");
         lock(&self.0.waiting).iter().map(warning).collect()
     }
+
+    /// Says where IPv6 clients may get past the host's firewall.
+    pub fn firewall_warnings(&self) -> Vec<String> {
+        lock(&self.0.relay_filter).warnings.clone()
+    }
 }

@@ -13,6 +13,7 @@ use super::names::follow_names;
 use super::policy_filter::{follow_filters, keep_filters, update_filters};
 use super::remove_network::remove_local;
 use super::retry::retry_refused;
+use super::self_managed::follow_self_managed;
 use super::tunnels::{follow_bridge_netfilter, kernel_esp, tunnel_source};
 use crate::config::Config;
 use crate::context::Context;
@@ -25,6 +26,7 @@ use crate::network::held_subnets::check_not_held;
 use crate::plugin::{self, Plugins};
 use crate::ports::Ports;
 use crate::resolver_client::ResolverClient;
+use crate::sandbox::relay_filter::follow_forward_filters;
 use crate::sandbox::resolver::{follow_host_resolv_conf, update_resolver};
 use crate::state::Drivers;
 use crate::store::Records;
@@ -73,6 +75,10 @@ impl Controller {
         boxed::spawn(retry_refused(Arc::downgrade(&context), refused));
         boxed::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
         boxed::spawn(follow_bridge_netfilter(Arc::downgrade(&context)));
+        if !context.config.is_follower {
+            boxed::spawn(follow_self_managed(Arc::downgrade(&context)));
+            boxed::spawn(follow_forward_filters(Arc::downgrade(&context)));
+        }
         boxed::spawn(follow_filters(
             Arc::downgrade(&context),
             context.policies.needed.clone(),

@@ -31,7 +31,7 @@ use crate::plugin;
 use crate::sandbox::endpoint::settle_gateway_endpoint;
 use crate::sandbox::files::write_files;
 use crate::sandbox::legacy_links::update_links;
-use crate::sandbox::ports::{publish, update_port_relay};
+use crate::sandbox::ports::{publish, reserve_again, update_port_relay};
 use crate::sandbox::resolver::{start_resolver, tell_resolvers, update_resolver};
 use crate::service::ingress::{end_connections_to, update_ingress};
 use crate::state::State;
@@ -68,6 +68,12 @@ pub(super) async fn transition(
         {
             state.release_difference(after.as_ref(), before.as_ref());
             return Err(error);
+        }
+        if let Some(next) = &mut after {
+            let had = before.as_ref().map_or(0, |sandbox| sandbox.endpoints.len());
+            if !next.active && next.endpoints.len() > had {
+                next.spec.routed_flows = state.routed_flows_of_new_task(next);
+            }
         }
         state.set_sandbox(scope.container, after);
         (before, old_rows)
@@ -278,10 +284,12 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
     if let Err(error) = update_port_relay(context, container).await {
         tracing::warn!(container, %error, "the port relay still serves ports of a failed change");
     }
-    if let Some(sandbox) = &before
-        && let Err(error) = write_files(context, sandbox)
-    {
-        tracing::warn!(container, %error, "cannot restore the files of a container");
+    if let Some(sandbox) = &before {
+        // Ports that were about to move have lost their sockets.
+        reserve_again(context, sandbox).await;
+        if let Err(error) = write_files(context, sandbox) {
+            tracing::warn!(container, %error, "cannot restore the files of a container");
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 use netstate::nft::{
-    Base, BaseKind, Chain, Family, Field, Hook, Rule, Statement, Table, Unsupported, Value, Verdict,
+    Base, BaseKind, Chain, Family, Field, Hook, Rule, Statement, Table, Value, Verdict,
 };
 use netstate::{Ns, Row};
 
@@ -16,9 +16,10 @@ const DSTNAT_PRIORITY: i32 = -100;
 /// Rows that redirect port 53 of 127.0.0.11 to the ports that the resolver's sockets got, and back.
 ///
 /// The ports of each packet are replaced on its way to loopback. This needs no connection tracking, neither for queries nor for
-/// the container's other packets. Where the kernel forbids that, the rules use NAT, as Docker's do.
-pub(super) fn resolver_rows(ports: Ports, ns: &Ns, unsupported: Unsupported) -> Vec<Row> {
-    redirect_rows(ports, ns, "pontoon-dns".into(), None, unsupported)
+/// the container's other packets. With `uses_nat`, the rules use NAT, as Docker's do: where the kernel forbids the other
+/// way, and where a container's own rules may redirect queries or match their conntrack state.
+pub(super) fn resolver_rows(ports: Ports, ns: &Ns, uses_nat: bool) -> Vec<Row> {
+    redirect_rows(ports, ns, "pontoon-dns".into(), None, uses_nat)
 }
 
 /// The same for a table of this name. Queries with the mark `for_docker` go on to Docker's resolver, whose rules come later.
@@ -27,13 +28,12 @@ pub fn redirect_rows(
     ns: &Ns,
     name: String,
     for_docker: Option<u32>,
-    unsupported: Unsupported,
+    uses_nat: bool,
 ) -> Vec<Row> {
-    let (kind, priority) = if unsupported.payload_writes {
-        (
-            BaseKind::Nat,
-            DSTNAT_PRIORITY - i32::from(for_docker.is_some()),
-        )
+    let (kind, priority) = if uses_nat {
+        // Before Docker's rules, but after those of the container itself.
+        let offset = if for_docker.is_some() { -1 } else { 1 };
+        (BaseKind::Nat, DSTNAT_PRIORITY + offset)
     } else {
         (BaseKind::Filter, RAW_PRIORITY)
     };
@@ -63,7 +63,7 @@ pub fn redirect_rows(
         ]
     }));
     for (protocol, port) in [(UDP, ports.udp), (TCP, ports.tcp)] {
-        if unsupported.payload_writes {
+        if uses_nat {
             rules.push(vec![
                 is(Field::IpDaddr, false, Value::Ip(RESOLVER.into())),
                 is(Field::L4Proto, false, Value::Protocol(protocol)),

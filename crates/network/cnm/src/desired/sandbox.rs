@@ -18,6 +18,12 @@ pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
         return owners;
     };
     let mut own = Vec::from_iter((ns != Ns::Host).then(|| Row::Netns(ns.clone())));
+    own.extend(
+        sandbox
+            .spec
+            .is_self_managed
+            .then(|| Row::SelfManaged(ns.clone())),
+    );
     own.extend(guard_rows(state, sandbox, &ns));
     let sysctls = sandbox.spec.sysctls.iter();
     own.extend(sysctls.map(|(key, value)| Row::Sysctl {
@@ -29,7 +35,8 @@ pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
     if let Some(ports) = resolver.and_then(|resolver| resolver.ports)
         && !sandbox.spec.role.is_borrowed()
     {
-        own.extend(resolver_rows(ports, &ns, state.host.unsupported));
+        let uses_nat = sandbox.spec.is_self_managed || state.host.unsupported.payload_writes;
+        own.extend(resolver_rows(ports, &ns, uses_nat));
     }
     owners.insert(format!("sandbox/{}", sandbox.id), own);
     for endpoint in &sandbox.endpoints {
@@ -88,10 +95,19 @@ fn endpoint_rows(
     if network.ingress {
         rows.extend(ingress_task_rows(state, sandbox, network, endpoint, ns));
     } else if let Some(tunnels) = driver.hosts() {
-        rows.extend(tunnels.service_task_rows(endpoint, ns, &state.host));
+        rows.extend(tunnels.service_task_rows(
+            endpoint,
+            ns,
+            sandbox.spec.routed_flows,
+            &state.host,
+        ));
     }
-    if let (true, Some(tunnels)) = (state.host.socket_balancing, driver.hosts()) {
-        rows.extend(tunnels.service_client_rows(network, ns));
+    if let Some(tunnels) = driver.hosts() {
+        if sandbox.spec.is_self_managed {
+            rows.extend(tunnels.routed_client_rows(network, endpoint, &state.host));
+        } else if state.host.socket_balancing {
+            rows.extend(tunnels.service_client_rows(network, ns));
+        }
     }
     if *ns == Ns::Host {
         rows.retain(|row| !reaches_beyond_link(row));
@@ -101,6 +117,9 @@ fn endpoint_rows(
         return Some(rows);
     }
     rows.extend(interface_rows(endpoint, ns));
+    rows.retain(|row| {
+        !matches!(row, Row::Sysctl { ns: of, key, .. } if of == ns && sandbox.spec.user_sysctls.contains(key))
+    });
     for v6 in [false, true] {
         rows.extend(gateway_rows(
             state, sandbox, network, driver, endpoint, ns, v6,

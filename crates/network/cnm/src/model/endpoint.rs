@@ -38,8 +38,8 @@ pub struct Endpoint {
     /// their open connections are in no zone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_conntrack_zones: bool,
-    /// Its link was down when the container last left a network, so it has no default route. This is not stored, because
-    /// the next daemon sets the link up.
+    /// Its link was down when the container last left a network, so it has no default route. This is not stored: the next
+    /// daemon sets the link up, or leaves a self-managed sandbox as it is.
     #[serde(skip)]
     pub is_down: bool,
 }

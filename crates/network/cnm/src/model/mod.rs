@@ -22,5 +22,5 @@ pub use network::{GATEWAY_BRIDGE, Network, Pool, Scope, is_predefined, option};
 pub use port::{Mapping, Publish};
 pub use role::{ANCHOR_SANDBOX, HOST_SANDBOX, Knowledge, Role};
 pub(crate) use role::{FORWARD, INBOUND};
-pub use sandbox::{INGRESS_SANDBOX, Mode, Sandbox, SandboxSpec};
+pub use sandbox::{INGRESS_SANDBOX, Mode, RoutedFlows, Sandbox, SandboxSpec};
 pub use service::{IngressPort, Service};

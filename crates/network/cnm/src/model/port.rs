@@ -47,6 +47,13 @@ impl Mapping {
         self.target.saturating_add(self.count.saturating_sub(1))
     }
 
+    /// Whether both have the same host ports, at addresses of one family.
+    pub(crate) fn has_ports_of(&self, other: &Self) -> bool {
+        self.protocol == other.protocol
+            && self.host_ports() == other.host_ports()
+            && self.host_ip.is_ipv6() == other.host_ip.is_ipv6()
+    }
+
     /// The first and last host port.
     pub fn host_ports(&self) -> Option<(u16, u16)> {
         let first = self.host_port?;

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use netstate::Ns;
@@ -24,6 +24,26 @@ pub enum Mode {
     Container(String),
 }
 
+/// How a task tells the flows that are routed to its service's address from those to its own.
+///
+/// Once its namespace has conntrack entries, it must not leave `Marked`: its open flows are in no zone, and would get other ports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RoutedFlows {
+    /// Without conntrack. Two connections collide if a client opens one to each address from the same port.
+    #[default]
+    Marked,
+    /// By conntrack, and by marks for the flows that are older than that.
+    MarkedAndTracked,
+    /// By conntrack alone. Marks need sysctls that would change what a container's own marks do.
+    Tracked,
+}
+
+impl RoutedFlows {
+    fn is_marked(&self) -> bool {
+        *self == Self::Marked
+    }
+}
+
 /// A container's settings for its sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SandboxSpec {
@@ -47,6 +67,14 @@ pub struct SandboxSpec {
     /// Whether the user has left `nf_conntrack_tcp_be_liberal` unset. Sandboxes of 0.4.0 do not say, so they keep their value.
     #[serde(default)]
     pub may_relax_conntrack: bool,
+    /// The names of the sysctls that the user has set, with slashes. No row changes them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub user_sysctls: BTreeSet<String>,
+    /// A program in the namespace may change its links, routes, firewall or sysctls. See [`netstate::Row::SelfManaged`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_self_managed: bool,
+    #[serde(default, skip_serializing_if = "RoutedFlows::is_marked")]
+    pub routed_flows: RoutedFlows,
     pub ports: Vec<Publish>,
     /// Exposed ports: protocol, first and last port.
     #[serde(default)]

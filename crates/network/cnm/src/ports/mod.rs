@@ -23,13 +23,13 @@ use netstate::{KernelNetwork, Ns};
 use crate::driver::Firewall;
 use crate::model::{Mapping, Publish};
 use requests::PortRequest;
-use sockets::{ephemeral_range, error_text, has_ipv6};
+use sockets::{ephemeral_range, error_text, reserved_ports};
 use table::PortTable;
 
 pub(crate) use parse::ingress_mappings;
 pub use parse::{exposed, merge_ports, published};
 pub use requests::{PublishPath, PublishPaths};
-pub(crate) use sockets::open_all;
+pub(crate) use sockets::{has_ipv6, open_all};
 
 /// Bind attempts per request: on the next port of a range, or again on an exact port.
 const ATTEMPTS: usize = 10;
@@ -79,6 +79,12 @@ impl Ports {
         let ipv6 = may_need_ipv6 && self.on_host(has_ipv6).await?;
         let requests = PortRequest::all(ports, paths, firewall, ipv6)?;
         let kept = share_out(current.to_vec(), &requests);
+        // Their ports stay taken for other containers, but a new mapping may need them at another address.
+        let mut outdated = current.to_vec();
+        outdated.retain(|mapping| !kept.iter().flatten().any(|kept| kept == mapping));
+        for mapping in &outdated {
+            self.table().reserve(mapping, Vec::new());
+        }
         for (mut request, kept) in requests.into_iter().zip(kept) {
             for mapping in kept.iter().filter(|m| is_relayed(m, paths)) {
                 // The relay needs the port, which our socket may have reserved before.
@@ -94,7 +100,7 @@ impl Ports {
             if request.ips.is_empty() {
                 continue;
             }
-            match self.allocate(&request, paths).await {
+            match self.allocate(&request, paths, &outdated).await {
                 Ok(mappings) => new.extend(mappings),
                 Err(error) => {
                     new.iter().for_each(|mapping| self.release(mapping));
@@ -125,13 +131,27 @@ impl Ports {
         failed
     }
 
-    async fn allocate(&self, request: &PortRequest, paths: &PublishPaths) -> Result<Vec<Mapping>> {
+    async fn allocate(
+        &self,
+        request: &PortRequest,
+        paths: &PublishPaths,
+        outdated: &[Mapping],
+    ) -> Result<Vec<Mapping>> {
         if !request.translated {
             return Ok(request.at(None));
         }
-        let range = match request.host {
-            Some((first, last)) => first..=last,
-            None => self.on_host(ephemeral_range).await?,
+        let (range, reserved) = match request.host {
+            Some((first, last)) => (first..=last, Vec::new()),
+            None => {
+                self.on_host(|| (ephemeral_range(), reserved_ports()))
+                    .await?
+            }
+        };
+        let is_spare = |first: &u16| {
+            let last = first.saturating_add(request.count - 1);
+            !reserved
+                .iter()
+                .any(|ports| ports.start() <= &last && first <= ports.end())
         };
         let mut last_error = None;
         let mut skip = *range.start();
@@ -144,7 +164,7 @@ impl Ports {
                     _ => skip,
                 };
                 let candidates = (from..=*range.end()).chain(*range.start()..from);
-                let picked = table.pick(request, candidates);
+                let picked = table.pick(request, candidates.filter(is_spare), outdated);
                 if let (None, Ok([first, ..])) = (&request.host, picked.as_deref()) {
                     table.last = first.host_port.unwrap_or_default();
                 }
@@ -163,7 +183,14 @@ impl Ports {
                     return Err(last_error.unwrap_or_else(allocated));
                 }
             };
-            match self.bind(&picked, paths).await {
+            // The relay still listens on the port of an outdated mapping, so no other program has it.
+            let mut unproven = picked.clone();
+            unproven.retain(|new| {
+                !outdated
+                    .iter()
+                    .any(|old| is_relayed(old, paths) && old.has_ports_of(new))
+            });
+            match self.bind(&unproven, paths).await {
                 Ok(()) => return Ok(picked),
                 Err(error) => {
                     picked.iter().for_each(|m| self.release(m));

@@ -63,8 +63,8 @@ impl PublishPath {
     /// Returns why a port cannot be published by this path.
     fn refusal(&self, port: &Publish, v6: bool, firewall: &Firewall) -> Option<String> {
         match (self.relayed, firewall.is_on(v6)) {
-            (true, _) if port.protocol != "tcp" => Some(format!(
-                "port {}/{} cannot be published at an {} address of the host: the kernel does not translate it there, and only TCP connections can be forwarded otherwise",
+            (true, _) if port.protocol == "sctp" => Some(format!(
+                "port {}/{} cannot be published at an {} address of the host: the kernel does not translate it there, and only TCP and UDP can be forwarded otherwise",
                 port.target,
                 port.protocol,
                 if v6 { "IPv6" } else { "IPv4" },

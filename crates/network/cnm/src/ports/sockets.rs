@@ -55,7 +55,7 @@ fn open(protocol: &str, address: SocketAddr) -> std::io::Result<Socket> {
 }
 
 /// Whether the host has IPv6.
-pub(super) fn has_ipv6() -> bool {
+pub(crate) fn has_ipv6() -> bool {
     std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 
@@ -66,6 +66,17 @@ pub(super) fn ephemeral_range() -> RangeInclusive<u16> {
         Some(first.trim().parse().ok()?..=last.trim().parse().ok()?)
     });
     parsed.filter(|r| r.start() < r.end()).unwrap_or(EPHEMERAL)
+}
+
+/// The ports that the host keeps for its own servers.
+pub(super) fn reserved_ports() -> Vec<RangeInclusive<u16>> {
+    let read = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_reserved_ports");
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    let list = read.unwrap_or_default();
+    list.trim().split(',').filter_map(range).collect()
 }
 
 /// EPROTONOSUPPORT and ESOCKTNOSUPPORT

@@ -23,10 +23,25 @@ struct Taken {
 }
 
 impl PortTable {
-    /// The first port of the range that is taken.
-    fn clash(&self, protocol: &str, first: u16, last: u16, ip: IpAddr) -> Option<u16> {
+    /// The first port of the range that is taken. Mappings in `own` do not count if they have these ports at another address.
+    fn clash(
+        &self,
+        protocol: &str,
+        first: u16,
+        last: u16,
+        ip: IpAddr,
+        own: &[Mapping],
+    ) -> Option<u16> {
+        let is_own = |other: IpAddr| {
+            own.iter().any(|own| {
+                own.protocol == protocol
+                    && own.host_ip == other
+                    && own.host_ports() == Some((first, last))
+            })
+        };
         let same = |(p, other): &(String, IpAddr)| {
             p == protocol
+                && (*other == ip || !is_own(*other))
                 && other.is_ipv4() == ip.is_ipv4()
                 && (*other == ip || other.is_unspecified() || ip.is_unspecified())
         };
@@ -68,12 +83,13 @@ impl PortTable {
         &mut self,
         request: &PortRequest,
         candidates: impl Iterator<Item = u16>,
+        own: &[Mapping],
     ) -> Result<Vec<Mapping>, (IpAddr, u16)> {
         let mut first_clash = None;
         for port in candidates {
             let last = port.saturating_add(request.count - 1);
             let clash = request.ips.iter().find_map(|ip| {
-                let clash = self.clash(&request.protocol, port, last, *ip)?;
+                let clash = self.clash(&request.protocol, port, last, *ip, own)?;
                 Some((*ip, clash))
             });
             let Some(clash) = clash else {
@@ -106,7 +122,7 @@ mod tests {
     fn any_address_and_one_address_exclude_each_other_within_a_family() {
         let mut table = PortTable::default();
         let clash = |table: &PortTable, protocol: &str, ip: &str| {
-            table.clash(protocol, 8080, 8080, ip.parse().unwrap())
+            table.clash(protocol, 8080, 8080, ip.parse().unwrap(), &[])
         };
         table.reserve(&mapping("127.0.0.1", 8080, 1), vec![]);
         for free in ["127.0.0.2", "::"] {
@@ -129,7 +145,7 @@ mod tests {
         table.reserve(&mapping("0.0.0.0", 10_000, 16_000), vec![]);
         table.reserve(&mapping("127.0.0.1", 30_000, 1), vec![]);
         assert_eq!(table.taken.values().map(BTreeMap::len).sum::<usize>(), 2);
-        let clash = |first, last| table.clash("tcp", first, last, any);
+        let clash = |first, last| table.clash("tcp", first, last, any, &[]);
         assert_eq!(clash(9_000, 9_999), None);
         assert_eq!(clash(9_000, 10_000), Some(10_000));
         assert_eq!(clash(12_345, 12_345), Some(12_345));

@@ -6,4 +6,5 @@ pub(crate) mod files;
 pub(crate) mod inspect;
 pub(crate) mod legacy_links;
 pub(crate) mod ports;
+pub(crate) mod relay_filter;
 pub(crate) mod resolver;

@@ -33,6 +33,8 @@ pub(crate) struct State {
     pub path_mtus: BTreeMap<IpAddr, u32>,
     /// Endpoints on other hosts by network, which this host may not know yet.
     pub remote: BTreeMap<String, RemoteEndpoints>,
+    /// The networks on which another host has announced a [routed client](peers::NameRecord::is_routed_client).
+    pub with_routed_clients: BTreeSet<String>,
     pub pools: Pools,
     pub ports: Arc<Ports>,
     pub ingress_ports: IngressPorts,

@@ -18,6 +18,7 @@ mod policies;
 mod pools;
 mod publish_paths;
 mod remote_endpoints;
+mod routed_clients;
 mod sandboxes;
 mod service_tracker;
 mod services;

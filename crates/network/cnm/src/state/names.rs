@@ -63,6 +63,7 @@ impl State {
             address_v6: addresses.next(),
             direct: endpoint.virtual_ips().next().is_some()
                 && (self.host.egress_chains || !on_ingress),
+            is_routed_client: sandbox.spec.is_self_managed,
             zone: self.zone.clone(),
             service: Arc::new(service),
         })

@@ -42,6 +42,14 @@ impl State {
 
     /// Sets or removes the names of an endpoint on another host. Returns whether anything has changed.
     pub fn set_names(&mut self, network: &str, endpoint: &str, record: Option<NameRecord>) -> bool {
+        if record
+            .as_ref()
+            .is_some_and(|record| record.is_routed_client)
+        {
+            self.with_routed_clients
+                .retain(|id| self.remote.contains_key(id));
+            self.with_routed_clients.insert(network.to_owned());
+        }
         // The endpoint may leave one service and join another.
         self.mark_remote_member(network, endpoint);
         let remote = self.remote.entry(network.to_owned()).or_default();

@@ -61,6 +61,10 @@ pub struct FakeKernel {
 
 #[async_trait]
 impl KernelNetwork for FakeKernel {
+    async fn forward_filters(&self) -> Result<netstate::ForwardFilters, netstate::Error> {
+        Ok(Default::default())
+    }
+
     async fn recent_traffic(
         &self,
         _: Vec<(Ns, String)>,
@@ -277,6 +281,9 @@ impl Driver for Noted {
 }
 
 impl PublishesPorts for Noted {
+    fn relay_filter_rows(&self, _: &Network, _: &[&crate::RelayedPort], _: &Host) -> Vec<Row> {
+        Vec::new()
+    }
     fn publishing_endpoint_rows(
         &self,
         network: &Network,
@@ -359,7 +366,16 @@ impl SpansHosts for Noted {
             service.backends
         ))]
     }
-    fn service_task_rows(&self, _: &Endpoint, _: &Ns, _: &Host) -> Vec<Row> {
+    fn routed_client_rows(&self, _: &Network, _: &Endpoint, _: &Host) -> Vec<Row> {
+        Vec::new()
+    }
+    fn service_task_rows(
+        &self,
+        _: &Endpoint,
+        _: &Ns,
+        _: crate::model::RoutedFlows,
+        _: &Host,
+    ) -> Vec<Row> {
         Vec::new()
     }
     fn service_client_rows(&self, _: &Network, _: &Ns) -> Vec<Row> {

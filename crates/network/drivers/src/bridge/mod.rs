@@ -7,6 +7,7 @@ mod settings;
 
 use std::net::IpAddr;
 
+use cnm::RelayedPort;
 use cnm::driver::{Capability, Driver, Gateway, Host, PublishesPorts};
 use cnm::model::{Endpoint, Mapping, Network, Scope};
 use engine_types::{Error, Result};
@@ -142,6 +143,16 @@ impl PublishesPorts for Bridge {
         total: usize,
     ) -> Vec<Row> {
         firewall::local_tasks::rows(protocol, port, tasks, total)
+    }
+
+    fn relay_filter_rows(
+        &self,
+        network: &Network,
+        ports: &[&RelayedPort],
+        host: &Host,
+    ) -> Vec<Row> {
+        let bridge = Settings::of_stored(network).bridge;
+        firewall::relayed_clients::rows(network, &bridge, ports, host)
     }
 
     fn link_rows(

@@ -9,7 +9,7 @@ use netstate::{BridgePort, Link, LinkKind, Mac, Ns, Route, Row};
 use peers::RemoteEndpoint;
 
 use super::segments::{self, namespace};
-use super::{encryption, fast_path, firewall, floating_addresses, mtu, routed_flows};
+use super::{docker_tasks, encryption, fast_path, firewall, floating_addresses, mtu, routed_flows};
 use crate::options;
 use crate::rows::{addresses, link, skip_address_detection, sysctl, veth};
 
@@ -169,6 +169,7 @@ pub fn peer_rows(
     ];
     let mut rows: Vec<_> = known.into_iter().chain(flooded).collect();
     rows.extend(floating_addresses::known_row(network, address, host));
+    rows.extend(docker_tasks::peer_rows(network, peer, address, host));
     if host.vtep_ns.is_some() {
         return rows;
     }

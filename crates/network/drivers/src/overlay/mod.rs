@@ -13,6 +13,7 @@
 //! solicitations for peers from its permanent entries, so nothing is flooded to other hosts, unless the network has the option
 //! `pontoon.multicast`. That also lets addresses [float](floating_addresses).
 
+mod docker_tasks;
 mod encryption;
 mod fast_path;
 mod firewall;
@@ -28,7 +29,7 @@ mod service_task;
 use std::net::IpAddr;
 
 use cnm::driver::{Capability, Driver, EncryptingDevices, Gateway, Host, IngressRows, SpansHosts};
-use cnm::model::{Endpoint, IngressPort, Mapping, Network, Scope, Service};
+use cnm::model::{Endpoint, IngressPort, Mapping, Network, RoutedFlows, Scope, Service};
 use engine_types::{Error, Result};
 use ipnet::IpNet;
 use netstate::{Ns, Row};
@@ -141,8 +142,18 @@ impl SpansHosts for Overlay {
         service_address::rows(network, service, host)
     }
 
-    fn service_task_rows(&self, endpoint: &Endpoint, sandbox: &Ns, host: &Host) -> Vec<Row> {
-        service_task::rows(endpoint, sandbox, host)
+    fn service_task_rows(
+        &self,
+        endpoint: &Endpoint,
+        sandbox: &Ns,
+        flows: RoutedFlows,
+        host: &Host,
+    ) -> Vec<Row> {
+        service_task::rows(endpoint, sandbox, flows, host)
+    }
+
+    fn routed_client_rows(&self, network: &Network, client: &Endpoint, host: &Host) -> Vec<Row> {
+        docker_tasks::client_rows(network, client, host)
     }
 
     fn service_client_rows(&self, network: &Network, sandbox: &Ns) -> Vec<Row> {

@@ -1,24 +1,32 @@
 //! Keeps each flow that is [routed to a service](super::service_address) with its task, while other tasks come and go.
 //!
 //! ```text
-//!   first packet   the route hashes it to a task ──► chain `learn` notes that task in @flows
+//!   first packet   the route hashes it to a task ──► chain `note` keeps that task in @flows
 //!   later ones     chain `steer` sends them to the noted task, past the route
 //! ```
+//! For a sticky service, `steer` also chooses the task of a first packet, by the client's address.
+//!
 //! Answers do not pass here, so conntrack cannot do this. If the map is full, the route's hash decides each time.
 
 use std::net::IpAddr;
 
 use cnm::driver::Host;
-use cnm::model::{Network, Scope};
-use netstate::nft::{BaseKind, Field, Hook, Set, Statement, Value, Verdict};
-use netstate::{Row, routed_flows};
+use cnm::model::{Network, Scope, Service};
+use netstate::nft::{BaseKind, Field, Hook, Set, Statement, Type, Value, Verdict};
+use netstate::{BalancePolicy, Ns, Row, routed_flows};
 
 use super::segments::namespace;
 use crate::nftables::{
     ACCEPT, DROP, IpTable, base, equals, in_set, not_in_set, priority, protocol_number,
 };
+use crate::rows::sysctl;
 
 const SERVICES: &str = "services";
+/// The clients whose packets conntrack has to see, for [Docker's tasks](super::docker_tasks).
+pub const CLIENTS: &str = "clients";
+/// The tasks of sticky services, by service and slot.
+const STICKY: &str = "sticky";
+pub const STICKY_SLOTS: u32 = 64;
 /// TCP connections that their client has closed.
 const CLOSING: &str = "closing";
 
@@ -33,7 +41,7 @@ const RST: u8 = 4;
 const ECHO_REQUEST_V6: u8 = 128;
 
 /// Returns `None` if the network has no services of this family, or the kernel cannot steer packets.
-fn table(network: &Network, host: &Host, v6: bool) -> Option<(IpTable, Set)> {
+pub fn table(network: &Network, host: &Host, v6: bool) -> Option<(IpTable, Set)> {
     let has_family = network
         .pools
         .iter()
@@ -50,6 +58,21 @@ fn table(network: &Network, host: &Host, v6: bool) -> Option<(IpTable, Set)> {
     Some((IpTable::new(ns, &flows.table.name, v6), flows))
 }
 
+/// Lets the network's namespace route packets back to the bridge `link`.
+///
+/// Without `send_redirects=0`, the kernel would tell IPv4 clients to send them to the task directly. For IPv6, it only does so if the
+/// next hop is a link-local address.
+pub fn router_rows(ns: &Ns, link: &str, v6: bool) -> Vec<Row> {
+    if v6 {
+        return vec![sysctl(ns, "net/ipv6/conf/all/forwarding", "1")];
+    }
+    vec![
+        sysctl(ns, "net/ipv4/ip_forward", "1"),
+        sysctl(ns, "net/ipv4/conf/all/send_redirects", "0"),
+        sysctl(ns, format!("net/ipv4/conf/{link}/send_redirects"), "0"),
+    ]
+}
+
 pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
     let tables = [false, true]
         .into_iter()
@@ -59,9 +82,25 @@ pub fn network_rows(network: &Network, host: &Host) -> Vec<Row> {
         .collect()
 }
 
-pub fn service_row(network: &Network, address: IpAddr, host: &Host) -> Option<Row> {
-    let (table, _) = table(network, host, address.is_ipv6())?;
-    Some(table.element(SERVICES, vec![Value::Ip(address)]))
+/// `slots` has a task for each slot of the service.
+pub fn service_rows(
+    network: &Network,
+    service: &Service,
+    slots: &[IpAddr],
+    host: &Host,
+) -> Vec<Row> {
+    let Some((table, _)) = table(network, host, service.address.is_ipv6()) else {
+        return Vec::new();
+    };
+    let address = || Value::Ip(service.address);
+    let mut rows = vec![table.element(SERVICES, vec![address()])];
+    for (slot, task) in (0..).zip(slots) {
+        if service.policy == BalancePolicy::Sticky && service.backends.get(task) == Some(&true) {
+            let key = vec![address(), Value::Mark(slot)];
+            rows.push(table.entry(STICKY, key, vec![Value::Ip(*task)]));
+        }
+    }
+    rows
 }
 
 fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
@@ -85,10 +124,19 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
         seconds,
     };
     let send = |key| Statement::DupMap { key, map: map() };
+    let client_slot = Field::ClientSlot {
+        v6: table.v6,
+        slots: STICKY_SLOTS,
+    };
 
     let steer = vec![
-        // A rule about conntrack makes the kernel reassemble fragments, which have no ports.
-        vec![Statement::Notrack, Statement::CtEstablishedRelated],
+        vec![
+            not_in_set(&[table.saddr], CLIENTS),
+            not_in_set(&[table.daddr], CLIENTS),
+            Statement::Notrack,
+            // A rule about conntrack makes the kernel reassemble fragments, which have no ports.
+            Statement::CtEstablishedRelated,
+        ],
         skip_others(),
         vec![is_icmp(), send(quoted_key(table.v6)), DROP],
         // A new connection may have the ports of an old one.
@@ -103,11 +151,17 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
                 key: key(),
                 set: CLOSING.into(),
             },
-            ACCEPT,
         ],
         vec![
             in_set(&key(), &flows.name),
             Statement::Verdict(Verdict::Goto("known".into())),
+        ],
+        vec![
+            Statement::DupMap {
+                key: vec![table.daddr, client_slot],
+                map: STICKY.into(),
+            },
+            DROP,
         ],
     ];
     // The entry exists and keeps its task, so any address will do as data.
@@ -124,18 +178,18 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
         [vec![in_set(&key(), CLOSING)], pass(OPENING_OR_CLOSING)].concat(),
         pass(OPEN),
     ];
-    let mut learn = vec![skip_others()];
+    let mut note = vec![skip_others(), vec![in_set(&key(), &flows.name), ACCEPT]];
     for (protocol, seconds) in [
         ("tcp", OPENING_OR_CLOSING),
         ("udp", UDP),
         ("sctp", OPENING_OR_CLOSING),
     ] {
-        learn.push(vec![
+        note.push(vec![
             is(protocol),
             keep(Field::Nexthop { v6: table.v6 }, seconds),
             ACCEPT,
         ]);
-        learn.push(vec![is(protocol), Statement::Counter]);
+        note.push(vec![is(protocol), Statement::Counter]);
     }
     // The bridge has the addresses of services without tasks, which must not look alive.
     let mut no_ping = vec![in_set(&[table.daddr], SERVICES), is_icmp()];
@@ -147,13 +201,15 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
     let mut rows = vec![
         Row::NftTable(table.table.clone()),
         table.set(SERVICES, vec![table.address]),
+        table.set(CLIENTS, vec![table.address]),
+        table.map(STICKY, vec![table.address, Type::Mark], vec![table.address]),
         table.dynamic_set(CLOSING, flows.key.clone(), OPENING_OR_CLOSING),
         Row::NftSet(flows),
     ];
     rows.extend(table.chain("known", known));
     for (name, hook, rules) in [
         ("steer", Hook::Prerouting, steer),
-        ("learn", Hook::Forward, learn),
+        ("note", Hook::Postrouting, note),
         ("own", Hook::Input, vec![no_ping]),
     ] {
         rows.extend(table.base_chain(name, base(BaseKind::Filter, hook, priority::RAW), rules));

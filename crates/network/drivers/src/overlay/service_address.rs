@@ -6,16 +6,19 @@
 //!                ──► the task puts its own address in the service's place, and answers the client directly (`service_task.rs`)
 //! ```
 //! The first way is for TCP and UDP sockets, on hosts that support it. The second is for everything else: ping, SCTP, packets
-//! that a container forwards, and other hosts. Tasks on Docker's nodes do not take part in it.
+//! that a container forwards, and other hosts. It is also for self-managed containers, whose own rules have to see the service's address.
+//! Only these are [routed to tasks on Docker's nodes](super::docker_tasks).
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use cnm::driver::Host;
 use cnm::model::{Network, Pool, Service, short_address};
-use netstate::{Nexthop, NexthopGroup, Ns, Row};
+use netstate::{BalancePolicy, Nexthop, NexthopGroup, Ns, Row, assign_slots};
 
+use super::routed_flows::router_rows;
 use super::segments::{self, namespace};
-use super::{floating_addresses, routed_flows};
+use super::{docker_tasks, floating_addresses, routed_flows};
 use crate::rows::sysctl;
 
 pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
@@ -24,7 +27,13 @@ pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
         tracing::debug!(network = %network.id, %address, "ignoring service: its address is in none of the network's subnets");
         return Vec::new();
     };
-    let mut rows = Vec::from_iter(routed_flows::service_row(network, address, host));
+    let tasks = BTreeSet::from_iter(service.backends.keys().copied());
+    let slots = if service.policy == BalancePolicy::Sticky {
+        assign_slots(&tasks, routed_flows::STICKY_SLOTS)
+    } else {
+        Vec::from_iter(tasks.iter().copied())
+    };
+    let mut rows = routed_flows::service_rows(network, service, &slots, host);
     if service.backends.is_empty() {
         // Nothing listens in this namespace, so its kernel refuses each connection.
         rows.push(Row::Address {
@@ -38,15 +47,19 @@ pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
         rows.push(Row::Service {
             network: segment.vni,
             address,
-            backends: service.backends.keys().copied().collect(),
+            backends: tasks,
             policy: service.policy,
         });
     }
     let direct = service.backends.iter().filter(|(_, direct)| **direct);
     let direct: Vec<IpAddr> = direct.map(|(backend, _)| *backend).collect();
+    let ns = namespace(network);
     if !direct.is_empty() {
-        let ns = namespace(network);
         rows.extend(route_rows(&ns, &segment.bridge(), address, &direct));
+    }
+    if !direct.is_empty() || docker_tasks::is_supported(network, host) {
+        rows.extend(docker_tasks::service_rows(network, service, &slots, host));
+        rows.extend(router_rows(&ns, &segment.bridge(), address.is_ipv6()));
         rows.push(Row::Neighbour {
             ns,
             link: segment.vxlan(),
@@ -86,23 +99,9 @@ fn route_rows(ns: &Ns, link: &str, service: IpAddr, backends: &[IpAddr]) -> Vec<
         },
     ]);
     // Hash policy 1 includes the ports, so that a client's connections are spread over the backends.
-    //
-    // Packets leave by the bridge that they came in by. Without `send_redirects=0`, the kernel would tell IPv4 clients to send
-    // them to the task directly. For IPv6, it only does so if the next hop is a link-local address.
-    let send_redirects = format!("net/ipv4/conf/{link}/send_redirects");
-    let sysctls = match service {
-        IpAddr::V4(_) => vec![
-            ("net/ipv4/ip_forward", "1"),
-            ("net/ipv4/fib_multipath_hash_policy", "1"),
-            ("net/ipv4/conf/all/send_redirects", "0"),
-            (send_redirects.as_str(), "0"),
-        ],
-        IpAddr::V6(_) => vec![
-            ("net/ipv6/conf/all/forwarding", "1"),
-            ("net/ipv6/fib_multipath_hash_policy", "1"),
-        ],
-    };
-    rows.extend(sysctls.iter().map(|(key, value)| sysctl(ns, *key, value)));
+    let family = if service.is_ipv6() { "ipv6" } else { "ipv4" };
+    let hash_policy = format!("net/{family}/fib_multipath_hash_policy");
+    rows.push(sysctl(ns, hash_policy, "1"));
     // Otherwise the kernel walks all routes whenever a group changes, to report those that use it.
     rows.push(sysctl(ns, "net/ipv4/nexthop_compat_mode", "0"));
     rows

@@ -6,13 +6,16 @@
 //! * of TCP and ICMP by a mark, which the kernel copies from the request to the accepted socket or to its own reply;
 //! * of UDP and SCTP by a set of the flows that came to the service's address.
 //!
-//! Connection tracking would do the same, but it costs all other connections of the task a tenth of their rate.
-//! It is the fallback where the kernel forbids rules to write to packets.
+//! Connection tracking costs all other connections of the task a tenth of their rate, so it is only used where it is needed
+//! ([`RoutedFlows`]). Requests to the service's address then have a zone of their own, by which the answers are recognized. If a client
+//! also connects to the task's address from the same port, the kernel gives the second connection another one.
+//!
+//! Where the kernel forbids rules to write to packets, they use NAT.
 
 use std::net::IpAddr;
 
 use cnm::driver::Host;
-use cnm::model::Endpoint;
+use cnm::model::{Endpoint, RoutedFlows};
 use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value, Verdict};
 use netstate::{Ns, Row, TASK_TABLE};
 
@@ -27,8 +30,14 @@ const FLOWS: &str = "flows";
 const FLOW_SECONDS: u32 = 180;
 /// No address starts with these bytes, so the routing mesh's return path, whose marks are addresses, does not match it.
 const MARK: u32 = 0x7f00_007f;
+const ZONE: u16 = 0x7f7f;
 
-pub fn rows(endpoint: &Endpoint, ns: &Ns, host: &Host) -> Vec<Row> {
+pub fn rows(endpoint: &Endpoint, ns: &Ns, flows: RoutedFlows, host: &Host) -> Vec<Row> {
+    let flows = if host.unsupported.zones {
+        RoutedFlows::Marked
+    } else {
+        flows
+    };
     let mut rows = Vec::new();
     for service in endpoint.virtual_ips() {
         let v6 = service.is_ipv6();
@@ -40,7 +49,20 @@ pub fn rows(endpoint: &Endpoint, ns: &Ns, host: &Host) -> Vec<Row> {
             rows.extend(nat_rows(&table, service, own));
         } else {
             rows.extend(common_rows(&table));
-            rows.extend(request_rows(&table, &endpoint.ifname, service, own));
+            let mut request = Vec::new();
+            if flows != RoutedFlows::Tracked {
+                rows.extend(marking_sysctls(&table));
+                rows.extend(flow_set_rows(&table));
+                request.extend(note_flows(&table));
+            }
+            if flows != RoutedFlows::Marked {
+                rows.extend(zone_rows(&table, own, host));
+                request.push(vec![Statement::SetZone(ZONE)]);
+            }
+            request.extend(translate_request(&table, service, own, flows));
+            let chain = format!("request-{}", endpoint.ifname);
+            rows.extend(table.chain(&chain, request));
+            rows.push(table.rule("in", 1, enter(table.daddr, service, chain)));
             rows.extend(answer_rows(&table, &endpoint.ifname, service, own));
         }
         // A task's packet to its own service may be routed back to it.
@@ -76,20 +98,29 @@ fn nat_rows(table: &IpTable, service: IpAddr, own: IpAddr) -> Vec<Row> {
 
 /// Rows that all networks of a task have in common. Each network adds rules of order 1 to `in`, and of order 3 to `out`.
 fn common_rows(table: &IpTable) -> Vec<Row> {
-    let ns = &table.table.ns;
-    let key = vec![table.address, Type::Protocol, Type::Port, Type::Port];
-    let family = if table.v6 { "ipv6" } else { "ipv4" };
-    let mut rows = vec![
-        Row::NftTable(table.table.clone()),
-        table.dynamic_set(FLOWS, key, FLOW_SECONDS),
-        sysctl(ns, "net/ipv4/tcp_fwmark_accept", "1"),
-        sysctl(ns, format!("net/{family}/fwmark_reflect"), "1"),
-    ];
-    // Outside of the container's own connection tracking, if it has any.
+    // Outside of connection tracking.
     let before = base(BaseKind::Filter, Hook::Prerouting, priority::RAW);
     let after = base(BaseKind::Filter, Hook::Postrouting, priority::SRCNAT + 1);
+    let mut rows = vec![Row::NftTable(table.table.clone())];
     rows.extend(table.base_chain("in", before, Vec::new()));
     rows.extend(table.base_chain("out", after, Vec::new()));
+    let unmarked = differs(Field::MetaMark, Value::Mark(MARK));
+    rows.push(table.rule("out", 2, vec![unmarked, ACCEPT]));
+    rows
+}
+
+fn marking_sysctls(table: &IpTable) -> [Row; 2] {
+    let ns = &table.table.ns;
+    let family = if table.v6 { "ipv6" } else { "ipv4" };
+    [
+        sysctl(ns, "net/ipv4/tcp_fwmark_accept", "1"),
+        sysctl(ns, format!("net/{family}/fwmark_reflect"), "1"),
+    ]
+}
+
+/// Marks the answers of the flows in [`FLOWS`].
+fn flow_set_rows(table: &IpTable) -> [Row; 3] {
+    let key = vec![table.address, Type::Protocol, Type::Port, Type::Port];
     // The client now uses these ports with the task's own address.
     let forget = Statement::Forget {
         key: request_key(table),
@@ -103,37 +134,55 @@ fn common_rows(table: &IpTable) -> Vec<Row> {
         remember(answer),
         Statement::SetMetaMark(MARK),
     ];
-    let unmarked = differs(Field::MetaMark, Value::Mark(MARK));
-    rows.extend([
+    [
+        table.dynamic_set(FLOWS, key, FLOW_SECONDS),
         table.rule("in", 2, vec![not_tcp(), forget]),
         table.rule("out", 1, mark_answer),
-        table.rule("out", 2, vec![unmarked, ACCEPT]),
-    ]);
+    ]
+}
+
+/// Adds a request's flow to [`FLOWS`], or counts that there is no room.
+fn note_flows(table: &IpTable) -> Vec<Vec<Statement>> {
+    let rules = ["udp", "sctp"].map(|protocol| {
+        let is_protocol = || is(protocol_number(protocol));
+        let is_missing = not_in_set(&request_key(table), FLOWS);
+        [
+            vec![is_protocol(), remember(request_key(table))],
+            vec![is_protocol(), is_missing, Statement::Counter],
+        ]
+    });
+    rules.concat()
+}
+
+/// Marks the answers of the connections in [`ZONE`].
+fn zone_rows(table: &IpTable, own: IpAddr, host: &Host) -> Vec<Row> {
+    let mark_answer = vec![
+        equals(table.saddr, Value::Ip(own)),
+        Statement::ReplyInZone(ZONE),
+        Statement::SetMetaMark(MARK),
+    ];
+    // The kernel gives a connection another port only if the namespace has such a chain.
+    let nat = base(BaseKind::Nat, Hook::Input, priority::SRCNAT);
+    let mut rows = table.base_chain("apart", nat, Vec::new());
+    rows.push(table.rule("out", 1, mark_answer));
+    if host.unsupported.demux_after_nat {
+        rows.push(sysctl(&table.table.ns, "net/ipv4/ip_early_demux", "0"));
+    }
     rows
 }
 
-fn request_rows(table: &IpTable, link: &str, service: IpAddr, own: IpAddr) -> Vec<Row> {
-    let note = |protocol| vec![is(protocol_number(protocol)), remember(request_key(table))];
-    let count_overflow = |protocol| {
-        vec![
-            is(protocol_number(protocol)),
-            not_in_set(&request_key(table), FLOWS),
-            Statement::Counter,
-        ]
-    };
+fn translate_request(
+    table: &IpTable,
+    service: IpAddr,
+    own: IpAddr,
+    flows: RoutedFlows,
+) -> [Vec<Statement>; 2] {
     let quoted = [Field::QuotedSaddr, Field::Quoted6Saddr][usize::from(table.v6)];
-    let rules = vec![
-        note("udp"),
-        note("sctp"),
+    let mark = (flows != RoutedFlows::Tracked).then_some(Statement::SetMetaMark(MARK));
+    [
         replace_quoted(table, quoted, service, own),
-        vec![Statement::SetMetaMark(MARK), set_address(table.daddr, own)],
-        count_overflow("udp"),
-        count_overflow("sctp"),
-    ];
-    let chain = format!("request-{link}");
-    let mut rows = table.chain(&chain, rules);
-    rows.push(table.rule("in", 1, enter(table.daddr, service, chain)));
-    rows
+        Vec::from_iter(mark.into_iter().chain([set_address(table.daddr, own)])),
+    ]
 }
 
 fn answer_rows(table: &IpTable, link: &str, service: IpAddr, own: IpAddr) -> Vec<Row> {

@@ -245,6 +245,7 @@ fn fast_path_is_only_for_ipv4_tunnels() {
 
 fn task_rows(net: &cnm::model::Network, task: &cnm::model::Endpoint) -> Vec<netstate::Row> {
     let mut rows = Overlay.endpoint_rows(net, task, &sandbox());
-    rows.extend(Overlay.service_task_rows(task, &sandbox(), &host()));
+    let flows = cnm::model::RoutedFlows::Marked;
+    rows.extend(Overlay.service_task_rows(task, &sandbox(), flows, &host()));
     rows
 }

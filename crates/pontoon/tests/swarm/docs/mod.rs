@@ -49,6 +49,7 @@ pages! {
     flannel(quick): "docs/flannel-etcd.md";
     host_on_overlay(full): "docs/host-on-overlay.md";
     ipv6(full): "docs/ipv6.md";
+    own_network(full): "docs/own-network.md";
     mesh(quick): "docs/mesh.md";
     migrate(full): "docs/migrate.md";
     one_engine(quick): "docs/one-engine.md";

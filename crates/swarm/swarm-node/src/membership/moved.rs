@@ -231,6 +231,7 @@ mod tests {
         let present = present.map(|(name, ip)| Interface {
             name: name.into(),
             ip: ip.parse().unwrap(),
+            is_card: true,
         });
         let old = Addresses {
             listen: "0.0.0.0:2377".parse().unwrap(),

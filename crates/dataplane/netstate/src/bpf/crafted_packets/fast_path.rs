@@ -53,6 +53,8 @@ impl Host {
                 host,
                 port,
                 is_router: false,
+                is_self_managed: false,
+                is_on_docker: false,
                 is_filtered: false,
             };
             fast_path.set_place(VNI, party.mac, Some(place)).unwrap();

@@ -23,7 +23,7 @@ const V4: Ipv4Addr = Ipv4Addr::new(10, 1, 2, 4);
 const V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 1, 2, 3, 4, 5, 6, 7);
 const MAPPED: [u8; 16] = V4.to_ipv6_mapped().octets();
 
-/// A new map needs a test below, unless only the programs use it, like `notes`, `open` and
+/// A new map needs a test below, unless only the programs use it, like `connected`, `notes`, `open` and
 /// `peers`.
 #[test]
 fn all_maps_are_known() {
@@ -34,7 +34,7 @@ fn all_maps_are_known() {
     );
     assert_eq!(
         names(balance::BALANCE),
-        "backends callers flows full load members open peers services sessions subnets"
+        "backends callers connected flows full load members open peers services sessions subnets"
     );
     assert_eq!(
         names(fast_path::HOST),
@@ -284,6 +284,8 @@ fn fast_path_places() {
         host: V4,
         port: Some(12),
         is_router: true,
+        is_self_managed: false,
+        is_on_docker: false,
         is_filtered: false,
     };
     let value = value.pack(&[

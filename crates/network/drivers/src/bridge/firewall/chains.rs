@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use cnm::driver::{Firewall, Host};
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
-use netstate::{LOOPBACK_REPLY_MARK, Row};
+use netstate::{LOOPBACK_REPLY_MARK, RELAY_PROBES, Row};
 
 use super::sets::{
     self, BRIDGES, CONCEALED, FLANNEL, HAIRPIN, INTERNAL, LINKS, MASQUERADE, PUBLISHED,
@@ -110,19 +110,22 @@ fn restore_loopback(table: &IpTable) -> Vec<Vec<Statement>> {
 /// The kernel does not forward those of a link-local IPv6 client, and tells it so. Without the translation, that client
 /// would connect to the socket that reserves the port, and wait for ever.
 fn translate_published(table: &IpTable, host: &Host) -> Vec<Vec<Statement>> {
-    let to_host = if host.unsupported.fib[usize::from(table.v6)] {
+    // One route lookup serves all maps.
+    vec![vec![
+        is_to_host(table, host),
+        Statement::Verdict(Verdict::Jump(TO_HOST.into())),
+    ]]
+}
+
+pub(super) fn is_to_host(table: &IpTable, host: &Host) -> Statement {
+    if host.unsupported.fib[usize::from(table.v6)] {
         Statement::AddrtypeLocal
     } else {
         Statement::FibLocal {
             saddr: false,
             not: false,
         }
-    };
-    // One route lookup serves all maps.
-    vec![vec![
-        to_host,
-        Statement::Verdict(Verdict::Jump(TO_HOST.into())),
-    ]]
+    }
 }
 
 fn find_port(table: &IpTable) -> Vec<Vec<Statement>> {
@@ -176,6 +179,7 @@ fn filter_forwarded(table: &IpTable, firewall: &Firewall) -> Vec<Vec<Statement>>
         let marked = Statement::MatchMark { value, mask };
         rules.push(vec![marked, in_set(&[to], BRIDGES), ACCEPT]);
     }
+    rules.extend(table.v6.then(accept_probes));
     let link = [vec![table.saddr], table.destination()].concat();
     let icmp = equals(Field::L4Proto, Value::Protocol(table.icmp));
     rules.extend([
@@ -193,6 +197,12 @@ fn filter_forwarded(table: &IpTable, firewall: &Firewall) -> Vec<Vec<Statement>>
         vec![in_set(&[to], BRIDGES), DROP],
     ]);
     rules
+}
+
+/// Accepts the first packets of [relayed clients](super::relayed_clients), which are for no address that has a published port.
+pub(super) fn accept_probes() -> Vec<Statement> {
+    let probes = in_subnet(Field::Ip6Daddr, RELAY_PROBES.into());
+    vec![probes, Statement::CtStatusDnat, ACCEPT]
 }
 
 /// Replaces source addresses that the other side could not answer.

@@ -31,6 +31,7 @@ mod chains;
 pub(super) mod hairpin;
 mod host_input_rules;
 pub(super) mod local_tasks;
+pub(super) mod relayed_clients;
 mod sets;
 pub(super) mod transit;
 

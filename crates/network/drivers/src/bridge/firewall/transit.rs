@@ -18,6 +18,7 @@ use cnm::model::Network;
 use netstate::Row;
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
 
+use super::chains::accept_probes;
 use super::sets::{self, BRIDGES, host_table};
 use crate::nftables::{ACCEPT, DROP, base, equals, in_set, in_subnet, priority};
 
@@ -85,6 +86,9 @@ fn restriction(firewall: &Firewall, engine: Engine, v6: bool) -> Vec<Row> {
     };
     if let Some((value, mask)) = firewall.accept_mark {
         rules.insert(0, vec![Statement::MatchMark { value, mask }, ACCEPT]);
+    }
+    if v6 && engine == Engine::Pontoon {
+        rules.push(accept_probes());
     }
     rules.push(vec![DROP]);
     // After the chains of administrators, which may set that mark or count packets.

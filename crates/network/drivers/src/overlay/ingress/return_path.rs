@@ -55,7 +55,7 @@ pub fn rows(
             vec![vec![incoming, Statement::ZoneBySender]],
         ));
     }
-    rows.extend(destination_mac_rows(endpoint, ns));
+    rows.extend(destination_mac_rows(endpoint, ns, (mark, mask)));
     rows.extend(answer_rows(
         table,
         (mark, mask),
@@ -105,7 +105,8 @@ fn answer_rows(
 ) -> Vec<Row> {
     let ns = &table.table.ns;
     let v6 = table.v6;
-    let has_connection_mark = differs(Field::CtMark, Value::Mark(0));
+    // The task may have marks of its own.
+    let has_connection_mark = Statement::MatchCtMark { value: mark, mask };
     let answer = vec![has_connection_mark, copy(Word::CtMark, Word::MetaMark)];
     let output = base(BaseKind::Route, Hook::Output, priority::MANGLE);
     let mut rows = table.base_chain("answer", output, vec![answer]);
@@ -154,7 +155,7 @@ fn mac_mark(network: &Network, endpoint: &Endpoint) -> Option<(u32, u32)> {
 }
 
 /// The chain `out`, which serves both IP families.
-fn destination_mac_rows(endpoint: &Endpoint, ns: &Ns) -> Vec<Row> {
+fn destination_mac_rows(endpoint: &Endpoint, ns: &Ns, (value, mask): (u32, u32)) -> Vec<Row> {
     let table = Table {
         ns: ns.clone(),
         family: Family::Netdev,
@@ -164,7 +165,7 @@ fn destination_mac_rows(endpoint: &Endpoint, ns: &Ns) -> Vec<Row> {
         device: Some(endpoint.ifname.clone()),
         ..base(BaseKind::Filter, Hook::Egress, priority::FILTER)
     };
-    let has_mark = differs(Field::MetaMark, Value::Mark(0));
+    let has_mark = Statement::MatchMark { value, mask };
     let rule = vec![has_mark, copy(Word::MetaMark, Word::EtherDaddr)];
     let mut rows = vec![Row::NftTable(table.clone())];
     rows.extend(chain_rows(&table, "out", Some(egress), vec![rule]));

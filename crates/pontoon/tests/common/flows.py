@@ -11,6 +11,7 @@ import struct
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 FLOWS = 12
@@ -57,9 +58,6 @@ class Flow:
         if source:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             self.socket.bind(source)
-        elif "TCP" in kind:
-            # A task cannot tell a routed connection from a direct one with the same port.
-            self.socket.bind(("", 0))
         if kind != "unconnected UDP":
             try:
                 self.socket.connect(self.target)
@@ -159,6 +157,36 @@ def from_one_port(address, *targets):
         for flow in flows:
             if flow.ask() != flow.task or flow.client != address:
                 print(f"{flow.name} is reset, or comes from {flow.client}")
+
+
+def reach(*targets):
+    """Prints for each KIND=HOST:PORT the server that answers and the client that it sees, or "closed"."""
+
+    def ask(target):
+        kind, _, address = target.partition("=")
+        host, _, port = address.rpartition(":")
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with socket.socket(family, TCP if kind == "TCP" else UDP) as client:
+            client.settimeout(4)
+            try:
+                client.connect((host, int(port)))
+                client.send(b"?")
+                return client.recv(200).decode() or "closed"
+            except OSError:
+                return "closed"
+
+    with ThreadPoolExecutor(len(targets)) as threads:
+        print(*threads.map(ask, targets), sep="\n")
+
+
+def to_service_and_task(service, task):
+    """Holds a flow to each address from one port, in both orders."""
+    for kind in ["TCP", "connected UDP"]:
+        for port, targets in [(20000, [service, task]), (20001, [task, service])]:
+            flows = [Flow(kind, f"{target}:80", ("", port)) for target in targets]
+            for flow in flows * 2:
+                if flow.ask() != flow.task:
+                    print(f"{flow.name} is lost")
 
 
 def flood(host, kind):

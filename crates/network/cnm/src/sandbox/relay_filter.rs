@@ -1,0 +1,144 @@
+//! Has the host's own forward rules decide about relayed IPv6 clients, as they do about IPv4 clients.
+//!
+//! That needs IPv6 forwarding. So it begins only when the host has such rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+use engine_types::{Error, Result};
+use netstate::{ForwardFilters, Ns};
+
+use crate::context::Context;
+use crate::desired::{Rows, difference};
+use crate::locks::lock;
+use crate::ports::has_ipv6;
+use crate::state::State;
+use crate::userland_proxy::{RelayFilter, RelayedPort};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Rows that the kernel has refused are tried again after so many intervals.
+const RETRY_EVERY: u32 = 30;
+const FORWARDING: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
+const PREFIX: &str = "WARNING: IPv6 clients";
+
+/// Call this with [`Context::relayed_ports`] locked, and before the relay serves a new port.
+pub(super) async fn update_relay_filter(
+    context: &Context,
+    served: &BTreeMap<String, BTreeSet<RelayedPort>>,
+) {
+    let ports = Vec::from_iter(served.values().flatten().filter(|p| is_open_to_ipv6(p)));
+    let mut seen = ForwardFilters::default();
+    if !ports.is_empty() {
+        // Rules that cannot be read may drop anything.
+        let unknown = ForwardFilters {
+            filters_ipv6: true,
+            lacking_ipv6: Vec::new(),
+        };
+        seen = context.kernel.forward_filters().await.unwrap_or(unknown);
+    }
+    let mut warnings = Vec::new();
+    let mut errors = Vec::new();
+    let mut wanted = Rows::new();
+    if seen != ForwardFilters::default()
+        && context.run_in(&Ns::Host, has_ipv6).await.unwrap_or(true)
+    {
+        warnings.extend(seen.lacking_ipv6.iter().map(|place| {
+            format!(
+                "{PREFIX} reach published ports that the firewall's {place} may close only for IPv4. \
+                 Add the same rules for IPv6, or publish containers' ports on 0.0.0.0 and run pontoon swarm ipv6-clients off."
+            )
+        }));
+        if seen.filters_ipv6 {
+            match check_support(context).await {
+                Ok(()) => wanted = rows(&context.state(), &ports),
+                Err(error) => errors.push(error),
+            }
+        }
+    }
+    let mut applied = std::mem::take(&mut lock(&context.relay_filter).rows);
+    for (owner, rows) in difference(applied.clone(), wanted) {
+        match context.set_rows(vec![(owner.clone(), rows.clone())]).await {
+            Ok(()) if rows.is_empty() => drop(applied.remove(&owner)),
+            Ok(()) => drop(applied.insert(owner, rows)),
+            Err(error) => errors.push(error),
+        }
+    }
+    warnings.extend(errors.iter().map(|error| {
+        format!(
+            "{PREFIX} of published ports do not pass the firewall's forward rules: {error}. Restrict them with input rules."
+        )
+    }));
+    let mut filter = lock(&context.relay_filter);
+    for new in warnings.iter().filter(|w| !filter.warnings.contains(w)) {
+        tracing::warn!("{}", new.trim_start_matches("WARNING: "));
+    }
+    *filter = RelayFilter {
+        seen,
+        rows: applied,
+        has_failed: !errors.is_empty(),
+        warnings,
+    };
+}
+
+fn is_open_to_ipv6(port: &RelayedPort) -> bool {
+    port.at.is_ipv6() && !port.at.ip().is_loopback()
+}
+
+async fn check_support(context: &Context) -> Result<()> {
+    let host = context.state().host.clone();
+    if !host.firewall.ipv6 {
+        return Err(Error::system("the daemon runs with --ip6tables=false"));
+    }
+    if host.unsupported.payload_writes || host.unsupported.dup[1] {
+        return Err(Error::system("this kernel lacks features of nftables"));
+    }
+    // With the second flag, nothing would keep the host from becoming an IPv6 router.
+    let may_enable = host.firewall.forward && !host.firewall.forward_no_drop;
+    let forwards = || std::fs::read_to_string(FORWARDING).is_ok_and(|value| value.trim() == "1");
+    if !may_enable && !context.run_in(&Ns::Host, forwards).await? {
+        return Err(Error::system(
+            "IPv6 forwarding is off, and stays so with --ip-forward=false or --ip-forward-no-drop",
+        ));
+    }
+    Ok(())
+}
+
+fn rows(state: &State, ports: &[&RelayedPort]) -> Rows {
+    let mut owners = Rows::new();
+    for network in state.all_networks() {
+        let Some(driver) = state.driver(network).ok().and_then(|d| d.ports()) else {
+            continue;
+        };
+        let own = ports.iter().copied();
+        let own = Vec::from_iter(own.filter(|port| network.pool_of(&port.to.ip()).is_some()));
+        if !own.is_empty() {
+            let rows = driver.relay_filter_rows(network, &own, &state.host);
+            owners.insert(format!("relay-filter/{}", network.id), rows);
+        }
+    }
+    owners
+}
+
+/// Updates the filter when the host's rules change. Ends when the context is dropped.
+pub(crate) async fn follow_forward_filters(context: Weak<Context>) {
+    for round in (0..RETRY_EVERY).cycle() {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(context) = context.upgrade() else {
+            return;
+        };
+        let served = context.relayed_ports.lock().await;
+        let Some(served) = &*served else { continue };
+        if served.values().flatten().any(is_open_to_ipv6)
+            && let Ok(present) = context.kernel.forward_filters().await
+        {
+            let is_due = {
+                let filter = lock(&context.relay_filter);
+                present != filter.seen || (filter.has_failed && round == 0)
+            };
+            if is_due {
+                update_relay_filter(&context, served).await;
+            }
+        }
+    }
+}

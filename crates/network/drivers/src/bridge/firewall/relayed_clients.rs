@@ -1,0 +1,167 @@
+//! Lets the administrator's rules at the forward hook decide about IPv6 clients whose connections a process relays.
+//!
+//! The relay listens on the host, so its clients pass the input rules. To meet the same forward rules as an IPv4 client, the first
+//! packet of each connection makes a detour before that:
+//!
+//! ```text
+//!   eth0 ──► prerouting: DNAT to a probe address ──► forward: the administrator's rules ──► postrouting: undo the DNAT ─┐
+//!   eth0 ──► prerouting: admitted, so no DNAT ──► input: the administrator's rules ──► relay                           │
+//!     ▲──────────────────────────────────────────────── Row::ReceiveAgain ─────────────────────────────────────────────┘
+//! ```
+//! The probe address is routed to the container's bridge, so rules see the same interfaces and ports as with IPv4. If the packet does not
+//! return, as a fragmented one does not, the client's next one is admitted.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use cnm::RelayedPort;
+use cnm::driver::Host;
+use cnm::model::{Mapping, Network};
+use ipnet::{IpNet, Ipv6Net};
+use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value, Verdict};
+use netstate::{Ns, RECEIVE_AGAIN_MARK, RELAY_PROBES, Route, Row};
+
+use super::chains::is_to_host;
+use crate::nftables::{
+    DROP, IpTable, PortMap, RETURN, base, equals, in_set, in_subnet, port_entries, priority,
+    protocol_number,
+};
+
+/// The connections whose first packet has passed the forward hook.
+const ADMITTED: &str = "admitted";
+/// Longer than a client waits before it repeats a packet.
+const ADMITTED_SECONDS: u32 = 10;
+const ADMIT: &str = "admit";
+/// Before fragments are reassembled.
+const FIRST: i32 = -450;
+/// After all rules, and before conntrack keeps the connection.
+const LAST: i32 = 300;
+
+fn probe_address(container: Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::from_bits(RELAY_PROBES.addr().to_bits() | u128::from(container.to_bits()))
+}
+
+/// `ports` lead from the host's IPv6 addresses to IPv4 addresses on the network.
+pub fn rows(network: &Network, bridge: &str, ports: &[&RelayedPort], host: &Host) -> Vec<Row> {
+    let table = IpTable::new(Ns::Host, "pontoon-relay", true);
+    let mut rows = table_rows(&table, host);
+    for pool in &network.pools {
+        if let IpNet::V4(subnet) = pool.subnet
+            && let Ok(dst) = Ipv6Net::new(
+                probe_address(subnet.network()),
+                RELAY_PROBES.prefix_len() + subnet.prefix_len(),
+            )
+        {
+            rows.push(Row::Route(Route {
+                ns: Ns::Host,
+                dst: dst.into(),
+                via: None,
+                link: bridge.into(),
+                table: None,
+                onlink: false,
+            }));
+        }
+    }
+    for port in ports {
+        let IpAddr::V4(container) = port.to.ip() else {
+            continue;
+        };
+        let mapping = Mapping {
+            protocol: port.protocol.clone(),
+            target: port.to.port(),
+            host_ip: port.at.ip(),
+            host_port: Some(port.at.port()),
+            count: 1,
+        };
+        let probe = probe_address(container).into();
+        rows.extend(port_entries(&table, &mapping, probe));
+    }
+    rows
+}
+
+fn table_rows(table: &IpTable, host: &Host) -> Vec<Row> {
+    let key = vec![
+        table.saddr,
+        table.daddr,
+        Field::L4Proto,
+        Field::ThSport,
+        Field::ThDport,
+    ];
+    let types = [
+        vec![table.address],
+        table.destination_types(),
+        vec![Type::Port],
+    ]
+    .concat();
+    let is_admitted = || in_set(&key, ADMITTED);
+    let maps = [PortMap::AtAddress, PortMap::AtAnyAddress];
+
+    let returned = vec![
+        // Otherwise the packet would pass the input rules as one of the host's own.
+        vec![
+            equals(Field::IifName, Value::Ifname("lo".into())),
+            is_admitted(),
+            DROP,
+        ],
+        vec![
+            equals(Field::MetaMark, Value::Mark(RECEIVE_AGAIN_MARK)),
+            Statement::ForThisHost,
+            Statement::SetMetaMark(0),
+        ],
+    ];
+    let forget = Statement::Forget {
+        key: key.clone(),
+        set: ADMITTED.into(),
+    };
+    let mut detour = vec![vec![is_admitted(), forget, RETURN]];
+    detour.extend(maps.map(|map| vec![is_to_host(table, host), map.translate(table)]));
+    let forwarded = vec![vec![
+        in_subnet(table.daddr, RELAY_PROBES.into()),
+        Statement::Verdict(Verdict::Goto(ADMIT.into())),
+    ]];
+    let admit = |protocol| {
+        vec![
+            Statement::CtStatusDnat,
+            equals(Field::L4Proto, Value::Protocol(protocol)),
+            Statement::UndoDnat { protocol },
+            Statement::Remember {
+                key: key.clone(),
+                set: ADMITTED.into(),
+            },
+            Statement::SetMetaMark(RECEIVE_AGAIN_MARK),
+            Statement::Dup(Ipv6Addr::LOCALHOST.into()),
+            DROP,
+        ]
+    };
+    let admit = vec![
+        admit(protocol_number("tcp")),
+        admit(protocol_number("udp")),
+        vec![DROP],
+    ];
+
+    let mut rows = vec![
+        Row::NftTable(table.table.clone()),
+        table.dynamic_set(ADMITTED, types, ADMITTED_SECONDS),
+        Row::ReceiveAgain,
+    ];
+    rows.extend(host.firewall.forward.then(|| Row::host_forwarding(true)));
+    rows.extend(maps.map(|map| map.definition(table)));
+    rows.extend(table.chain(ADMIT, admit));
+    let first = base(BaseKind::Filter, Hook::Prerouting, FIRST);
+    rows.extend(table.base_chain("returned", first, returned));
+    let after_other_nat = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT + 1);
+    rows.extend(table.base_chain("detour", after_other_nat, detour));
+    if !host.unsupported.fib[1] {
+        // The relay's socket also gets datagrams to anycast and multicast addresses, which have made no detour.
+        let is_not_local = Statement::FibLocal {
+            saddr: false,
+            not: true,
+        };
+        let map = PortMap::AtAnyAddress;
+        let rule = vec![in_set(&map.key(table), map.name()), is_not_local, DROP];
+        let input = base(BaseKind::Filter, Hook::Input, priority::FILTER);
+        rows.extend(table.base_chain("unicast_only", input, vec![rule]));
+    }
+    let last = base(BaseKind::Filter, Hook::Postrouting, LAST);
+    rows.extend(table.base_chain("forwarded", last, forwarded));
+    rows
+}

@@ -1,0 +1,286 @@
+//! Passes on the datagrams to a UDP port, and their answers.
+//!
+//! Each flow has a socket of its own towards the container. If there is no room for a new flow, the one whose client has been silent
+//! for the longest time ends.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::{self, IoSlice};
+use std::mem;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use socket2::{Domain, MsgHdr, Protocol, SockAddr, SockRef, Socket, Type};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::AbortHandle;
+use tracing::debug;
+
+use crate::connection::enable;
+
+/// An idle flow ends after this time, or after up to twice as long.
+const IDLE: Duration = Duration::from_secs(90);
+/// The flows of all ports. Each takes one of the host's ephemeral ports, of which there are 28,232 by default.
+pub const MAX_FLOWS: usize = 8192;
+/// A port may have so many flows even if others have taken all the room.
+const FEW_FLOWS: usize = 8;
+const MAX_DATAGRAM: usize = 65535;
+
+/// A client, and the host's address that it sends to.
+type Ends = (SocketAddr, IpAddr);
+
+struct Flow {
+    to_container: Arc<UdpSocket>,
+    answers: AbortHandle,
+    /// It has carried a datagram since the last [`Port::end_idle_flows`].
+    is_busy: Arc<AtomicBool>,
+    /// Its key in [`Port::by_use`].
+    last_use: u64,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Drop for Flow {
+    fn drop(&mut self) {
+        self.answers.abort();
+    }
+}
+
+struct Port {
+    socket: Arc<UdpSocket>,
+    to: SocketAddr,
+    room: Arc<Semaphore>,
+    flows: HashMap<Ends, Flow>,
+    /// The flows by the number of their client's last datagram.
+    by_use: BTreeMap<u64, Ends>,
+    datagrams: u64,
+}
+
+/// SO_REUSEPORT allows the process of a new version to bind the port before this one has closed it.
+pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+    let domain = Domain::for_address(address);
+    let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+        enable(&socket, libc::SOL_IPV6, libc::IPV6_RECVPKTINFO)?;
+    } else {
+        enable(&socket, libc::SOL_IP, libc::IP_PKTINFO)?;
+    }
+    socket.set_reuse_port(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    UdpSocket::from_std(socket.into())
+}
+
+/// Serves a socket of [`bind`] for ever. Each flow takes a permit of `room`.
+pub async fn forward(socket: UdpSocket, to: SocketAddr, room: Arc<Semaphore>) {
+    let socket = Arc::new(socket);
+    let mut port = Port {
+        socket: socket.clone(),
+        to,
+        room,
+        flows: HashMap::new(),
+        by_use: BTreeMap::new(),
+        datagrams: 0,
+    };
+    let mut aging = tokio::time::interval(IDLE);
+    loop {
+        tokio::select! {
+            _ = aging.tick() => port.end_idle_flows(),
+            _ = socket.readable() => {
+                if let Err(error) = port.pass_one()
+                    && error.kind() != io::ErrorKind::WouldBlock
+                {
+                    debug!(%error, "a datagram to a published port is lost");
+                }
+                // A flood at one port must not stop the others.
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+    }
+}
+
+impl Port {
+    fn end_idle_flows(&mut self) {
+        self.flows
+            .retain(|_, flow| flow.is_busy.swap(false, Ordering::Relaxed));
+        self.by_use.retain(|_, ends| self.flows.contains_key(ends));
+    }
+
+    fn pass_one(&mut self) -> io::Result<()> {
+        let mut buffer = [0; MAX_DATAGRAM];
+        let socket = &self.socket;
+        let (len, ends) = socket.try_io(Interest::READABLE, || receive(socket, &mut buffer))?;
+        let mut flow = match self.flows.remove(&ends) {
+            Some(flow) => flow,
+            None => self.open(ends)?,
+        };
+        // The runtime does not know yet that a new socket is writable.
+        let sent = SockRef::from(&*flow.to_container).send(&buffer[..len]);
+        self.datagrams += 1;
+        self.by_use.remove(&flow.last_use);
+        self.by_use.insert(self.datagrams, ends);
+        flow.last_use = self.datagrams;
+        flow.is_busy.store(true, Ordering::Relaxed);
+        self.flows.insert(ends, flow);
+        sent.map(drop)
+    }
+
+    fn open(&mut self, ends: Ends) -> io::Result<Flow> {
+        let is_full = self.flows.len() >= FEW_FLOWS && self.room.available_permits() == 0;
+        if is_full && let Some((_, oldest)) = self.by_use.pop_first() {
+            self.flows.remove(&oldest);
+        }
+        let permit = self.room.clone().try_acquire_owned().ok();
+        let any = if self.to.is_ipv6() {
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED)
+        } else {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+        };
+        let socket = std::net::UdpSocket::bind((any, 0))?;
+        socket.connect(self.to)?;
+        socket.set_nonblocking(true)?;
+        let to_container = Arc::new(UdpSocket::from_std(socket)?);
+        let is_busy = Arc::new(AtomicBool::new(false));
+        let answers = pass_answers(
+            to_container.clone(),
+            self.socket.clone(),
+            ends,
+            is_busy.clone(),
+        );
+        Ok(Flow {
+            to_container,
+            answers: tokio::spawn(answers).abort_handle(),
+            is_busy,
+            last_use: 0,
+            _permit: permit,
+        })
+    }
+}
+
+async fn pass_answers(
+    container: Arc<UdpSocket>,
+    port: Arc<UdpSocket>,
+    ends: Ends,
+    is_busy: Arc<AtomicBool>,
+) {
+    // The buffer is not a part of the task, of which there are thousands.
+    let pass_one = || {
+        let mut buffer = [0; MAX_DATAGRAM];
+        let len = container.try_recv(&mut buffer)?;
+        is_busy.store(true, Ordering::Relaxed);
+        send(&port, &buffer[..len], ends)
+    };
+    while container.readable().await.is_ok() {
+        if let Err(error) = pass_one()
+            && error.kind() != io::ErrorKind::WouldBlock
+        {
+            debug!(%error, "an answer of a published port is lost");
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+/// Room for the one control message of a datagram, with the address that it was sent to: see `cmsg(3)`.
+#[repr(C, align(8))]
+struct Control([u8; 40]);
+
+/// The length, level and type of a control message.
+const HEADER: usize = size_of::<libc::cmsghdr>();
+
+fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Ends)> {
+    let mut control = Control([0; 40]);
+    let mut vector = libc::iovec {
+        iov_base: buffer.as_mut_ptr().cast(),
+        iov_len: buffer.len(),
+    };
+    // SAFETY: all fields are plain data, for which zero is valid.
+    let mut message: libc::msghdr = unsafe { mem::zeroed() };
+    message.msg_iov = &raw mut vector;
+    message.msg_iovlen = 1;
+    message.msg_control = control.0.as_mut_ptr().cast();
+    message.msg_controllen = control.0.len() as _;
+    // SAFETY: the message points to buffers of the lengths that it names, and the kernel writes an address and its length.
+    let (len, client) = unsafe {
+        SockAddr::try_init(|address, address_len| {
+            message.msg_name = address.cast();
+            message.msg_namelen = *address_len;
+            let received = libc::recvmsg(socket.as_raw_fd(), &raw mut message, 0);
+            *address_len = message.msg_namelen;
+            usize::try_from(received).map_err(|_| io::Error::last_os_error())
+        })?
+    };
+    let client = client.as_socket().ok_or(io::ErrorKind::InvalidData)?;
+    let info = &control.0[HEADER..];
+    let own = if client.is_ipv6() {
+        info.first_chunk::<16>().copied().map(IpAddr::from)
+    } else {
+        info[4..].first_chunk::<4>().copied().map(IpAddr::from)
+    };
+    Ok((len, (client, own.ok_or(io::ErrorKind::InvalidData)?)))
+}
+
+/// Sends from the address that the client has sent to. Its socket would take no other.
+fn send(socket: &UdpSocket, datagram: &[u8], (client, own): Ends) -> io::Result<()> {
+    let (level, kind, info) = match own {
+        IpAddr::V4(ip) => (
+            libc::SOL_IP,
+            libc::IP_PKTINFO,
+            [[0; 4], ip.octets(), [0; 4]].concat(),
+        ),
+        IpAddr::V6(ip) => (
+            libc::SOL_IPV6,
+            libc::IPV6_PKTINFO,
+            [&ip.octets()[..], &[0; 4]].concat(),
+        ),
+    };
+    let len = (HEADER + info.len()).to_ne_bytes();
+    let control = [&len[..], &level.to_ne_bytes(), &kind.to_ne_bytes(), &info].concat();
+    let (client, buffers) = (client.into(), [IoSlice::new(datagram)]);
+    let message = MsgHdr::new()
+        .with_addr(&client)
+        .with_buffers(&buffers)
+        .with_control(&control);
+    SockRef::from(socket).sendmsg(&message, 0).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(120);
+
+    /// Returns the source port at which the server sees the client.
+    async fn ask(client: &UdpSocket, server: &UdpSocket) -> u16 {
+        let mut buffer = [0; 8];
+        client.send(b"ask").await.unwrap();
+        let (len, relay) = server.recv_from(&mut buffer).await.unwrap();
+        assert_eq!(&buffer[..len], b"ask");
+        server.send_to(b"answer", relay).await.unwrap();
+        let answer = tokio::time::timeout(PATIENCE, client.recv(&mut buffer));
+        assert_eq!(answer.await.unwrap().unwrap(), 6);
+        relay.port()
+    }
+
+    #[tokio::test]
+    async fn answers_come_from_the_asked_address_and_a_busy_flow_outlasts_a_flood() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let socket = bind((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
+        let port = socket.local_addr().unwrap().port();
+        let room = Arc::new(Semaphore::new(8));
+        tokio::spawn(forward(socket, server.local_addr().unwrap(), room));
+        let connect = async || {
+            let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            client.connect(("127.0.0.2", port)).await.unwrap();
+            client
+        };
+        let busy = connect().await;
+        let first = ask(&busy, &server).await;
+        for _ in 0..40 {
+            ask(&connect().await, &server).await;
+            assert_eq!(ask(&busy, &server).await, first);
+        }
+    }
+}
