@@ -107,12 +107,12 @@ mod wireguard;
 mod xfrm;
 
 pub use bpf::{
-    NameGrant, RECEIVE_AGAIN_MARK, ResolvedAddresses, SPOOFED_MAC_MARK, TUN_OFFLOAD_MARK,
-    attach_tun_offload,
+    NOTE_LINK_MARK, NameGrant, RECEIVE_AGAIN_MARK, ResolvedAddresses, SPOOFED_MAC_MARK,
+    TUN_OFFLOAD_MARK, attach_tun_offload,
 };
 pub use bridge_subnets::bridges_holding;
 pub use conntrack::delete::ConntrackFilter;
-pub use conntrack::lookup::ConntrackLookup;
+pub use conntrack::lookup::{ADMITTED_LABEL, ConntrackLookup};
 pub use desired::OwnerRows;
 pub use docker_leftovers::{docker_leftovers, release_docker_bridges, remove_docker_leftovers};
 pub use error::Error;
@@ -143,5 +143,6 @@ pub use row::{
     Ports, Proof, Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
 pub use service_flows::{GoneAddresses, TASK_TABLE, docker_macs, routed_flows};
+pub use sysctl::{read as read_sysctl, write as write_sysctl};
 pub use unmanaged_route::add_unmanaged_route;
 pub use xfrm::{EspCounters, esp_counters, has_esp};

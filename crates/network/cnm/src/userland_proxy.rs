@@ -36,6 +36,9 @@ pub struct RelayedPort {
     pub to: SocketAddr,
     /// For a service's port: the network namespace in which to connect.
     pub ingress_sandbox: Option<PathBuf>,
+    /// Only connections with [`netstate::ADMITTED_LABEL`] may pass.
+    #[serde(default)]
+    pub is_filtered: bool,
 }
 
 /// The state of the rules that lead relayed IPv6 clients through the host's forward rules.
@@ -43,6 +46,8 @@ pub struct RelayedPort {
 pub(crate) struct RelayFilter {
     /// The host's rules when the rows were last made.
     pub seen: ForwardFilters,
+    /// It stays set, because a firewall has no rules for a moment while it reloads.
+    pub has_had_ipv6_rules: bool,
     /// The rows that the kernel has, by owner. Each network is one.
     pub rows: BTreeMap<String, Vec<Row>>,
     pub has_failed: bool,

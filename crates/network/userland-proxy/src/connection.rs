@@ -14,6 +14,7 @@ use rustix::net::sockopt;
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::forward_rules::check_admitted;
 use crate::proxy_header::proxy_header;
 use crate::splice::copy;
 
@@ -23,8 +24,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Passes on a connection to a container or a service until both sides have closed it.
 pub async fn forward(client: TcpStream, port: RelayedPort) -> io::Result<()> {
     let forwarded = async {
+        let ends = (client.peer_addr()?, client.local_addr()?);
+        check_admitted(&port, ends.0, ends.1)?;
         if let Some(sandbox) = &port.ingress_sandbox {
-            let ends = (client.peer_addr()?, client.local_addr()?);
             return to_task(&client, ends, None, port.to, || socket_in(sandbox, ends.0)).await;
         }
         let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(port.to));

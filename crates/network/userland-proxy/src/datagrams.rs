@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cnm::RelayedPort;
 use socket2::{Domain, MsgHdr, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
@@ -20,6 +21,7 @@ use tokio::task::AbortHandle;
 use tracing::debug;
 
 use crate::connection::enable;
+use crate::forward_rules::check_admitted;
 
 /// An idle flow ends after this time, or after up to twice as long.
 const IDLE: Duration = Duration::from_secs(90);
@@ -50,7 +52,7 @@ impl Drop for Flow {
 
 struct Port {
     socket: Arc<UdpSocket>,
-    to: SocketAddr,
+    relayed: RelayedPort,
     room: Arc<Semaphore>,
     flows: HashMap<Ends, Flow>,
     /// The flows by the number of their client's last datagram.
@@ -75,11 +77,11 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Serves a socket of [`bind`] for ever. Each flow takes a permit of `room`.
-pub async fn forward(socket: UdpSocket, to: SocketAddr, room: Arc<Semaphore>) {
+pub async fn forward(socket: UdpSocket, relayed: RelayedPort, room: Arc<Semaphore>) {
     let socket = Arc::new(socket);
     let mut port = Port {
         socket: socket.clone(),
-        to,
+        relayed,
         room,
         flows: HashMap::new(),
         by_use: BTreeMap::new(),
@@ -129,18 +131,20 @@ impl Port {
     }
 
     fn open(&mut self, ends: Ends) -> io::Result<Flow> {
+        let own = SocketAddr::new(ends.1, self.relayed.at.port());
+        check_admitted(&self.relayed, ends.0, own)?;
         let is_full = self.flows.len() >= FEW_FLOWS && self.room.available_permits() == 0;
         if is_full && let Some((_, oldest)) = self.by_use.pop_first() {
             self.flows.remove(&oldest);
         }
         let permit = self.room.clone().try_acquire_owned().ok();
-        let any = if self.to.is_ipv6() {
+        let any = if self.relayed.to.is_ipv6() {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)
         } else {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED)
         };
         let socket = std::net::UdpSocket::bind((any, 0))?;
-        socket.connect(self.to)?;
+        socket.connect(self.relayed.to)?;
         socket.set_nonblocking(true)?;
         let to_container = Arc::new(UdpSocket::from_std(socket)?);
         let is_busy = Arc::new(AtomicBool::new(false));
@@ -270,7 +274,14 @@ mod tests {
         let socket = bind((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
         let port = socket.local_addr().unwrap().port();
         let room = Arc::new(Semaphore::new(8));
-        tokio::spawn(forward(socket, server.local_addr().unwrap(), room));
+        let relayed = RelayedPort {
+            protocol: "udp".into(),
+            at: socket.local_addr().unwrap(),
+            to: server.local_addr().unwrap(),
+            ingress_sandbox: None,
+            is_filtered: false,
+        };
+        tokio::spawn(forward(socket, relayed, room));
         let connect = async || {
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             client.connect(("127.0.0.2", port)).await.unwrap();

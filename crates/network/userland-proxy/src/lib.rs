@@ -27,6 +27,7 @@
 
 mod connection;
 mod datagrams;
+mod forward_rules;
 mod listener;
 mod port_process;
 mod port_supervisor;

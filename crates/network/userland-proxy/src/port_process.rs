@@ -165,7 +165,7 @@ impl Ports {
                 tokio::spawn(accept(listener, self.clients.clone(), forward))
             }
             Listener::Udp(socket) => {
-                tokio::spawn(datagrams::forward(socket, port.to, self.udp_flows.clone()))
+                tokio::spawn(datagrams::forward(socket, port, self.udp_flows.clone()))
             }
         };
         self.listeners.insert(key, task);

@@ -169,7 +169,7 @@ def reach(*targets):
         with socket.socket(family, TCP if kind == "TCP" else UDP) as client:
             client.settimeout(4)
             try:
-                client.connect((host, int(port)))
+                client.connect(socket.getaddrinfo(host, port)[0][4])
                 client.send(b"?")
                 return client.recv(200).decode() or "closed"
             except OSError:

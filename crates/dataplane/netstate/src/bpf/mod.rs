@@ -36,6 +36,6 @@ pub use balance::{Balancer, NetnsCookie};
 pub use fast_path::{FastPath, Place, SPOOFED_MAC_MARK, Tunnel};
 pub use link::{Direction, LinkProgram, Slot};
 pub use policy_names::{NameGrant, ResolvedAddresses};
-pub use receive_again::RECEIVE_AGAIN_MARK;
+pub use receive_again::{NOTE_LINK_MARK, RECEIVE_AGAIN_MARK};
 pub use sys::now;
 pub use tun_offload::{TUN_OFFLOAD_MARK, attach_tun_offload};

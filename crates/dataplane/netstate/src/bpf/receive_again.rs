@@ -14,6 +14,8 @@ static OBJECT: &File = &File(*include_bytes!(concat!(
 
 /// The mark of the packets that [`Row::ReceiveAgain`](crate::Row::ReceiveAgain) is for. They keep it.
 pub const RECEIVE_AGAIN_MARK: u32 = 0x706f_6167;
+/// The mark of the copies of fragments, from which that row only learns the link.
+pub const NOTE_LINK_MARK: u32 = 0x706f_6e6c;
 
 pub fn attach() -> io::Result<()> {
     let mut programs = Source::read(OBJECT)?.load(BTreeMap::new())?.programs;

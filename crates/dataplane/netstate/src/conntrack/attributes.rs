@@ -15,6 +15,7 @@ pub const REPLY: u16 = 2;
 pub const STATUS: u16 = 3;
 pub const PROTOCOL_INFO: u16 = 4;
 pub const ID: u16 = 12;
+pub const LABELS: u16 = 22;
 pub const FILTER: u16 = 25;
 
 pub const STATS_ENTRIES: u16 = 1;

@@ -1,20 +1,24 @@
-//! Finds the client and the original destination of a TCP connection that was translated on its way here.
+//! Looks up single connections by the addresses of a local socket.
 
 use std::net::SocketAddr;
 
 use rustix::io::Errno;
 
 use super::attributes::{
-    DESTINATION_PORT, GET, NFGENMSG, ORIGINAL, PROTOCOL, REPLY, SOURCE_PORT, TUPLE_IP,
-    TUPLE_PROTOCOL, family, source_address,
+    DELETE, DESTINATION_PORT, GET, LABELS, NFGENMSG, ORIGINAL, PROTOCOL, REPLY, SOURCE_PORT,
+    TUPLE_IP, TUPLE_PROTOCOL, family, source_address,
 };
 use crate::error::Error;
 use crate::netlink::wire::{self, Msg, attr};
 use crate::netlink::{Protocol, Socket};
 
 const TCP: u8 = 6;
+const UDP: u8 = 17;
 
-/// Looks up TCP connections in the connection tracking table of one network namespace.
+/// The conntrack label of a relayed IPv6 connection that the host's forward rules have admitted. Users number theirs from 0.
+pub const ADMITTED_LABEL: u8 = 127;
+
+/// Looks up connections in the connection tracking table of one network namespace.
 pub struct ConntrackLookup(Socket);
 
 impl ConntrackLookup {
@@ -24,7 +28,7 @@ impl ConntrackLookup {
         Socket::open(Protocol::Netfilter).map(Self).map_err(failed)
     }
 
-    /// Returns the client of a connection and the address that it connected to.
+    /// Returns the client of a TCP connection and the address that it connected to.
     ///
     /// `local` and `remote` are the addresses of the accepted socket. Returns `None` if the connection is not tracked, in
     /// which case it was not translated either.
@@ -33,15 +37,43 @@ impl ConntrackLookup {
         local: SocketAddr,
         remote: SocketAddr,
     ) -> Result<Option<(SocketAddr, SocketAddr)>, Error> {
-        let mut request = Msg::new(GET, 0, &[family(local.ip()), 0, 0, 0]);
-        put_reply_tuple(&mut request, local, remote);
+        let entry = self.request(GET, TCP, local, remote)?;
+        Ok(attr(&entry, ORIGINAL).and_then(parse_tuple))
+    }
+
+    /// Whether a TCP connection or a UDP flow is tracked and has this label.
+    pub fn has_label(
+        &mut self,
+        is_udp: bool,
+        local: SocketAddr,
+        remote: SocketAddr,
+        label: u8,
+    ) -> Result<bool, Error> {
+        let protocol = if is_udp { UDP } else { TCP };
+        let entry = self.request(GET, protocol, local, remote)?;
+        let labels = attr(&entry, LABELS).and_then(|bytes| bytes.try_into().ok());
+        Ok(labels.is_some_and(|bytes| u128::from_ne_bytes(bytes) >> label & 1 == 1))
+    }
+
+    /// Deletes the entry of a UDP flow, so that its next datagram counts as the first.
+    pub fn forget_udp(&mut self, local: SocketAddr, remote: SocketAddr) -> Result<(), Error> {
+        self.request(DELETE, UDP, local, remote).map(drop)
+    }
+
+    /// Returns the attributes of the answer. There are none if the connection is not tracked.
+    fn request(
+        &mut self,
+        kind: u16,
+        protocol: u8,
+        local: SocketAddr,
+        remote: SocketAddr,
+    ) -> Result<Vec<u8>, Error> {
+        let mut request = Msg::new(kind, 0, &[family(local.ip()), 0, 0, 0]);
+        put_reply_tuple(&mut request, protocol, local, remote);
         match self.0.request(request) {
-            Ok(Some((_, body))) => {
-                let tuple = body.get(NFGENMSG..).and_then(|body| attr(body, ORIGINAL));
-                Ok(tuple.and_then(parse_tuple))
-            }
-            Ok(None) => Ok(None),
-            Err(nack) if nack.errno == Errno::NOENT => Ok(None),
+            Ok(Some((_, body))) => Ok(body.get(NFGENMSG..).unwrap_or_default().to_vec()),
+            Ok(None) => Ok(Vec::new()),
+            Err(nack) if nack.errno == Errno::NOENT => Ok(Vec::new()),
             Err(nack) => Err(Error::new(
                 format!("cannot look up the conntrack entry of the connection from {remote}"),
                 nack.errno,
@@ -50,7 +82,7 @@ impl ConntrackLookup {
     }
 }
 
-fn put_reply_tuple(msg: &mut Msg, source: SocketAddr, destination: SocketAddr) {
+fn put_reply_tuple(msg: &mut Msg, protocol: u8, source: SocketAddr, destination: SocketAddr) {
     let address = source_address(source.ip());
     msg.nest(REPLY, |msg| {
         msg.nest(TUPLE_IP, |msg| {
@@ -58,7 +90,7 @@ fn put_reply_tuple(msg: &mut Msg, source: SocketAddr, destination: SocketAddr) {
             msg.put(address + 1, &wire::ip_bytes(destination.ip()));
         });
         msg.nest(TUPLE_PROTOCOL, |msg| {
-            msg.u8(PROTOCOL, TCP);
+            msg.u8(PROTOCOL, protocol);
             msg.put(SOURCE_PORT, &source.port().to_be_bytes());
             msg.put(DESTINATION_PORT, &destination.port().to_be_bytes());
         });

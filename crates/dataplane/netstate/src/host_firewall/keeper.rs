@@ -99,6 +99,11 @@ impl Keeper {
         }
     }
 
+    /// The chains of `iptables` that drop some IPv4 clients, and have no such rule for IPv6.
+    pub fn lacking_ipv6(&self) -> Vec<String> {
+        self.shared.dropping.borrow().lacking_ipv6()
+    }
+
     pub fn look_soon(&self) {
         self.shared.check_within(DEBOUNCE);
     }

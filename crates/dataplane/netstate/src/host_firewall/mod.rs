@@ -10,6 +10,7 @@
 mod firewalld;
 pub mod iptables;
 mod keeper;
+mod own_rules;
 mod worker;
 
 use std::collections::BTreeSet;

@@ -11,6 +11,7 @@ use retry::Backoff;
 use subprocess::firewall::Iptables;
 use tokio::sync::watch;
 
+use super::own_rules::DroppingChains;
 use super::{firewalld, iptables};
 use crate::nftables::read::host_tables;
 
@@ -48,6 +49,8 @@ pub struct Shared {
     request: Mutex<Request>,
     changed: Condvar,
     pub progress: watch::Sender<Progress>,
+    /// The administrator's rules at the last update.
+    pub dropping: watch::Sender<DroppingChains>,
 }
 
 impl Shared {
@@ -142,16 +145,19 @@ impl Worker {
     fn update(&mut self, request: &Request) -> Vec<io::Error> {
         let mut errors = Vec::new();
         let mut all = BTreeSet::new();
+        let mut dropping = DroppingChains::default();
         self.follows_bridges = false;
         for (program, bridges) in &request.bridges {
             for program in std::iter::once(*program).chain(program.hidden_legacy()) {
-                match iptables::keep(program, self.accept.then_some(bridges), request.complete) {
+                let accepted = self.accept.then_some(bridges);
+                match iptables::keep(program, accepted, request.complete, &mut dropping) {
                     Ok(needs_bridges) => self.follows_bridges |= needs_bridges,
                     Err(error) => errors.push(error),
                 }
             }
             all.extend(bridges.iter().cloned());
         }
+        self.shared.dropping.send_replace(dropping);
         if self.accept && host_tables().is_ok_and(|tables| tables.iter().any(firewalld::is_table)) {
             self.follows_bridges = true;
             // The policy lets both IP families in, so our own rules have to filter both.

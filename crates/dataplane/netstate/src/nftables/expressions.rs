@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::fields::{
-    CT_DIRECTION, CT_DST_IP6, CT_MARK, CT_ORIGINAL, CT_PROTO_DST, CT_REPLY, CT_STATE, CT_STATUS,
-    CT_ZONE, LINK_LAYER, Location, META_MARK, META_NFPROTO, META_NFTRACE, META_PKTTYPE,
-    META_PROTOCOL, NETWORK, TRANSPORT, VXLAN_VNI, WORD,
+    CT_DIRECTION, CT_DST_IP6, CT_LABELS, CT_MARK, CT_ORIGINAL, CT_PROTO_DST, CT_REPLY, CT_SRC_IP6,
+    CT_STATE, CT_STATUS, CT_ZONE, LINK_LAYER, Location, META_MARK, META_NFPROTO, META_NFTRACE,
+    META_PKTTYPE, META_PROTOCOL, NETWORK, TRANSPORT, VXLAN_VNI, WORD,
 };
 use super::values;
 use crate::conntrack::delete::DST_NAT;
@@ -529,6 +529,17 @@ impl Writer<'_> {
                 self.store(Field::Ip6Daddr.location(), 16, Some(checksum));
                 self.load_original(CT_PROTO_DST);
                 self.store_port(*protocol, Field::ThDport)?;
+            }
+            Statement::RestoreSource => {
+                self.load_original(CT_SRC_IP6);
+                let checksum = (NFT_PAYLOAD_CSUM_NONE, 0);
+                self.store(Field::Ip6Saddr.location(), 16, Some(checksum));
+            }
+            Statement::SetCtLabel(bit) => {
+                let labels = 1_u128.checked_shl((*bit).into());
+                let labels = labels.ok_or_else(|| format!("there is no label {bit}"))?;
+                self.immediate(REG32, &labels.to_ne_bytes());
+                self.store(Location::Ct(CT_LABELS), 16, None);
             }
             Statement::ForThisHost => {
                 self.immediate(REG32, &[libc::PACKET_HOST]);

@@ -19,6 +19,8 @@ const IMMEDIATE_DATA: u16 = 2;
 const DATA_VERDICT: u16 = 2;
 const VERDICT_CODE: u16 = 1;
 const VERDICT_CHAIN: u16 = 2;
+const NF_DROP: u32 = 0;
+const NF_ACCEPT: u32 = 1;
 const XT_NAME: u16 = 1;
 pub const XT_INFO: u16 = 3;
 
@@ -34,7 +36,10 @@ impl Expression<'_> {
     }
 
     fn verdict(&self, part: u16) -> Option<&[u8]> {
-        let data = attr(self.data, IMMEDIATE_DATA).filter(|_| self.name == "immediate")?;
+        if self.name != "immediate" {
+            return None;
+        }
+        let data = attr(self.data, IMMEDIATE_DATA)?;
         attr(attr(data, DATA_VERDICT)?, part)
     }
 
@@ -43,12 +48,20 @@ impl Expression<'_> {
         self.verdict(VERDICT_CHAIN).map(wire::text)
     }
 
-    /// Whether this can end a packet's way. A verdict map or another program may decide so.
     pub fn may_drop(&self) -> bool {
+        self.may_give(NF_DROP) || ["reject", "REJECT"].contains(&self.name.as_str())
+    }
+
+    pub fn may_accept(&self) -> bool {
+        self.may_give(NF_ACCEPT)
+    }
+
+    /// A verdict map or another program may give any verdict.
+    fn may_give(&self, verdict: u32) -> bool {
         match self.name.as_str() {
-            "immediate" => self.verdict(VERDICT_CODE).and_then(wire::be32) == Some(0),
+            "immediate" => self.verdict(VERDICT_CODE).and_then(wire::be32) == Some(verdict),
             "lookup" => self.number(LOOKUP_DREG) == Some(0),
-            name => ["reject", "queue", "REJECT", "NFQUEUE"].contains(&name),
+            name => ["queue", "NFQUEUE"].contains(&name),
         }
     }
 }

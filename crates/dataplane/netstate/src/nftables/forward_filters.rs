@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::expressions::{CMP_EQ, NFPROTO_IPV4, NFPROTO_IPV6};
-use super::fields::{CT_DST_IP6, META_NFPROTO};
-use super::foreign_rules::{CMP_DATA, CMP_OP, Expression, META_KEY, expressions};
+use super::fields::{CT_DST_IP6, CT_SRC_IP6, CT_STATE, META_NFPROTO, NETWORK};
+use super::foreign_rules::{
+    CMP_DATA, CMP_OP, Expression, LOOKUP_DREG, META_KEY, PAYLOAD_BASE, PAYLOAD_OFFSET, expressions,
+};
 use super::read::{self, dump};
 use super::{messages as m, values};
+use crate::RELAY_PROBES;
 use crate::netlink::wire::attr;
 use crate::netlink::{Nack, Protocol, Reply, Socket};
 use crate::row::Ns;
@@ -15,13 +18,12 @@ use crate::row::nft::{Chain, Family, Hook, Table};
 const CT_KEY: u16 = 2;
 const CT_SRC_IP: u32 = 19;
 const CT_DST_IP: u32 = 20;
-const CT_SRC_IP6: u32 = 21;
+const STATE_NEW: u32 = 8;
+const BITWISE_MASK: u16 = 4;
+const LOOKUP_FLAGS: u16 = 5;
+/// The offset in the header.
+const IPV6_DESTINATION: u32 = 24;
 
-/// The chains of iptables that are for the administrator's own rules, with the same chain of ip6tables.
-const OWN_CHAINS: [[&str; 2]; 2] = [
-    ["DOCKER-USER", "DOCKER-USER"],
-    ["ufw-user-forward", "ufw6-user-forward"],
-];
 /// The rules of these tables are not about published ports.
 const OTHER_TABLES: [&str; 2] = ["firewalld", "libvirt_network"];
 
@@ -30,11 +32,26 @@ const OTHER_TABLES: [&str; 2] = ["firewalld", "libvirt_network"];
 pub struct ForwardFilters {
     /// A rule may drop IPv6 packets.
     pub filters_ipv6: bool,
-    /// The administrator's chains and tables that have rules which drop only IPv4 packets, and none which drop only IPv6 packets.
+    /// The administrator's chains and tables that drop some IPv4 clients, and have no such rule for IPv6.
     pub lacking_ipv6: Vec<String>,
+    /// The administrator's tables that drop all relayed IPv6 clients by a chain's policy.
+    pub closing_ipv6: Vec<String>,
 }
 
 /// The packets that a rule is for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Packets {
+    version: Version,
+    /// The first packet of a connection to a published port may be among them.
+    has_new_clients: bool,
+}
+
+impl Packets {
+    fn has_ipv6_clients(&self) -> bool {
+        self.has_new_clients && self.version != Version::Four
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Version {
     Four,
@@ -56,10 +73,10 @@ pub fn dropping_forward_chains() -> std::io::Result<Vec<String>> {
     Ok(found)
 }
 
-/// Skips tables whose names begin with `own`.
+/// Skips tables whose names begin with `own`. The lists leave out the table of `iptables`.
 pub fn read(socket: &mut Socket, own: &str) -> Result<ForwardFilters, Nack> {
-    let mut filters_ipv6 = false;
-    let mut places = BTreeMap::<String, BTreeSet<Version>>::new();
+    let mut filters = ForwardFilters::default();
+    let mut dropped_in = BTreeMap::<String, BTreeSet<Version>>::new();
     for table in read::tables(socket, &Ns::Host)? {
         let version = match table.family {
             _ if table.name.starts_with(own) => continue,
@@ -70,26 +87,31 @@ pub fn read(socket: &mut Socket, own: &str) -> Result<ForwardFilters, Nack> {
         };
         for chain in forward_chains(socket, &table)? {
             let rules = dump(socket, read::request(&table, m::GETRULE))?;
-            let mut all = dropped(&rules, &chain.name, version);
-            all.extend(drops_by_default(&chain).then_some(version));
-            filters_ipv6 |= all.iter().any(|version| *version != Version::Four);
-            if is_of_iptables(&chain) {
-                for names in OWN_CHAINS {
-                    let name = names[usize::from(version == Version::Six)];
-                    let place = places.entry(format!("chain {}", names[0])).or_default();
-                    place.extend(dropped(&rules, name, version));
-                }
-            } else if !OTHER_TABLES.contains(&table.name.as_str()) {
-                let place = places.entry(format!("table {}", table.name)).or_default();
-                place.extend(all);
+            let all = Packets {
+                version,
+                has_new_clients: true,
+            };
+            let mut dropped = reaching(&rules, &chain.name, all, |e| e.may_drop());
+            dropped.extend(drops_by_default(&chain).then_some(all));
+            filters.filters_ipv6 |= dropped.iter().any(|p| p.version != Version::Four);
+            if is_of_iptables(&chain) || OTHER_TABLES.contains(&table.name.as_str()) {
+                continue;
             }
+            let place = format!("table {}", table.name);
+            if drops_by_default(&chain) && all.has_ipv6_clients() {
+                let accepted = reaching(&rules, &chain.name, all, |e| e.may_accept());
+                if !accepted.iter().any(Packets::has_ipv6_clients) {
+                    filters.closing_ipv6.push(place.clone());
+                }
+            }
+            dropped.retain(|packets| packets.has_new_clients);
+            let versions = dropped.iter().map(|packets| packets.version);
+            dropped_in.entry(place).or_default().extend(versions);
         }
     }
-    places.retain(|_, all| all.contains(&Version::Four) && !all.contains(&Version::Six));
-    Ok(ForwardFilters {
-        filters_ipv6,
-        lacking_ipv6: places.into_keys().collect(),
-    })
+    dropped_in.retain(|_, all| all.contains(&Version::Four) && !all.contains(&Version::Six));
+    filters.lacking_ipv6 = dropped_in.into_keys().collect();
+    Ok(filters)
 }
 
 fn forward_chains(socket: &mut Socket, table: &Table) -> Result<Vec<Chain>, Nack> {
@@ -106,8 +128,13 @@ fn is_of_iptables(chain: &Chain) -> bool {
     chain.table.name == "filter" && chain.name == "FORWARD"
 }
 
-/// Returns the packets that the rules of a chain, and of those that it leads to, may drop.
-fn dropped(rules: &[Reply], first: &str, version: Version) -> BTreeSet<Version> {
+/// Returns the packets that may reach a `wanted` expression, in a chain or in those that it leads to.
+fn reaching(
+    rules: &[Reply],
+    first: &str,
+    packets: Packets,
+    wanted: impl Fn(&Expression<'_>) -> bool,
+) -> BTreeSet<Packets> {
     let mut by_chain = BTreeMap::<String, Vec<&[u8]>>::new();
     for (_, body) in rules {
         if let Some((chain, _)) = read::rule(body) {
@@ -116,40 +143,80 @@ fn dropped(rules: &[Reply], first: &str, version: Version) -> BTreeSet<Version> 
     }
     let mut found = BTreeSet::new();
     let mut seen = BTreeSet::new();
-    let mut next = vec![(first.to_owned(), version)];
-    while let Some((chain, version)) = next.pop() {
-        if !seen.insert((chain.clone(), version)) {
+    let mut next = vec![(first.to_owned(), packets)];
+    while let Some((chain, packets)) = next.pop() {
+        if !seen.insert((chain.clone(), packets)) {
             continue;
         }
         for rule in by_chain.get(&chain).into_iter().flatten() {
             let rule = expressions(rule);
-            let version = checked_version(&rule).unwrap_or(version);
-            found.extend(rule.iter().any(Expression::may_drop).then_some(version));
+            let matched = Packets {
+                version: checked_version(&rule).unwrap_or(packets.version),
+                has_new_clients: packets.has_new_clients
+                    && !is_for_old_connections(&rule)
+                    && !is_for_other_ipv6_destinations(&rule),
+            };
+            found.extend(rule.iter().any(&wanted).then_some(matched));
             let targets = rule.iter().filter_map(Expression::jumps_to);
-            next.extend(targets.map(|chain| (chain, version)));
+            next.extend(targets.map(|chain| (chain, matched)));
         }
     }
     found
 }
 
+/// Recognises `ct state` with a list that lacks `new`.
+fn is_for_old_connections(rule: &[Expression<'_>]) -> bool {
+    rule.array_windows().any(|[load, mask, compare]| {
+        let states = attr(mask.data, BITWISE_MASK).and_then(values::get_bytes);
+        let states = states.and_then(|bytes| bytes.try_into().ok());
+        load.name == "ct"
+            && load.number(CT_KEY) == Some(CT_STATE)
+            && mask.name == "bitwise"
+            && states.is_some_and(|bytes| u32::from_ne_bytes(bytes) & STATE_NEW == 0)
+            && compare.number(CMP_OP) != Some(CMP_EQ)
+    })
+}
+
+/// Recognises `ip6 daddr` with a set, or with a prefix that does not begin like [`RELAY_PROBES`].
+fn is_for_other_ipv6_destinations(rule: &[Expression<'_>]) -> bool {
+    let is_load = |e: &Expression<'_>| {
+        e.name == "payload"
+            && e.number(PAYLOAD_BASE) == Some(NETWORK)
+            && e.number(PAYLOAD_OFFSET) == Some(IPV6_DESTINATION)
+    };
+    let mut after_load = rule.iter().skip_while(|e| !is_load(e)).skip(1);
+    let Some(test) = after_load.find(|e| e.name != "bitwise") else {
+        return false;
+    };
+    if test.name == "lookup" {
+        return test.number(LOOKUP_FLAGS).unwrap_or(0) == 0 && test.number(LOOKUP_DREG).is_none();
+    }
+    compared_bytes(test).is_some_and(|bytes| bytes.first() != RELAY_PROBES.addr().octets().first())
+}
+
+/// The value of a test for equality.
+fn compared_bytes<'a>(test: &Expression<'a>) -> Option<&'a [u8]> {
+    if test.name != "cmp" || test.number(CMP_OP) != Some(CMP_EQ) {
+        return None;
+    }
+    values::get_bytes(attr(test.data, CMP_DATA)?)
+}
+
 /// In a table for both families, `nft` checks the version before each use of a packet's address. A connection's addresses imply it.
 fn checked_version(rule: &[Expression<'_>]) -> Option<Version> {
-    rule.windows(2).find_map(|pair| {
-        let [load, compare] = pair else { return None };
-        match load.number(CT_KEY).filter(|_| load.name == "ct") {
-            Some(CT_SRC_IP | CT_DST_IP) => return Some(Version::Four),
-            Some(CT_SRC_IP6 | CT_DST_IP6) => return Some(Version::Six),
-            _ => {}
-        }
-        let is_check = load.name == "meta"
-            && load.number(META_KEY) == Some(META_NFPROTO)
-            && compare.name == "cmp"
-            && compare.number(CMP_OP) == Some(CMP_EQ);
-        let value = attr(compare.data, CMP_DATA).filter(|_| is_check)?;
-        match values::get_bytes(value)? {
-            [NFPROTO_IPV4] => Some(Version::Four),
-            [NFPROTO_IPV6] => Some(Version::Six),
+    rule.array_windows()
+        .find_map(|[load, compare]| match load.name.as_str() {
+            "ct" => match load.number(CT_KEY)? {
+                CT_SRC_IP | CT_DST_IP => Some(Version::Four),
+                CT_SRC_IP6 | CT_DST_IP6 => Some(Version::Six),
+                _ => None,
+            },
+            "meta" if load.number(META_KEY) == Some(META_NFPROTO) => match compared_bytes(compare)?
+            {
+                [NFPROTO_IPV4] => Some(Version::Four),
+                [NFPROTO_IPV6] => Some(Version::Six),
+                _ => None,
+            },
             _ => None,
-        }
-    })
+        })
 }

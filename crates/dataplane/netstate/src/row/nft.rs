@@ -395,6 +395,10 @@ pub enum Statement {
     UndoDnat {
         protocol: u8,
     },
+    /// `ip6 saddr set ct original ip6 saddr`
+    RestoreSource,
+    /// `ct label set bit`, for a bit below 128.
+    SetCtLabel(u8),
     /// `meta pkttype set host`: the packet counts as sent to the link's own MAC.
     ForThisHost,
 }

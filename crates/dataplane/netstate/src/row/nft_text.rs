@@ -243,7 +243,8 @@ impl Display for Field {
             Field::Nexthop { .. } => "rt nexthop",
             Field::ReturnLink => "fib saddr oifname",
             Field::ClientSlot { v6, slots } => {
-                let (client, seed) = (Field::saddr(*v6), Distribution::HASH_SEED);
+                let client = Field::saddr(*v6);
+                let seed = Distribution::HASH_SEED;
                 return write!(f, "jhash {client} mod {slots} seed {seed:#x}");
             }
         })
@@ -384,6 +385,8 @@ impl Display for Statement {
                 "ip6 daddr set ct original ip6 daddr {} dport set ct original proto-dst",
                 Value::Protocol(*protocol)
             ),
+            Statement::RestoreSource => f.write_str("ip6 saddr set ct original ip6 saddr"),
+            Statement::SetCtLabel(bit) => write!(f, "ct label set {bit}"),
             Statement::ForThisHost => f.write_str("meta pkttype set host"),
         }
     }

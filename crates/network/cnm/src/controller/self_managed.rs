@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Weak;
 use std::time::Duration;
 
-use engine_types::Result;
+use engine_types::{Error, Result};
 use netstate::Ns;
 use peers::ServicePort;
 
@@ -48,16 +48,9 @@ impl Controller {
             }
         })
         .await?;
-        if let Some(ns) = before.ns().filter(|_| drops_marks) {
-            let reset = move || {
-                for key in MARKING {
-                    if !before.spec.user_sysctls.contains(key) {
-                        // A kernel without IPv6 lacks the last one.
-                        let _ = std::fs::write(format!("/proc/sys/{key}"), "0");
-                    }
-                }
-            };
-            context.run_in(&ns, reset).await?;
+        if drops_marks && let Some(ns) = before.ns() {
+            let reset = move || stop_marking(&before.spec);
+            context.run_in(&ns, reset).await??;
         }
         Ok(())
     }
@@ -72,6 +65,20 @@ impl Controller {
             state.set_sandbox(&owner, Some(sandbox));
         }
     }
+}
+
+/// Resets [`MARKING`] in the calling thread's namespace, unless the user has set them.
+fn stop_marking(spec: &SandboxSpec) -> Result<()> {
+    for key in MARKING {
+        // A kernel without IPv6 lacks the last one.
+        let is_on = netstate::read_sysctl(key).is_ok_and(|value| value == "1");
+        if is_on && !spec.user_sysctls.contains(key) {
+            netstate::write_sysctl(key, "0").map_err(|error| {
+                Error::system(format!("cannot reset the sysctl {key}: {error}"))
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the sandbox whose namespace the container uses, unless that is the host's or is self-managed already.
@@ -164,8 +171,9 @@ fn return_routes(state: &State) -> Vec<ReturnRoute> {
             ports.any(shows_client)
         });
         for own in published.flat_map(|endpoint| endpoint.ips()) {
-            if let Some((gateway, _)) = state.gateway_of(sandbox, own.is_ipv6())
-                && let Some(ns) = sandbox.ns().filter(|_| sandbox.active)
+            if sandbox.active
+                && let Some((gateway, _)) = state.gateway_of(sandbox, own.is_ipv6())
+                && let Some(ns) = sandbox.ns()
             {
                 routes.push(ReturnRoute {
                     task: sandbox.spec.container_id.clone(),

@@ -41,6 +41,7 @@ fn service_ports(
         at: (Ipv6Addr::UNSPECIFIED, port).into(),
         to: (outside.addr(), port).into(),
         ingress_sandbox: Some(netns.clone()),
+        is_filtered: false,
     };
     Some(
         state
@@ -62,6 +63,7 @@ fn relayed(mapping: &Mapping, paths: &PublishPaths) -> Vec<RelayedPort> {
         at: (mapping.host_ip, host_port).into(),
         to: (path.container, mapping.target + (host_port - first)).into(),
         ingress_sandbox: None,
+        is_filtered: false,
     };
     (first..=last).map(port).collect()
 }

@@ -2,7 +2,7 @@
 
 use engine_types::{Error, Result};
 
-use super::relay_filter::update_relay_filter;
+use super::relay_filter::filter_and_serve;
 use crate::context::Context;
 use crate::desired::relayed_ports;
 use crate::model::{Mapping, Sandbox};
@@ -74,10 +74,7 @@ pub(crate) async fn update_port_relay(context: &Context, container: &str) -> Res
     };
     // After an error it is unknown which of the changes have yet to be made.
     *served = None;
-    update_relay_filter(context, &by_container).await;
-    relay
-        .serve(by_container.values().flatten().cloned().collect())
-        .await?;
+    filter_and_serve(context, relay.as_ref(), &by_container).await?;
     *served = Some(by_container);
     Ok(())
 }

@@ -1,46 +1,60 @@
-//! Has the host's own forward rules decide about relayed IPv6 clients, as they do about IPv4 clients.
+//! Decides when relayed IPv6 clients are led through the host's forward rules, and warns about rules that treat them differently from
+//! IPv4 clients.
 //!
-//! That needs IPv6 forwarding. So it begins only when the host has such rules.
+//! The way through those rules needs IPv6 forwarding. So it is set up only after the host has had a forward rule for IPv6.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
-use netstate::{ForwardFilters, Ns};
+use netstate::{ForwardFilters, Ns, RELAY_PROBES};
 
 use crate::context::Context;
 use crate::desired::{Rows, difference};
 use crate::locks::lock;
 use crate::ports::has_ipv6;
 use crate::state::State;
-use crate::userland_proxy::{RelayFilter, RelayedPort};
+use crate::userland_proxy::{PortRelay, RelayFilter, RelayedPort};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Rows that the kernel has refused are tried again after so many intervals.
 const RETRY_EVERY: u32 = 30;
-const FORWARDING: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
+const FORWARDING: &str = "net/ipv6/conf/all/forwarding";
 const PREFIX: &str = "WARNING: IPv6 clients";
 
-/// Call this with [`Context::relayed_ports`] locked, and before the relay serves a new port.
-pub(super) async fn update_relay_filter(
+/// Updates the filter, and then the relay's ports. Call this with [`Context::relayed_ports`] locked.
+pub(super) async fn filter_and_serve(
     context: &Context,
+    relay: &dyn PortRelay,
     served: &BTreeMap<String, BTreeSet<RelayedPort>>,
-) {
+) -> Result<()> {
+    update_filter(context, served).await;
+    let has_filter = !lock(&context.relay_filter).rows.is_empty();
+    let ports = served.values().flatten().map(|port| RelayedPort {
+        is_filtered: has_filter && is_open_to_ipv6(port),
+        ..port.clone()
+    });
+    relay.serve(ports.collect()).await
+}
+
+async fn update_filter(context: &Context, served: &BTreeMap<String, BTreeSet<RelayedPort>>) {
     let ports = Vec::from_iter(served.values().flatten().filter(|p| is_open_to_ipv6(p)));
     let mut seen = ForwardFilters::default();
     if !ports.is_empty() {
         // Rules that cannot be read may drop anything.
         let unknown = ForwardFilters {
             filters_ipv6: true,
-            lacking_ipv6: Vec::new(),
+            ..ForwardFilters::default()
         };
         seen = context.kernel.forward_filters().await.unwrap_or(unknown);
     }
     let mut warnings = Vec::new();
     let mut errors = Vec::new();
     let mut wanted = Rows::new();
-    if seen != ForwardFilters::default()
+    let has_had_ipv6_rules = seen.filters_ipv6 || lock(&context.relay_filter).has_had_ipv6_rules;
+    if !ports.is_empty()
+        && (has_had_ipv6_rules || !seen.lacking_ipv6.is_empty())
         && context.run_in(&Ns::Host, has_ipv6).await.unwrap_or(true)
     {
         warnings.extend(seen.lacking_ipv6.iter().map(|place| {
@@ -49,12 +63,21 @@ pub(super) async fn update_relay_filter(
                  Add the same rules for IPv6, or publish containers' ports on 0.0.0.0 and run pontoon swarm ipv6-clients off."
             )
         }));
-        if seen.filters_ipv6 {
+        if has_had_ipv6_rules {
             match check_support(context).await {
                 Ok(()) => wanted = rows(&context.state(), &ports),
-                Err(error) => errors.push(error),
+                Err(error) if seen.filters_ipv6 => errors.push(error),
+                Err(_) => {}
             }
         }
+    }
+    if !wanted.is_empty() {
+        warnings.extend(seen.closing_ipv6.iter().map(|place| {
+            format!(
+                "{PREFIX} do not reach published ports, because the firewall's {place} drops their first packets at the forward hook. \
+                 To let them in, accept ip6 daddr {RELAY_PROBES} there."
+            )
+        }));
     }
     let mut applied = std::mem::take(&mut lock(&context.relay_filter).rows);
     for (owner, rows) in difference(applied.clone(), wanted) {
@@ -75,6 +98,7 @@ pub(super) async fn update_relay_filter(
     }
     *filter = RelayFilter {
         seen,
+        has_had_ipv6_rules,
         rows: applied,
         has_failed: !errors.is_empty(),
         warnings,
@@ -95,7 +119,7 @@ async fn check_support(context: &Context) -> Result<()> {
     }
     // With the second flag, nothing would keep the host from becoming an IPv6 router.
     let may_enable = host.firewall.forward && !host.firewall.forward_no_drop;
-    let forwards = || std::fs::read_to_string(FORWARDING).is_ok_and(|value| value.trim() == "1");
+    let forwards = || netstate::read_sysctl(FORWARDING).is_ok_and(|value| value == "1");
     if !may_enable && !context.run_in(&Ns::Host, forwards).await? {
         return Err(Error::system(
             "IPv6 forwarding is off, and stays so with --ip-forward=false or --ip-forward-no-drop",
@@ -128,7 +152,9 @@ pub(crate) async fn follow_forward_filters(context: Weak<Context>) {
             return;
         };
         let served = context.relayed_ports.lock().await;
-        let Some(served) = &*served else { continue };
+        let (Some(served), Some(relay)) = (&*served, &context.config.port_relay) else {
+            continue;
+        };
         if served.values().flatten().any(is_open_to_ipv6)
             && let Ok(present) = context.kernel.forward_filters().await
         {
@@ -136,8 +162,9 @@ pub(crate) async fn follow_forward_filters(context: Weak<Context>) {
                 let filter = lock(&context.relay_filter);
                 present != filter.seen || (filter.has_failed && round == 0)
             };
-            if is_due {
-                update_relay_filter(&context, served).await;
+            if is_due && let Err(error) = filter_and_serve(&context, relay.as_ref(), served).await {
+                tracing::warn!(%error, "the port proxy may admit IPv6 clients while the firewall reloads");
+                lock(&context.relay_filter).has_failed = true;
             }
         }
     }

@@ -1,9 +1,12 @@
 //! The host's own firewall.
 
+use std::time::Duration;
+
 use lab::Host;
 
-use super::{Row, assert_holds_through_events, row, settle};
+use super::{Row, assert_holds, assert_holds_through_events, row, settle};
 use crate::common::background::Background;
+use crate::common::container::run;
 use crate::common::flows::{flows, mounts, reach};
 use crate::common::swarm::{CREATE_SERVICE, swarm_init};
 use crate::common::{
@@ -224,7 +227,7 @@ fn rules_for_only_ipv4_are_reported_and_the_host_keeps_its_router() {
     // A saved ruleset can be loaded.
     server.ok("rules=$(nft list table ip6 pontoon-relay) && echo \"$rules\" | unshare -n nft -f -");
 
-    // The host forwards nothing else, and a client that has to fragment gets in with its second datagram.
+    // The host forwards nothing else.
     site.stranger.ok("ip address add fd98::3/64 dev eth0 nodad");
     server.ok("ip route add fd98::/64 dev eth0 && ip6tables -F DOCKER-USER && ip6tables -I DOCKER-USER -s fd97::/64 -j DROP");
     site.friend
@@ -238,9 +241,145 @@ fn rules_for_only_ipv4_are_reported_and_the_host_keeps_its_router() {
         reach(&site.friend, None, &["TCP=fd98::3:80".into()]),
         ["closed"]
     );
-    site.friend.ok(
-        "python3 -c 'from socket import *; from time import *; s = socket(AF_INET6, SOCK_DGRAM); s.connect((\"fd99::1\", 8080)); \
-         s.settimeout(30); s.send(bytes(3000)); sleep(0.5); s.send(bytes(3000)); s.recv(200)'",
-    );
     site.lab.assert_clean();
+}
+
+const KEEP_STRANGER_OUT: &str = "table ip6 own { chain forward { type filter hook forward priority -10; ct state new ip6 saddr fd99::3 drop; }; }";
+
+/// Sends one datagram from a fixed port, and returns whether it is answered in time.
+fn is_answered(client: &Host, bytes: usize, seconds: u32) -> bool {
+    let printed = client.sh(&format!(
+        "python3 -c 'from socket import *; s = socket(AF_INET6, SOCK_DGRAM); s.bind((\"\", {bytes})); s.connect((\"fd99::1\", 8080)); \
+         s.settimeout({seconds}); s.send(bytes({bytes})); print(s.recv(200))'"
+    ));
+    !printed.stdout.is_empty()
+}
+
+#[lab::test(full)]
+fn a_reload_of_the_firewall_lets_no_ipv6_stranger_in() {
+    if skip_on_docker("Docker's proxy is past the forward hook") {
+        return;
+    }
+    let site = Site::new();
+    let server = &site.server;
+    let filtered = table(OPEN, CLOSED);
+    server.ok(&format!("nft '{KEEP_STRANGER_OUT}'"));
+    settle(&filtered, || site.observe());
+
+    // The daemon sees the moment without rules, and is away when they return.
+    server.ok("nft delete table ip6 own");
+    settle(&table(OPEN, OPEN), || site.observe());
+    std::thread::sleep(Duration::from_secs(3));
+    server.kill_daemon().unwrap();
+    server.ok(&format!("nft '{KEEP_STRANGER_OUT}'"));
+    assert_holds("a reload in two steps", &filtered, || site.observe());
+
+    server.ok(&format!("nft 'flush ruleset; {KEEP_STRANGER_OUT}'"));
+    let closed = format!("{CLOSED} {CLOSED}");
+    assert_eq!(site.observe()[1], row("stranger", &closed));
+    // These flows get conntrack entries, so that no NAT chain sees their next datagrams.
+    for client in [&site.friend, &site.stranger] {
+        assert!(!is_answered(client, 1100, 2));
+    }
+    start_daemon(server, &[]);
+    assert_holds("the daemon's start", &filtered, || site.observe());
+    wait_until(60, "the friend's flow is served", || {
+        is_answered(&site.friend, 1100, 2)
+    });
+    for _ in 0..3 {
+        assert!(!is_answered(&site.stranger, 1100, 2));
+    }
+    site.lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn forward_rules_close_no_port_to_other_ipv6_clients() {
+    if skip_on_docker("Docker's proxy is past the forward hook") {
+        return;
+    }
+    let site = Site::new();
+    let server = &site.server;
+    server.ok(&format!("nft '{KEEP_STRANGER_OUT}'"));
+    settle(&table(OPEN, CLOSED), || site.observe());
+    let closed_ports = |client: &Host, at: &str| {
+        let targets = [("TCP", 8080), ("UDP", 8080), ("TCP", 8081)];
+        let targets = targets.map(|(kind, port)| format!("{kind}={at}:{port}"));
+        let answers = reach(client, None, &targets);
+        answers.iter().filter(|answer| *answer == "closed").count()
+    };
+
+    assert!(
+        is_answered(&site.friend, 4000, 30),
+        "a fragmented first datagram"
+    );
+    assert!(!is_answered(&site.stranger, 4000, 2));
+
+    for at in ["::1", "fd99::1"] {
+        eventually_eq(60, 0, || closed_ports(server, at));
+    }
+    server.ok("nft 'table ip6 web { chain in { type nat hook prerouting priority dstnat; tcp dport 80 redirect to 8080; }; }'");
+    wait_until(60, "the user's own redirect is served", || {
+        reach(&site.friend, None, &["TCP=fd99::1:80".into()]) != ["closed"]
+    });
+
+    let link_local = |host: &Host| {
+        host.ok(
+            "ip -j -6 address show dev eth0 scope link | jq -r '.[0].addr_info[].local // empty'",
+        )
+    };
+    server.ok(&format!(
+        "nft add rule ip6 own forward ip6 saddr {} drop",
+        link_local(&site.stranger)
+    ));
+    let at = format!("{}%eth0", link_local(server));
+    eventually_eq(60, 0, || closed_ports(&site.friend, &at));
+    assert_eq!(closed_ports(&site.stranger, &at), 3);
+    site.lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn rules_that_treat_the_families_differently_are_reported() {
+    if skip_on_docker("Docker gives no such warning") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    run(&host, "web", "-p 8080:80");
+    let after = |command: &str, expected: &[&str]| {
+        host.ok(command);
+        wait_until(90, &format!("`{command}` leads to {expected:?}"), || {
+            let info = host.sh("docker info").stderr;
+            let warnings = Vec::from_iter(info.lines().filter(|l| l.contains("IPv6 clients")));
+            let mut pairs = warnings.iter().zip(expected);
+            warnings.len() == expected.len() && pairs.all(|(line, part)| line.contains(part))
+        });
+    };
+    let chain = "chain forward { type filter hook forward priority 0;";
+    after(
+        &format!(
+            "nft 'table inet own {{ {chain} ip daddr 172.16.0.0/12 drop; ip6 daddr fd00::/7 drop; \
+             ip6 daddr {{ fd01::1, fd02::1 }} drop; meta nfproto ipv6 ct state invalid drop; }}; }}'"
+        ),
+        &["table own may close only for IPv4"],
+    );
+    after(
+        "nft add rule inet own forward ip6 daddr 100::6:0:0/96 drop",
+        &[],
+    );
+    after(
+        &format!(
+            "nft 'table ip6 strict {{ {chain} policy drop; ct state established,related accept; }}; }}'"
+        ),
+        &["table strict drops their first packets"],
+    );
+    after(
+        "nft add rule ip6 strict forward oifname docker0 accept",
+        &[],
+    );
+    after(
+        "iptables-legacy -A FORWARD -i eth0 -j DROP",
+        &["chain FORWARD may close only for IPv4"],
+    );
+    after("ip6tables -A FORWARD -i eth0 -j DROP", &[]);
+    lab.assert_clean();
 }

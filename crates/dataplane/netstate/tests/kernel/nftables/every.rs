@@ -315,6 +315,18 @@ pub fn everything() -> Vec<Row> {
                 },
             ],
         ),
+        base(&v6, "postrouting", BaseKind::Filter, Hook::Postrouting, 300),
+        rule(
+            &v6,
+            "postrouting",
+            1,
+            &[
+                is(Field::L4Proto, TCP),
+                Statement::UndoDnat { protocol: 6 },
+                Statement::RestoreSource,
+                Statement::SetCtLabel(127),
+            ],
+        ),
         Row::NftTable(l2.clone()),
         base(&l2, "forward", BaseKind::Filter, Hook::Forward, -200),
         set(&l2, "macs", &[Type::Mac, Type::Mark], None, false),

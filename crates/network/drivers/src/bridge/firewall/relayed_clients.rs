@@ -9,7 +9,9 @@
 //!     ▲──────────────────────────────────────────────── Row::ReceiveAgain ─────────────────────────────────────────────┘
 //! ```
 //! The probe address is routed to the container's bridge, so rules see the same interfaces and ports as with IPv4. If the packet does not
-//! return, as a fragmented one does not, the client's next one is admitted.
+//! return, the client's next one is admitted.
+//!
+//! The relay serves only connections with [`ADMITTED_LABEL`], so its ports are closed while this table is missing.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -18,7 +20,7 @@ use cnm::driver::Host;
 use cnm::model::{Mapping, Network};
 use ipnet::{IpNet, Ipv6Net};
 use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value, Verdict};
-use netstate::{Ns, RECEIVE_AGAIN_MARK, RELAY_PROBES, Route, Row};
+use netstate::{ADMITTED_LABEL, NOTE_LINK_MARK, Ns, RECEIVE_AGAIN_MARK, RELAY_PROBES, Route, Row};
 
 use super::chains::is_to_host;
 use crate::nftables::{
@@ -35,6 +37,9 @@ const ADMIT: &str = "admit";
 const FIRST: i32 = -450;
 /// After all rules, and before conntrack keeps the connection.
 const LAST: i32 = 300;
+const LABEL: Statement = Statement::SetCtLabel(ADMITTED_LABEL);
+const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
+const FRAGMENT_HEADER: u8 = 44;
 
 fn probe_address(container: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(RELAY_PROBES.addr().to_bits() | u128::from(container.to_bits()))
@@ -97,10 +102,15 @@ fn table_rows(table: &IpTable, host: &Host) -> Vec<Row> {
 
     let returned = vec![
         // Otherwise the packet would pass the input rules as one of the host's own.
+        vec![from_loopback(), is_admitted(), DROP],
+        vec![equals(Field::MetaMark, Value::Mark(NOTE_LINK_MARK)), DROP],
         vec![
-            equals(Field::IifName, Value::Ifname("lo".into())),
-            is_admitted(),
-            DROP,
+            equals(Field::Ip6NextHeader, Value::Protocol(FRAGMENT_HEADER)),
+            equals(Field::MetaMark, Value::Mark(0)),
+            is_to_host(table, host),
+            Statement::SetMetaMark(NOTE_LINK_MARK),
+            Statement::Dup(Ipv6Addr::LOCALHOST.into()),
+            Statement::SetMetaMark(0),
         ],
         vec![
             equals(Field::MetaMark, Value::Mark(RECEIVE_AGAIN_MARK)),
@@ -112,7 +122,7 @@ fn table_rows(table: &IpTable, host: &Host) -> Vec<Row> {
         key: key.clone(),
         set: ADMITTED.into(),
     };
-    let mut detour = vec![vec![is_admitted(), forget, RETURN]];
+    let mut detour = vec![vec![is_admitted(), forget, LABEL, RETURN]];
     detour.extend(maps.map(|map| vec![is_to_host(table, host), map.translate(table)]));
     let forwarded = vec![vec![
         in_subnet(table.daddr, RELAY_PROBES.into()),
@@ -150,18 +160,45 @@ fn table_rows(table: &IpTable, host: &Host) -> Vec<Row> {
     rows.extend(table.base_chain("returned", first, returned));
     let after_other_nat = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT + 1);
     rows.extend(table.base_chain("detour", after_other_nat, detour));
-    if !host.unsupported.fib[1] {
-        // The relay's socket also gets datagrams to anycast and multicast addresses, which have made no detour.
-        let is_not_local = Statement::FibLocal {
-            saddr: false,
-            not: true,
-        };
-        let map = PortMap::AtAnyAddress;
-        let rule = vec![in_set(&map.key(table), map.name()), is_not_local, DROP];
-        let input = base(BaseKind::Filter, Hook::Input, priority::FILTER);
-        rows.extend(table.base_chain("unicast_only", input, vec![rule]));
+    rows.extend(link_local_rows(table));
+    // IPv4 clients do not pass the forward hook either if they are on this host, or if the administrator redirects them.
+    let mut exempt = Vec::new();
+    for map in maps {
+        for client in [from_loopback(), Statement::CtStatusDnat] {
+            exempt.push(vec![client, in_set(&map.key(table), map.name()), LABEL]);
+        }
     }
+    let input = base(BaseKind::Filter, Hook::Input, FIRST);
+    rows.extend(table.base_chain("exempt", input, exempt));
     let last = base(BaseKind::Filter, Hook::Postrouting, LAST);
     rows.extend(table.base_chain("forwarded", last, forwarded));
+    rows
+}
+
+fn from_loopback() -> Statement {
+    equals(Field::IifName, Value::Ifname("lo".into()))
+}
+
+/// The kernel forwards no packet from a link-local address. So such a packet has another source until it has reached the forward hook.
+fn link_local_rows(table: &IpTable) -> Vec<Row> {
+    let is_probe = || in_subnet(table.daddr, RELAY_PROBES.into());
+    let stand_in = Value::Ip(RELAY_PROBES.addr().into());
+    let hide = vec![
+        is_probe(),
+        in_subnet(table.saddr, LINK_LOCAL.into()),
+        Statement::Rewrite {
+            field: table.saddr,
+            to: stand_in.clone(),
+        },
+    ];
+    let show = vec![
+        is_probe(),
+        equals(table.saddr, stand_in),
+        Statement::RestoreSource,
+    ];
+    let before_routing = base(BaseKind::Filter, Hook::Prerouting, LAST);
+    let before_rules = base(BaseKind::Filter, Hook::Forward, FIRST);
+    let mut rows = table.base_chain("hide_link_local", before_routing, vec![hide]);
+    rows.extend(table.base_chain("show_link_local", before_rules, vec![show]));
     rows
 }
