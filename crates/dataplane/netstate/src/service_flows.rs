@@ -107,10 +107,19 @@ impl Kernel {
                 .map_err(io::Error::other)?;
             result = result.and(reset_routed(router, &map, &gone.addresses));
         }
+        let namespaces = desired.namespaces();
+        let mut self_managed = BTreeMap::new();
+        for ns in namespaces.iter().filter(|ns| desired.is_self_managed(ns)) {
+            if let Ok(cookie) = self.netns_cookie(ns) {
+                self_managed.insert(cookie, ns);
+            }
+        }
         let Some(balancer) = &self.balancer else {
             return result;
         };
-        for (ns, backends) in balancer.take_callers(&gone.networks, &gone.addresses)? {
+        for (ns, backends) in
+            balancer.take_callers(&gone.networks, &gone.addresses, self_managed)?
+        {
             let caller = self.namespaces.get(&ns).map_err(io::Error::other);
             let socket = caller.and_then(|caller| caller.socket(Protocol::SockDiag));
             result =

@@ -166,7 +166,10 @@ fn take(
     measure: &Measure,
     worlds: &mut BTreeMap<Setup, World>,
 ) -> Result<Vec<Row>> {
-    if let Some(module) = measure.needs {
+    // Only the peers need the module.
+    if options.against.is_none()
+        && let Some(module) = measure.needs
+    {
         ensure!(
             engine::kernel_has(module),
             "this kernel has no {module}; make vm-bench runs one that has"

@@ -168,7 +168,7 @@ pub trait SpansHosts {
     /// Rows that balance the connections of a sandbox on the network in its sockets.
     fn service_client_rows(&self, network: &Network, sandbox: &Ns) -> Vec<Row>;
 
-    /// Rows that let a client reach all tasks of a service without that.
+    /// Rows that let a client reach all tasks of a service without load balancing in its sockets.
     fn routed_client_rows(&self, network: &Network, client: &Endpoint, host: &Host) -> Vec<Row>;
 
     /// Rows of the node's ingress sandbox. Packets enter it by the endpoint `outside` and leave by `inside`.

@@ -26,13 +26,34 @@ use crate::forward_rules::check_admitted;
 /// An idle flow ends after this time, or after up to twice as long.
 const IDLE: Duration = Duration::from_secs(90);
 /// The flows of all ports. Each takes one of the host's ephemeral ports, of which there are 28,232 by default.
-pub const MAX_FLOWS: usize = 8192;
-/// A port may have so many flows even if others have taken all the room.
+pub const MAX_FLOWS: usize = 10_240;
+/// A port with fewer flows may use the reserve of [`Room`].
 const FEW_FLOWS: usize = 8;
 const MAX_DATAGRAM: usize = 65535;
 
 /// A client, and the host's address that it sends to.
 type Ends = (SocketAddr, IpAddr);
+
+/// Limits the flows of all ports. A fifth is in reserve, so that a flood at one port does not close the others.
+#[derive(Clone)]
+pub struct Room {
+    permits: Arc<Semaphore>,
+    reserve: usize,
+}
+
+impl Room {
+    pub fn new(flows: usize) -> Self {
+        Self {
+            permits: Arc::new(Semaphore::new(flows)),
+            reserve: flows / 5,
+        }
+    }
+
+    fn is_full_for(&self, port: &Port) -> bool {
+        let free = self.permits.available_permits();
+        free == 0 || (free <= self.reserve && port.flows.len() >= FEW_FLOWS)
+    }
+}
 
 struct Flow {
     to_container: Arc<UdpSocket>,
@@ -41,7 +62,7 @@ struct Flow {
     is_busy: Arc<AtomicBool>,
     /// Its key in [`Port::by_use`].
     last_use: u64,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for Flow {
@@ -53,7 +74,7 @@ impl Drop for Flow {
 struct Port {
     socket: Arc<UdpSocket>,
     relayed: RelayedPort,
-    room: Arc<Semaphore>,
+    room: Room,
     flows: HashMap<Ends, Flow>,
     /// The flows by the number of their client's last datagram.
     by_use: BTreeMap<u64, Ends>,
@@ -76,8 +97,8 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-/// Serves a socket of [`bind`] for ever. Each flow takes a permit of `room`.
-pub async fn forward(socket: UdpSocket, relayed: RelayedPort, room: Arc<Semaphore>) {
+/// Serves a socket of [`bind`] for ever.
+pub async fn forward(socket: UdpSocket, relayed: RelayedPort, room: Room) {
     let socket = Arc::new(socket);
     let mut port = Port {
         socket: socket.clone(),
@@ -133,11 +154,14 @@ impl Port {
     fn open(&mut self, ends: Ends) -> io::Result<Flow> {
         let own = SocketAddr::new(ends.1, self.relayed.at.port());
         check_admitted(&self.relayed, ends.0, own)?;
-        let is_full = self.flows.len() >= FEW_FLOWS && self.room.available_permits() == 0;
-        if is_full && let Some((_, oldest)) = self.by_use.pop_first() {
+        if self.room.is_full_for(self)
+            && let Some((_, oldest)) = self.by_use.pop_first()
+        {
             self.flows.remove(&oldest);
         }
-        let permit = self.room.clone().try_acquire_owned().ok();
+        let permit = self.room.permits.clone().try_acquire_owned();
+        let permit =
+            permit.map_err(|_| io::Error::other("other ports have taken all UDP flows"))?;
         let any = if self.relayed.to.is_ipv6() {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)
         } else {
@@ -273,7 +297,7 @@ mod tests {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let socket = bind((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
         let port = socket.local_addr().unwrap().port();
-        let room = Arc::new(Semaphore::new(8));
+        let room = Room::new(20);
         let relayed = RelayedPort {
             protocol: "udp".into(),
             at: socket.local_addr().unwrap(),
@@ -281,7 +305,7 @@ mod tests {
             ingress_sandbox: None,
             is_filtered: false,
         };
-        tokio::spawn(forward(socket, relayed, room));
+        tokio::spawn(forward(socket, relayed, room.clone()));
         let connect = async || {
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             client.connect(("127.0.0.2", port)).await.unwrap();
@@ -293,5 +317,6 @@ mod tests {
             ask(&connect().await, &server).await;
             assert_eq!(ask(&busy, &server).await, first);
         }
+        assert_eq!(room.permits.available_permits(), 4, "the reserve");
     }
 }

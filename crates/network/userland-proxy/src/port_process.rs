@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use admission::Clients;
@@ -13,7 +12,6 @@ use anyhow::Result;
 use cnm::RelayedPort;
 use sidecar::Control;
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
@@ -40,7 +38,7 @@ async fn serve(clients: Clients) -> Result<()> {
     rustix::thread::set_name(c"pontoon-ports")?;
     let mut ports = Ports {
         clients: clients.clone(),
-        udp_flows: Arc::new(Semaphore::new(max_udp_flows())),
+        udp_flows: datagrams::Room::new(max_udp_flows()),
         listeners: BTreeMap::new(),
         waiting: BTreeSet::new(),
     };
@@ -97,7 +95,7 @@ fn open(port: &RelayedPort) -> io::Result<Listener> {
 /// The ports being served.
 struct Ports {
     clients: Clients,
-    udp_flows: Arc<Semaphore>,
+    udp_flows: datagrams::Room,
     listeners: BTreeMap<RelayedPort, JoinHandle<()>>,
     /// Ports of services that are not available yet.
     waiting: BTreeSet<RelayedPort>,

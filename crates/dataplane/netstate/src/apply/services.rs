@@ -65,7 +65,7 @@ impl Kernel {
         }
     }
 
-    pub(super) fn netns_cookie(&mut self, ns: &Ns) -> io::Result<NetnsCookie> {
+    pub fn netns_cookie(&mut self, ns: &Ns) -> io::Result<NetnsCookie> {
         let namespace = self.namespaces.get(ns).map_err(io::Error::other)?;
         Ok(namespace.rtnetlink.netns_cookie()?)
     }

@@ -129,13 +129,15 @@ impl Balancer {
     }
 
     /// Returns the namespaces that have connected to backends which are gone, with these backends.
-    /// Forgets them, and the namespaces that are gone themselves.
+    /// Forgets them, and the namespaces that are gone themselves. `former_clients` are not balanced any more, but may have older connections.
     pub fn take_callers(
         &self,
         networks: &[u32],
         gone: &BTreeSet<IpAddr>,
+        former_clients: BTreeMap<NetnsCookie, &Ns>,
     ) -> io::Result<BTreeMap<Ns, BTreeSet<IpAddr>>> {
-        let names = BTreeMap::from_iter(self.clients.iter().map(|((ns, _), netns)| (*netns, ns)));
+        let mut names = former_clients;
+        names.extend(self.clients.iter().map(|((ns, _), netns)| (*netns, ns)));
         let mut callers = BTreeMap::<Ns, BTreeSet<IpAddr>>::new();
         let mut stale = Vec::new();
         self.callers.for_each(|key, _| {

@@ -14,7 +14,7 @@ static OBJECT: &File = &File(*include_bytes!(concat!(
 
 /// The mark of the packets that [`Row::ReceiveAgain`](crate::Row::ReceiveAgain) is for. They keep it.
 pub const RECEIVE_AGAIN_MARK: u32 = 0x706f_6167;
-/// The mark of the copies of fragments, from which that row only learns the link.
+/// Marks the copy of a fragment, which tells the program the incoming link.
 pub const NOTE_LINK_MARK: u32 = 0x706f_6e6c;
 
 pub fn attach() -> io::Result<()> {

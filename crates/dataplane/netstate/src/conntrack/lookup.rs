@@ -15,7 +15,8 @@ use crate::netlink::{Protocol, Socket};
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// The conntrack label of a relayed IPv6 connection that the host's forward rules have admitted. Users number theirs from 0.
+/// The conntrack label of a relayed IPv6 connection that the host's forward rules have admitted. It is the highest label,
+/// to avoid those of the administrator.
 pub const ADMITTED_LABEL: u8 = 127;
 
 /// Looks up connections in the connection tracking table of one network namespace.
@@ -26,6 +27,12 @@ impl ConntrackLookup {
     pub fn open() -> Result<Self, Error> {
         let failed = |e| Error::new("cannot open a conntrack socket", e);
         Socket::open(Protocol::Netfilter).map(Self).map_err(failed)
+    }
+
+    /// Fails if the kernel answers no lookups, as without the module `nf_conntrack_netlink`.
+    pub fn check_support() -> Result<(), Error> {
+        let any = SocketAddr::from(([0; 16], 0));
+        Self::open()?.request(GET, TCP, any, any).map(drop)
     }
 
     /// Returns the client of a TCP connection and the address that it connected to.

@@ -15,8 +15,6 @@ use std::net::Ipv6Addr;
 use ipnet::Ipv6Net;
 use subprocess::firewall::Iptables;
 
-use super::own_rules::DroppingChains;
-
 /// The first packets of relayed IPv6 clients pass the forward hook with a destination in this prefix, which ends with the IPv4 address
 /// of their container. It is a part of the prefix for packets that are to be discarded (RFC 6666).
 pub const RELAY_PROBES: Ipv6Net =
@@ -25,18 +23,19 @@ pub const RELAY_PROBES: Ipv6Net =
 const USER: &str = "DOCKER-USER";
 const OURS: &str = "PONTOON-FORWARD";
 
-/// Adds what is missing, and notes the administrator's rules in `dropping`. Returns whether the chain drops by default, so that `bridges` matter.
+/// Adds what is missing, and calls `inspect` with the listing and whether it is for IPv6.
+/// Returns whether the chain drops by default, so that `bridges` matter.
 pub(super) fn keep(
     iptables: Iptables,
     bridges: Option<&BTreeSet<String>>,
     complete: bool,
-    dropping: &mut DroppingChains,
+    inspect: impl FnOnce(&str, bool),
 ) -> io::Result<bool> {
     let Some(listing) = iptables.list("filter")? else {
         return Ok(false);
     };
     let v6 = matches!(iptables, Iptables::V6 | Iptables::LegacyV6);
-    dropping.add(&listing, v6);
+    inspect(&listing, v6);
     let bridges = if drops_by_default(&listing) {
         bridges
     } else {

@@ -100,8 +100,8 @@ impl Keeper {
     }
 
     /// The chains of `iptables` that drop some IPv4 clients, and have no such rule for IPv6.
-    pub fn lacking_ipv6(&self) -> Vec<String> {
-        self.shared.dropping.borrow().lacking_ipv6()
+    pub fn lacking_ipv6(&self, filters_ipv6: bool) -> Vec<String> {
+        self.shared.dropping.borrow().lacking_ipv6(filters_ipv6)
     }
 
     pub fn look_soon(&self) {

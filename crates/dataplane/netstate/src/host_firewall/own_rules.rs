@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ipnet::Ipv6Net;
 
-use super::iptables::{RELAY_PROBES, is_catch_all, rules};
+use super::iptables::{RELAY_PROBES, drops_by_default, is_catch_all, rules};
 
 const FORWARD: &str = "FORWARD";
 /// The chains of `iptables` for the administrator's own rules, each with its name in `ip6tables`.
@@ -14,24 +14,37 @@ const CHAINS: [[&str; 2]; 3] = [
     ["ufw-user-forward", "ufw6-user-forward"],
 ];
 
-/// The administrator's chains that may drop a client's first packet, for IPv4 and for IPv6.
+/// The chains with these prefixes belong to other programs, or are in [`CHAINS`].
+const PROGRAMS: [&str; 12] = [
+    "CILIUM", "CNI-", "DOCKER", "FLANNEL", "FORWARD_", "KUBE-", "LIBVIRT", "NETAVARK", "WEAVE",
+    "cali-", "ts-", "ufw",
+];
+
+/// The administrator's chains that may drop a client's first packet, for IPv4 and for IPv6. A family is `None` if it was not
+/// listed.
 #[derive(Default)]
-pub struct DroppingChains([BTreeSet<&'static str>; 2]);
+pub struct DroppingChains([Option<BTreeSet<&'static str>>; 2]);
 
 impl DroppingChains {
-    /// `listing` is the output of `-S`.
-    pub fn add(&mut self, listing: &str, v6: bool) {
+    /// `listing` is the output of `-S`. With `accepts_bridges`, our own rules come before the default of FORWARD.
+    pub fn add(&mut self, listing: &str, v6: bool, accepts_bridges: bool) {
         let family = usize::from(v6);
+        let chains = self.0[family].get_or_insert_default();
+        if !accepts_bridges && drops_by_default(listing) {
+            chains.insert(FORWARD);
+        }
         for names in CHAINS {
             if may_drop(listing, names[family]) {
-                self.0[family].insert(names[0]);
+                chains.insert(names[0]);
             }
         }
     }
 
-    pub fn lacking_ipv6(&self) -> Vec<String> {
+    /// If `ip6tables` was not listed, `filters_ipv6` stands for all its chains.
+    pub fn lacking_ipv6(&self, filters_ipv6: bool) -> Vec<String> {
         let [v4, v6] = &self.0;
-        let chains = v4.difference(v6);
+        let has_ipv6 = |name| v6.as_ref().map_or(filters_ipv6, |all| all.contains(name));
+        let chains = v4.iter().flatten().filter(|name| !has_ipv6(**name));
         chains.map(|name| format!("chain {name}")).collect()
     }
 }
@@ -41,14 +54,15 @@ fn may_drop(listing: &str, first: &str) -> bool {
     let mut next = vec![first];
     while let Some(chain) = next.pop() {
         for rule in rules(listing, chain) {
-            // Our bridges are accepted before a catch-all.
+            // A catch-all is the default of FORWARD.
             if !may_match_a_new_client(rule) || (chain == FORWARD && is_catch_all(rule)) {
                 continue;
             }
             match option(rule, "-j").or(option(rule, "-g")) {
                 Some("DROP" | "REJECT" | "NFQUEUE") => return true,
-                // The chains that FORWARD jumps to belong to other programs, or are in `CHAINS`.
-                Some(target) if chain != FORWARD && seen.insert(target) => next.push(target),
+                Some(target)
+                    if chain == FORWARD && PROGRAMS.iter().any(|p| target.starts_with(p)) => {}
+                Some(target) if seen.insert(target) => next.push(target),
                 _ => {}
             }
         }
@@ -84,9 +98,9 @@ mod tests {
 
     fn lacking(v4: &str, v6: &str) -> String {
         let mut chains = DroppingChains::default();
-        chains.add(v4, false);
-        chains.add(v6, true);
-        chains.lacking_ipv6().join(", ")
+        chains.add(v4, false, true);
+        chains.add(v6, true, true);
+        chains.lacking_ipv6(true).join(", ")
     }
 
     #[test]
@@ -114,9 +128,27 @@ mod tests {
     }
 
     #[test]
+    fn ipv6_rules_that_were_not_listed_are_not_reported_as_missing() {
+        let mut chains = DroppingChains::default();
+        chains.add("-A DOCKER-USER -j DROP", false, true);
+        assert_eq!(chains.lacking_ipv6(true), [""; 0]);
+        assert_eq!(chains.lacking_ipv6(false), ["chain DOCKER-USER"]);
+    }
+
+    #[test]
     fn a_rule_in_forward_counts_unless_it_is_the_default_or_another_programs() {
         assert_eq!(lacking("-A FORWARD -i eth0 -j DROP", ""), "chain FORWARD");
         let others = "-P FORWARD DROP\n-A FORWARD -j LIBVIRT_FWI\n-A FORWARD -j REJECT\n-A LIBVIRT_FWI -o virbr0 -j REJECT";
         assert_eq!(lacking(others, ""), "");
+        let own = "-A FORWARD -j MINE\n-A MINE -i eth0 -j DROP";
+        assert_eq!(lacking(own, ""), "chain FORWARD");
+    }
+
+    #[test]
+    fn the_default_of_forward_counts_if_our_bridges_are_not_accepted() {
+        let mut chains = DroppingChains::default();
+        chains.add("-P FORWARD DROP", false, false);
+        chains.add("-P FORWARD ACCEPT", true, false);
+        assert_eq!(chains.lacking_ipv6(false), ["chain FORWARD"]);
     }
 }

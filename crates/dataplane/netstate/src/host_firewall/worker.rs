@@ -150,7 +150,8 @@ impl Worker {
         for (program, bridges) in &request.bridges {
             for program in std::iter::once(*program).chain(program.hidden_legacy()) {
                 let accepted = self.accept.then_some(bridges);
-                match iptables::keep(program, accepted, request.complete, &mut dropping) {
+                let inspect = |listing: &str, v6| dropping.add(listing, v6, self.accept);
+                match iptables::keep(program, accepted, request.complete, inspect) {
                     Ok(needs_bridges) => self.follows_bridges |= needs_bridges,
                     Err(error) => errors.push(error),
                 }

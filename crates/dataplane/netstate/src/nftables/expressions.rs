@@ -495,6 +495,20 @@ impl Writer<'_> {
                 self.lookup(map, Some(REG32), false);
                 self.store(Location::Meta(META_MARK), WORD, None);
             }
+            Statement::FromEthernet => {
+                const META_IIFTYPE: u32 = 8;
+                const ARPHRD_ETHER: u16 = 1;
+                self.meta(META_IIFTYPE, REG32);
+                self.cmp(CMP_EQ, REG32, &ARPHRD_ETHER.to_ne_bytes());
+            }
+            Statement::SetSourceMacFromMap { key, map } => {
+                if find_set(key, map, &set)?.data.as_deref() != Some(&[Type::Mac]) {
+                    return Err(format!("map {map} does not hold a MAC address"));
+                }
+                self.load_key(key);
+                self.lookup(map, Some(REG32), false);
+                self.store(Field::EtherSaddr.location(), Type::Mac.bytes() as u32, None);
+            }
             Statement::SetCtMark(mark) => {
                 self.immediate(REG32, &mark.to_ne_bytes());
                 self.store(Location::Ct(CT_MARK), WORD, None);

@@ -4,7 +4,7 @@ use crate::row::nft::{Field, Type, Word};
 
 pub const META_PROTOCOL: u32 = 1;
 pub const META_MARK: u32 = 3;
-const META_IIFNAME: u32 = 6;
+pub const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 pub const META_NFPROTO: u32 = 15;
 pub const META_NFTRACE: u32 = 12;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::expressions::{CMP_EQ, NFPROTO_IPV4, NFPROTO_IPV6};
-use super::fields::{CT_DST_IP6, CT_SRC_IP6, CT_STATE, META_NFPROTO, NETWORK};
+use super::fields::{CT_DST_IP6, CT_SRC_IP6, CT_STATE, META_IIFNAME, META_NFPROTO, NETWORK};
 use super::foreign_rules::{
     CMP_DATA, CMP_OP, Expression, LOOKUP_DREG, META_KEY, PAYLOAD_BASE, PAYLOAD_OFFSET, expressions,
 };
@@ -59,6 +59,36 @@ enum Version {
     Both,
 }
 
+#[derive(Clone, Copy)]
+enum Outcome {
+    Drop,
+    Accept,
+}
+
+impl Outcome {
+    fn may_follow(self, rule: &[Expression<'_>]) -> bool {
+        match self {
+            Self::Drop => rule.iter().any(Expression::may_drop),
+            Self::Accept => rule.iter().any(Expression::may_accept),
+        }
+    }
+
+    /// The elements of sets are not read. A drop rule with a set of destinations counts as a miss, because a needless warning is
+    /// better than an open port.
+    fn misses_new_clients(self, rule: &[Expression<'_>]) -> bool {
+        let destination = ipv6_destination_test(rule);
+        let prefix = destination.and_then(compared_bytes);
+        let probes = RELAY_PROBES.addr().octets();
+        if is_for_old_connections(rule) || prefix.is_some_and(|p| p.first() != probes.first()) {
+            return true;
+        }
+        match self {
+            Self::Drop => destination.is_some_and(is_set_test),
+            Self::Accept => looks_up_state(rule) || is_from_our_bridge(rule),
+        }
+    }
+}
+
 /// Chains at the forward hook that drop by default and belong to neither `iptables` nor firewalld, such as `inet filter forward`.
 pub fn dropping_forward_chains() -> std::io::Result<Vec<String>> {
     let mut socket = Socket::open(Protocol::Netfilter)?;
@@ -91,7 +121,7 @@ pub fn read(socket: &mut Socket, own: &str) -> Result<ForwardFilters, Nack> {
                 version,
                 has_new_clients: true,
             };
-            let mut dropped = reaching(&rules, &chain.name, all, |e| e.may_drop());
+            let mut dropped = reaching(&rules, &chain.name, all, Outcome::Drop);
             dropped.extend(drops_by_default(&chain).then_some(all));
             filters.filters_ipv6 |= dropped.iter().any(|p| p.version != Version::Four);
             if is_of_iptables(&chain) || OTHER_TABLES.contains(&table.name.as_str()) {
@@ -99,7 +129,7 @@ pub fn read(socket: &mut Socket, own: &str) -> Result<ForwardFilters, Nack> {
             }
             let place = format!("table {}", table.name);
             if drops_by_default(&chain) && all.has_ipv6_clients() {
-                let accepted = reaching(&rules, &chain.name, all, |e| e.may_accept());
+                let accepted = reaching(&rules, &chain.name, all, Outcome::Accept);
                 if !accepted.iter().any(Packets::has_ipv6_clients) {
                     filters.closing_ipv6.push(place.clone());
                 }
@@ -128,13 +158,8 @@ fn is_of_iptables(chain: &Chain) -> bool {
     chain.table.name == "filter" && chain.name == "FORWARD"
 }
 
-/// Returns the packets that may reach a `wanted` expression, in a chain or in those that it leads to.
-fn reaching(
-    rules: &[Reply],
-    first: &str,
-    packets: Packets,
-    wanted: impl Fn(&Expression<'_>) -> bool,
-) -> BTreeSet<Packets> {
+/// Returns the packets that may have this outcome, in a chain or in those that it leads to.
+fn reaching(rules: &[Reply], first: &str, packets: Packets, outcome: Outcome) -> BTreeSet<Packets> {
     let mut by_chain = BTreeMap::<String, Vec<&[u8]>>::new();
     for (_, body) in rules {
         if let Some((chain, _)) = read::rule(body) {
@@ -152,11 +177,9 @@ fn reaching(
             let rule = expressions(rule);
             let matched = Packets {
                 version: checked_version(&rule).unwrap_or(packets.version),
-                has_new_clients: packets.has_new_clients
-                    && !is_for_old_connections(&rule)
-                    && !is_for_other_ipv6_destinations(&rule),
+                has_new_clients: packets.has_new_clients && !outcome.misses_new_clients(&rule),
             };
-            found.extend(rule.iter().any(&wanted).then_some(matched));
+            found.extend(outcome.may_follow(&rule).then_some(matched));
             let targets = rule.iter().filter_map(Expression::jumps_to);
             next.extend(targets.map(|chain| (chain, matched)));
         }
@@ -177,21 +200,37 @@ fn is_for_old_connections(rule: &[Expression<'_>]) -> bool {
     })
 }
 
-/// Recognises `ip6 daddr` with a set, or with a prefix that does not begin like [`RELAY_PROBES`].
-fn is_for_other_ipv6_destinations(rule: &[Expression<'_>]) -> bool {
+/// Recognises `ct state` with a set or a verdict map, which as a rule are about established connections.
+fn looks_up_state(rule: &[Expression<'_>]) -> bool {
+    rule.array_windows().any(|[load, test]| {
+        load.name == "ct" && load.number(CT_KEY) == Some(CT_STATE) && test.name == "lookup"
+    })
+}
+
+fn is_from_our_bridge(rule: &[Expression<'_>]) -> bool {
+    rule.array_windows().any(|[load, test]| {
+        let name = compared_bytes(test).unwrap_or_default();
+        load.name == "meta"
+            && load.number(META_KEY) == Some(META_IIFNAME)
+            && (name.starts_with(b"docker") || name.starts_with(b"br-"))
+    })
+}
+
+/// Returns the expression that tests `ip6 daddr`.
+fn ipv6_destination_test<'r, 'a>(rule: &'r [Expression<'a>]) -> Option<&'r Expression<'a>> {
     let is_load = |e: &Expression<'_>| {
         e.name == "payload"
             && e.number(PAYLOAD_BASE) == Some(NETWORK)
             && e.number(PAYLOAD_OFFSET) == Some(IPV6_DESTINATION)
     };
     let mut after_load = rule.iter().skip_while(|e| !is_load(e)).skip(1);
-    let Some(test) = after_load.find(|e| e.name != "bitwise") else {
-        return false;
-    };
-    if test.name == "lookup" {
-        return test.number(LOOKUP_FLAGS).unwrap_or(0) == 0 && test.number(LOOKUP_DREG).is_none();
-    }
-    compared_bytes(test).is_some_and(|bytes| bytes.first() != RELAY_PROBES.addr().octets().first())
+    after_load.find(|e| e.name != "bitwise")
+}
+
+/// Whether this tests that a value is in a set.
+fn is_set_test(test: &Expression<'_>) -> bool {
+    let is_negated = test.number(LOOKUP_FLAGS).unwrap_or(0) != 0;
+    test.name == "lookup" && !is_negated && test.number(LOOKUP_DREG).is_none()
 }
 
 /// The value of a test for equality.

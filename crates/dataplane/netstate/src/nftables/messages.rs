@@ -3,6 +3,7 @@
 use super::expressions;
 use super::values;
 use crate::netlink::wire::{self, Msg};
+use crate::row::Ns;
 use crate::row::key::rule_hash;
 use crate::row::nft::{BaseKind, Chain, Element, Family, Hook, Rule, Set, Table, Value};
 
@@ -216,9 +217,12 @@ pub fn add_set(set: &Set, id: u32) -> Result<Msg, String> {
             .be32(SET_DATA_LEN, values::width(types) as u32);
     }
     if let Some(milliseconds) = set.timeout.map(|seconds| seconds.saturating_mul(1000)) {
-        // By default the kernel would look for expired elements every second, in every set.
-        msg.put(SET_TIMEOUT, &u64::from(milliseconds).to_be_bytes())
-            .be32(SET_GC_INTERVAL, milliseconds / 4);
+        msg.put(SET_TIMEOUT, &u64::from(milliseconds).to_be_bytes());
+        // By default the kernel would look for expired elements every second, in every set. But administrators save the host's
+        // ruleset, and nft 1.0.6 cannot load a map with this interval.
+        if set.data.is_none() || set.table.ns != Ns::Host {
+            msg.be32(SET_GC_INTERVAL, milliseconds / 4);
+        }
     }
     let notes = super::set_notes::notes(set);
     if !notes.is_empty() {

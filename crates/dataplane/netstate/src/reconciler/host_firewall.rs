@@ -35,8 +35,10 @@ impl Reconciler {
         self.forward_filters = Some(filters.clone());
         // These rules are not in nftables.
         filters.filters_ipv6 |= Iptables::V6.has_legacy_filter();
-        let of_iptables = self.host_firewall.iter().flat_map(Keeper::lacking_ipv6);
-        filters.lacking_ipv6.extend(of_iptables);
+        if let Some(keeper) = &self.host_firewall {
+            let of_iptables = keeper.lacking_ipv6(filters.filters_ipv6);
+            filters.lacking_ipv6.extend(of_iptables);
+        }
         Ok(filters)
     }
 }

@@ -397,6 +397,13 @@ pub enum Statement {
     },
     /// `ip6 saddr set ct original ip6 saddr`
     RestoreSource,
+    /// `meta iiftype ether`
+    FromEthernet,
+    /// `ether saddr set a . b map @map`. An earlier statement of the rule must be [`Statement::FromEthernet`].
+    SetSourceMacFromMap {
+        key: Vec<Field>,
+        map: String,
+    },
     /// `ct label set bit`, for a bit below 128.
     SetCtLabel(u8),
     /// `meta pkttype set host`: the packet counts as sent to the link's own MAC.

@@ -345,6 +345,12 @@ impl Display for Statement {
                 concatenation(f, key)?;
                 write!(f, " map @{map}")
             }
+            Statement::FromEthernet => f.write_str("meta iiftype ether"),
+            Statement::SetSourceMacFromMap { key, map } => {
+                f.write_str("ether saddr set ")?;
+                concatenation(f, key)?;
+                write!(f, " map @{map}")
+            }
             Statement::SetCtMark(mark) => write!(f, "ct mark set {mark:#x}"),
             Statement::SetPort {
                 protocol,

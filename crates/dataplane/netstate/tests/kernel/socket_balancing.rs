@@ -374,6 +374,32 @@ fn services_of_ipv6_are_balanced_as_well() {
 }
 
 #[lab::test(quick)]
+fn a_connection_is_reset_although_its_namespace_has_become_self_managed() {
+    isolated(|| async {
+        let group = Cgroup::new("former");
+        let state = start_on(&group).await;
+        group.enter();
+        let mut rows = sandbox();
+        state.set("sandbox", rows.clone()).await.unwrap();
+        state.set("service", service(&BACKENDS[..1])).await.unwrap();
+        let port = inside(&state, serve).await;
+        let mut stream = inside(&state, move || TcpStream::connect((SERVICE, port)).unwrap()).await;
+        rows.retain(|row| !matches!(row, Row::ServiceClients { .. }));
+        rows.push(Row::SelfManaged(named("c")));
+        state.set("sandbox", rows).await.unwrap();
+        assert_eq!(ask(&mut stream), BACKENDS[0]);
+        let gone = netstate::GoneAddresses {
+            addresses: [ip(BACKENDS[0])].into(),
+            networks: vec![NETWORK],
+            router: named("c"),
+        };
+        state.reset_service_flows(gone).await.unwrap();
+        assert!(stream.write_all(b"?").is_err());
+        group.leave();
+    });
+}
+
+#[lab::test(quick)]
 fn only_who_is_on_the_network_is_balanced() {
     isolated(|| async {
         let group = Cgroup::new("other");

@@ -55,7 +55,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Does the same before [`Self::restore`]. Releases up to 0.5.0 have not stored it with the sandbox.
+    /// Marks a running container as self-managed, before [`Self::restore`]. The sandboxes of releases up to 0.5.0 lack that mark.
     pub fn restore_as_self_managed(&self, container_id: &str) {
         let mut state = self.0.state();
         if let Some(mut sandbox) = owner_to_leave(&state, container_id) {

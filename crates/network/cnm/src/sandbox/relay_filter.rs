@@ -8,7 +8,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
-use netstate::{ForwardFilters, Ns, RELAY_PROBES};
+use netstate::{ConntrackLookup, ForwardFilters, Ns, RELAY_PROBES};
 
 use crate::context::Context;
 use crate::desired::{Rows, difference};
@@ -23,22 +23,27 @@ const RETRY_EVERY: u32 = 30;
 const FORWARDING: &str = "net/ipv6/conf/all/forwarding";
 const PREFIX: &str = "WARNING: IPv6 clients";
 
+type PortsByOwner<'a> = BTreeMap<String, Vec<&'a RelayedPort>>;
+
 /// Updates the filter, and then the relay's ports. Call this with [`Context::relayed_ports`] locked.
 pub(super) async fn filter_and_serve(
     context: &Context,
     relay: &dyn PortRelay,
     served: &BTreeMap<String, BTreeSet<RelayedPort>>,
 ) -> Result<()> {
-    update_filter(context, served).await;
-    let has_filter = !lock(&context.relay_filter).rows.is_empty();
+    let filtered = update_filter(context, served).await;
     let ports = served.values().flatten().map(|port| RelayedPort {
-        is_filtered: has_filter && is_open_to_ipv6(port),
+        is_filtered: filtered.contains(port),
         ..port.clone()
     });
     relay.serve(ports.collect()).await
 }
 
-async fn update_filter(context: &Context, served: &BTreeMap<String, BTreeSet<RelayedPort>>) {
+/// Returns the ports whose clients are led through the forward rules.
+async fn update_filter<'a>(
+    context: &Context,
+    served: &'a BTreeMap<String, BTreeSet<RelayedPort>>,
+) -> BTreeSet<&'a RelayedPort> {
     let ports = Vec::from_iter(served.values().flatten().filter(|p| is_open_to_ipv6(p)));
     let mut seen = ForwardFilters::default();
     if !ports.is_empty() {
@@ -52,6 +57,7 @@ async fn update_filter(context: &Context, served: &BTreeMap<String, BTreeSet<Rel
     let mut warnings = Vec::new();
     let mut errors = Vec::new();
     let mut wanted = Rows::new();
+    let mut filtered = PortsByOwner::new();
     let has_had_ipv6_rules = seen.filters_ipv6 || lock(&context.relay_filter).has_had_ipv6_rules;
     if !ports.is_empty()
         && (has_had_ipv6_rules || !seen.lacking_ipv6.is_empty())
@@ -65,8 +71,9 @@ async fn update_filter(context: &Context, served: &BTreeMap<String, BTreeSet<Rel
         }));
         if has_had_ipv6_rules {
             match check_support(context).await {
-                Ok(()) => wanted = rows(&context.state(), &ports),
+                Ok(()) => (wanted, filtered) = rows(&context.state(), &ports),
                 Err(error) if seen.filters_ipv6 => errors.push(error),
+                // The rules are gone, so no client escapes them.
                 Err(_) => {}
             }
         }
@@ -74,7 +81,7 @@ async fn update_filter(context: &Context, served: &BTreeMap<String, BTreeSet<Rel
     if !wanted.is_empty() {
         warnings.extend(seen.closing_ipv6.iter().map(|place| {
             format!(
-                "{PREFIX} do not reach published ports, because the firewall's {place} drops their first packets at the forward hook. \
+                "{PREFIX} may not reach published ports, because the firewall's {place} drops their first packets by default. \
                  To let them in, accept ip6 daddr {RELAY_PROBES} there."
             )
         }));
@@ -84,7 +91,10 @@ async fn update_filter(context: &Context, served: &BTreeMap<String, BTreeSet<Rel
         match context.set_rows(vec![(owner.clone(), rows.clone())]).await {
             Ok(()) if rows.is_empty() => drop(applied.remove(&owner)),
             Ok(()) => drop(applied.insert(owner, rows)),
-            Err(error) => errors.push(error),
+            Err(error) => {
+                filtered.remove(&owner);
+                errors.push(error);
+            }
         }
     }
     warnings.extend(errors.iter().map(|error| {
@@ -103,6 +113,7 @@ async fn update_filter(context: &Context, served: &BTreeMap<String, BTreeSet<Rel
         has_failed: !errors.is_empty(),
         warnings,
     };
+    filtered.into_values().flatten().collect()
 }
 
 fn is_open_to_ipv6(port: &RelayedPort) -> bool {
@@ -117,6 +128,14 @@ async fn check_support(context: &Context) -> Result<()> {
     if host.unsupported.payload_writes || host.unsupported.dup[1] {
         return Err(Error::system("this kernel lacks features of nftables"));
     }
+    let lookup = context
+        .run_in(&Ns::Host, ConntrackLookup::check_support)
+        .await?;
+    if lookup.is_err() {
+        return Err(Error::system(
+            "this kernel lacks the module nf_conntrack_netlink",
+        ));
+    }
     // With the second flag, nothing would keep the host from becoming an IPv6 router.
     let may_enable = host.firewall.forward && !host.firewall.forward_no_drop;
     let forwards = || netstate::read_sysctl(FORWARDING).is_ok_and(|value| value == "1");
@@ -128,8 +147,9 @@ async fn check_support(context: &Context) -> Result<()> {
     Ok(())
 }
 
-fn rows(state: &State, ports: &[&RelayedPort]) -> Rows {
+fn rows<'a>(state: &State, ports: &[&'a RelayedPort]) -> (Rows, PortsByOwner<'a>) {
     let mut owners = Rows::new();
+    let mut covered = PortsByOwner::new();
     for network in state.all_networks() {
         let Some(driver) = state.driver(network).ok().and_then(|d| d.ports()) else {
             continue;
@@ -138,10 +158,12 @@ fn rows(state: &State, ports: &[&RelayedPort]) -> Rows {
         let own = Vec::from_iter(own.filter(|port| network.pool_of(&port.to.ip()).is_some()));
         if !own.is_empty() {
             let rows = driver.relay_filter_rows(network, &own, &state.host);
-            owners.insert(format!("relay-filter/{}", network.id), rows);
+            let owner = format!("relay-filter/{}", network.id);
+            owners.insert(owner.clone(), rows);
+            covered.insert(owner, own);
         }
     }
-    owners
+    (owners, covered)
 }
 
 /// Updates the filter when the host's rules change. Ends when the context is dropped.

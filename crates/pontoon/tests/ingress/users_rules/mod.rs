@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use lab::Host;
 
+use crate::common::container::run;
 use crate::common::{Shell as _, is_docker, start_daemon, wait_until};
 
 /// A little longer than the time between two comparisons of all rows.
@@ -55,6 +56,10 @@ fn assert_holds_through_events(
     mut observe: impl FnMut() -> Vec<Row>,
 ) {
     host.ok("docker network create -d overlay --attachable later");
+    if is_docker() {
+        // Docker connects a task only to a network that its node has already.
+        run(host, "first", "--network later");
+    }
     for container in containers {
         host.ok(&format!("docker network connect later {container}"));
     }

@@ -322,6 +322,18 @@ fn forward_rules_close_no_port_to_other_ipv6_clients() {
         reach(&site.friend, None, &["TCP=fd99::1:80".into()]) != ["closed"]
     });
 
+    server.ok("nft 'table ip6 vpn { chain out { type nat hook postrouting priority srcnat; ip6 saddr fd99::2 snat to fd99::1; }; }'");
+    eventually_eq(60, 0, || closed_ports(&site.friend, "fd99::1"));
+    let mac = site
+        .friend
+        .ok("ip -j link show eth0 | jq -r '.[0].address'");
+    server.ok(&format!(
+        "nft 'table ip6 macs {{ chain in {{ type filter hook input priority 0; ct state new ether saddr {mac} drop; }}; }}'"
+    ));
+    assert_eq!(closed_ports(&site.friend, "fd99::1"), 3);
+    assert!(!is_answered(&site.friend, 4100, 2));
+    server.ok("nft delete table ip6 macs");
+
     let link_local = |host: &Host| {
         host.ok(
             "ip -j -6 address show dev eth0 scope link | jq -r '.[0].addr_info[].local // empty'",
@@ -334,6 +346,34 @@ fn forward_rules_close_no_port_to_other_ipv6_clients() {
     let at = format!("{}%eth0", link_local(server));
     eventually_eq(60, 0, || closed_ports(&site.friend, &at));
     assert_eq!(closed_ports(&site.stranger, &at), 3);
+
+    // This bridge can have no IPv6 route.
+    server.ok("docker network create -o com.docker.network.driver.mtu=1200 narrow");
+    server.ok(&format!(
+        "docker run -d --stop-timeout 0 --network narrow -p 8082:80 {} busybox {}",
+        mounts(&[]),
+        flows("serve")
+    ));
+    wait_until(60, "a port without the detour is served", || {
+        reach(&site.friend, None, &["TCP=fd99::1:8082".into()]) != ["closed"]
+    });
+    let warnings = server.sh("docker info").stderr;
+    assert!(
+        warnings.contains("do not pass the firewall's forward rules"),
+        "{warnings}"
+    );
+
+    // An output rule that marks all packets also marks the copies of fragments.
+    server.ok(
+        "nft 'table ip6 marks { chain out { type route hook output priority mangle; meta mark set 1; }; \
+         chain in { type filter hook input priority 0; iif lo ip6 saddr fd99::3 counter; }; }'",
+    );
+    assert!(!is_answered(&site.stranger, 5000, 2));
+    wait_until(60, "the friend's repeated datagram is answered", || {
+        is_answered(&site.friend, 1200, 2)
+    });
+    let counted = server.ok("nft list chain ip6 marks in");
+    assert!(counted.contains("packets 0 "), "{counted}");
     site.lab.assert_clean();
 }
 
@@ -368,12 +408,13 @@ fn rules_that_treat_the_families_differently_are_reported() {
     );
     after(
         &format!(
-            "nft 'table ip6 strict {{ {chain} policy drop; ct state established,related accept; }}; }}'"
+            "nft 'table ip6 strict {{ {chain} policy drop; ct state established,related accept; \
+             ct state vmap {{ established : accept }}; iifname docker0 accept; }}; }}'"
         ),
         &["table strict drops their first packets"],
     );
     after(
-        "nft add rule ip6 strict forward oifname docker0 accept",
+        "nft add rule ip6 strict forward 'ip6 daddr { 100::6:0:0/96, fd00::/8 } accept'",
         &[],
     );
     after(

@@ -19,21 +19,25 @@ use cnm::RelayedPort;
 use cnm::driver::Host;
 use cnm::model::{Mapping, Network};
 use ipnet::{IpNet, Ipv6Net};
-use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Value, Verdict};
+use netstate::nft::{BaseKind, Field, Hook, Set, Statement, Type, Value, Verdict};
 use netstate::{ADMITTED_LABEL, NOTE_LINK_MARK, Ns, RECEIVE_AGAIN_MARK, RELAY_PROBES, Route, Row};
 
 use super::chains::is_to_host;
 use crate::nftables::{
-    DROP, IpTable, PortMap, RETURN, base, equals, in_set, in_subnet, port_entries, priority,
-    protocol_number,
+    DROP, IpTable, PortMap, RETURN, base, differs, equals, in_set, in_subnet, port_entries,
+    priority, protocol_number,
 };
 
 /// The connections whose first packet has passed the forward hook.
 const ADMITTED: &str = "admitted";
 /// Longer than a client waits before it repeats a packet.
 const ADMITTED_SECONDS: u32 = 10;
+/// The source MAC of each admitted client, which the copy of its first packet has lost. nft 1.0.6 cannot load a longer key.
+const SENDERS: &str = "senders";
+/// The addresses of the fragments that were copied.
+const FRAGMENTED: &str = "fragmented";
 const ADMIT: &str = "admit";
-/// Before fragments are reassembled.
+/// Before all rules, and before fragments are reassembled.
 const FIRST: i32 = -450;
 /// After all rules, and before conntrack keeps the connection.
 const LAST: i32 = 300;
@@ -103,63 +107,41 @@ fn table_rows(table: &IpTable, host: &Host) -> Vec<Row> {
     let returned = vec![
         // Otherwise the packet would pass the input rules as one of the host's own.
         vec![from_loopback(), is_admitted(), DROP],
-        vec![equals(Field::MetaMark, Value::Mark(NOTE_LINK_MARK)), DROP],
-        vec![
-            equals(Field::Ip6NextHeader, Value::Protocol(FRAGMENT_HEADER)),
-            equals(Field::MetaMark, Value::Mark(0)),
-            is_to_host(table, host),
-            Statement::SetMetaMark(NOTE_LINK_MARK),
-            Statement::Dup(Ipv6Addr::LOCALHOST.into()),
-            Statement::SetMetaMark(0),
-        ],
         vec![
             equals(Field::MetaMark, Value::Mark(RECEIVE_AGAIN_MARK)),
             Statement::ForThisHost,
             Statement::SetMetaMark(0),
+            Statement::FromEthernet,
+            Statement::SetSourceMacFromMap {
+                key: vec![table.saddr],
+                map: SENDERS.into(),
+            },
         ],
     ];
-    let forget = Statement::Forget {
-        key: key.clone(),
-        set: ADMITTED.into(),
-    };
-    let mut detour = vec![vec![is_admitted(), forget, LABEL, RETURN]];
+    let mut detour = vec![vec![is_admitted(), LABEL, RETURN]];
     detour.extend(maps.map(|map| vec![is_to_host(table, host), map.translate(table)]));
-    let forwarded = vec![vec![
-        in_subnet(table.daddr, RELAY_PROBES.into()),
-        Statement::Verdict(Verdict::Goto(ADMIT.into())),
-    ]];
-    let admit = |protocol| {
-        vec![
-            Statement::CtStatusDnat,
-            equals(Field::L4Proto, Value::Protocol(protocol)),
-            Statement::UndoDnat { protocol },
-            Statement::Remember {
-                key: key.clone(),
-                set: ADMITTED.into(),
-            },
-            Statement::SetMetaMark(RECEIVE_AGAIN_MARK),
-            Statement::Dup(Ipv6Addr::LOCALHOST.into()),
-            DROP,
-        ]
-    };
-    let admit = vec![
-        admit(protocol_number("tcp")),
-        admit(protocol_number("udp")),
-        vec![DROP],
-    ];
 
     let mut rows = vec![
         Row::NftTable(table.table.clone()),
         table.dynamic_set(ADMITTED, types, ADMITTED_SECONDS),
+        Row::NftSet(Set {
+            table: table.table.clone(),
+            name: SENDERS.into(),
+            key: vec![table.address],
+            data: Some(vec![Type::Mac]),
+            interval: false,
+            timeout: Some(ADMITTED_SECONDS),
+        }),
         Row::ReceiveAgain,
     ];
     rows.extend(host.firewall.forward.then(|| Row::host_forwarding(true)));
     rows.extend(maps.map(|map| map.definition(table)));
-    rows.extend(table.chain(ADMIT, admit));
+    rows.extend(admission_rows(table, &key));
     let first = base(BaseKind::Filter, Hook::Prerouting, FIRST);
     rows.extend(table.base_chain("returned", first, returned));
     let after_other_nat = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT + 1);
     rows.extend(table.base_chain("detour", after_other_nat, detour));
+    rows.extend(fragment_rows(table, host));
     rows.extend(link_local_rows(table));
     // IPv4 clients do not pass the forward hook either if they are on this host, or if the administrator redirects them.
     let mut exempt = Vec::new();
@@ -170,13 +152,94 @@ fn table_rows(table: &IpTable, host: &Host) -> Vec<Row> {
     }
     let input = base(BaseKind::Filter, Hook::Input, FIRST);
     rows.extend(table.base_chain("exempt", input, exempt));
-    let last = base(BaseKind::Filter, Hook::Postrouting, LAST);
-    rows.extend(table.base_chain("forwarded", last, forwarded));
+    rows
+}
+
+/// Admits the connection of a packet that has passed the forward hook, and sends the packet back.
+fn admission_rows(table: &IpTable, key: &[Field]) -> Vec<Row> {
+    let is_probe = || in_subnet(table.daddr, RELAY_PROBES.into());
+    let mut forwarded = Vec::new();
+    for protocol in ["tcp", "udp"].map(protocol_number) {
+        forwarded.push(vec![
+            is_probe(),
+            Statement::CtStatusDnat,
+            equals(Field::L4Proto, Value::Protocol(protocol)),
+            Statement::UndoDnat { protocol },
+            Statement::Verdict(Verdict::Goto(ADMIT.into())),
+        ]);
+    }
+    forwarded.push(vec![is_probe(), DROP]);
+    let remember_mac = vec![
+        Statement::FromEthernet,
+        Statement::ForgetEntry {
+            key: vec![table.saddr],
+            data: Field::EtherSaddr,
+            map: SENDERS.into(),
+        },
+        Statement::RememberEntry {
+            key: vec![table.saddr],
+            data: Field::EtherSaddr,
+            map: SENDERS.into(),
+            seconds: ADMITTED_SECONDS,
+        },
+    ];
+    let send_back = vec![
+        Statement::Remember {
+            key: key.to_vec(),
+            set: ADMITTED.into(),
+        },
+        Statement::SetMetaMark(RECEIVE_AGAIN_MARK),
+        Statement::Dup(Ipv6Addr::LOCALHOST.into()),
+    ];
+    // An input rule may drop the copy, which has no IPsec state. Then the client's next packet needs the admission.
+    let forget = vec![
+        in_set(key, ADMITTED),
+        Statement::Forget {
+            key: key.to_vec(),
+            set: ADMITTED.into(),
+        },
+    ];
+    let mut rows = table.chain(ADMIT, vec![remember_mac, send_back, vec![DROP]]);
+    let before_source_nat = base(BaseKind::Filter, Hook::Postrouting, priority::SRCNAT - 1);
+    rows.extend(table.base_chain("forwarded", before_source_nat, forwarded));
+    let after_input_rules = base(BaseKind::Filter, Hook::Input, LAST);
+    rows.extend(table.base_chain("delivered", after_input_rules, vec![forget]));
     rows
 }
 
 fn from_loopback() -> Statement {
     equals(Field::IifName, Value::Ifname("lo".into()))
+}
+
+/// Copies each fragment to [`Row::ReceiveAgain`], which has to know the link of a reassembled packet.
+fn fragment_rows(table: &IpTable, host: &Host) -> Vec<Row> {
+    let key = vec![table.saddr, table.daddr];
+    let is_fragment = || equals(Field::Ip6NextHeader, Value::Protocol(FRAGMENT_HEADER));
+    // A copy gets this far if an output rule has changed its mark. It must not pass the input rules as a packet of the host.
+    let drop_copy = vec![
+        from_loopback(),
+        is_fragment(),
+        in_set(&key, FRAGMENTED),
+        DROP,
+    ];
+    let copy = vec![
+        is_fragment(),
+        differs(Field::IifName, Value::Ifname("lo".into())),
+        equals(Field::MetaMark, Value::Mark(0)),
+        is_to_host(table, host),
+        Statement::Remember {
+            key,
+            set: FRAGMENTED.into(),
+        },
+        Statement::SetMetaMark(NOTE_LINK_MARK),
+        Statement::Dup(Ipv6Addr::LOCALHOST.into()),
+        Statement::SetMetaMark(0),
+    ];
+    // Here a returned fragment still has its mark, so it is not copied.
+    let before_returned = base(BaseKind::Filter, Hook::Prerouting, FIRST - 1);
+    let mut rows = table.base_chain("fragments", before_returned, vec![drop_copy, copy]);
+    rows.push(table.dynamic_set(FRAGMENTED, vec![table.address; 2], ADMITTED_SECONDS));
+    rows
 }
 
 /// The kernel forwards no packet from a link-local address. So such a packet has another source until it has reached the forward hook.
