@@ -78,6 +78,8 @@ fn a_containers_own_routes_and_rules_hold() {
             mounts(&[]),
             flows("serve")
         ));
+        // One at a time: in the virtual machine, dockerd would take minutes for the next command.
+        wait_for_replicas(300, &h1, name, "1/1");
     };
     create("db", "h2", "--network secret");
     create("other", "h2", "");
@@ -100,12 +102,6 @@ fn a_containers_own_routes_and_rules_hold() {
     run(&h2, "client", "--network plain --cap-add NET_ADMIN");
     let client = pid(&h2, "client");
     let _internet = Background::start_for(3000, &outside, &flows("serve"));
-    for name in ["db", "other"]
-        .into_iter()
-        .chain(set_ups.map(|(name, _)| name))
-    {
-        wait_for_replicas(300, &h1, name, "1/1");
-    }
     let look_up = |host: &Host, pid: &str, name: &str| {
         let mut address = String::new();
         wait_until(60, "the name resolves", || {

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use lab::Host;
 
-use crate::common::container::run;
 use crate::common::{Shell as _, is_docker, start_daemon, wait_until};
 
 /// A little longer than the time between two comparisons of all rows.
@@ -57,8 +56,11 @@ fn assert_holds_through_events(
 ) {
     host.ok("docker network create -d overlay --attachable later");
     if is_docker() {
-        // Docker connects a task only to a network that its node has already.
-        run(host, "first", "--network later");
+        // Docker connects a task only to a network that its node has already. In the virtual machine, it may miss its own deadline.
+        host.ok("docker create --name first --network later busybox sleep 1d");
+        wait_until(300, "Docker has the network", || {
+            host.sh("docker start first").status == 0
+        });
     }
     for container in containers {
         host.ok(&format!("docker network connect later {container}"));
