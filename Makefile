@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need Debian 12, and root for network namespaces. Without root, `make test` skips what needs it.
 
-.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories twin soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories disk-histories twin ageing soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -48,7 +48,9 @@ help:
 	@echo "make migrate-test  SEEDS=50 random hosts move from Docker and back, with kills and full disks; FIRST=1 is the first seed"
 	@echo "make histories SEEDS=20 random histories of commands from the seed FIRST=1 on, with an audit after each step"
 	@echo "make compose-histories  the same for Compose on the swarm's endpoint, with absent nodes"
+	@echo "make disk-histories  the same for one host with power cuts, shortages and killed processes"
 	@echo "make twin      the same beside dockerd; also records Docker's answers for the tests"
+	@echo "make ageing    a swarm lives through CYCLES=10000 crashes, jobs and redeploys, and nothing may grow"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel beside_docker\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
 	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
@@ -163,6 +165,10 @@ histories:
 	@scripts/setup test
 	cargo test --locked --workspace --test histories -- --ignored --nocapture hunt::
 
+disk-histories:
+	@scripts/setup full
+	cargo test --locked --workspace --test histories -- --ignored --nocapture mishaps::
+
 compose-histories:
 	@scripts/setup full
 	cargo test --locked --workspace --test histories -- --ignored --nocapture compose::
@@ -171,6 +177,10 @@ twin:
 	@scripts/setup full
 	target/clients/dockerd/bin/dockerd --version
 	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo test --locked --workspace --test histories -- --ignored --nocapture --test-threads=1 answers:: twin::
+
+ageing:
+	@scripts/setup full
+	cargo test --locked --workspace --test failures -- --ignored --nocapture ageing::
 
 ALL_MODES := swarm anywhere mesh external_store flannel beside_docker
 MODES ?= $(ALL_MODES)

@@ -1,14 +1,23 @@
 # shellcheck shell=sh
 # The daemon is stopped by now. An upgrade leaves its containers running, removal ends them.
-for state in /run/pontoon/runtime/*/state.json /run/pontoon/runtime/*/status; do
+roots=$(pontoon install --roots 2>/dev/null) || roots=$(printf '%s\n' /var/lib/pontoon /run/pontoon)
+data_root=$(printf '%s\n' "$roots" | sed -n 1p)
+exec_root=$(printf '%s\n' "$roots" | sed -n 2p)
+for state in "$exec_root"/runtime/*/state.json "$exec_root"/runtime/*/status; do
 	[ -e "$state" ] || continue
 	if [ "${state##*/}" = status ]; then runtime=crun; else runtime=runc; fi
-	$runtime --root /run/pontoon/runtime delete --force "$(basename "${state%/*}")" || true
+	$runtime --root "$exec_root/runtime" delete --force "$(basename "${state%/*}")" || true
 done
-if [ -d /run/pontoon ]; then
-	pontoon network clear || true
+if [ -d "$exec_root" ]; then
+	pontoon network clear --exec-root "$exec_root" || true
 	# The processes that serve containers while the daemon is away.
 	systemctl kill --signal=KILL pontoon.service 2>/dev/null || true
-	# What is still mounted would keep the data from being deleted.
-	sed -En 's,^[^ ]* (/(var/lib|run)/pontoon/[^ ]*) .*,\1,p' /proc/mounts | sort -r | xargs -r umount -l || true
+	# The daemon mounts only at these places, and on the volumes that have options. Other mounts are the administrator's.
+	for place in "$data_root"/containers/*/rootfs "$data_root"/containers/*/shm \
+		"$exec_root"/mounts/*/* "$exec_root"/swarm/* "$exec_root"/netns/* "$exec_root/netns" "$exec_root/exits"; do
+		umount --lazy "$place" 2>/dev/null || true
+	done
+	for options in "$data_root"/volumes/*/options.json; do
+		umount --lazy "${options%/*}/_data" 2>/dev/null || true
+	done
 fi

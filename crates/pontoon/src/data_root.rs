@@ -1,12 +1,14 @@
-//! Makes the data root the daemon's own: not Docker's, and closed to other users.
+//! Makes the data root the daemon's own: on its disk, not Docker's, and closed to other users.
 
 use std::fs;
 use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use tracing::warn;
+use subprocess::systemctl::{self, MissingMount};
+use tracing::{info, warn};
 
 /// Only dockerd creates these. Its `volumes/metadata.db` is no sign: users copy it with volumes.
 const DOCKERS_FILES: [&str; 4] = ["network/files/local-kv.db", "image", "overlay2", "buildkit"];
@@ -14,9 +16,48 @@ const DOCKERS_FILES: [&str; 4] = ["network/files/local-kv.db", "image", "overlay
 /// so nobody else may pass through the root.
 const MODE: u32 = 0o710;
 
-/// Creates the data root, or corrects its owner and mode. Changes nothing in one that is Docker's.
+/// The daemon deletes what it finds in these folders.
+const SCRATCH_FOLDERS: [&str; 3] = ["tmp", "build", "buildkitd"];
+
+/// Waits for the file systems that systemd is about to mount above, at or below the data root, or above the exec root. Fails if
+/// systemd has given one up.
+pub async fn await_mounts(data_root: &Path, exec_root: &Path) -> Result<()> {
+    let is_needed = |mount: &MissingMount| {
+        let path = &mount.path;
+        data_root.starts_with(path) || exec_root.starts_with(path) || path.starts_with(data_root)
+    };
+    let mut awaited = PathBuf::new();
+    loop {
+        let missing = match tokio::task::spawn_blocking(systemctl::missing_mounts).await? {
+            Ok(missing) => missing,
+            Err(error) => {
+                warn!(%error, "cannot ask systemd whether the daemon's disks are mounted");
+                return Ok(());
+            }
+        };
+        let Some(mount) = missing.into_iter().find(is_needed) else {
+            return Ok(());
+        };
+        let shown = mount.path.display();
+        if !mount.is_pending {
+            crate::systemd::avoid_start_limit();
+            bail!(
+                "{shown} is not mounted, so data would go to another disk: mount it, or give it the option noauto in /etc/fstab"
+            );
+        }
+        if mount.path != awaited {
+            info!("waiting until {shown} is mounted");
+            awaited = mount.path;
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// Creates the data root, or corrects its owner and mode, and pins it. Changes nothing in one that is Docker's, or that has other
+/// files where the daemon would delete them.
 pub fn claim(root: &Path) -> Result<()> {
     refuse_dockers(root)?;
+    refuse_others_files(root)?;
     for path in [root.to_owned(), root.join("volumes")] {
         if let Ok(target) = path.read_link()
             && !path.exists()
@@ -37,9 +78,27 @@ pub fn claim(root: &Path) -> Result<()> {
         if found.mode() & 0o777 & !MODE != 0 {
             fs::set_permissions(root, fs::Permissions::from_mode(MODE))?;
         }
-        std::io::Result::Ok(())
+        disk::pin_root(root)
     };
     close().with_context(|| format!("cannot create {} for root alone", root.display()))
+}
+
+fn refuse_others_files(root: &Path) -> Result<()> {
+    // Every daemon creates this folder before the others.
+    if root.join("network").exists() || engine::offline::database(root).exists() {
+        return Ok(());
+    }
+    for folder in SCRATCH_FOLDERS.map(|name| root.join(name)) {
+        let mut entries = fs::read_dir(&folder).into_iter().flatten().flatten();
+        if entries.any(|entry| entry.file_name() != "lost+found") {
+            bail!(
+                "{} has files that are not Pontoon's, and the daemon would delete them: move them away, or \
+                 give the data root a folder of its own. Nothing was changed",
+                folder.display()
+            );
+        }
+    }
+    Ok(())
 }
 
 pub fn is_dockers(root: &Path) -> bool {

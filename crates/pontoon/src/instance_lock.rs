@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result, bail};
 use engine::OtherDaemon;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use rustix::process::Pid;
 use stand_in::follower;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -146,11 +147,22 @@ async fn check_owner(name: &SocketAddr) -> Result<()> {
 
 /// Whether a daemon has locked this network namespace.
 pub fn is_daemon_running(mark: &str) -> bool {
-    let owner = || {
-        let stream = net::UnixStream::connect_addr(&SocketAddr::from_abstract_name(mark)?)?;
-        anyhow::Ok(rustix::net::sockopt::socket_peercred(stream)?.uid)
-    };
-    owner().is_ok_and(|uid| uid.is_root())
+    daemon_process(mark).is_some()
+}
+
+fn daemon_process(mark: &str) -> Option<Pid> {
+    let stream = net::UnixStream::connect_addr(&SocketAddr::from_abstract_name(mark).ok()?).ok()?;
+    let owner = rustix::net::sockopt::socket_peercred(stream).ok()?;
+    owner.uid.is_root().then_some(owner.pid)
+}
+
+/// Returns the flags of the `pontoon daemon` that has locked this network namespace.
+pub fn daemon_flags(mark: &str) -> Option<Vec<String>> {
+    let pid = daemon_process(mark)?.as_raw_pid();
+    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut words = line.split_terminator('\0').map(str::to_owned);
+    words.find(|word| word == "daemon")?;
+    Some(words.collect())
 }
 
 /// Fails if Docker's own daemon runs in this network namespace.

@@ -150,14 +150,19 @@ fn start(host: &Host, argv: Vec<String>) -> Result<()> {
     // Each host has a name of its own, as the nodes of a swarm have.
     let mut scene = "echo \"$0\" >/proc/sys/kernel/hostname && ".to_string();
     command.arg("--uts");
-    for (file, at) in [
+    let binds = [
         (host.resolv_conf(), "/etc/resolv.conf"),
         (host.boot_id(), "/proc/sys/kernel/random/boot_id"),
-    ] {
-        if file.exists() {
-            command.arg("--mount");
-            scene += &format!("mount --bind {} {at} && ", file.display());
-        }
+    ];
+    if host.resolv_conf().exists() {
+        command.arg("--mount");
+    } else if host.boot_id().exists() {
+        // The next daemon has to find the mounts of this one.
+        command.args(["--mount", "--propagation", "unchanged"]);
+        scene += "mount --make-rprivate /proc && ";
+    }
+    for (file, at) in binds.iter().filter(|(file, _)| file.exists()) {
+        scene += &format!("mount --bind {} {at} && ", file.display());
     }
     let child = command
         .args(["--", "sh", "-c", &(scene + "exec \"$@\"")])

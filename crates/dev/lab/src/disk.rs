@@ -20,6 +20,23 @@ impl Host {
         self.mount_disk()
     }
 
+    /// Puts the exec root on a small tmpfs, like a server's `/run`. Call it before the daemon starts.
+    pub fn add_run(&self) -> Result<()> {
+        let at = self.dir().join("exec");
+        fs::create_dir_all(&at)?;
+        let at = at.to_string_lossy();
+        program(&[
+            "mount",
+            "--make-shared",
+            "-t",
+            "tmpfs",
+            "-o",
+            "size=20m",
+            "run",
+            &at,
+        ])
+    }
+
     pub(crate) fn disk(&self) -> PathBuf {
         self.dir().join("disk")
     }
@@ -34,7 +51,8 @@ impl Host {
         let options = "loop,commit=600,noauto_da_alloc,noinit_itable";
         let (disk, at) = (self.disk(), self.dir().join("data"));
         let (disk, at) = (disk.to_string_lossy(), at.to_string_lossy());
-        program(&["mount", "-o", options, &disk, &at]).context("cannot mount a loop device")
+        program(&["mount", "--make-shared", "-o", options, &disk, &at])
+            .context("cannot mount a loop device")
     }
 
     /// Copies the blocks that have reached the disk. The host's processes must be stopped.

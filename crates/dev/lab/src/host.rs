@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::process::MARK;
 use crate::run::{Output, collect, enter};
-use crate::{busybox_tar, cgroup, cleanup, paths};
+use crate::{busybox_tar, cgroup, cleanup, mounts, paths};
 
 /// Time limit of programs that tests run.
 const EXEC_SECONDS: &str = "60";
@@ -142,11 +142,16 @@ impl Host {
         if !cgroup::remove_host(&self.lab, &self.name) {
             bail!("{}: the cgroups are still in use", self.name);
         }
+        let exec_root = self.dir().join("exec");
+        let has_run = mounts::all().iter().any(|mount| mount.at == exec_root);
         cleanup::unmount_below(&self.dir());
         if let Some(copy) = copy {
             self.boot_from(copy?)?;
         }
-        cleanup::remove_tree(&self.dir().join("exec"))
+        if has_run {
+            return self.add_run();
+        }
+        cleanup::remove_tree(&exec_root)
             .with_context(|| format!("{}: empty the exec root", self.name))
     }
 }

@@ -80,6 +80,13 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     let mut warnings = BTreeSet::from_iter(backend.networks.overlap_warnings());
     warnings.extend(backend.networks.waiting());
     warnings.extend(backend.networks.firewall_warnings());
+    warnings.extend(
+        backend
+            .engine
+            .check_data_root()
+            .err()
+            .map(|error| format!("WARNING: {error}")),
+    );
     warnings.extend(info.swarm.warnings.iter().flatten().cloned());
     for warning in warnings {
         info.warnings.get_or_insert_default().push(warning);

@@ -83,6 +83,7 @@ impl Builder {
     /// Removes whole caches that are not in use, until the limits are met. Returns the bytes freed.
     pub async fn prune(&self, filters: &Filters, limits: PruneLimits) -> Result<u64> {
         filters.validate(&["until", "label", "label!"])?;
+        self.engine.check_data_root()?;
         let until = until(filters)?;
         // `docker system prune` sends its filters here, too. The caches have no labels.
         if !filters.get("label").is_empty() {

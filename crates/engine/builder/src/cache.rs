@@ -1,9 +1,12 @@
 //! The store of buildah or of BuildKit, with the layers of former builds and their base images.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
+use disk::Survives;
 use engine::Config;
-use engine::toolkit::{blocking, files};
+use engine::toolkit::{Doing, blocking, files};
 use engine_types::Result;
 use serde_json::{Value, json};
 
@@ -15,6 +18,8 @@ pub(crate) struct Cache {
     pub store: PathBuf,
     /// `<exec-root>/<name>`, for the files that the store needs until the next reboot.
     pub state: PathBuf,
+    /// Names the boot in which the store was changed, until that is on the disk. Neither builder syncs its layers.
+    unsynced: PathBuf,
 }
 
 impl Cache {
@@ -24,6 +29,50 @@ impl Cache {
             description,
             store: config.data_root.join(name),
             state: config.exec_root.join(name),
+            unsynced: config.data_root.join(format!("{name}.unsynced")),
+        }
+    }
+
+    /// Call this before a builder uses the store. It removes a store that a power cut may have damaged.
+    pub async fn open(&self) -> Result<()> {
+        static OPENING: Mutex<()> = Mutex::new(());
+        let cache = self.clone();
+        blocking(move || {
+            let _opening = OPENING.lock();
+            let what = format!("prepare {}", cache.description);
+            let boot = disk::boot_id().doing(&what)?;
+            match std::fs::read_to_string(&cache.unsynced) {
+                Ok(changed_in) if changed_in == boot => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                earlier => {
+                    earlier.doing(&what)?;
+                    tracing::info!(
+                        "removing {}, which a power cut may have damaged",
+                        cache.description
+                    );
+                    disk::remove_dir_all(&cache.store).doing(&what)?;
+                }
+            }
+            disk::replace_file(&cache.unsynced, boot.as_bytes(), 0o600, Survives::PowerCut)
+                .doing(what)
+        })
+        .await
+    }
+
+    /// Syncs the store, so that it is trusted after the next boot. No builder may use it meanwhile.
+    pub async fn close(&self) {
+        let cache = self.clone();
+        let close = move || {
+            if std::fs::read_to_string(&cache.unsynced).ok() != Some(disk::boot_id()?) {
+                return Ok(());
+            }
+            if cache.store.exists() {
+                disk::sync_file_system(&cache.store)?;
+            }
+            disk::remove_file(&cache.unsynced, Survives::Crash)
+        };
+        if let Err(error) = blocking(move || close().doing("sync a build cache")).await {
+            tracing::warn!(%error, "the next boot will remove {}", self.description);
         }
     }
 

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use engine_types::Result;
 use engine_types::container::HostConfig;
+use engine_types::{Error, Result};
 use registry::Registries;
 use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::database::{Records, Write};
-use crate::error::blocking;
+use crate::error::{Doing, blocking};
 use crate::events::Events;
 use crate::image::download::Downloads;
 use crate::image::store::Images;
@@ -132,6 +132,12 @@ impl Inner {
         self.runtimes.for_new_container(allows_crun).await
     }
 
+    /// Waits while the disk is stalled. Call this before a change that writes files while it holds the lock of a network.
+    pub async fn await_disk(&self) {
+        let dir = self.tmp.clone();
+        let _ = blocking(move || tempfile::tempfile_in(dir).doing("write to the data root")).await;
+    }
+
     pub fn is_host_stopping(&self) -> bool {
         self.host_stopping.load(Ordering::SeqCst)
     }
@@ -159,6 +165,11 @@ impl Engine {
     /// The configuration as of the last [`reload`](Self::reload).
     pub fn config(&self) -> Arc<Config> {
         self.inner.runtimes.config.load_full()
+    }
+
+    /// Fails if another folder has taken the data root's place.
+    pub fn check_data_root(&self) -> Result<()> {
+        disk::check_root(&self.inner.config.data_root).map_err(Error::system)
     }
 
     /// The program of the default OCI runtime.

@@ -12,13 +12,13 @@ use crate::database::{Records, STORE};
 use crate::engine::{Engine, Inner};
 use crate::error::Doing;
 use crate::events::Events;
-use crate::files::directory::{remove_dir, set_mode};
+use crate::files::directory::{ids_in, remove_dir, set_mode};
 use crate::image::download::Downloads;
 use crate::image::store::Images;
 use crate::log::changes::Watches;
 use crate::metrics::Metrics;
 use crate::runtime::oci::Runtimes;
-use crate::runtime::{apparmor, cgroup};
+use crate::runtime::{apparmor, cgroup, exit_codes};
 use crate::state::containers::Containers;
 use crate::volume::sources;
 use crate::volume::store::Volumes;
@@ -48,9 +48,10 @@ impl Engine {
             (exec_root.join("mounts"), 0o700),
             (exec_root.join("runtime"), 0o700),
         ] {
-            std::fs::create_dir_all(&dir).doing(format!("create {}", dir.display()))?;
+            disk::create_dirs(&dir, mode).doing(format!("create {}", dir.display()))?;
             set_mode(&dir, mode)?;
         }
+        exit_codes::open(exec_root).doing("create the folder for exit codes")?;
         sources::sweep(exec_root);
         let images = Images::open(data_root, store.clone(), loaded.images, loaded.references)?;
         let transfers = config.transfers;
@@ -108,6 +109,7 @@ impl Engine {
         let containers = self.inner.containers.all();
         if containers.iter().all(|c| c.process().is_none()) {
             cgroup::remove_parent(&self.inner.config.cgroup_parent, None);
+            exit_codes::close(&self.inner.config.exec_root);
         }
     }
 }
@@ -117,9 +119,7 @@ pub(crate) fn check_store_is_present(data_root: &Path) -> Result<()> {
     let store = data_root.join(STORE);
     let is_empty = store.metadata().map_or(true, |file| file.len() == 0);
     let [containers, layers] = ["containers", "layers"].map(|name| data_root.join(name));
-    let has_entries =
-        |dir: &Path| std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
-    if is_empty && (has_entries(&containers) || has_entries(&layers)) {
+    if is_empty && !(ids_in(&containers).is_empty() && ids_in(&layers).is_empty()) {
         return Err(Error::system(format!(
             "{} is missing or empty: restore it from a backup, or move {} and {} away to start without containers and images",
             store.display(),

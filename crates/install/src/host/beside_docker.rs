@@ -158,9 +158,5 @@ pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
     let mut files = vec![unit_path(SOCKET), unit_path(SERVICE)];
     files.extend(Path::new(BROUGHT_PROGRAM).exists().then(|| PROGRAM.into()));
     Journal::new(report).apply(&[Step::Remove(files)])?;
-    run(
-        "rm",
-        &["-rf", "--one-file-system", DATA_ROOT, EXEC_ROOT, SETTINGS],
-    )
-    .map(drop)
+    steps::remove_folders(&[DATA_ROOT, EXEC_ROOT, SETTINGS])
 }

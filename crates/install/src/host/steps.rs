@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use disk::Survives;
 use subprocess::systemctl::{self, property};
 
-use super::files::File;
+use super::files::{File, OWN_PROGRAM};
 use super::packages;
 use crate::run::{call, run};
 
@@ -143,7 +143,8 @@ impl Step {
             }
             Self::Start => {
                 // Otherwise a daemon has run here since the boot, and its containers may still run.
-                if is_absent(EXEC_ROOT) {
+                let roots = run(OWN_PROGRAM, &["install", "--roots"])?;
+                if roots.lines().nth(1).is_some_and(is_absent) {
                     if is_absent(DATA_ROOT) {
                         undo.push(Self::RemoveData);
                     }
@@ -155,9 +156,7 @@ impl Step {
             Self::Restart => start([SOCKET, SERVICE], &["restart", SERVICE]),
             Self::Stop => stop(),
             Self::EndContainers => run("sh", &["-c", END_CONTAINERS]).map(drop),
-            Self::RemoveData => {
-                run("rm", &["-rf", "--one-file-system", DATA_ROOT, EXEC_ROOT]).map(drop)
-            }
+            Self::RemoveData => remove_folders(&[DATA_ROOT, EXEC_ROOT]),
         }
     }
 }
@@ -172,6 +171,16 @@ fn dockers_place(function: &str) -> Result<()> {
     );
     let _ = std::io::stderr().write_all(&output.stderr);
     Ok(())
+}
+
+/// Goes on after an error, such as a file system that is mounted in a folder.
+pub fn remove_folders(folders: &[&str]) -> Result<()> {
+    let mut result = Ok(());
+    for folder in folders {
+        let removed = disk::remove_dir_all(Path::new(folder));
+        result = result.and(removed.with_context(|| format!("cannot remove all of {folder}")));
+    }
+    result
 }
 
 fn is_absent(path: impl AsRef<Path>) -> bool {

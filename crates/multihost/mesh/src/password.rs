@@ -33,6 +33,14 @@ pub async fn read(path: &Path, has_joined: bool, hosts: &[String]) -> Result<Sec
     file.read_to_string(&mut text)?;
     let password = text.trim();
     ensure!(!password.is_empty(), "it is empty");
+    if password.starts_with('\u{feff}') {
+        // Ignoring it would cut this host off from those of earlier releases with the same file.
+        warn!(
+            file = %path.display(),
+            "the file begins with a byte order mark, which is a part of the mesh's password: \
+             hosts whose file has none will be refused"
+        );
+    }
     let secret = Secret::new(password);
     if password.chars().count() < MIN_CHARACTERS {
         if !has_joined && !is_in_use(&secret, hosts).await? {

@@ -92,7 +92,7 @@ pub use host_name::host_name;
 pub use locks::NetworkHold;
 pub use network::default_bridge::check_config;
 pub use network::host_subnets::routes;
-pub use store::{boot_id, copy_state};
+pub use store::copy_state;
 pub use userland_proxy::{
     HEADER_BITS, PortRelay, ProxyRelay, RELAYED_CLIENTS, RelayedPort, mark, mark_for, proxy_port,
     relayed_address,

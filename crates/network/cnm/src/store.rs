@@ -3,7 +3,7 @@
 //! * `networks.redb` holds what the user created. It is synced to disk.
 //! * `live.redb` describes what is in the kernel now: sandboxes with their endpoints, peers and names of other hosts. None of
 //!   it survives a reboot, so the page cache is enough and connecting a container costs no fsync.
-//!   A write to it that fails is repeated until the disk takes it.
+//!   A write to it that fails is repeated until the disk takes it. News of other hosts does not wait for the disk at all.
 //!
 //! Invariant: a file or an entry that cannot be read keeps the daemon from starting. Going on without it would remove running
 //! containers' interfaces, as no record asks for them. The one exception: a `live.redb` that a power cut has damaged is
@@ -81,14 +81,15 @@ impl StoredNetwork {
 impl Records {
     pub fn open(dir: &Path) -> Result<Self> {
         let failed = |e: std::io::Error| Error::system(format!("create {}: {e}", dir.display()));
-        std::fs::create_dir_all(dir).map_err(failed)?;
+        disk::create_dirs(dir, 0o755).map_err(failed)?;
         let options = Options {
             format: SAVED,
             ..Options::default()
         };
         let networks = Database::open(&dir.join(SAVED_FILE), options);
         let networks = networks.map_err(Error::system)?;
-        let boot = boot_id()?;
+        let boot =
+            disk::boot_id().map_err(|e| Error::system(format!("read the id of this boot: {e}")))?;
         let stored: Vec<(_, String)> = read(&networks, BOOT)?;
         let rebooted = !stored.iter().any(|(_, id)| *id == boot);
         let live = open_live(&dir.join(LIVE_FILE), rebooted)?;
@@ -126,30 +127,30 @@ impl Records {
         table: Table,
         entries: impl IntoIterator<Item = (String, Option<&'a T>)>,
     ) -> Result<()> {
-        let encode =
-            |(key, value): (String, Option<&T>)| match value.map(serde_json::to_vec).transpose() {
-                Ok(value) => Ok(Change {
-                    table,
-                    key,
-                    value,
-                    merge: disk::json::keep_unknown::<T>,
-                    // These change in memory only after they have changed on the disk.
-                    retry: ![NETWORKS, HOST_ID].contains(&table),
-                }),
-                Err(e) => Err(Error::system(format!("encode the record {key}: {e}"))),
-            };
-        let entries: Vec<_> = entries.into_iter().map(encode).collect::<Result<_>>()?;
-        if entries.is_empty() {
+        let changes = changes(table, entries)?;
+        if changes.is_empty() {
             return Ok(());
         }
-        self.database(table).write(entries).map_err(Error::system)
+        self.database(table).write(changes).map_err(Error::system)
+    }
+
+    /// [`Self::set_many`] that does not wait: names and packets must not depend on a disk that may be stalled.
+    pub fn set_soon<'a, T: Serialize + DeserializeOwned + 'a>(
+        &self,
+        table: Table,
+        entries: impl IntoIterator<Item = (String, Option<&'a T>)>,
+    ) {
+        match changes(table, entries) {
+            Ok(changes) => self.database(table).write_soon(changes),
+            Err(error) => tracing::error!(%error, "cannot store the state of networks"),
+        }
     }
 
     /// Deletes the peers, identities and names with these keys.
     pub fn forget_remote(&self, keys: Vec<String>) {
         for table in [PEERS, IDENTITIES, NAMES] {
             let deletions = keys.iter().map(|key| (key.clone(), None::<&Value>));
-            warn_if_delayed(self.set_many(table, deletions));
+            self.set_soon(table, deletions);
         }
     }
 
@@ -176,6 +177,25 @@ impl Records {
     pub fn all<T: DeserializeOwned>(&self, table: Table) -> Result<Vec<(String, T)>> {
         read(self.database(table).stored(), table)
     }
+}
+
+fn changes<'a, T: Serialize + DeserializeOwned + 'a>(
+    table: Table,
+    entries: impl IntoIterator<Item = (String, Option<&'a T>)>,
+) -> Result<Vec<Change>> {
+    let encode =
+        |(key, value): (String, Option<&T>)| match value.map(serde_json::to_vec).transpose() {
+            Ok(value) => Ok(Change {
+                table,
+                key,
+                value,
+                merge: disk::json::keep_unknown::<T>,
+                // These change in memory only after they have changed on the disk.
+                retry: ![NETWORKS, HOST_ID].contains(&table),
+            }),
+            Err(e) => Err(Error::system(format!("encode the record {key}: {e}"))),
+        };
+    entries.into_iter().map(encode).collect()
 }
 
 /// Copies the state of a controller that has ended to another directory, unless that has a copy already.
@@ -244,12 +264,4 @@ fn destinations_of_peer(peer: &mut Value) {
     let addresses = addresses.filter_map(|a| a.parse::<ipnet::IpNet>().ok());
     let destinations: Vec<_> = addresses.map(|a| ipnet::IpNet::from(a.addr())).collect();
     peer["destinations"] = json!(destinations);
-}
-
-/// Tells the boots of this host apart.
-pub fn boot_id() -> Result<String> {
-    const PATH: &str = "/proc/sys/kernel/random/boot_id";
-    let id = std::fs::read_to_string(PATH);
-    let id = id.map_err(|e| Error::system(format!("read {PATH}: {e}")))?;
-    Ok(id.trim().to_owned())
 }

@@ -9,7 +9,8 @@ use super::table::Table;
 use crate::daemon::docker_info::confinement_warnings;
 use crate::data_root;
 use crate::identity::KERNEL_MARK;
-use crate::instance_lock::{check_dockerd, is_daemon_running};
+use crate::instance_lock::{check_dockerd, daemon_flags, is_daemon_running};
+use crate::settings::environment_file::{EnvironmentFile, OWN_ENVIRONMENT};
 use crate::settings::{DATA_ROOT, Settings, dockers_root};
 
 pub fn command() -> Command {
@@ -27,7 +28,7 @@ pub fn command() -> Command {
         )
         .arg(host_arg())
         .arg(format_arg())
-        .arg(Arg::new("flags").last(true).num_args(0..).help("The daemon's flags, if it has any besides daemon.json"))
+        .arg(Arg::new("flags").last(true).num_args(0..).help("Flags to check instead of those of the running daemon or of /etc/default/pontoon"))
 }
 
 /// Returns whether no problem was found.
@@ -37,8 +38,9 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
         bail!("cannot read the firewall and the engines' files: run this as root");
     }
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let flags = matches.get_many::<String>("flags").into_iter().flatten();
-    let settings = Settings::with_flags(flags.map(String::as_str));
+    let given = matches.get_many::<String>("flags");
+    let flags = given.map(|flags| flags.cloned().collect());
+    let settings = read_settings(flags);
     let host = client::host(matches);
     let report = doctor::check(&installation(settings), &host, client::agent(matches)).await;
     if wants_json(matches) {
@@ -47,6 +49,31 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
         print(&report);
     }
     Ok(report.is_fine())
+}
+
+/// Without `given` flags, it takes those of the running daemon, or else those of its unit. The latter are checked in any case,
+/// because the next start uses them.
+fn read_settings(given: Option<Vec<String>>) -> Result<Settings> {
+    let read = |flags: Vec<String>| Settings::with_flags(flags.iter().map(String::as_str));
+    if let Some(flags) = given {
+        return read(flags);
+    }
+    let file = EnvironmentFile::read(OWN_ENVIRONMENT);
+    let next = read(file.words("PONTOON_OPTS"));
+    let mut settings = match (daemon_flags(KERNEL_MARK), next) {
+        (None, next) => next?,
+        (Some(flags), Ok(_)) => read(flags)?,
+        (Some(flags), Err(error)) => {
+            let mut running = read(flags)?;
+            let mistake = format!(
+                "the daemon would not start with the flags in {OWN_ENVIRONMENT}: {error:#}"
+            );
+            running.mistakes.push(mistake);
+            running
+        }
+    };
+    settings.mistakes.extend(file.dropped);
+    Ok(settings)
 }
 
 fn print(report: &Report) {

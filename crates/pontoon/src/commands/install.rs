@@ -8,6 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use install::host::{self, Journal, Step};
 
 use crate::identity::VERSION;
+use crate::settings::dockerd::unit_roots;
 
 pub fn command() -> Command {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
@@ -31,9 +32,16 @@ pub fn command() -> Command {
                 .exclusive(true)
                 .help("Only write the files of a package into this folder"),
         )
+        .arg(flag("roots").exclusive(true).help("Only print the data root and the exec root that the service has used"))
 }
 
 pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
+    if matches.get_flag("roots") {
+        for root in unit_roots() {
+            println!("{}", root.display());
+        }
+        return Ok(());
+    }
     let manual = crate::manual::files(command_line)?;
     if let Some(dir) = matches.get_one::<PathBuf>("stage") {
         return host::stage(&std::path::absolute(dir)?, &manual);

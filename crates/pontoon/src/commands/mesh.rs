@@ -82,7 +82,14 @@ fn leave_command() -> Command {
 #[tokio::main(flavor = "current_thread")]
 async fn add(matches: &ArgMatches) -> Result<()> {
     let read = |file: &PathBuf| {
-        std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
+        let shown = file.display();
+        let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {shown}"))?;
+        if text.starts_with('\u{feff}') {
+            eprintln!(
+                "warning: {shown} begins with a byte order mark, which is a part of the password"
+            );
+        }
+        anyhow::Ok(text)
     };
     let add = MeshAdd {
         hosts: strings(matches, "hosts"),

@@ -22,7 +22,7 @@ pub async fn start(
         host: Host {
             id: system.id.clone(),
             address: settings.advertise.ip(),
-            boot: cnm::boot_id()?,
+            boot: disk::boot_id()?,
             networks: networks.host_networks(),
         },
         options: settings.options.clone(),

@@ -102,6 +102,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 
 async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -> Result<()> {
     let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
+    crate::data_root::await_mounts(data_root, exec_root).await?;
     let mut signals = Signals::register()?;
     crate::data_root::claim(data_root)?;
     migrate::Journal::check_complete(data_root)?;

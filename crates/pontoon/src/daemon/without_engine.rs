@@ -92,6 +92,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches) -> Result<()> {
             .unwrap_or_default()
     };
     let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
+    crate::data_root::await_mounts(data_root, exec_root).await?;
     let mut signals = Signals::register()?;
     ensure!(
         !engine::offline::database(data_root).exists(),

@@ -1,14 +1,14 @@
-//! The settings of dockerd and of Pontoon's unit, for `pontoon migrate`.
+//! The settings of dockerd and of Pontoon's unit, as other commands read them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::environment_file::{EnvironmentFile, OWN_ENVIRONMENT};
 use super::flags::{self, FLAGS, Kind, Support};
 use super::options::Options;
-use super::{CONFIG_FILES, default_file, file, hosts, is_switched_off, tls};
+use super::{CONFIG_FILES, DATA_ROOT, default_file, file, hosts, is_switched_off, tls};
 
 const DOCKERS_ENVIRONMENT: &str = "/etc/default/docker";
-const OWN_ENVIRONMENT: &str = "/etc/default/pontoon";
 /// Each engine has its own values for these keys. Pontoon takes none from dockerd's flags.
 const OWN_KEYS: [&str; 10] = [
     "cgroup-parent",
@@ -23,23 +23,12 @@ const OWN_KEYS: [&str; 10] = [
     "pidfile",
 ];
 
-/// The variables of a unit's `EnvironmentFile`.
 fn environment(path: &str) -> BTreeMap<String, String> {
-    let text = disk::read_text(path)
-        .unwrap_or_default()
-        .replace("\\\n", " ");
-    let pairs = text
-        .split(['\n', '\r'])
-        .filter_map(|line| line.split_once('='));
-    let unquoted = |value: &str| value.replace(['"', '\''], "");
-    pairs
-        .map(|(name, value)| (name.trim().to_owned(), unquoted(value)))
-        .collect()
+    EnvironmentFile::read(path).variables
 }
 
 fn words(path: &str, variable: &str) -> Vec<String> {
-    let value = environment(path).remove(variable).unwrap_or_default();
-    value.split_whitespace().map(str::to_owned).collect()
+    EnvironmentFile::read(path).words(variable)
 }
 
 /// The flags that `pontoon.service` gives the daemon.
@@ -49,6 +38,24 @@ pub fn unit_flags() -> Vec<String> {
         words(OWN_ENVIRONMENT, "PONTOON_OPTS"),
     ]
     .concat()
+}
+
+/// The data root and the exec root of `pontoon.service`, even if other settings are wrong. A folder without Pontoon's files may
+/// be Docker's, so the default stands in for it.
+pub fn unit_roots() -> [PathBuf; 2] {
+    let own = Given::read(unit_flags(), default_file(CONFIG_FILES, &mut Vec::new()));
+    let roots = [
+        ("data-root", DATA_ROOT, "engine.redb"),
+        ("exec-root", "/run/pontoon", "networks.lock"),
+    ];
+    roots.map(|(key, default, sign)| {
+        let root = own.options.path(key, default);
+        if root.join(sign).exists() {
+            root
+        } else {
+            default.into()
+        }
+    })
 }
 
 /// A daemon's flags together with its `daemon.json`.

@@ -29,6 +29,7 @@ pub mod promise;
 pub mod proxy_header;
 pub mod random;
 pub mod registry;
+pub mod small_server;
 pub mod sshd;
 pub mod swarm;
 pub mod timers;

@@ -4,9 +4,11 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod ageing;
 mod daemon_away;
 mod daemon_crash;
 mod daemon_restart;
+mod disks;
 mod full_disk;
 mod host_power_loss;
 mod hostile_packets;

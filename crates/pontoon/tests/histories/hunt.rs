@@ -18,7 +18,7 @@ fn hosts(seed: u64) -> usize {
     1 + (seed % 3) as usize
 }
 
-fn describe(seed: u64, steps: &[String], failure: &Failure) -> String {
+pub fn describe(seed: u64, steps: &[String], failure: &Failure) -> String {
     format!(
         "seed {seed} fails:\n  {}\nwith:\n  {}",
         steps[..failure.steps].join("\n  "),

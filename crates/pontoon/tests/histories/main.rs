@@ -7,6 +7,7 @@ mod common;
 mod answers;
 mod compose;
 mod hunt;
+mod mishaps;
 mod planted_faults;
 mod player;
 mod twin;

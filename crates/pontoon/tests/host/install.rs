@@ -101,7 +101,7 @@ fn the_program_installs_upgrades_and_removes_itself() {
 }
 
 /// Boots a machine that has the program as `/pontoon`.
-fn boot_with_program(host: &lab::Host) -> Machine {
+pub fn boot_with_program(host: &lab::Host) -> Machine {
     let machine = Machine::boot(host);
     std::fs::copy(binary(), machine.root().join("pontoon")).unwrap();
     machine

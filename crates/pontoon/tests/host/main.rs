@@ -17,6 +17,7 @@ mod migrate_checks;
 mod migrate_random;
 mod nodes_by_ssh;
 mod on_overlay;
+mod own_disks;
 mod ownership;
 mod packages;
 mod restarts;

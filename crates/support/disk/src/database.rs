@@ -14,6 +14,7 @@ use crate::error::{Error, Problem, panic_is_damage};
 use crate::file;
 use crate::files::{Survives, rename, sync_parent};
 use crate::format::Format;
+use crate::root::check_root;
 use crate::table::Table;
 
 /// How to open a file.
@@ -91,6 +92,7 @@ impl Database {
         &self,
         f: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>,
     ) -> Result<T, Error> {
+        check_root(&self.file).map_err(|error| Error::new(&self.file, error.into()))?;
         self.with(|redb| {
             let transaction = redb.begin_write()?;
             let value = f(&transaction)?;
@@ -190,6 +192,7 @@ impl Entries {
 }
 
 fn open_redb(path: &Path, options: Options) -> Result<redb::Database, Problem> {
+    check_root(path)?;
     let lock = |file| file::Allocated::lock(file, options.synced);
     if path.symlink_metadata().map_err(|error| error.kind()).err() != Some(io::ErrorKind::NotFound)
     {

@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::Path;
 
 use crate::room::is_unwritable;
+use crate::root::check_root;
 
 /// What a change has to survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,7 @@ pub enum Survives {
 ///
 /// A file that has these contents already needs no room on the disk.
 pub fn replace_file(path: &Path, bytes: &[u8], mode: u32, survives: Survives) -> io::Result<()> {
+    check_root(path)?;
     let is_unchanged = || {
         path.metadata()
             .is_ok_and(|file| file.mode() & 0o777 == mode)
@@ -57,6 +59,7 @@ fn write_and_rename(path: &Path, bytes: &[u8], mode: u32, survives: Survives) ->
 
 /// Renames a file or directory. Syncing its contents first is up to the caller.
 pub fn rename(from: &Path, to: &Path, survives: Survives) -> io::Result<()> {
+    check_root(to)?;
     fs::rename(from, to)?;
     if survives == Survives::PowerCut {
         sync_parent(to)?;
@@ -69,6 +72,7 @@ pub fn rename(from: &Path, to: &Path, survives: Survives) -> io::Result<()> {
 
 /// Removes a file if it exists.
 pub fn remove_file(path: &Path, survives: Survives) -> io::Result<()> {
+    check_root(path)?;
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Ok(()) if survives == Survives::PowerCut => sync_parent(path),
@@ -78,6 +82,7 @@ pub fn remove_file(path: &Path, survives: Survives) -> io::Result<()> {
 
 /// Creates a directory and its missing parents, and waits until they are on the disk.
 pub fn create_dirs(path: &Path, mode: u32) -> io::Result<()> {
+    check_root(path)?;
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
@@ -88,6 +93,17 @@ pub fn create_dirs(path: &Path, mode: u32) -> io::Result<()> {
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Waits until all changes are on the disk that has `path`.
+pub fn sync_file_system(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(path)?)?)
+}
+
+/// Tells the boots of this host apart.
+pub fn boot_id() -> io::Result<String> {
+    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    Ok(id.trim().to_owned())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! empty: the daemon removes everything from the kernel that no record asks for, so a lost record would cut a running container
 //! off.
 //!
-//! * Invariant: a file is never deleted or emptied here, whatever is wrong with it.
+//! * Invariant: a database or a record is never deleted or emptied because of what is wrong with it.
 //! * Invariant: an entry that cannot be decoded is an error, never left out.
 #![forbid(unsafe_code)]
 
@@ -16,8 +16,10 @@ mod files;
 mod format;
 mod inspect;
 pub mod json;
+mod remove;
 mod retrying;
 mod room;
+mod root;
 mod table;
 mod text;
 
@@ -26,11 +28,16 @@ mod tests;
 
 pub use database::{Database, Entries, Options};
 pub use error::{Error, Problem};
-pub use files::{Survives, create_dirs, remove_file, rename, replace_file, sync_parent};
+pub use files::{
+    Survives, boot_id, create_dirs, remove_file, rename, replace_file, sync_file_system,
+    sync_parent,
+};
 pub use format::{Format, rewrite_json};
 pub use inspect::inspect;
 pub use redb::ReadableTable;
+pub use remove::{is_mount_point, remove_dir_all, remove_tree};
 pub use retrying::{Change, RetryingDatabase};
 pub use room::{check_room, is_unwritable};
+pub use root::{check_root, pin_root};
 pub use table::Table;
 pub use text::{parse_json, read_text};

@@ -2,6 +2,7 @@
 //!
 //! Some changes happen whether or not they can be stored, such as a container's exit. If the disk
 //! refuses such a change, the latest value of its key waits here and is tried again every second.
+//! Changes for which nobody waits go the same way, so that a stalled disk does not hold their callers up.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -31,8 +32,8 @@ pub struct Change {
 /// Dropping it makes a last attempt and closes the file.
 pub struct RetryingDatabase {
     shared: Arc<Shared>,
-    /// Runs from the first failure until the sender is dropped.
-    thread: OnceLock<(mpsc::Sender<()>, JoinHandle<()>)>,
+    /// Runs from the first change that waits until the sender, which wakes it, is dropped.
+    thread: OnceLock<(mpsc::SyncSender<()>, JoinHandle<()>)>,
 }
 
 type Backlog = BTreeMap<(Table, String), Change>;
@@ -41,13 +42,19 @@ struct Shared {
     database: Database,
     /// Locked during each commit, so that an old value never replaces a newer one.
     backlog: Mutex<Backlog>,
+    /// Changes on their way into the backlog. This is never locked during a commit.
+    queued: Mutex<Backlog>,
 }
 
 impl RetryingDatabase {
     pub fn new(database: Database) -> Self {
-        let backlog = Mutex::default();
+        let shared = Shared {
+            database,
+            backlog: Mutex::default(),
+            queued: Mutex::default(),
+        };
         Self {
-            shared: Arc::new(Shared { database, backlog }),
+            shared: Arc::new(shared),
             thread: OnceLock::new(),
         }
     }
@@ -75,12 +82,25 @@ impl RetryingDatabase {
         result
     }
 
+    /// Returns at once, and has another thread commit the changes. A crash can lose them.
+    pub fn write_soon(&self, changes: Vec<Change>) {
+        let by_key = changes.into_iter().map(|c| ((c.table, c.key.clone()), c));
+        lock(&self.shared.queued).extend(by_key);
+        if self.thread.get().is_none() {
+            self.start_thread();
+        }
+        if let Some((wake, _)) = self.thread.get() {
+            // This fails if the thread is about to wake anyway.
+            let _ = wake.try_send(());
+        }
+    }
+
     /// If the thread cannot be started, the next write tries again.
     fn start_thread(&self) {
-        let (stop, stopped) = mpsc::channel();
+        let (wake, woken) = mpsc::sync_channel(1);
         let shared = self.shared.clone();
         let retry = move || {
-            while stopped.recv_timeout(RETRY) == Err(RecvTimeoutError::Timeout) {
+            while woken.recv_timeout(RETRY) != Err(RecvTimeoutError::Disconnected) {
                 shared.catch_up();
             }
         };
@@ -88,24 +108,31 @@ impl RetryingDatabase {
             .name("disk-retry".into())
             .spawn(retry)
         {
-            self.thread.get_or_init(|| (stop, thread));
+            self.thread.get_or_init(|| (wake, thread));
         }
     }
 }
 
 impl Drop for RetryingDatabase {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.thread.take() {
-            drop(stop);
+        if let Some((wake, thread)) = self.thread.take() {
+            drop(wake);
             let _ = thread.join();
         }
         self.shared.catch_up();
     }
 }
 
+fn lock(changes: &Mutex<Backlog>) -> MutexGuard<'_, Backlog> {
+    changes.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Shared {
     fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut backlog = lock(&self.backlog);
+        let queued = std::mem::take(&mut *lock(&self.queued));
+        backlog.extend(queued);
+        backlog
     }
 
     fn catch_up(&self) {

@@ -1,4 +1,4 @@
-//! Recognises a disk that takes no writes: it is full, out of inodes, over quota or read-only.
+//! Recognises a disk that takes no writes: it is full, out of inodes, over quota, read-only, or covered by another.
 
 use std::fmt::Display;
 use std::io;
@@ -7,13 +7,16 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open};
 
+use crate::root::{REPLACED, check_root};
+
 /// Whether an error says that the disk takes no writes, so that a later attempt may succeed. It
 /// reads the text, because such errors also come from other programs.
 pub fn is_unwritable(error: &impl Display) -> bool {
-    const REASONS: [&str; 3] = [
+    const REASONS: [&str; 4] = [
         "no space left on device",
         "quota exceeded",
         "read-only file system",
+        REPLACED,
     ];
     let text = format!("{error:#}").to_ascii_lowercase();
     REASONS.iter().any(|reason| text.contains(reason))
@@ -23,6 +26,7 @@ pub fn is_unwritable(error: &impl Display) -> bool {
 /// other hosts do not take back. A file system that cannot tell passes.
 pub fn check_room(dir: &Path, bytes: u64) -> io::Result<()> {
     const FILES: u64 = 8;
+    check_root(dir)?;
     let allocate = |_| {
         let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
         let file = open(dir, flags, Mode::empty())?;

@@ -54,6 +54,7 @@ impl Supervisor {
         if let Some(process) = &*slot {
             return Ok(process.daemon.clone());
         }
+        self.cache.open().await?;
         let process = Buildkitd::start(&self.engine, &self.cache).await?;
         let daemon = process.daemon.clone();
         *slot = Some(process);
@@ -72,7 +73,7 @@ impl Supervisor {
                 idle_seconds = 0;
             }
             if idle_seconds >= IDLE_SECONDS {
-                stop_if_idle(&mut *self.process.lock().await).await;
+                self.stop_if_idle(&mut *self.process.lock().await).await;
             }
         }
     }
@@ -82,7 +83,7 @@ impl Supervisor {
         let Ok(mut slot) = self.process.try_lock() else {
             return Ok(0);
         };
-        stop_if_idle(&mut slot).await;
+        self.stop_if_idle(&mut slot).await;
         if slot.is_some() {
             return Ok(0);
         }
@@ -95,12 +96,14 @@ impl Supervisor {
             && let Some(process) = slot.take()
         {
             process.stop().await;
+            self.cache.close().await;
         }
     }
-}
 
-async fn stop_if_idle(slot: &mut Option<Buildkitd>) {
-    if let Some(idle) = slot.take_if(|process| Arc::strong_count(&process.daemon) == 1) {
-        idle.stop().await;
+    async fn stop_if_idle(&self, slot: &mut Option<Buildkitd>) {
+        if let Some(idle) = slot.take_if(|process| Arc::strong_count(&process.daemon) == 1) {
+            idle.stop().await;
+            self.cache.close().await;
+        }
     }
 }

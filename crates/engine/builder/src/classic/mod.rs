@@ -95,7 +95,10 @@ impl Classic {
 
     async fn run_and_clean_up(self: Arc<Self>, build: Build, context: Chunks) {
         let cache_in_use = self.cache_lock.read().await;
-        let result = build.run(context).await;
+        let result = match self.cache.open().await {
+            Ok(()) => build.run(context).await,
+            Err(error) => Err(error),
+        };
         let messages = build.messages.clone();
         let killed = messages.is_closed();
         // Dropping the build removes its context, which may be large.
@@ -128,7 +131,7 @@ impl Classic {
     }
 
     /// Removes the remains of a build that was `killed`, and the whole cache if it is too large.
-    /// Does neither while another build runs.
+    /// Syncs the cache. Does nothing while another build runs.
     pub async fn tidy_cache(&self, killed: bool) {
         let Ok(buildah) = Buildah::find(&self.cache) else {
             return;
@@ -137,11 +140,15 @@ impl Classic {
         if !store.exists() {
             return;
         }
-        if killed && let Ok(_no_builds) = self.cache_lock.try_write() {
-            let removed = buildah.run(self.engine.temp_dir(), &["rm", "--all"]).await;
-            if let Err(error) = removed {
+        if let Ok(_no_builds) = self.cache_lock.try_write() {
+            let remove_remains = async {
+                self.cache.open().await?;
+                buildah.run(self.engine.temp_dir(), &["rm", "--all"]).await
+            };
+            if killed && let Err(error) = remove_remains.await {
                 tracing::warn!(%error, "failed to clean up after a killed build");
             }
+            self.cache.close().await;
         }
         let size = blocking(move || Ok(files::size(&store))).await;
         if size.is_ok_and(|size| size > CACHE_LIMIT)

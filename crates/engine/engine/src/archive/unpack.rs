@@ -10,6 +10,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use disk::{is_mount_point, remove_tree};
 use engine_types::Error;
 use rustix::fs::{self, AtFlags, FileType, Mode};
 use rustix::io::Errno;
@@ -20,7 +21,6 @@ use super::header::{self, Header, Kind};
 use super::tar_split;
 use crate::files::node::Node;
 use crate::files::overlay::{is_whiteout, opaque_attribute};
-use crate::files::remove::{is_mount_point, remove_tree};
 use crate::files::root::{Place, Root, clean};
 use crate::user_namespace::in_user_namespace;
 

@@ -24,7 +24,7 @@ impl Engine {
     /// container's own, -1 to wait forever.
     pub async fn stop(&self, id: &str, signal: Option<&str>, timeout: Option<i64>) -> Result<()> {
         let container = self.inner.containers.find(id)?;
-        if container.process().is_none() && !container.with(|r| r.state.restarting) {
+        if container.process().is_none() && !container.awaits_restart() {
             return Err(Error::not_modified("the container is already stopped"));
         }
         self.stop_container(&container, signal, timeout).await?;
@@ -99,11 +99,15 @@ impl Engine {
             // The lock lets a start that is under way finish, so that there is a process to signal. `manually_stopped` must
             // be set before the exit is handled.
             let _lock = container.lifecycle.lock().await;
+            self.cancel_restart(container);
             if !self.inner.is_host_stopping() {
                 container.change(|record| record.state.manually_stopped = true);
-                self.inner.save_soon(container);
+                let saved = self.inner.save(container)?;
+                // Without a process, no exit follows that would wait for the disk. A failed write is repeated.
+                if container.process().is_none() && !container.with(|r| r.state.removing) {
+                    let _ = saved.await;
+                }
             }
-            self.cancel_restart(container);
             match container.process() {
                 Some(process) => process,
                 None => return Ok(()),
@@ -127,6 +131,7 @@ impl Engine {
     /// Cancels the restart that a container may be waiting for.
     pub(crate) fn cancel_restart(&self, container: &Container) {
         container.cancel_restart.notify_waiters();
+        container.awaits_first_start.store(false, Ordering::SeqCst);
         let was_restarting =
             container.change(|record| std::mem::take(&mut record.state.restarting));
         if was_restarting {

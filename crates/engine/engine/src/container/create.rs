@@ -153,6 +153,7 @@ impl Engine {
         mut record: Record,
         writable_submounts: bool,
     ) -> Result<Arc<Container>> {
+        self.check_data_root()?;
         let volumes = &self.inner.volumes;
         let binds = mount_points::bind_sources(&record.host_config);
         volumes
@@ -172,6 +173,10 @@ impl Engine {
             }
             set_mode(&dir, 0o710)?;
             set_mode(&dir.join("upper"), 0o755)?;
+            // The record must not outlast its folders in a power cut.
+            for folder in [dir.join("upper"), dir] {
+                disk::sync_parent(&folder).doing(format!("create {}", folder.display()))?;
+            }
             Ok(record)
         });
         let record = record.await?;

@@ -14,6 +14,7 @@ use crate::engine::Engine;
 use crate::error::{Doing, blocking, lock};
 use crate::files::directory::remove_dir;
 use crate::runtime::attach::{self, Connection};
+use crate::runtime::bundle::UNKNOWN_EXIT;
 use crate::runtime::conmon::{Conmon, Kind, Started};
 use crate::runtime::failure::Failure;
 use crate::spec::environment::{environment, merge_env};
@@ -128,14 +129,16 @@ impl Engine {
             Ok(started) => started,
             Err(failure) => {
                 remove_dir(&bundle);
-                exec.set_ended(failure.exit_code);
+                let is_shortage = container.with(|r| failure.is_shortage(&r.host_config.resources));
+                exec.set_ended(failure.exit_code, is_shortage);
                 return Err(failure.error);
             }
         };
         let (engine, container, exec) = (self.clone(), container.clone(), exec.clone());
         boxed::spawn(async move {
-            let code = started.exit_code().await;
-            exec.set_ended(code);
+            let reported = started.exit_code().await;
+            let code = reported.unwrap_or(UNKNOWN_EXIT);
+            exec.set_ended(code, reported.is_none());
             remove_dir(&bundle);
             let attributes = [("execID", exec.id.clone()), ("exitCode", code.to_string())];
             engine.inner.event(&container, "exec_die", &attributes);

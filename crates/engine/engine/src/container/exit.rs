@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine_types::{ErrorKind, Result, Time};
+use retry::Backoff;
 
 use crate::engine::Engine;
 use crate::error::{blocking, lock};
@@ -25,7 +26,11 @@ const LONG_RUN: Duration = Duration::from_secs(10);
 const CONMON_GRACE: Duration = Duration::from_secs(3);
 /// Time for a container to die after its conmon was killed.
 const KILL_GRACE: Duration = Duration::from_secs(10);
-/// Pause before a restart or a removal that the disk has refused is tried again.
+/// Pauses after restarts that have failed. A disk, a network or a manager may be back soon.
+const FAILED_RESTART: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+/// The same if the container's settings are at fault, which takes a person to mend.
+const INVALID_RESTART: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(60));
+/// Pause before a removal that the disk has refused is tried again.
 const DISK_RETRY: Duration = Duration::from_secs(3);
 
 impl Engine {
@@ -86,6 +91,8 @@ impl Engine {
         if container.process().is_none() || self.inner.is_closing() {
             return;
         }
+        // Before anything waits for the disk, which may be stalled.
+        self.inner.withdraw_names(&container.id).await;
         let end = read_end(&self.inner.bundle(&container.id));
         let mut record = container.record();
         let ran = elapsed(&record.state.started_at, &end.finished);
@@ -124,36 +131,46 @@ impl Engine {
         }
     }
 
-    /// Starts the container again after a wait, unless it is stopped or removed meanwhile.
-    fn restart_later(&self, container: &Arc<Container>, wait: Duration) {
+    /// Starts the container again after a wait. It keeps trying until the container runs, or is stopped or removed.
+    pub(super) fn restart_later(&self, container: &Arc<Container>, mut wait: Duration) {
         let engine = self.clone();
         let container = container.clone();
         boxed::spawn(async move {
-            let cancelled = container.cancel_restart.notified();
-            tokio::select! {
-                () = tokio::time::sleep(wait) => {}
-                () = cancelled => return,
-                () = engine.inner.closed() => return,
-            }
-            let _lock = container.lifecycle.lock().await;
-            // It may have been stopped, started or removed while this task waited for the lock.
-            if container.with(|r| r.state.manually_stopped || r.state.removing) {
-                engine.cancel_restart(&container);
-            }
-            if !container.with(|r| r.state.restarting && !r.state.running) {
-                return;
-            }
-            let last_error = container.with(|r| r.state.error.clone());
-            let Err(error) = engine.start_locked(&container).await else {
-                return;
-            };
-            if error.message != last_error {
-                tracing::warn!(id = container.id, %error, "failed to restart container");
-            }
-            if container.with(|r| r.state.restarting) {
-                engine.restart_later(&container, DISK_RETRY);
+            let mut cancelled = std::pin::pin!(container.cancel_restart.notified());
+            for failures in 0..u32::MAX {
+                tokio::select! {
+                    biased;
+                    () = &mut cancelled => return,
+                    () = engine.inner.closed() => return,
+                    () = tokio::time::sleep(wait) => {}
+                }
+                let Err(error) = engine.restart_now(&container).await else {
+                    return;
+                };
+                wait = match error.kind {
+                    ErrorKind::InvalidParameter => INVALID_RESTART.after(failures).pause(),
+                    _ => FAILED_RESTART.after(failures).pause(),
+                };
             }
         });
+    }
+
+    /// Does nothing if the container has been stopped, started or removed, or has lost its restart policy.
+    async fn restart_now(&self, container: &Arc<Container>) -> Result<()> {
+        let _lock = container.lifecycle.lock().await;
+        if !container.awaits_restart() || container.process().is_some() {
+            return Ok(());
+        }
+        if container.with(|r| r.state.manually_stopped || r.state.removing || !has_policy(r)) {
+            self.cancel_restart(container);
+            return Ok(());
+        }
+        let last_error = container.with(|r| r.state.error.clone());
+        self.start_locked(container).await.inspect_err(|error| {
+            if error.message != last_error {
+                tracing::warn!(id = container.id, %error, "failed to restart container: trying again");
+            }
+        })
     }
 
     /// Removes a container that was created with `--rm`.
@@ -237,6 +254,10 @@ async fn end_conmon(conmon: &OwnedFd, group: String) -> Result<()> {
     tracing::warn!("killed a conmon that did not report its container's exit");
     signal::send(conmon, signal::KILL)?;
     ended(conmon).await
+}
+
+pub(super) fn has_policy(record: &Record) -> bool {
+    !matches!(record.host_config.restart_policy.name.as_str(), "" | "no")
 }
 
 /// Whether the restart policy wants a container to run again that has just exited.

@@ -14,7 +14,7 @@ use crate::files::overlay;
 use crate::files::root::{Place, Root};
 use crate::model::mount::ContainerMount;
 use crate::model::record::Record;
-use crate::runtime::cgroup;
+use crate::runtime::{cgroup, exit_codes};
 use crate::spec::mounts::{self, SHM_DIR};
 use crate::spec::user::User;
 use crate::state::container::Container;
@@ -22,7 +22,7 @@ use crate::volume::fill;
 use crate::volume::sources::Sources;
 
 impl Inner {
-    /// Creates the bundle, mounts the root file system, and writes files in `/etc`. Returns the process's user.
+    /// Creates the bundle, and mounts the root file system. Returns the process's user.
     pub fn prepare_filesystem(&self, id: &str, record: &Record) -> Result<User> {
         let bundle = self.bundle(id);
         if bundle.exists() {
@@ -30,13 +30,8 @@ impl Inner {
         }
         std::fs::create_dir_all(&bundle).doing("create the bundle")?;
         set_mode(&bundle, 0o700)?;
+        exit_codes::prepare(&self.config.exec_root, &bundle, id).doing("create the bundle")?;
         let data = self.data_dir(id);
-        // This comes first: overlayfs reports a read-only disk as an invalid argument.
-        std::fs::write(
-            data.join("hostname"),
-            format!("{}\n", record.config.hostname),
-        )
-        .doing("write the container's hostname")?;
         self.mount_rootfs(id, record)?;
         overlay::check_writable(&self.rootfs(id)).doing("mount the root file system")?;
         if record.host_config.ipc_mode == "shareable" {
@@ -182,9 +177,11 @@ impl Inner {
                 self.data_dir(id).join(SHM_DIR),
                 self.bundle(id),
             );
+            let spare = exit_codes::spare(&self.config.exec_root, id);
             let unmounted = blocking(move || {
                 overlay::unmount(&rootfs).doing("unmount the root file system")?;
                 overlay::unmount(&shm).doing("unmount shared memory")?;
+                remove_dir(&spare);
                 remove_dir(&bundle);
                 Ok(())
             });

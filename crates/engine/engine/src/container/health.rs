@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use engine_types::container::{Config, ExecOptions, Health, HealthConfig, HealthcheckResult};
 use engine_types::{Result, Time};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::duration::text;
 use crate::engine::Engine;
 use crate::error::lock;
-use crate::runtime::process::pidfd;
-use crate::runtime::signal;
 use crate::state::container::Container;
 
 /// Docker's defaults.
@@ -76,12 +75,12 @@ async fn run(engine: &Engine, container: &Arc<Container>, check: &HealthConfig, 
         let timeout = duration(check.timeout, TIMEOUT);
         let (exit_code, output) = match probe(engine, container, argv.clone(), timeout).await {
             Ok(result) => result,
-            Err(error) => (-1, error.message),
+            Err(error) => (Some(-1), error.message),
         };
         let result = HealthcheckResult {
             start: started,
             end: Time::now(),
-            exit_code,
+            exit_code: exit_code.unwrap_or(-1),
             output,
         };
         let metrics = &engine.inner.metrics;
@@ -98,7 +97,11 @@ async fn run(engine: &Engine, container: &Arc<Container>, check: &HealthConfig, 
         let changed = container.change(|record| {
             let health = record.state.health.get_or_insert_default();
             let before = health.status.clone();
-            add_result(health, result, retries, in_start_period);
+            if exit_code.is_some() {
+                add_result(health, result, retries, in_start_period);
+            } else {
+                add_to_log(health, result);
+            }
             (health.status != before).then(|| health.status.clone())
         });
         if let Some(status) = changed {
@@ -121,6 +124,10 @@ fn add_result(health: &mut Health, result: HealthcheckResult, retries: i64, in_s
             health.status = "unhealthy".to_owned();
         }
     }
+    add_to_log(health, result);
+}
+
+fn add_to_log(health: &mut Health, result: HealthcheckResult) {
     let log = health.log.get_or_insert_default();
     if log.len() >= RESULTS {
         log.remove(0);
@@ -128,13 +135,13 @@ fn add_result(health: &mut Health, result: HealthcheckResult, retries: i64, in_s
     log.push(result);
 }
 
-/// Runs the command once. Returns its exit code and the beginning of its output.
+/// Runs the command once. Returns its exit code, unless the host has failed, and the beginning of its output.
 async fn probe(
     engine: &Engine,
     container: &Container,
     argv: Vec<String>,
     timeout: Duration,
-) -> Result<(i64, String)> {
+) -> Result<(Option<i64>, String)> {
     let options = ExecOptions {
         attach_stdout: true,
         attach_stderr: true,
@@ -157,8 +164,10 @@ async fn probe(
         output
     });
     let Ok(output) = tokio::time::timeout(timeout, &mut read).await else {
-        if let Some(process) = exec.pid().and_then(|pid| pidfd(pid).ok()) {
-            signal::send(&process, signal::KILL)?;
+        // The runtime gives the process a group of its own, which has a shell's children too.
+        if let Some(pid) = exec.pid().and_then(Pid::from_raw) {
+            let _ = kill_process_group(pid, Signal::KILL);
+            let _ = kill_process(pid, Signal::KILL);
         }
         // The output until it was killed.
         let output = tokio::time::timeout(KILL_GRACE, read)
@@ -169,10 +178,15 @@ async fn probe(
             text(timeout),
             String::from_utf8_lossy(&output)
         );
-        return Ok((-1, text));
+        return Ok((Some(-1), text));
     };
-    let code = exec.state().exit_code.unwrap_or(-1);
-    Ok((code, String::from_utf8_lossy(&output).into_owned()))
+    let output = String::from_utf8_lossy(&output).into_owned();
+    let state = exec.state();
+    if state.is_inconclusive {
+        let text = format!("The host could not run this check, so it does not count: {output}");
+        return Ok((None, text));
+    }
+    Ok((Some(state.exit_code.unwrap_or(-1)), output))
 }
 
 /// The check's command line. `None` when there is no check.

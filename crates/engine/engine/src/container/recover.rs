@@ -2,34 +2,34 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cnm::ConnectRequest;
+use engine_types::Result;
 use engine_types::container::HostConfig;
 use engine_types::reference::is_exact;
-use engine_types::{ErrorKind, Result};
-use retry::Backoff;
 
+use super::remove::{is_disposable, remove_folder};
 use super::start::record_start;
 use crate::container::exit::record_exit;
 use crate::container::health;
 use crate::engine::{Engine, Inner};
 use crate::error::{blocking, lock};
-use crate::files::directory::remove_dir;
+use crate::files::directory::{ids_in, remove_dir};
 use crate::files::overlay;
 use crate::model::record::Record;
 use crate::network::reference::refers_to;
 use crate::runtime::bundle::{conmon_of, read_end};
 use crate::runtime::process::{ended, pidfd, read_pid};
-use crate::runtime::{cgroup, signal};
+use crate::runtime::{cgroup, exit_codes, signal};
 use crate::spec::mounts::SHM_DIR;
 use crate::spec::security::may_change_network;
 use crate::state::container::{Container, Process};
+use crate::volume::mount_points::mark_bind_folders;
 
-/// Attempts to restart a container at boot. There is no limit while something that it needs is missing or unavailable.
-const BOOT_ATTEMPTS: u32 = 10;
-const BOOT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+const EMPTIED_AT_BOOT: [&str; 4] = ["/run", "/var/run", "/tmp", "/dev/shm"];
 
 impl Engine {
     /// Compares the stored records with the containers that are really running, and corrects the differences. Returns the
@@ -45,9 +45,14 @@ impl Engine {
             if lacks_runtime {
                 record.host_config.runtime = inner.config.default_runtime.clone();
             }
+            // Other paths may be on a file server that does not answer.
+            let is_in_memory =
+                |source: &Path| EMPTIED_AT_BOOT.iter().any(|dir| source.starts_with(dir));
+            let has_new_marks =
+                mark_bind_folders(&mut record.mounts, &record.host_config, is_in_memory);
             let container = Arc::new(Container::new(id, record));
             inner.containers.insert(container.clone());
-            if lacks_runtime {
+            if lacks_runtime || has_new_marks {
                 inner.save_soon(&container);
             }
         }
@@ -255,15 +260,10 @@ impl Engine {
     /// Removes folders and processes without a record, left by a crash during creation or removal.
     async fn remove_unknown(&self) {
         let inner = &self.inner;
-        let unknown = |dir: &Path| -> Vec<String> {
-            let Ok(entries) = std::fs::read_dir(dir) else {
-                return Vec::new();
-            };
-            entries
-                .flatten()
-                .map(|entry| entry.file_name().to_string_lossy().into_owned())
-                .filter(|id| !inner.containers.knows(id))
-                .collect()
+        let unknown = |dir: &Path| {
+            let mut ids = ids_in(dir);
+            ids.retain(|id| !inner.containers.knows(id));
+            ids
         };
         for id in unknown(&inner.config.exec_root.join("containers")) {
             tracing::info!(id, "removing remains of an unknown container");
@@ -284,6 +284,7 @@ impl Engine {
                 }
             }
             inner.remove_leftovers(&id, &Default::default()).await;
+            remove_dir(&exit_codes::spare(&inner.config.exec_root, &id));
             remove_dir(&bundle);
         }
         for id in unknown(&inner.config.data_root.join("containers")) {
@@ -293,7 +294,11 @@ impl Engine {
                     tracing::warn!(path = %mount.display(), %error, "failed to unmount");
                 }
             }
-            remove_dir(&dir);
+            if is_disposable(&dir) {
+                remove_folder(&dir);
+            } else {
+                tracing::warn!(path = %dir.display(), "keeping the files of a container that the database does not list: delete them if you do not need them");
+            }
         }
     }
 
@@ -309,40 +314,12 @@ impl Engine {
             }
         }
         for container in containers {
-            let engine = self.clone();
-            boxed::spawn(async move {
-                let mut last = String::new();
-                for attempt in 0u32.. {
-                    let id = &container.id;
-                    let error = match engine.start_container(id).await {
-                        Err(error) if error.kind != ErrorKind::NotModified => error,
-                        _ => return,
-                    };
-                    if error.message != last {
-                        tracing::warn!(id, %error, "failed to start container at boot");
-                    }
-                    // Disks, networks and plugins may come back; wrong settings stay wrong.
-                    let attempts = match error.kind {
-                        _ if disk::is_unwritable(&error) => u32::MAX,
-                        ErrorKind::Unavailable | ErrorKind::NotFound => u32::MAX,
-                        ErrorKind::InvalidParameter => 2,
-                        _ => BOOT_ATTEMPTS,
-                    };
-                    if attempt + 1 >= attempts {
-                        return;
-                    }
-                    last = error.message;
-                    let wait = BOOT_BACKOFF.after(attempt).pause();
-                    tokio::select! {
-                        () = tokio::time::sleep(wait) => {}
-                        () = engine.inner.closed() => return,
-                    }
-                    // Leave it alone if a user has stopped or removed it.
-                    if container.with(|r| r.state.manually_stopped || r.state.removing) {
-                        return;
-                    }
-                }
+            container.change(|record| {
+                record.restart_count = 0;
+                record.state.manually_stopped = false;
             });
+            container.awaits_first_start.store(true, Ordering::SeqCst);
+            self.restart_later(&container, Duration::ZERO);
         }
     }
 }

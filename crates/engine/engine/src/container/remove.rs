@@ -1,18 +1,34 @@
 //! `docker rm` and `docker container prune`.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use disk::Survives;
 use engine_types::{Error, Filters, Result};
 
 use crate::database::{CONTAINERS, Write};
 use crate::engine::Engine;
 use crate::error::{blocking, lock};
-use crate::files::directory::remove_dir;
+use crate::files::directory::{has_entries, remove_dir};
 use crate::filter::{labels_allowed, seconds, until};
 use crate::metrics::Action;
 use crate::runtime::signal;
 use crate::state::container::Container;
+
+/// This file marks a container's folder before its record is deleted. Without it, the folder may belong to a record that was lost.
+const REMOVED: &str = "removed";
+
+/// Whether a folder without a record may be deleted: it is marked, or its container has written no file.
+pub(super) fn is_disposable(dir: &Path) -> bool {
+    dir.join(REMOVED).exists() || !has_entries(&dir.join("upper"))
+}
+
+/// Removes a container's folder. It stays [disposable](is_disposable) if that is interrupted.
+pub(super) fn remove_folder(dir: &Path) {
+    remove_dir(&dir.join("upper"));
+    remove_dir(dir);
+}
 
 impl Engine {
     pub async fn remove(&self, id: &str, force: bool, volumes: bool) -> Result<()> {
@@ -58,15 +74,24 @@ impl Engine {
             key: container.id.clone(),
             value: None,
         };
+        let dir = inner.data_dir(&container.id);
+        let marked = dir.clone();
+        blocking(move || {
+            if !is_disposable(&marked) {
+                // A removal has to work on a full disk. Only a crash would then leave the folder.
+                let _ = disk::replace_file(&marked.join(REMOVED), b"", 0o600, Survives::PowerCut);
+            }
+            Ok(())
+        })
+        .await?;
         inner.store.write(vec![deleted]).await?;
         inner.containers.forget(container);
         lock(&container.waiting_clients).clear();
         lock(&inner.execs).retain(|_, exec| exec.container != container.id);
-        let dir = inner.data_dir(&container.id);
         let mounts = container.with(|record| record.mounts.clone());
         let auto = container.with(|record| record.host_config.auto_remove);
         blocking(move || {
-            remove_dir(&dir);
+            remove_folder(&dir);
             Ok(())
         })
         .await?;
@@ -86,6 +111,7 @@ impl Engine {
 
     pub async fn prune(&self, filters: &Filters) -> Result<(Vec<String>, u64)> {
         filters.validate(&["label", "label!", "until"])?;
+        self.check_data_root()?;
         let until = until(filters)?;
         let (mut removed, mut freed) = (Vec::new(), 0);
         for container in self.inner.containers.all() {

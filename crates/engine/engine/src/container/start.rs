@@ -6,11 +6,13 @@
 //!   create sandbox ─────────┘
 //! ```
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use engine_types::{Error, Result, Time};
 
+use crate::container::exit::has_policy;
 use crate::container::health;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking, lock};
@@ -28,6 +30,7 @@ use crate::spec::generate::generate;
 use crate::spec::mounts::keep_source_flags;
 use crate::spec::{cdi, devices};
 use crate::state::container::{Container, Process};
+use crate::volume::mount_points::create_bind_sources;
 
 impl Engine {
     pub async fn start_container(&self, id: &str) -> Result<()> {
@@ -47,16 +50,12 @@ impl Engine {
                 "container is marked for removal and cannot be started",
             ));
         }
-        // A start by a user cancels a pending restart and resets the policy's count.
+        container.change(|record| record.restart_count = 0);
+        self.start_locked(&container).await?;
+        // If the start fails, a pending restart goes on.
         container.cancel_restart.notify_waiters();
-        container.change(|record| {
-            record.state.restarting = false;
-            record.restart_count = 0;
-        });
-        container
-            .backoff
-            .store(0, std::sync::atomic::Ordering::Relaxed);
-        self.start_locked(&container).await
+        container.backoff.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Starts a container. The caller holds its `lifecycle` lock.
@@ -71,13 +70,10 @@ impl Engine {
             }
             Err(Failure { exit_code, error }) => {
                 self.inner.tear_down(container).await;
-                // A restart policy outlasts a full disk.
-                let restarting =
-                    disk::is_unwritable(&error) && container.with(|r| r.state.restarting);
-                container.change(|record| {
+                let restarting = container.change(|record| {
                     record.state.error.clone_from(&error.message);
                     record.state.exit_code = exit_code;
-                    record.state.restarting = restarting;
+                    record.state.restarting
                 });
                 self.inner.save_soon(container);
                 lock(&container.waiting_clients).clear();
@@ -100,24 +96,30 @@ impl Engine {
         if inner.is_host_stopping() {
             return Err(Error::conflict("the host is shutting down").into());
         }
+        self.check_data_root()?;
         inner.resolve_network_mode(container)?;
         let mut record = container.record();
+        // This comes first. On a stalled disk it waits without a network's lock, and on a read-only one it names the cause.
+        let file = inner.data_dir(&container.id).join("hostname");
+        let line = format!("{}\n", record.config.hostname);
+        blocking(move || std::fs::write(file, line).doing("write the container's hostname"))
+            .await?;
         let joined = self.joined_namespaces(&record)?;
         let filesystem = async {
             let mut mounts = record.mounts.clone();
             inner.volumes.mount(&container.id, &mut mounts).await?;
             let (inner, container, record) = (inner.clone(), container.clone(), record.clone());
             let prepare = move || {
+                create_bind_sources(&mut mounts, &record.host_config)?;
                 let user = inner.prepare_filesystem(&container.id, &record)?;
-                Ok((
-                    user,
-                    apparmor::prepare(&record.host_config, &inner.config.defaults.seccomp)?,
-                ))
+                let apparmor =
+                    apparmor::prepare(&record.host_config, &inner.config.defaults.seccomp)?;
+                Ok((user, apparmor, mounts))
             };
-            Ok((blocking(prepare).await?, mounts))
+            blocking(prepare).await
         };
         let (sandbox, filesystem) = tokio::join!(inner.create_sandbox(container), filesystem);
-        let (sandbox, ((user, apparmor), mounts)) = match (sandbox, filesystem) {
+        let (sandbox, (user, apparmor, mounts)) = match (sandbox, filesystem) {
             (Ok(sandbox), Ok(filesystem)) => (sandbox, filesystem),
             // The caller tears down what the other one has set up.
             (Err(error), _) | (_, Err(error)) => return Err(error.into()),
@@ -241,6 +243,7 @@ impl Engine {
     /// Records that the container runs, publishes the event, and watches for its exit.
     async fn handle_start(&self, container: &Arc<Container>, process: Process, started_at: Time) {
         container.change(|record| record_start(record, process.pid, started_at));
+        container.awaits_first_start.store(false, Ordering::SeqCst);
         let process = Arc::new(process);
         *lock(&container.process) = Some(process.clone());
         // These clients attached during `runc start`. They get the output from now on, unless the
@@ -248,9 +251,16 @@ impl Engine {
         if let Err(error) = self.serve_waiting_clients(container, &process) {
             tracing::debug!(container = container.id, %error, "cannot attach a client");
         }
-        // No need to wait for the disk: after a crash, the next daemon sees that the container runs. Only the start time
-        // would be lost.
-        self.inner.save_soon(container);
+        if !container.with(has_policy) {
+            // After a crash, the next daemon sees that the container runs. Only the start time would be lost.
+            self.inner.save_soon(container);
+        } else if let Err(error) = self
+            .inner
+            .save_record(&container.id, &container.record())
+            .await
+        {
+            tracing::error!(id = container.id, %error, "after a power cut, the container may not restart");
+        }
         container.phase.send_modify(|phase| phase.running = true);
         self.inner.event(container, "start", &[]);
         self.tend_log(container).await;

@@ -6,7 +6,6 @@ pub(crate) mod hard_links;
 pub(crate) mod mount_tree;
 pub(crate) mod node;
 pub(crate) mod overlay;
-pub(crate) mod remove;
 pub(crate) mod root;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -171,10 +171,6 @@ impl Names {
     pub fn folder(&self) -> io::Result<BorrowedFd<'_>> {
         Ok(self.0.fd()?)
     }
-
-    pub fn rewind(&mut self) {
-        self.0.rewind();
-    }
 }
 
 impl Iterator for Names {

@@ -20,9 +20,10 @@ use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
-use super::layers::Layers;
 use super::report::Report;
+use super::store::Images;
 use crate::error::{Doing, blocking, lock};
+use crate::files::directory::ids_in;
 
 /// How long the rest of an interrupted download is kept.
 pub(crate) const KEPT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -62,10 +63,11 @@ impl Downloads {
     /// Removes what interrupted pulls have left longer ago than `age`.
     pub fn remove_old(&self, age: Duration) {
         let busy = lock(&self.blobs).clone();
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            let digest = format!("sha256:{}", entry.file_name().to_string_lossy());
+        for name in ids_in(&self.dir) {
+            let digest = format!("sha256:{name}");
+            let path = self.dir.join(name);
             let is_old = || {
-                let modified = entry.metadata().and_then(|file| file.modified());
+                let modified = path.metadata().and_then(|file| file.modified());
                 modified.is_ok_and(|time| time.elapsed().is_ok_and(|since| since >= age))
             };
             if busy
@@ -73,7 +75,7 @@ impl Downloads {
                 .is_none_or(|lock| lock.strong_count() == 0)
                 && is_old()
             {
-                let _ = fs::remove_file(entry.path());
+                let _ = disk::remove_file(&path, disk::Survives::Crash);
             }
         }
     }
@@ -81,7 +83,7 @@ impl Downloads {
     /// Gets a layer into the store, unless it is there. Returns whether `blob` was downloaded, and so is known to be that layer.
     pub async fn layer(
         &self,
-        layers: &Layers,
+        images: &Images,
         from: &Repository,
         blob: &Descriptor,
         diff_id: &str,
@@ -98,11 +100,11 @@ impl Downloads {
         };
         let path = self.dir.join(blob.digest.trim_start_matches("sha256:"));
         let mut is_verified = false;
-        while !is_verified && !layers.has(diff_id) {
+        while !is_verified && !images.layers.has(diff_id) {
             let (opened, limit) = (path.clone(), blob.size);
             let partial = blocking(move || Partial::open(&opened, limit)).await?;
             let resumed = partial.written > 0;
-            let unpacked = self.transfer(layers, from, blob, diff_id, &path, partial, report);
+            let unpacked = self.transfer(images, from, blob, diff_id, &path, partial, report);
             match unpacked.await {
                 Ok(()) => is_verified = true,
                 Err(Failure { error, keep: true }) => return Err(error),
@@ -135,7 +137,7 @@ impl Downloads {
     #[expect(clippy::too_many_arguments, reason = "one caller")]
     async fn transfer(
         &self,
-        layers: &Layers,
+        images: &Images,
         from: &Repository,
         blob: &Descriptor,
         diff_id: &str,
@@ -152,8 +154,13 @@ impl Downloads {
             size: blob.size,
             report: report.clone(),
         };
-        let (layers, diff_id) = (layers.clone(), diff_id.to_owned());
-        let unpack = blocking(move || layers.add(growing, Some(&diff_id)));
+        let (layers, diff_id) = (images.layers.clone(), diff_id.to_owned());
+        // The thread outlives a pull that fails, and may still add its layer.
+        let adding = images.removals.clone().read_owned().await;
+        let unpack = blocking(move || {
+            let _adding = adding;
+            layers.add(growing, Some(&diff_id))
+        });
         let fetch = self.fetch(from, blob, partial, written, report);
         tokio::pin!(unpack, fetch);
         tokio::select! {
@@ -289,6 +296,7 @@ impl Partial {
     /// Opens the file of a blob, and hashes what an earlier pull has left in it.
     fn open(path: &Path, size: u64) -> Result<Self> {
         let what = || format!("open {}", path.display());
+        disk::check_root(path).doing(what())?;
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let mut file = options.open(path).doing(what())?;

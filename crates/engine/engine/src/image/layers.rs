@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::{compression, tar_split, unpack};
 use crate::error::Doing;
-use crate::files::directory::{TempFolder, remove_dir, set_mode};
+use crate::files::directory::{TempFolder, ids_in, remove_dir, set_mode};
 use crate::files::root::Root;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub(crate) struct Layers {
 impl Layers {
     /// Opens the store, and removes layers that a crash left half unpacked.
     pub fn open(dir: PathBuf) -> Result<Self> {
-        std::fs::create_dir_all(&dir).doing(format!("create {}", dir.display()))?;
+        disk::create_dirs(&dir, 0o755).doing(format!("create {}", dir.display()))?;
         let entries = std::fs::read_dir(&dir).doing(format!("list {}", dir.display()))?;
         for entry in entries.flatten() {
             if entry.file_name().to_string_lossy().starts_with("tmp-") {
@@ -123,13 +123,7 @@ impl Layers {
         let meta = serde_json::to_vec(&meta).doing("describe a layer")?;
         std::fs::write(temporary.path().join("meta.json"), meta).doing("describe a layer")?;
         // Sync before the layer gets its name: it must be complete even after a power failure.
-        let folder = rustix::fs::open(
-            &self.dir,
-            rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::CLOEXEC,
-            rustix::fs::Mode::empty(),
-        )
-        .doing("sync the layer")?;
-        rustix::fs::syncfs(&folder).doing("sync the layer")?;
+        disk::sync_file_system(&self.dir).doing("sync the layer")?;
         let target = self.folder(diff_id);
         match disk::rename(temporary.path(), &target, disk::Survives::PowerCut) {
             Ok(()) => {}
@@ -150,19 +144,15 @@ impl Layers {
 
     /// Removes all layers that are not in `keep`. Returns their diff ids.
     pub fn sweep(&self, keep: &std::collections::BTreeSet<String>) -> Vec<String> {
-        let Ok(entries) = std::fs::read_dir(&self.dir) else {
-            return Vec::new();
-        };
         let mut removed = Vec::new();
-        for entry in entries.flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
+        for name in ids_in(&self.dir) {
             let diff_id = format!("sha256:{name}");
-            if name.starts_with("tmp-") || keep.contains(&diff_id) {
+            if keep.contains(&diff_id) {
                 continue;
             }
             // Rename first: a crash must not leave half a layer under its name.
             let doomed = self.dir.join(format!("tmp-{name}"));
-            if disk::rename(&entry.path(), &doomed, disk::Survives::PowerCut).is_ok() {
+            if disk::rename(&self.folder(&diff_id), &doomed, disk::Survives::PowerCut).is_ok() {
                 remove_dir(&doomed);
                 removed.push(diff_id);
             }

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine_types::{Error, Filters, Result, Time, container, image};
 use registry::Platform;
 use serde_json::{Value, json};
+use tokio::sync::RwLockWriteGuard;
 
 use super::file::{Image, ImageFile};
 use super::reference::{Reference, full_name, repository};
@@ -14,6 +16,8 @@ use super::remove::{User, deleted};
 use crate::engine::Engine;
 use crate::error::blocking;
 use crate::filter::{instant, labels_allowed, until};
+
+const SWEEP_RETRY: Duration = Duration::from_millis(250);
 
 impl Engine {
     /// Lists images. Parents without a name are only listed with `all`.
@@ -216,6 +220,7 @@ impl Engine {
         used_elsewhere: &[&str],
     ) -> Result<(Vec<image::DeleteItem>, u64)> {
         filters.validate(&["dangling", "label", "label!", "until"])?;
+        self.check_data_root()?;
         let all = flag(filters, "dangling")? == Some(false);
         let until = until(filters)?;
         let images = &self.inner.images;
@@ -276,14 +281,41 @@ impl Engine {
         Ok((items, freed))
     }
 
-    /// Removes layers that no image and no container needs.
+    /// Removes layers that no image and no container needs. While a layer is added or a container created, it leaves that to
+    /// [`Self::sweep_layers_soon`], instead of waiting for what may be a long load.
     pub(crate) async fn sweep_layers(&self) -> Result<Vec<String>> {
-        let inner = self.inner.clone();
-        // No layer may be added and no container created between the check and the removal. If one is, leave the work to the
-        // next removal or start, instead of waiting for what may be a long load.
-        let Ok(_removals) = self.inner.images.removals.try_write() else {
+        let Ok(removals) = self.inner.images.removals.try_write() else {
+            self.sweep_layers_soon();
             return Ok(Vec::new());
         };
+        self.sweep_locked(removals).await
+    }
+
+    /// Removes unused layers in the background, as soon as none is being added.
+    pub(crate) fn sweep_layers_soon(&self) {
+        if self.inner.images.awaits_sweep.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let engine = self.clone();
+        boxed::spawn(async move {
+            let images = &engine.inner.images;
+            while !engine.inner.is_closing() {
+                // A writer that waited for the lock would hold up all new containers.
+                let Ok(removals) = images.removals.try_write() else {
+                    tokio::time::sleep(SWEEP_RETRY).await;
+                    continue;
+                };
+                images.awaits_sweep.store(false, Ordering::SeqCst);
+                if let Err(error) = engine.sweep_locked(removals).await {
+                    tracing::warn!(%error, "failed to remove unused layers");
+                }
+                return;
+            }
+        });
+    }
+
+    async fn sweep_locked(&self, _removals: RwLockWriteGuard<'_, ()>) -> Result<Vec<String>> {
+        let inner = self.inner.clone();
         let mut keep: BTreeSet<String> = inner.images.layers_in_use()?;
         for container in inner.containers.all() {
             container.with(|record| {

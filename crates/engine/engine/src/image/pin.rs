@@ -42,13 +42,8 @@ impl Drop for PinnedLayers {
             needs_sweep |= !state.images.contains_key(&image.id);
         }
         drop(state);
-        if needs_sweep && let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let engine = self.engine.clone();
-            runtime.spawn(boxed::future(async move {
-                if let Err(error) = engine.sweep_layers().await {
-                    tracing::warn!(%error, "failed to remove unused layers");
-                }
-            }));
+        if needs_sweep && tokio::runtime::Handle::try_current().is_ok() {
+            self.engine.sweep_layers_soon();
         }
     }
 }

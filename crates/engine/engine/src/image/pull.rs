@@ -13,7 +13,7 @@ use super::file::ImageFile;
 use super::load::JSON_LIMIT;
 use super::reference::{Reference, canonical, is_id};
 use super::report::Report;
-use super::transfer::{Progress, progress};
+use super::transfer::Progress;
 use crate::engine::Engine;
 
 /// Limit for the manifests that are fetched below an index.
@@ -39,7 +39,7 @@ impl Engine {
         let platform = Platform::parse(platform)?;
         let credentials = Credentials::from_header(auth)?;
         let engine = self.clone();
-        Ok(progress(async move |send| {
+        Ok(self.add_images(async move |send| {
             let pull = Pull {
                 engine: &engine,
                 platform,
@@ -295,7 +295,7 @@ impl Pull<'_> {
         let downloads = missing.iter().map(async |(layer, diff_id, report)| {
             let downloads = &inner.downloads;
             let is_verified = downloads
-                .layer(layers, repository, layer, diff_id, report)
+                .layer(&inner.images, repository, layer, diff_id, report)
                 .await?;
             if is_verified && layer.media_type.ends_with("gzip") {
                 let blob = Blob {

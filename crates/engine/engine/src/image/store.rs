@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use engine_types::{Error, Result, Time};
@@ -32,6 +33,8 @@ pub(crate) struct Images {
     /// Held for reading while layers are added or containers created, and for writing while unused layers are removed: a new layer
     /// has no image on record yet.
     pub removals: Arc<tokio::sync::RwLock<()>>,
+    /// A task waits for `removals`, to remove unused layers.
+    pub awaits_sweep: AtomicBool,
     /// Names what needs an image, other than a container.
     pub other_user: OnceLock<UserOfImage>,
 }
@@ -57,6 +60,7 @@ impl Images {
             state: Mutex::new(state),
             store,
             removals: Arc::default(),
+            awaits_sweep: AtomicBool::new(false),
             other_user: OnceLock::new(),
         })
     }

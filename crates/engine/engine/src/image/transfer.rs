@@ -1,5 +1,7 @@
 //! `docker import`, `load` and `save`.
 
+use std::time::Duration;
+
 use engine_types::{Error, Result};
 use registry::Platform;
 use serde_json::{Value, json};
@@ -18,6 +20,28 @@ use crate::files::directory::TempFolder;
 pub type Progress = mpsc::Receiver<Result<serde_json::Value>>;
 
 impl Engine {
+    /// [`progress`] for work that adds layers. If they fill the disk, they are removed again.
+    pub(super) fn add_images<F>(
+        &self,
+        work: impl FnOnce(mpsc::Sender<Result<Value>>) -> F,
+    ) -> Progress
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let engine = self.clone();
+        progress(|send| {
+            let work = work(send);
+            async move {
+                let result = work.await;
+                if result.as_ref().is_err_and(disk::is_unwritable) {
+                    engine.inner.downloads.remove_old(Duration::ZERO);
+                    engine.sweep_layers_soon();
+                }
+                result
+            }
+        })
+    }
+
     /// `docker import`: creates an image from the tar of a root file system, compressed or not.
     pub async fn image_import(
         &self,
@@ -45,7 +69,7 @@ impl Engine {
         .to_owned();
         let changes = changes.to_vec();
         let engine = self.clone();
-        Ok(progress(async move |send| {
+        Ok(self.add_images(async move |send| {
             let _images = engine.inner.images.removals.read().await;
             let inner = engine.inner.clone();
             let file = blocking(move || {
@@ -73,7 +97,7 @@ impl Engine {
         let platforms = parse_platforms(platforms)?;
         let spool = TempFolder::new(&self.inner.tmp, "load-").doing("create a spool directory")?;
         let engine = self.clone();
-        Ok(progress(async move |send| {
+        Ok(self.add_images(async move |send| {
             let images = &engine.inner.images;
             let _images = images.removals.read().await;
             let inner = engine.inner.clone();

@@ -11,6 +11,9 @@ pub struct ContainerMount {
     /// tmpfs only: options like `size=…`, without `ro` and `rw`.
     pub options: Vec<String>,
     pub non_recursive: bool,
+    /// Binds only: the source is a folder that a start creates if it is missing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_recreated: bool,
     /// Read-only binds only: what happens to the mounts below them.
     #[serde(rename = "below")]
     pub submounts: Submounts,

@@ -24,6 +24,7 @@ impl Engine {
     }
 
     pub async fn network_connect(&self, network: &str, request: ConnectOptions) -> Result<()> {
+        self.inner.await_disk().await;
         let container = self.inner.containers.find(&request.container)?;
         let _lock = container.lifecycle.lock().await;
         let info = self.inner.networks.inspect(network, false, "").await;
@@ -114,6 +115,7 @@ impl Engine {
         network: &str,
         request: DisconnectOptions,
     ) -> Result<()> {
+        self.inner.await_disk().await;
         let container = match self.inner.containers.find(&request.container) {
             Err(_) if request.force => {
                 // The endpoint may belong to a container that no longer exists.

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use engine_types::Time;
 
+use super::exit_codes::SPARE;
 use super::process::{pidfd, read_pid};
 
 /// Exit code of a container whose conmon was killed before it could write the code down: that of SIGKILL.
-const UNKNOWN_EXIT: i64 = 137;
+pub(crate) const UNKNOWN_EXIT: i64 = 137;
 
 /// How a container ended.
 pub(crate) struct End {
@@ -19,25 +20,27 @@ pub(crate) struct End {
 
 /// Reads how the container ended.
 pub(crate) fn read_end(bundle: &Path) -> End {
-    let file = bundle.join("exit");
-    let code = std::fs::read_to_string(&file)
-        .ok()
-        .and_then(|text| text.trim().parse().ok());
-    let finished = std::fs::metadata(&file)
+    let finished = std::fs::metadata(bundle.join("exit"))
         .and_then(|metadata| metadata.modified())
         .ok()
         .and_then(|time| jiff::Timestamp::try_from(time).ok())
         .map_or_else(Time::now, |time| Time(format!("{time:.9}")));
     End {
-        code: code.unwrap_or(UNKNOWN_EXIT),
+        code: read_exit_code(bundle).unwrap_or(UNKNOWN_EXIT),
         finished,
         oom_killed: was_oom_killed(bundle),
     }
 }
 
+pub(crate) fn read_exit_code(bundle: &Path) -> Option<i64> {
+    let read = |folder: &Path| std::fs::read_to_string(folder.join("exit"));
+    let text = read(bundle).or_else(|_| read(&bundle.join(SPARE))).ok()?;
+    text.trim().parse().ok()
+}
+
 /// Whether the kernel has killed any process of the container for its memory.
 pub(crate) fn was_oom_killed(bundle: &Path) -> bool {
-    bundle.join("oom").exists()
+    bundle.join("oom").exists() || bundle.join(SPARE).join("oom").exists()
 }
 
 /// A handle on the bundle's conmon, if it is still running.

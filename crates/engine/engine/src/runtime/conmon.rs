@@ -19,14 +19,17 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 
 use crate::error::Doing;
-use crate::runtime::bundle::{conmon_of, kill_start, read_end};
+use crate::runtime::bundle::{conmon_of, kill_start, read_exit_code};
 use crate::runtime::conmon_scope;
+use crate::runtime::exit_codes::SPARE;
 use crate::runtime::oci::Runtimes;
 use crate::runtime::process::{ended, read_pid};
 use crate::runtime::spawn::Child;
 
 /// Longer than any message of conmon.
 const MESSAGE_LIMIT: u64 = 64 << 10;
+
+pub(super) const NO_REPORT: &str = "conmon exited without reporting a pid or an error";
 
 /// How long conmon and the runtime may take to start a process.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -167,7 +170,6 @@ impl Runtimes {
         option("-b", bundle.into());
         option("-p", bundle.join("pid").into());
         option("--conmon-pidfile", bundle.join("conmon.pid").into());
-        option("--persist-dir", bundle.into());
         let mut log = OsString::from("none");
         if let Some(file) = &conmon.log {
             log = "k8s-file:".into();
@@ -185,9 +187,12 @@ impl Runtimes {
         if exec {
             option("--runtime-arg", bundle.join(RUNTIME_LOG).into());
             option("--runtime-arg", "--log-format=json".into());
+            option("--persist-dir", bundle.into());
             option("--exec-process-spec", bundle.join("process.json").into());
         } else {
             option("--runtime-arg", "/dev/null".into());
+            option("--persist-dir", bundle.join(SPARE).into());
+            option("--exit-dir", bundle.into());
         }
         let flags = [
             ("-e", exec),
@@ -255,25 +260,23 @@ impl Started {
                 // conmon has closed the sync pipe, so its error text is complete.
                 let _ = stderr.read_to_string(&mut text).await;
                 match text.trim() {
-                    "" => Err(Error::system(
-                        "conmon exited without reporting a pid or an error",
-                    )),
+                    "" => Err(Error::system(NO_REPORT)),
                     text => Err(Error::system(text)),
                 }
             }
         }
     }
 
-    /// Execs only: waits for the process's exit code.
-    pub async fn exit_code(&mut self) -> i64 {
+    /// Execs only: waits for the process's exit code. Returns `None` if conmon has failed to report it.
+    pub async fn exit_code(&mut self) -> Option<i64> {
         if let Ok(Some(report)) = read_report(&mut self.sync).await {
-            return i64::from(report.data);
+            return Some(i64::from(report.data));
         }
         // conmon 2.0.25 closes the pipe too early. It then writes the code to its file, and exits.
         if let Some(conmon) = conmon_of(&self.bundle) {
             let _ = tokio::time::timeout(LIMIT, ended(&conmon)).await;
         }
-        read_end(&self.bundle).code
+        read_exit_code(&self.bundle)
     }
 
     /// Attached execs only: lets conmon continue.

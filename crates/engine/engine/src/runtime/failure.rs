@@ -1,6 +1,9 @@
 //! Docker's exit code and error for a process that the OCI runtime could not start.
 
 use engine_types::Error;
+use engine_types::container::Resources;
+
+use super::conmon::NO_REPORT;
 
 /// Exit code of a process that never ran, unless the runtime's error says more.
 const NOT_STARTED: i64 = 128;
@@ -46,6 +49,20 @@ impl Failure {
 
     pub fn exec(error: Error) -> Self {
         Self::from_runtime("OCI runtime exec failed", &error)
+    }
+
+    /// Whether the host has lacked room, descriptors, processes or memory. What a container with these `limits` can have used up
+    /// itself does not count.
+    pub fn is_shortage(&self, limits: &Resources) -> bool {
+        let text = self.error.message.to_ascii_lowercase();
+        let is_from_runtime = text.starts_with("oci runtime");
+        let has_own_pids = is_from_runtime && limits.pids_limit.is_some_and(|limit| limit > 0);
+        let has_own_memory = is_from_runtime && limits.memory > 0;
+        disk::is_unwritable(&text)
+            || text.contains("too many open files")
+            || text.contains(NO_REPORT)
+            || (text.contains("resource temporarily unavailable") && !has_own_pids)
+            || (text.contains("cannot allocate memory") && !has_own_memory)
     }
 
     /// OCI runtimes report the reason as text only. These are the texts that Docker looks for, too.

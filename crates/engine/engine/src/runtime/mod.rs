@@ -8,6 +8,7 @@ pub(crate) mod cgroup;
 pub(crate) mod conmon;
 mod conmon_scope;
 pub(crate) mod device_filter;
+pub(crate) mod exit_codes;
 pub(crate) mod failure;
 pub(crate) mod oci;
 pub(crate) mod process;

@@ -1,7 +1,7 @@
 //! One container while the daemon runs.
 
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use engine_types::{Error, Result};
@@ -27,6 +27,9 @@ pub(crate) struct Container {
     pub waiting_clients: Mutex<Vec<Client>>,
     /// Notified when a container that waits for its restart is stopped, started or removed.
     pub cancel_restart: Notify,
+    /// Its restart policy has yet to start it after the daemon's start. It does not show as restarting meanwhile, which clients
+    /// would take for running.
+    pub awaits_first_start: AtomicBool,
     /// Length of the last wait before a restart, in milliseconds.
     pub backoff: AtomicU64,
     /// A task sends the log to the log driver's receiver.
@@ -87,6 +90,7 @@ impl Container {
             phase: watch::Sender::new(phase),
             waiting_clients: Mutex::new(Vec::new()),
             cancel_restart: Notify::new(),
+            awaits_first_start: AtomicBool::new(false),
             backoff: AtomicU64::new(0),
             forwards_log: AtomicBool::new(false),
         }
@@ -105,6 +109,11 @@ impl Container {
     /// Changes the record in memory only. [`Inner::save`](crate::engine::Inner::save) writes it to disk.
     pub fn change<T>(&self, change: impl FnOnce(&mut Record) -> T) -> T {
         change(&mut lock(&self.record))
+    }
+
+    /// Whether its restart policy is about to start it.
+    pub fn awaits_restart(&self) -> bool {
+        self.awaits_first_start.load(Ordering::SeqCst) || self.with(|r| r.state.restarting)
     }
 
     pub fn name(&self) -> String {

@@ -23,6 +23,8 @@ pub(crate) struct ExecState {
     pub running: bool,
     pub pid: i32,
     pub exit_code: Option<i64>,
+    /// The host has failed to start the process or to learn its result, so `exit_code` says nothing about the container.
+    pub is_inconclusive: bool,
     ended: Option<Instant>,
 }
 
@@ -59,8 +61,9 @@ impl Exec {
         });
     }
 
-    pub fn set_ended(&self, exit_code: i64) {
+    pub fn set_ended(&self, exit_code: i64, is_inconclusive: bool) {
         self.state.send_modify(|state| {
+            state.is_inconclusive = is_inconclusive;
             state.running = false;
             state.exit_code = Some(exit_code);
             state.ended = Some(Instant::now());

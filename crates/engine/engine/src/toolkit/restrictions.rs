@@ -63,6 +63,8 @@ impl Restrictions {
         process.as_object()?;
         process["capabilities"] = capabilities::sets(&self.capabilities);
         process["noNewPrivileges"] = json!(self.no_new_privileges);
+        // Otherwise the process would inherit the daemon's protection from the OOM killer.
+        process["oomScoreAdj"] = json!(0);
         if let Some(profile) = &self.apparmor {
             process["apparmorProfile"] = json!(profile);
         }

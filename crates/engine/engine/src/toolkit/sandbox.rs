@@ -24,6 +24,7 @@ pub struct Sandbox {
 impl Sandbox {
     /// Creates a sandbox in the network of `host.network_mode`. Its name starts with `prefix`.
     pub async fn create(engine: &Engine, prefix: &str, host: &HostConfig) -> Result<Self> {
+        engine.check_data_root()?;
         let inner = &engine.inner;
         let mut record = Record {
             host_config: host.clone(),

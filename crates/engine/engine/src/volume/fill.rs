@@ -10,7 +10,6 @@ use rustix::fs::{self, AtFlags, FileType, OFlags, Stat};
 
 use crate::files::hard_links::HardLinks;
 use crate::files::node::Node;
-use crate::files::remove::remove_tree;
 use crate::files::root::Root;
 use crate::files::tree::walk;
 
@@ -32,10 +31,12 @@ pub(crate) fn fill(root: &Root, inside: &Path, to: &Path) -> io::Result<()> {
         // Only an empty volume is filled, so the next container would get half of the files.
         let top = volume.node(Path::new(""))?;
         for name in created {
-            let _ = remove_tree(top.as_fd(), &name);
+            let _ = disk::remove_tree(top.as_fd(), &name);
         }
     }
-    copied
+    copied?;
+    // After a power cut, the volume would have empty files for ever.
+    disk::sync_file_system(to)
 }
 
 /// Notes in `created` the names that it adds at the top of the volume.

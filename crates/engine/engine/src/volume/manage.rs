@@ -95,6 +95,7 @@ impl Engine {
     /// Removes unused volumes: anonymous ones and, with the filter `all`, the others.
     pub async fn volume_prune(&self, filters: &Filters) -> Result<PruneReport> {
         filters.validate(&["all", "label", "label!"])?;
+        self.check_data_root()?;
         let all = flag(filters, "all")?.unwrap_or(false);
         let _lock = self.inner.volumes.removals.write().await;
         let (inner, filters) = (self.inner.clone(), filters.clone());

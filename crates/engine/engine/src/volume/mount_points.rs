@@ -5,6 +5,7 @@ use std::path::Path;
 use engine_types::container::{HostConfig, Mount, MountPoint};
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Result};
+use subprocess::systemctl;
 
 use crate::error::Doing;
 use crate::image::store::Images;
@@ -69,6 +70,7 @@ impl Volumes {
                 mounts.push(self.volume(request, &target, true, "")?);
             }
         }
+        mark_bind_folders(&mut mounts, host, |_| true);
         Ok(mounts)
     }
 
@@ -232,6 +234,58 @@ impl Volumes {
             ..ContainerMount::default()
         })
     }
+}
+
+/// Marks the binds of `-v`, and of `--mount` with `CreateMountpoint`, whose source is a folder. No folder may take the place of a
+/// file or a socket. Returns whether a mark is new: records of 0.5.0 and before have none.
+pub(crate) fn mark_bind_folders(
+    mounts: &mut [ContainerMount],
+    host: &HostConfig,
+    may_look: impl Fn(&Path) -> bool,
+) -> bool {
+    let binds = host.binds.iter().flatten();
+    let targets = binds.filter_map(|bind| bind.split(':').nth(1));
+    let creates = |m: &&Mount| m.bind_options.as_ref().is_some_and(|o| o.create_mountpoint);
+    let others = host.mounts.iter().flatten().filter(creates);
+    let targets = targets.chain(others.map(|mount| mount.target.as_str()));
+    let targets = Vec::from_iter(targets.flat_map(destination));
+    let mut has_changed = false;
+    for mounted in mounts
+        .iter_mut()
+        .filter(|m| m.point.r#type == "bind" && !m.is_recreated)
+    {
+        let source = Path::new(&mounted.point.source);
+        if targets.contains(&mounted.point.destination) && may_look(source) && source.is_dir() {
+            mounted.is_recreated = true;
+            has_changed = true;
+        }
+    }
+    has_changed
+}
+
+/// Creates the missing folders of binds again, as a boot empties `/run` and `/tmp`.
+pub(crate) fn create_bind_sources(mounts: &mut [ContainerMount], host: &HostConfig) -> Result<()> {
+    mark_bind_folders(mounts, host, |_| true);
+    for ContainerMount { point, .. } in mounts.iter().filter(|m| m.is_recreated) {
+        let source = Path::new(&point.source);
+        if source.exists() {
+            continue;
+        }
+        let missing = systemctl::missing_mounts().doing("list the host's mounts")?;
+        // The container would start without its data, and write to the wrong disk.
+        if let Some(mount) = missing.iter().find(|m| source.starts_with(&m.path)) {
+            return Err(Error::unavailable(format!(
+                "mount source path '{}' is missing, because {} is not mounted",
+                point.source,
+                mount.path.display()
+            )));
+        }
+        std::fs::create_dir_all(source).doing(format!(
+            "error while creating mount source path '{}'",
+            point.source
+        ))?;
+    }
+    Ok(())
 }
 
 /// Paths of the host that a request mounts.

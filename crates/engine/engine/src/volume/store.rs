@@ -23,7 +23,6 @@ use super::path_locks::PathLocks;
 use crate::error::Doing;
 use crate::events::Events;
 use crate::files::directory::set_mode;
-use crate::files::remove::remove_tree;
 use crate::names;
 
 /// Label of volumes without a name from the user.
@@ -267,11 +266,14 @@ impl Volumes {
 
     /// Removes a volume. With `force`, it is forgotten even if its plugin does not remove it.
     pub fn delete(&self, name: &str, force: bool) -> Result<()> {
+        let what = format!("remove {name}");
+        let folder = self.dir.join(name);
+        disk::check_root(&folder).doing(&what)?;
         let driver = self.driver(name)?.or_else(|| self.find_plugin(name));
         let driver = driver.unwrap_or_else(|| LOCAL.to_owned());
         if driver != LOCAL {
             match self.remove_from_plugin(name, &driver) {
-                Err(error) if !force => return Err(error.context(format!("remove {name}"))),
+                Err(error) if !force => return Err(error.context(what)),
                 Err(error) => tracing::warn!(name, %error, "a plugin failed to remove a volume"),
                 Ok(()) => {}
             }
@@ -281,15 +283,23 @@ impl Volumes {
             device::unmount(&data)?;
             std::fs::remove_dir(&data).doing(format!("remove {}", data.display()))?;
         }
-        let folder = self.dir.join(name);
-        match remove_tree(rustix::fs::CWD, folder.as_os_str()) {
-            Err(error) if disk::is_unwritable(&error) => {
-                return Err(error).doing(format!("remove {name}"));
+        for path in [&folder, &self.data(name)] {
+            if device::is_mounted(path) == Ok(true) {
+                let path = path.display();
+                return Err(Error::conflict(format!(
+                    "{what}: another file system is mounted at {path}: unmount it first"
+                )));
             }
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                tracing::warn!(name, %error, "failed to remove the files of a volume");
-            }
-            _ => {}
+        }
+        // The data goes first, so that the labels stay for as long as the volume does. What a link leads to is not ours.
+        if !folder.is_symlink() {
+            disk::remove_dir_all(&self.data(name)).doing(&what)?;
+        }
+        disk::remove_dir_all(&folder).doing(&what)?;
+        // Otherwise a power cut would bring a part of the volume back.
+        match disk::sync_parent(&folder) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            synced => synced.doing(&what)?,
         }
         self.event("destroy", name, &driver);
         Ok(())

@@ -67,8 +67,8 @@ impl Controller {
         keep_filters(context, [&network.to_owned()], None).await;
         update_encrypted_tunnel(context);
         let changed = Vec::from_iter(changed.into_iter().flatten());
-        let stored = async { store(context, PEERS, network, &peers) };
-        tokio::join!(biased; apply_peers(context, network, &changed), stored);
+        store(context, PEERS, network, &peers);
+        apply_peers(context, network, &changed).await;
         let addresses = changed.iter().map(IpNet::addr);
         let was_refusing = context
             .state()
@@ -169,9 +169,7 @@ pub(super) fn store<T: Serialize + DeserializeOwned>(
     let entries = changes
         .iter()
         .map(|(endpoint, value)| (format!("{network}/{endpoint}"), value.as_ref()));
-    if let Err(error) = context.store.set_many(table, entries) {
-        tracing::warn!(network, %error, "cannot store endpoints of other hosts: trying again");
-    }
+    context.store.set_soon(table, entries);
 }
 
 /// Applies the rows of the peers with these destinations. Those that the kernel refuses do not hold

@@ -17,7 +17,7 @@ use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::resolver::{tell_resolvers, update_resolver};
 use crate::service::update::update_services;
 use crate::state::dns_names;
-use crate::store::{SANDBOXES, warn_if_delayed};
+use crate::store::SANDBOXES;
 
 /// A sandbox as the engine needs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -282,7 +282,9 @@ pub(super) async fn amend(
         switches_resolver = state.needs_resolver(before) != state.needs_resolver(&sandbox);
         let endpoints = sandbox.endpoints.iter();
         let networks = endpoints.map(|e| e.network.clone()).collect();
-        warn_if_delayed(context.store.set(SANDBOXES, container, Some(&sandbox)));
+        context
+            .store
+            .set_soon(SANDBOXES, [(container.to_owned(), Some(&sandbox))]);
         state.set_sandbox(container, Some(sandbox));
         networks
     };

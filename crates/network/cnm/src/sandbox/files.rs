@@ -155,6 +155,10 @@ fn write(sandbox: &Sandbox, hosts: &str, resolv_conf: &str) -> Result<()> {
     if is_edited(&path, &hash_path) {
         return Ok(());
     }
+    if read_start(&path, FILE_LIMIT).is_ok_and(|present| present != resolv_conf.as_bytes()) {
+        // After a power cut, the old hash beside the new text would look like an edit, and so would the reverse.
+        disk::remove_file(&hash_path, disk::Survives::Crash).map_err(failed("resolv.conf.hash"))?;
+    }
     let hash = digest(resolv_conf.as_bytes());
     let written = put(&path, resolv_conf).and_then(|()| put(&hash_path, &hash));
     if written.is_err() {
@@ -192,14 +196,20 @@ fn write_hosts(sandbox: &Sandbox, ours: &str) -> io::Result<()> {
     written
 }
 
+/// Neither file is synced, so a power cut may have emptied either. A file that the user has emptied is younger than its hash.
 fn is_edited(path: &Path, hash_path: &Path) -> bool {
-    match (
+    let (Ok(content), Ok(hash)) = (
         read_start(path, FILE_LIMIT),
         std::fs::read_to_string(hash_path),
-    ) {
-        (Ok(content), Ok(hash)) => digest(&content) != hash,
-        _ => false,
+    ) else {
+        return false;
+    };
+    if !hash.starts_with("sha256:") || digest(&content) == hash {
+        return false;
     }
+    let is_lost = content.iter().all(|byte| *byte == 0);
+    let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+    !is_lost || modified(path) > modified(hash_path)
 }
 
 fn digest(content: &[u8]) -> String {

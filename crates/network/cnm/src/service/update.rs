@@ -4,7 +4,7 @@ use super::ingress::{keep_proxy, update_ingress};
 use crate::context::Context;
 use crate::desired::ChangedServices;
 use crate::state::PortRange;
-use crate::store::{REFUSING, warn_if_delayed};
+use crate::store::REFUSING;
 
 /// The most services whose rows go to the kernel at once. Thousands would need more memory for a moment than they keep.
 const SERVICES_AT_ONCE: usize = 128;
@@ -51,7 +51,9 @@ fn store_refusing(context: &Context, networks: &[String]) {
         let all = Vec::from_iter(
             all.map(|entry| (entry.network.id.clone(), entry.services.refusing.clone())),
         );
-        warn_if_delayed(context.store.set(REFUSING, "", Some(&all)));
+        context
+            .store
+            .set_soon(REFUSING, [(String::new(), Some(&all))]);
     }
 }
 

@@ -59,7 +59,14 @@ impl Cluster {
             .map_err(errors::from_status)?;
         let (sink, output) = mpsc::channel(BUFFER);
         boxed::spawn(async move {
-            while let Some(message) = messages.message().await.transpose() {
+            loop {
+                let next = tokio::select! {
+                    next = messages.message() => next.transpose(),
+                    () = sink.closed() => None,
+                };
+                let Some(message) = next else {
+                    return;
+                };
                 let lines = match message {
                     Ok(message) => message
                         .messages

@@ -74,7 +74,7 @@ impl Role {
         self.agent.set_own_manager(None);
         manager.stop().await;
         // If it is promoted again, it becomes another member of the managers' group.
-        if let Err(error) = std::fs::remove_dir_all(self.config.dir.join("raft")) {
+        if let Err(error) = disk::remove_dir_all(&self.config.dir.join("raft")) {
             warn!(%error, "cannot delete the managers' store");
         }
     }

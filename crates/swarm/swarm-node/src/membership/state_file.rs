@@ -72,7 +72,7 @@ pub fn save(dir: &Path, state: &StateFile) -> Result<()> {
 
 /// Removes the directory of this node's swarm state if it exists.
 pub fn remove_dir(dir: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(dir).and_then(|()| disk::sync_parent(dir)) {
+    match disk::remove_dir_all(dir).and_then(|()| disk::sync_parent(dir)) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::system(format!(
             "cannot remove the swarm state in {}: {e}",
             dir.display()

@@ -27,7 +27,10 @@ pub fn follow_task(
             return;
         };
         match engine.logs(&container, read_options(&options)).await {
-            Ok(log) => forward(log.output, &sink).await,
+            Ok(log) => tokio::select! {
+                () = forward(log.output, &sink) => {}
+                () = sink.closed() => {}
+            },
             Err(error) => debug!(container, %error, "cannot read the container's log"),
         }
     });

@@ -39,7 +39,6 @@ mod watch_service;
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -111,8 +110,7 @@ impl Manager {
         let started = started.await;
         if started.is_err() {
             for part in ["raft", "certificates"] {
-                // Fails for what was not created yet.
-                let _ = fs::remove_dir_all(config.dir.join(part));
+                let _ = disk::remove_dir_all(&config.dir.join(part));
             }
         }
         started
@@ -149,7 +147,7 @@ impl Manager {
         let listener = bind(&mut config).await?;
         let (listener, joined) = joining::join(listener, &config, &identity, managers).await?;
         // From an earlier time as a manager: this one has another id.
-        let _ = fs::remove_dir_all(config.dir.join("raft"));
+        let _ = disk::remove_dir_all(&config.dir.join("raft"));
         Self::start(listener, &config, &identity, Start::Joined(joined)).await
     }
 

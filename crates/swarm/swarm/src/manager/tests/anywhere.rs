@@ -152,7 +152,7 @@ async fn members_get_the_directory_first_and_keep_it_and_a_removed_node_gets_no_
         assert_eq!(second.directory().borrow().switch.phase, Phase::On);
         let file = dirs[0].path().join("directory.json");
         assert!(!file.exists());
-        fs::write(file, "{").unwrap();
+        std::fs::write(file, "{").unwrap();
         stored_directory(dirs[0].path(), None).unwrap_err();
         first.stop(true).await;
         second.stop(true).await;
