@@ -31,19 +31,20 @@ impl EnvironmentFile {
             let is_comment = line
                 .trim_start_matches(['\u{feff}', ' ', '\t'])
                 .starts_with(['#', ';']);
-            let Some((name, _)) = line.split_once('=').filter(|_| !is_comment) else {
+            if is_comment || !line.contains('=') {
                 rest = next;
                 continue;
-            };
+            }
+            let name = line.split('=').next().unwrap_or_default();
             let number = 1 + text[..text.len() - rest.len()].matches('\n').count();
             rest = &rest[name.len() + 1..];
             let value = take_value(&mut rest);
             let name = name.trim_matches([' ', '\t']);
-            match flaw(name) {
-                Some(flaw) => file
-                    .dropped
-                    .push(format!("systemd ignores line {number} of {path}: {flaw}")),
-                None => drop(file.variables.insert(name.to_owned(), value)),
+            if let Some(flaw) = flaw(name) {
+                let text = format!("systemd ignores line {number} of {path}: {flaw}");
+                file.dropped.push(text);
+            } else {
+                file.variables.insert(name.to_owned(), value);
             }
         }
         file

@@ -231,7 +231,7 @@ fn play(steps: &[String]) -> Result<(), Failure> {
         let wanted = Some(verb != "remove");
         let known = expected.entry(name).or_insert(Some(false));
         if verb != "crash" && *known != wanted {
-            *known = wanted.filter(|_| is_acknowledged);
+            *known = if is_acknowledged { wanted } else { None };
         }
         let begin = Instant::now();
         loop {

@@ -154,7 +154,8 @@ impl Downloads {
             size: blob.size,
             report: report.clone(),
         };
-        let (layers, diff_id) = (images.layers.clone(), diff_id.to_owned());
+        let layers = images.layers.clone();
+        let diff_id = diff_id.to_owned();
         // The thread outlives a pull that fails, and may still add its layer.
         let adding = images.removals.clone().read_owned().await;
         let unpack = blocking(move || {

@@ -19,7 +19,7 @@ use crate::files::overlay;
 const FOLDER: &str = "exits";
 pub(super) const SPARE: &str = "spare";
 
-/// If the mount fails, the folder is an ordinary one.
+/// Mounts the tmpfs unless an earlier daemon has done so. If that fails, the exit codes share the room of `/run`.
 pub(crate) fn open(exec_root: &Path) -> io::Result<()> {
     let folder = exec_root.join(FOLDER);
     std::fs::create_dir_all(&folder)?;
