@@ -49,6 +49,8 @@ pub enum Error {
     DeviceInUse(String),
     #[error("cannot add this host's route to the cloud's network")]
     Cloud(#[from] CloudError),
+    #[error("cannot start the thread that keeps the iptables rules")]
+    Thread(#[source] std::io::Error),
     #[error("cannot write {}", .0.display())]
     Write(PathBuf, #[source] std::io::Error),
     #[error("cannot serve health checks at {0}")]

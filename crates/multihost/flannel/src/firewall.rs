@@ -101,7 +101,8 @@ pub async fn set_up(
     }
     if let Some(IptablesSettings { resync, .. }) = settings.iptables {
         // The runtime would wait for a blocking task when the agent stops.
-        std::thread::spawn(move || iptables::keep(&kept, resync));
+        let keeper = std::thread::Builder::new().spawn(move || iptables::keep(&kept, resync));
+        keeper.map_err(Error::Thread)?;
     }
     Ok(())
 }

@@ -50,12 +50,12 @@ pub fn run(exec_root: &Path) -> Result<()> {
         sleep(WAIT_FOR_LOCK);
     }
     // Daemons up to 0.4.0 do not know the lock, and do not kill its holder.
-    std::thread::spawn(|| {
+    std::thread::Builder::new().spawn(|| {
         while !is_daemon_running(KERNEL_MARK) {
             sleep(LOOK_FOR_DAEMON);
         }
         let _ = kill_process(getpid(), Signal::KILL);
-    });
+    })?;
     let setup = std::fs::read(exec_root.join(setup_file()?));
     let setup = setup.context(
         "cannot read the last daemon's settings, perhaps because it was another release",

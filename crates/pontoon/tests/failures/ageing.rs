@@ -70,7 +70,7 @@ fn live_through(cycle: u64, [h1, h2, h3]: &[Host; 3]) {
             });
         }
         81..=90 => {
-            h1.ok(&format!("{CREATE_SERVICE} --name job{cycle} --mode replicated-job --network att busybox true"));
+            h1.ok(&format!("docker service create -d --no-resolve-image --name job{cycle} --mode replicated-job --network att busybox true"));
             wait_until(60, "the job is done", || {
                 h1.ok(&format!(
                     "docker service ps --format '{{{{.CurrentState}}}}' job{cycle}"

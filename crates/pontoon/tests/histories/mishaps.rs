@@ -252,7 +252,10 @@ fn play(steps: &[String]) -> Result<(), Failure> {
     h1.sh("docker swarm leave -f");
     h2.ok("docker swarm leave -f");
     let scope = audit::Scope::default();
-    let faults = lasting_faults(|| audit::Site::observe(lab.network(), &scope)?.faults());
+    let mut faults = lasting_faults(|| audit::Site::observe(lab.network(), &scope)?.faults());
+    let log = std::fs::read_to_string(h1.log()).unwrap();
+    let panics = log.lines().filter(|line| line.contains("panicked"));
+    faults.extend(panics.map(str::to_owned));
     if !faults.is_empty() {
         return Err(failure(steps.len(), faults));
     }

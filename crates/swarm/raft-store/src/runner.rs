@@ -263,9 +263,10 @@ impl Thread {
             // Raft sends again what does not fit.
             Event::Send(message) => drop(self.outbox.try_send(message)),
             Event::Done(id, result) => done.push((id, result)),
-            // One at a time: the next one comes after some more entries.
+            // It is left out while another is written or no thread starts: the next one comes after some more entries.
             Event::Snapshot(snapshot) if self.snapshot.is_none() => {
-                self.snapshot = Some(std::thread::spawn(move || snapshot.write()));
+                let thread = std::thread::Builder::new().spawn(move || snapshot.write());
+                self.snapshot = thread.ok();
             }
             Event::Snapshot(_) => {}
         });

@@ -200,11 +200,12 @@ impl Inner {
             let layers = &self.images.layers;
             let (send, receive) = mpsc::channel(8);
             let layer = std::thread::scope(|scope| {
-                scope.spawn(|| {
+                let packer = std::thread::Builder::new().spawn_scoped(scope, || {
                     let mut out = ChunkWriter::new(send);
                     let written = pack::write_layer(&upper, &mut out);
                     out.finish(written.doing("read the container's files"));
                 });
+                packer.doing("start a thread")?;
                 layers.add(ChunkReader::new(receive), None)
             })?;
             if container.with(|record| record.state.removing) {

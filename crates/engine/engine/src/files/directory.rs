@@ -25,8 +25,9 @@ pub fn remove_dir(path: &Path) {
 pub(crate) fn ids_in(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    let is_id = |name: &String| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
-    names.filter(is_id).collect()
+    names
+        .filter(|name| crate::image::reference::is_id(name))
+        .collect()
 }
 
 pub(crate) fn has_entries(dir: &Path) -> bool {

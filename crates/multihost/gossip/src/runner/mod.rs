@@ -19,7 +19,7 @@ use tokio::{
     net::{TcpListener, UdpSocket},
     sync::{
         mpsc::{self, error::TrySendError},
-        watch,
+        oneshot, watch,
     },
     time::{Instant as TokioInstant, sleep_until, timeout},
 };
@@ -97,22 +97,27 @@ pub async fn start(config: Config) -> Result<(Handle, mpsc::Receiver<Event>), Er
     let runner = Runner {
         shared: shared.clone(),
         events,
-
         stopped,
     };
-    // Built here rather than on the thread, so that the caller gets the error.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Error(format!("cannot start gossip: {error}")))?;
-    std::thread::Builder::new()
-        .name("gossip".into())
-        .spawn(move || {
-            if let Err(error) = runtime.block_on(runner.run(sockets)) {
-                tracing::error!(%error, "gossip stopped");
+    // The thread owns the runtime from the start, because an async caller must not drop one.
+    let (report, started) = oneshot::channel();
+    let serve = move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        match runtime.enable_all().build() {
+            Err(error) => drop(report.send(Err(error))),
+            Ok(runtime) => {
+                let _ = report.send(Ok(()));
+                if let Err(error) = runtime.block_on(runner.run(sockets)) {
+                    tracing::error!(%error, "gossip stopped");
+                }
             }
-        })
-        .map_err(|error| Error(format!("cannot start gossip: {error}")))?;
+        }
+    };
+    let failed = |error: io::Error| Error(format!("cannot start gossip: {error}"));
+    let thread = std::thread::Builder::new().name("gossip".into());
+    thread.spawn(serve).map_err(failed)?;
+    let started = started.await.map_err(io::Error::other);
+    started.flatten().map_err(failed)?;
     Ok((
         Handle {
             shared,

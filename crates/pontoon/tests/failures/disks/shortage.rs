@@ -116,6 +116,40 @@ fn a_full_run_fails_no_job_and_no_health_check() {
 }
 
 #[lab::test(full)]
+fn a_swarm_recovers_from_a_lack_of_pids() {
+    if skip_on_docker(NOT_DOCKER) {
+        return;
+    }
+    let lab = small_servers(2);
+    let [h1, h2] = lab.hosts();
+    swarm_init(&h1);
+    create_overlay(&h1);
+    h1.ok("docker swarm update --snapshot-interval 3");
+    run(&h1, "client", "--network att");
+    let token = h1.ok("docker swarm join-token -q worker");
+
+    let shortages = [&h1, &h2].map(|host| Shortage::NoPids.begin(host));
+    h1.sh("for n in $(seq 10); do echo $n | timeout 5 docker config create c$n -; done");
+    h1.sh("timeout 5 docker commit client");
+    h2.sh(&format!(
+        "timeout 5 docker swarm join --token {token} {}",
+        h1.addr
+    ));
+    drop(shortages);
+
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name web --network att -p 8080:80 --constraint node.role==worker busybox httpd -f -h /etc"
+    ));
+    wait_for_replicas(60, &h1, "web", "1/1");
+    wait_until(60, "the task answers by its name and its port", || {
+        let by_name = "docker exec client wget -T 2 -qO- web/hostname";
+        let by_port = format!("curl -fsm 2 {}:8080/hostname", h2.addr);
+        h1.sh(&format!("{by_name} && {by_port}")).status == 0
+    });
+    lab.assert_clean_except(|line| !line.contains("panicked"));
+}
+
+#[lab::test(full)]
 fn a_pull_that_does_not_fit_gives_its_room_back() {
     if skip_on_docker(NOT_DOCKER) {
         return;
