@@ -34,7 +34,7 @@ pub fn check_warnings(report: &mut Report, info: &system::Info) {
             report.warning("routing", cause, advice);
         } else if cause.starts_with("IPv6 clients ") {
             report.warning("firewall", cause, advice);
-        } else if cause.starts_with("the data root ") {
+        } else if cause.starts_with("the data root") {
             report.problem("disk", cause, advice);
         } else if of_swarm.is_some_and(|all| all.contains(warning)) {
             report.warning("swarm", cause, advice);

@@ -128,7 +128,7 @@ fn engines(report: &mut Report, installation: &Installation, rules: &io::Result<
             "pontoon migrate --apply removes that, and so does a reboot",
         );
     }
-    if journal.is_none() && migrate::has_docker_volumes(docker) {
+    if journal.is_none() && docker != root && migrate::has_docker_volumes(docker) {
         report.warning(
             "engines",
             format!(

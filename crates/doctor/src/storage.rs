@@ -1,6 +1,8 @@
 //! Checks the file systems that the daemon writes to, and its databases.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use disk::Problem;
 use rustix::fs::{Access, access, statfs};
@@ -9,6 +11,8 @@ use crate::report::Report;
 
 const OVERLAYFS: i128 = 0x794c_7630;
 const NFS: i128 = 0x6969;
+/// A disk that takes no write for this long is stalled.
+const STALL: Duration = Duration::from_secs(10);
 
 /// The room that a directory needs, and what to do without it.
 struct Room {
@@ -55,6 +59,7 @@ pub fn check(report: &mut Report, root: &Path, exec_root: Option<&Path>) {
         let text = format!("{shown} is on overlayfs or NFS, which cannot hold containers' layers");
         report.problem("disk", text, "choose a data root on ext4 or XFS");
     }
+    mounts(report, &disk::resolve(root));
     let free = directory(report, root, &FOR_DATA);
     if let Some(exec_root) = exec_root {
         directory(report, exec_root, &FOR_EXEC_ROOT);
@@ -69,13 +74,56 @@ pub fn check(report: &mut Report, root: &Path, exec_root: Option<&Path>) {
     std::panic::set_hook(hook);
 }
 
+fn mounts(report: &mut Report, root: &Path) {
+    for mount in subprocess::systemctl::missing_mounts().unwrap_or_default() {
+        let path = mount.path.display();
+        let advice = "mount it, or give it the option noauto in /etc/fstab";
+        if root.starts_with(&mount.path) || mount.path.starts_with(root) {
+            report.problem(
+                "disk",
+                format!("{path} is not mounted, and the daemon needs it"),
+                advice,
+            );
+        } else {
+            let text =
+                format!("{path} is not mounted, so a container that binds it lacks its data");
+            report.warning("disk", text, advice);
+        }
+    }
+}
+
+/// Sets a directory's access time. Another process does so, because nothing can end one that waits for a frozen disk.
+fn try_write(dir: &Path) -> Result<(), String> {
+    access(dir, Access::WRITE_OK).map_err(|error| error.to_string())?;
+    let mut touch = Command::new("touch");
+    touch
+        .arg("-ca")
+        .arg(dir)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let Ok(mut child) = touch.spawn() else {
+        return Ok(());
+    };
+    let begin = Instant::now();
+    while begin.elapsed() < STALL {
+        match child.try_wait() {
+            Ok(None) => std::thread::sleep(Duration::from_millis(5)),
+            Ok(Some(status)) if !status.success() => {
+                return Err("its file system refuses changes".into());
+            }
+            _ => return Ok(()),
+        }
+    }
+    Err("its disk is stalled".into())
+}
+
 /// Checks a directory, or the one in which it would be created. Returns a text on its free space.
 fn directory(report: &mut Report, dir: &Path, needed: &Room) -> Option<String> {
     let shown = dir.display();
     let nearest = dir
         .ancestors()
         .find(|path| path.symlink_metadata().is_ok())?;
-    if let Err(error) = access(nearest, Access::WRITE_OK) {
+    if let Err(error) = try_write(nearest) {
         let advice =
             "mount its disk for writing; if dmesg shows errors of the disk, run fsck first";
         report.problem("disk", format!("cannot write to {shown}: {error}"), advice);

@@ -22,9 +22,14 @@ const SCRATCH_FOLDERS: [&str; 3] = ["tmp", "build", "buildkitd"];
 /// Waits for the file systems that systemd is about to mount above, at or below the data root, or above the exec root. Fails if
 /// systemd has given one up.
 pub async fn await_mounts(data_root: &Path, exec_root: &Path) -> Result<()> {
+    let data_root = disk::resolve(data_root);
+    let volumes = disk::resolve(&data_root.join("volumes"));
     let is_needed = |mount: &MissingMount| {
         let path = &mount.path;
-        data_root.starts_with(path) || exec_root.starts_with(path) || path.starts_with(data_root)
+        [&data_root, &volumes, exec_root]
+            .iter()
+            .any(|own| own.starts_with(path))
+            || path.starts_with(&data_root)
     };
     let mut awaited = PathBuf::new();
     loop {
@@ -62,6 +67,7 @@ pub fn claim(root: &Path) -> Result<()> {
         if let Ok(target) = path.read_link()
             && !path.exists()
         {
+            crate::systemd::avoid_start_limit();
             bail!(
                 "{} is a link to {}, which is missing: mount its disk",
                 path.display(),
@@ -78,7 +84,8 @@ pub fn claim(root: &Path) -> Result<()> {
         if found.mode() & 0o777 & !MODE != 0 {
             fs::set_permissions(root, fs::Permissions::from_mode(MODE))?;
         }
-        disk::pin_root(root)
+        disk::pin_root(root)?;
+        disk::pin_folder(&root.join("volumes"))
     };
     close().with_context(|| format!("cannot create {} for root alone", root.display()))
 }

@@ -84,14 +84,5 @@ impl<'a> Survey<'a> {
 }
 
 pub fn mount_points() -> Result<Vec<PathBuf>> {
-    let table = std::fs::read("/proc/self/mountinfo").context("cannot list the mounts")?;
-    let unescape = |path: &str| {
-        path.replace("\\040", " ")
-            .replace("\\011", "\t")
-            .replace("\\012", "\n")
-            .replace("\\134", "\\")
-    };
-    let table = String::from_utf8_lossy(&table);
-    let paths = table.lines().filter_map(|line| line.split(' ').nth(4));
-    Ok(paths.map(|path| unescape(path).into()).collect())
+    disk::mount_points().context("cannot list the mounts")
 }

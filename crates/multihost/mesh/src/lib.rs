@@ -77,3 +77,4 @@ mod tests;
 pub use address::PORT;
 pub use local::{Containers, Inventory};
 pub use mesh::{Config, Mesh};
+pub use password::check_password_file;

@@ -19,27 +19,36 @@ use crate::secret::Secret;
 const MIN_CHARACTERS: usize = 12;
 const ADVICE: &str = "make one with `openssl rand -base64 32`";
 
-/// `has_joined`: this host has been in the mesh before. `hosts` are those to join it through.
-pub async fn read(path: &Path, has_joined: bool, hosts: &[String]) -> Result<Secret> {
+const EXPOSED: &str = "other users of this host can read or change the mesh's password: chmod 600";
+/// Ignoring it would cut this host off from those of earlier releases with the same file.
+const BYTE_ORDER_MARK: &str = "the file begins with a byte order mark, which is a part of the mesh's password: \
+                               hosts whose file has none will be refused";
+
+/// Returns the password, and what is wrong with its file.
+fn read_file(path: &Path) -> Result<(String, Vec<&'static str>)> {
     let mut file = File::open(path)?;
     let metadata = file.metadata()?;
     let others = if metadata.gid() == 0 { 0o006 } else { 0o066 };
-    if metadata.mode() & others != 0 {
-        let problem = "other users of this host can read or change the mesh's password: chmod 600";
-        ensure!(has_joined, problem);
-        warn!(file = %path.display(), "{problem}");
-    }
     let mut text = String::new();
     file.read_to_string(&mut text)?;
     let password = text.trim();
     ensure!(!password.is_empty(), "it is empty");
-    if password.starts_with('\u{feff}') {
-        // Ignoring it would cut this host off from those of earlier releases with the same file.
-        warn!(
-            file = %path.display(),
-            "the file begins with a byte order mark, which is a part of the mesh's password: \
-             hosts whose file has none will be refused"
-        );
+    let mut flaws = Vec::from_iter((metadata.mode() & others != 0).then_some(EXPOSED));
+    flaws.extend(password.starts_with('\u{feff}').then_some(BYTE_ORDER_MARK));
+    Ok((password.to_owned(), flaws))
+}
+
+/// Returns the warnings about a password file. It fails if no host could start with the file.
+pub fn check_password_file(path: &Path) -> Result<Vec<&'static str>> {
+    Ok(read_file(path)?.1)
+}
+
+/// `has_joined`: this host has been in the mesh before. `hosts` are those to join it through.
+pub async fn read(path: &Path, has_joined: bool, hosts: &[String]) -> Result<Secret> {
+    let (password, flaws) = &read_file(path)?;
+    ensure!(has_joined || !flaws.contains(&EXPOSED), EXPOSED);
+    for flaw in flaws {
+        warn!(file = %path.display(), "{flaw}");
     }
     let secret = Secret::new(password);
     if password.chars().count() < MIN_CHARACTERS {

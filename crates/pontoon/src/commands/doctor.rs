@@ -40,7 +40,13 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let given = matches.get_many::<String>("flags");
     let flags = given.map(|flags| flags.cloned().collect());
-    let settings = read_settings(flags);
+    let mut settings = read_settings(flags);
+    if let Ok(settings) = &mut settings {
+        match settings.check_files() {
+            Ok(warnings) => settings.warnings.extend(warnings),
+            Err(error) => settings.mistakes.push(format!("{error:#}")),
+        }
+    }
     let host = client::host(matches);
     let report = doctor::check(&installation(settings), &host, client::agent(matches)).await;
     if wants_json(matches) {

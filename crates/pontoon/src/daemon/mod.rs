@@ -65,7 +65,11 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     if matches.get_one::<bool>("validate") == Some(&true) {
         settings.refuse_mistakes()?;
         settings.check_networks()?;
-        for warning in &settings.warnings {
+        // Provisioning may bring these files later.
+        let files = settings
+            .check_files()
+            .unwrap_or_else(|error| vec![format!("{error:#}")]);
+        for warning in settings.warnings.iter().chain(&files) {
             eprintln!("warning: {warning}");
         }
         println!("configuration OK");

@@ -20,26 +20,40 @@ impl EnvironmentFile {
 
     fn parse(path: &str, text: &str) -> Self {
         let mut file = Self::default();
+        let unreadable = || Self {
+            dropped: vec![format!("systemd cannot read {path}: save it as UTF-8")],
+            ..Self::default()
+        };
         if text.contains('\0') {
-            file.dropped
-                .push(format!("systemd cannot read {path}: save it as UTF-8"));
-            return file;
+            return unreadable();
         }
         let mut rest = text;
         while !rest.is_empty() {
             let (line, next) = rest.split_once(['\n', '\r']).unwrap_or((rest, ""));
+            let number = 1 + text[..text.len() - rest.len()].matches('\n').count();
             let is_comment = line
                 .trim_start_matches(['\u{feff}', ' ', '\t'])
                 .starts_with(['#', ';']);
             if is_comment || !line.contains('=') {
+                if is_comment
+                    && line.ends_with('\\')
+                    && next.starts_with(|c: char| c.is_ascii_alphabetic())
+                {
+                    file.dropped.push(format!(
+                        "systemd before version 254 ignores line {} of {path}: the comment above it ends with a backslash",
+                        number + 1
+                    ));
+                }
                 rest = next;
                 continue;
             }
             let name = line.split('=').next().unwrap_or_default();
-            let number = 1 + text[..text.len() - rest.len()].matches('\n').count();
             rest = &rest[name.len() + 1..];
             let value = take_value(&mut rest);
             let name = name.trim_matches([' ', '\t']);
+            if value.contains(char::REPLACEMENT_CHARACTER) {
+                return unreadable();
+            }
             if let Some(flaw) = flaw(name) {
                 let text = format!("systemd ignores line {number} of {path}: {flaw}");
                 file.dropped.push(text);
@@ -119,6 +133,14 @@ fn take_value(rest: &mut &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_comments_may_be_latin_1_and_none_may_go_on() {
+        let dropped = |text| EnvironmentFile::parse("file", text).dropped.concat();
+        assert_eq!(dropped("# gr\u{fffd}n\nA=1"), "");
+        assert!(dropped("A=1\nB=gr\u{fffd}n").contains("save it as UTF-8"));
+        assert!(dropped("# note \\\nA=1").contains("ignores line 2"));
+    }
 
     #[test]
     fn flags_are_those_that_systemd_passes() {

@@ -166,6 +166,17 @@ impl Settings {
         })?)
     }
 
+    /// Returns the warnings about the files that the settings name, or why the daemon cannot use them.
+    pub fn check_files(&self) -> Result<Vec<String>> {
+        let Some(Mesh { password_file, .. }) = &self.mesh else {
+            return Ok(Vec::new());
+        };
+        let flag = format!("--mesh-password-file {}", password_file.display());
+        let flaws = ::mesh::check_password_file(password_file);
+        let flaws = flaws.map_err(|error| error.context(format!("cannot use {flag}")))?;
+        Ok(flaws.iter().map(|flaw| format!("{flag}: {flaw}")).collect())
+    }
+
     /// Fails if there are mistakes. For `--validate` and reloading, where that takes no host down.
     pub fn refuse_mistakes(&self) -> Result<()> {
         if !self.mistakes.is_empty() {

@@ -1,7 +1,7 @@
 //! The administrator has given the data root, or a folder in it, a disk of its own.
 
 use crate::common::container::{inspect, run};
-use crate::common::{TestLab, eventually_eq, skip_on_docker, wait_until};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 use crate::install::boot_with_program;
 use crate::machine::Machine;
 
@@ -58,7 +58,26 @@ fn the_daemon_and_containers_wait_for_their_disks_and_removal_leaves_them() {
     wait_until(60, "the container waits", || {
         inspect(&h1, "films", "{{.State.Error}}").contains("/media is not mounted")
     });
-    machine.ok("test ! -e /media/films && systemctl start media.mount");
+    machine.ok("ln -s /media /link && rm /run/plugged && systemctl stop device && systemctl start --no-block media.mount");
+    for source in ["/media", "/media/new", "/link/new"] {
+        let refused = h1
+            .sh(&format!("docker run --rm -v {source}:/x busybox true"))
+            .stderr;
+        assert!(
+            refused.contains("/media is not mounted"),
+            "{source}: {refused}"
+        );
+    }
+    assert!(
+        machine
+            .sh("pontoon doctor")
+            .stdout
+            .contains("/media is not mounted")
+    );
+    assert_eq!(
+        machine.ok("ls /media && touch /run/plugged && systemctl start media.mount"),
+        ""
+    );
     eventually_eq(60, "running".to_owned(), status);
 
     machine.ok("pontoon install --undo");

@@ -17,6 +17,9 @@ const HEADER: u64 = 512;
 /// Verifies the checksums of a copy in memory. Returns `false` if there is no verdict, because the
 /// file is too large or is written all the time.
 pub fn inspect(path: &Path) -> Result<bool, Problem> {
+    if path.metadata()?.len() == 0 {
+        return Err(Problem::Damaged("it is empty".into()));
+    }
     for _ in 0..3 {
         if path.metadata()?.len() > MAX_SIZE {
             break;

@@ -14,6 +14,7 @@ pub(crate) const REPLACED: &str = "is no longer the folder that the daemon has o
 type Identity = (u64, u64);
 
 static ROOT: OnceLock<(PathBuf, Identity)> = OnceLock::new();
+static FOLDER: OnceLock<(PathBuf, Identity)> = OnceLock::new();
 
 fn identity(path: &Path) -> io::Result<Identity> {
     let found = path.metadata()?;
@@ -27,20 +28,36 @@ pub fn pin_root(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Does the same for the one folder in the pinned root whose entries have no other record, if it exists.
+pub fn pin_folder(folder: &Path) -> io::Result<()> {
+    if ROOT.get().is_some_and(|(root, _)| folder.starts_with(root)) && folder.exists() {
+        let pinned = (folder.to_owned(), identity(folder)?);
+        FOLDER.get_or_init(|| pinned);
+    }
+    Ok(())
+}
+
 /// Fails if `path` is below the pinned root, and that has been covered, unmounted or moved. The functions of this crate call it
 /// themselves.
 pub fn check_root(path: &Path) -> io::Result<()> {
-    let Some((root, pinned)) = ROOT.get() else {
+    let Some((root, pinned)) = ROOT.get().filter(|(root, _)| path.starts_with(root)) else {
         return Ok(());
     };
-    if !path.starts_with(root) {
-        return Ok(());
+    check("the data root", root, pinned)?;
+    match FOLDER.get() {
+        Some((folder, pinned)) if path == root || path.starts_with(folder) => {
+            check("the data root's folder", folder, pinned)
+        }
+        _ => Ok(()),
     }
+}
+
+fn check(noun: &str, root: &Path, pinned: &Identity) -> io::Result<()> {
     match identity(root) {
         Ok(found) if found == *pinned => Ok(()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Err(io::Error::other(format!(
-            "the data root {} {REPLACED}, so the daemon changes nothing there. \
+            "{noun} {} {REPLACED}, so the daemon changes nothing there. \
              Make sure that the right disk is mounted, and restart the daemon",
             root.display()
         ))),

@@ -172,6 +172,10 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             && let Err(error) = process.configure::<IgnoredAny>(&PROBE).await
         {
             debug!(%error, "the {} process does not answer", self.name);
+            if is_shortage(&error) {
+                // Half a message may be on its way.
+                self.process = None;
+            }
         }
     }
 
@@ -184,6 +188,7 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             match Process::connect(&self.socket, None).await {
                 Ok(process) if process.is_current()? => self.process = Some(process),
                 Ok(process) => self.outdated = Some(process),
+                Err(error) if is_shortage(&error) => return Err(error.into()),
                 Err(error) => debug!(%error, "cannot connect to a {name} process"),
             }
         }
@@ -193,6 +198,10 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
                 .await
             {
                 Ok(answer) => return answer.map_err(anyhow::Error::msg),
+                Err(error) if is_shortage(&error) => {
+                    self.process = None;
+                    return Err(error.into());
+                }
                 // The process ends by itself when it has been idle.
                 Err(error) => debug!(%error, "the {name} process has ended"),
             }
@@ -278,6 +287,15 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
         };
         started.await.context("failed to start the process")
     }
+}
+
+/// Such an error says nothing about the process. It may still run, and a second one would take its control socket but not its ports.
+fn is_shortage(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS)
+    )
 }
 
 /// A connection to the process.

@@ -88,6 +88,15 @@ impl Inner {
         .await
     }
 
+    /// Unmounts what is still mounted in the folder of a container that is gone.
+    pub fn unmount_leftovers(&self, id: &str) {
+        for mount in [self.rootfs(id), self.data_dir(id).join(SHM_DIR)] {
+            if let Err(error) = overlay::unmount(&mount) {
+                tracing::warn!(path = %mount.display(), %error, "failed to unmount");
+            }
+        }
+    }
+
     /// [`Sources::open`]. The mounts keep working as long as the result exists.
     pub fn open_sources(&self, user: &str, mounts: &mut [ContainerMount]) -> Result<Sources> {
         let exec_root = &self.config.exec_root;

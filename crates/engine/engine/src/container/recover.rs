@@ -289,11 +289,7 @@ impl Engine {
         }
         for id in unknown(&inner.config.data_root.join("containers")) {
             let dir = inner.data_dir(&id);
-            for mount in [inner.rootfs(&id), dir.join(SHM_DIR)] {
-                if let Err(error) = overlay::unmount(&mount) {
-                    tracing::warn!(path = %mount.display(), %error, "failed to unmount");
-                }
-            }
+            inner.unmount_leftovers(&id);
             if is_disposable(&dir) {
                 remove_folder(&dir);
             } else {

@@ -90,7 +90,11 @@ impl Engine {
         lock(&inner.execs).retain(|_, exec| exec.container != container.id);
         let mounts = container.with(|record| record.mounts.clone());
         let auto = container.with(|record| record.host_config.auto_remove);
+        let owner = inner.clone();
+        let id = container.id.clone();
         blocking(move || {
+            // They were out of reach if the container has ended while the data root was covered.
+            owner.unmount_leftovers(&id);
             remove_folder(&dir);
             Ok(())
         })

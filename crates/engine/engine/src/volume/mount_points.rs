@@ -5,9 +5,10 @@ use std::path::Path;
 use engine_types::container::{HostConfig, Mount, MountPoint};
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Result};
-use subprocess::systemctl;
+use subprocess::systemctl::{self, MissingMount};
 
 use crate::error::Doing;
+use crate::files::directory::has_entries;
 use crate::image::store::Images;
 use crate::model::mount::{ContainerMount, Submounts};
 use crate::model::record::Record;
@@ -134,8 +135,7 @@ impl Volumes {
         let source = redirect(source, self.data_root())?;
         let host_path = Path::new(&source);
         if !host_path.exists() {
-            std::fs::create_dir_all(host_path)
-                .doing(format!("error while creating mount source path '{source}'"))?;
+            create_source(host_path)?;
         }
         Ok(ContainerMount {
             point: MountPoint {
@@ -266,26 +266,45 @@ pub(crate) fn mark_bind_folders(
 /// Creates the missing folders of binds again, as a boot empties `/run` and `/tmp`.
 pub(crate) fn create_bind_sources(mounts: &mut [ContainerMount], host: &HostConfig) -> Result<()> {
     mark_bind_folders(mounts, host, |_| true);
-    for ContainerMount { point, .. } in mounts.iter().filter(|m| m.is_recreated) {
-        let source = Path::new(&point.source);
-        if source.exists() {
-            continue;
+    for mount in mounts.iter().filter(|m| m.point.r#type == "bind") {
+        let source = Path::new(&mount.point.source);
+        if mount.is_recreated && !source.exists() {
+            create_source(source)?;
+        } else if source.is_dir() && !has_entries(source) {
+            // It may be the mount point. A disk that systemd has given up may be optional.
+            check_disk(source, |mount| mount.is_pending)?;
         }
-        let missing = systemctl::missing_mounts().doing("list the host's mounts")?;
-        // The container would start without its data, and write to the wrong disk.
-        if let Some(mount) = missing.iter().find(|m| source.starts_with(&m.path)) {
-            return Err(Error::unavailable(format!(
-                "mount source path '{}' is missing, because {} is not mounted",
-                point.source,
-                mount.path.display()
-            )));
-        }
-        std::fs::create_dir_all(source).doing(format!(
-            "error while creating mount source path '{}'",
-            point.source
-        ))?;
     }
     Ok(())
+}
+
+pub(super) fn create_source(source: &Path) -> Result<()> {
+    check_disk(source, |_| true)?;
+    let what = format!(
+        "error while creating mount source path '{}'",
+        source.display()
+    );
+    std::fs::create_dir_all(source).doing(what)
+}
+
+/// Without its disk, a container would start without its data, and write to the wrong disk.
+fn check_disk(source: &Path, counts: impl Fn(&MissingMount) -> bool) -> Result<()> {
+    let real = disk::resolve(source);
+    let missing = systemctl::missing_mounts().unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot ask systemd whether a container's disks are mounted");
+        Vec::new()
+    });
+    match missing
+        .iter()
+        .find(|mount| real.starts_with(&mount.path) && counts(mount))
+    {
+        Some(mount) => Err(Error::unavailable(format!(
+            "mount source path '{}' is missing, because {} is not mounted",
+            source.display(),
+            mount.path.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Paths of the host that a request mounts.

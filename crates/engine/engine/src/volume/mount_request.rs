@@ -5,7 +5,6 @@ use std::path::Path;
 use engine_types::container::{Mount, MountPoint};
 use engine_types::{Error, Result};
 
-use crate::error::Doing;
 use crate::files::root::clean;
 use crate::image::store::Images;
 use crate::model::mount::{ContainerMount, Submounts};
@@ -98,7 +97,7 @@ pub(super) fn bind_mount(
                 mount.source
             )));
         }
-        std::fs::create_dir_all(source).doing(format!("create {}", source.display()))?;
+        super::mount_points::create_source(source)?;
     }
     Ok(ContainerMount {
         point: MountPoint {

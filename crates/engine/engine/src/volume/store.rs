@@ -135,6 +135,7 @@ impl Volumes {
         let what = format!("create volume {name}");
         let folder = self.dir.join(name);
         disk::create_dirs(&folder, 0o701).doing(&what)?;
+        disk::pin_folder(&self.dir).doing(&what)?;
         set_mode(&folder, 0o701)?;
         let write = |file_name: &str, text: &[u8]| {
             disk::replace_file(
@@ -283,13 +284,13 @@ impl Volumes {
             device::unmount(&data)?;
             std::fs::remove_dir(&data).doing(format!("remove {}", data.display()))?;
         }
-        for path in [&folder, &self.data(name)] {
-            if device::is_mounted(path) == Ok(true) {
-                let path = path.display();
-                return Err(Error::conflict(format!(
-                    "{what}: another file system is mounted at {path}: unmount it first"
-                )));
-            }
+        let own = disk::resolve(&self.dir).join(name);
+        let mounts = disk::mount_points().doing(&what)?;
+        if let Some(path) = mounts.iter().find(|path| path.starts_with(&own)) {
+            let path = path.display();
+            return Err(Error::conflict(format!(
+                "{what}: another file system is mounted at {path}: unmount it first"
+            )));
         }
         // The data goes first, so that the labels stay for as long as the volume does. What a link leads to is not ours.
         if !folder.is_symlink() {

@@ -91,6 +91,16 @@ fn files_without_a_record_and_mounts_of_others_stay() {
     );
 
     ok(
+        "docker volume create outer && cd $DATA/volumes/outer/_data && mkdir inner && touch rows && mount -t tmpfs own inner",
+    );
+    ok("! docker volume rm outer && cd $DATA/volumes/outer/_data && ls rows && umount inner");
+
+    ok("mkdir -p $DATA.late/outer/_data && mount --bind $DATA.late $DATA/volumes");
+    let refused = h1.sh("docker volume prune -af").stderr;
+    assert!(refused.contains("is no longer the folder"), "{refused}");
+    ok("ls $DATA/volumes/outer/_data && umount $DATA/volumes");
+
+    ok(
         "docker volume create moved && touch $DATA/volumes/moved/_data/rows && mv $DATA/volumes/moved $DATA.moved",
     );
     ok(

@@ -12,7 +12,7 @@ use crate::common::small_server::{Shortage, small_servers, with_roots};
 use crate::common::swarm::{
     CREATE_SERVICE, create_overlay, swarm_init, swarm_join, task_on, wait_for_replicas,
 };
-use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 #[lab::test(full)]
 fn names_follow_tasks_while_a_disk_is_stalled() {
@@ -55,6 +55,11 @@ fn names_follow_tasks_while_a_disk_is_stalled() {
     eventually_eq(30, BTreeSet::new(), || tasks("near"));
     h1.ok("docker service update --force far");
     eventually_eq(30, running(&h1, "far"), || tasks("far"));
+    let doctor = h2.sh(&with_roots(
+        &h2,
+        &format!("{} doctor -- --data-root $DATA", binary().display()),
+    ));
+    assert!(doctor.stdout.contains("its disk is stalled"), "{doctor:?}");
     drop(stall);
     eventually_eq(60, 1, || tasks("near").len());
     lab.assert_clean();
@@ -147,6 +152,24 @@ fn a_swarm_recovers_from_a_lack_of_pids() {
         h1.sh(&format!("{by_name} && {by_port}")).status == 0
     });
     lab.assert_clean_except(|line| !line.contains("panicked"));
+}
+
+#[lab::test(full)]
+fn a_container_that_has_ended_on_a_covered_disk_is_removed_whole() {
+    if skip_on_docker(NOT_DOCKER) {
+        return;
+    }
+    let lab = small_servers(1);
+    let [h1] = lab.hosts();
+    run(&h1, "job", "");
+    let covered = Shortage::CoveredDisk.begin(&h1);
+    h1.sh("docker kill job; docker wait job");
+    drop(covered);
+    wait_until(90, "it is removed", || {
+        h1.sh("docker rm -f job").status == 0
+    });
+    assert_eq!(h1.ok(&with_roots(&h1, "ls $DATA/containers")), "");
+    lab.assert_clean_except(|line| disk::is_unwritable(&line));
 }
 
 #[lab::test(full)]
