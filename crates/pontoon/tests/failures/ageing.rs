@@ -110,11 +110,7 @@ fn nothing_grows() {
         "{CREATE_SERVICE} --name failing --network att --restart-delay 2s {placed} busybox false"
     ));
     for host in [h1, h2] {
-        run(
-            host,
-            "client",
-            "--network att --health-cmd true --health-interval 2s",
-        );
+        host.ok("docker run -d --name client --stop-timeout 0 --network att --health-cmd true --health-interval 2s busybox sleep 1d");
         run(host, "crasher", "--network att --restart always");
     }
     let mut series = BTreeMap::<(&str, &str), (u64, Vec<u64>)>::new();
