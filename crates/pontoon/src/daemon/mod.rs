@@ -96,12 +96,22 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         .worker_threads(threads)
         .enable_all()
         .build()?;
+    runtime.spawn(keep_blocking_thread());
     let served = runtime.block_on(serve(&settings, matches, log_level));
     drop(runtime);
     if served.as_ref().is_err_and(disk::is_unwritable) {
         systemd::avoid_start_limit();
     }
     served
+}
+
+/// Without pids, `spawn_blocking` panics if its pool is empty, but only queues the work if the pool has a thread. An idle thread ends
+/// after ten seconds.
+async fn keep_blocking_thread() {
+    loop {
+        let _ = tokio::spawn(async { tokio::task::spawn_blocking(|| {}).await }).await;
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    }
 }
 
 async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -> Result<()> {

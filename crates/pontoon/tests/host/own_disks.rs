@@ -8,12 +8,12 @@ use crate::machine::Machine;
 const NOT_DOCKER: &str = "install is Pontoon's";
 
 /// Adds a mount that is not awaited at a boot, and that comes only once the file `/run/plugged` exists.
-fn add_late_disk(machine: &Machine, folder: &str) {
+fn add_late_disk(machine: &Machine, folder: &str, device: &str) {
     machine.ok(&format!(
         "mkdir -p /srv{folder} {folder} && touch /run/plugged
          printf '[Unit]\\nDefaultDependencies=no\\n[Service]\\nType=oneshot\\nRemainAfterExit=yes\\nExecStart=sh -c \"until [ -e /run/plugged ]; do sleep 0.2; done\"\\n' \
-             >/etc/systemd/system/device.service
-         echo '/srv{folder} {folder} none bind,nofail,x-systemd.requires=device.service' >>/etc/fstab
+             >/etc/systemd/system/{device}.service
+         echo '/srv{folder} {folder} none bind,nofail,x-systemd.requires={device}.service' >>/etc/fstab
          systemctl daemon-reload && mount -a"
     ));
 }
@@ -26,8 +26,12 @@ fn the_daemon_and_containers_wait_for_their_disks_and_removal_leaves_them() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
     let machine = boot_with_program(&h1);
-    for folder in ["/data", "/data/volumes", "/media"] {
-        add_late_disk(&machine, folder);
+    for (folder, device) in [
+        ("/data", "device"),
+        ("/data/volumes", "device"),
+        ("/media", "usb"),
+    ] {
+        add_late_disk(&machine, folder, device);
     }
     machine.ok("printf 'PONTOON_OPTS=\"--data-root /data --exec-root /run/own\"\\nexport A=b\\n' >/etc/default/pontoon && /pontoon install");
     machine.use_socket("/run/pontoon.sock");
@@ -39,7 +43,7 @@ fn the_daemon_and_containers_wait_for_their_disks_and_removal_leaves_them() {
     }
     let status = || inspect(&h1, "films", "{{.State.Status}}");
 
-    machine.ok("rm /run/plugged && systemctl stop pontoon.socket pontoon && sleep 1 && umount -Rl /data && systemctl stop device");
+    machine.ok("rm /run/plugged && systemctl stop pontoon.socket pontoon && sleep 1 && umount -Rl /data && systemctl stop device usb");
     machine.ok("systemctl start --no-block data-volumes.mount pontoon");
     wait_until(60, "the daemon waits", || {
         machine
@@ -58,7 +62,7 @@ fn the_daemon_and_containers_wait_for_their_disks_and_removal_leaves_them() {
     wait_until(60, "the container waits", || {
         inspect(&h1, "films", "{{.State.Error}}").contains("/media is not mounted")
     });
-    machine.ok("ln -s /media /link && rm /run/plugged && systemctl stop device && systemctl start --no-block media.mount");
+    machine.ok("ln -s /media /link && rm /run/plugged && systemctl start --no-block media.mount");
     for source in ["/media", "/media/new", "/link/new"] {
         let refused = h1
             .sh(&format!("docker run --rm -v {source}:/x busybox true"))
@@ -99,7 +103,7 @@ fn a_purge_enters_no_other_file_system() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
     let machine = Machine::boot(&h1);
-    add_late_disk(&machine, "/var/lib/pontoon/volumes");
+    add_late_disk(&machine, "/var/lib/pontoon/volumes", "device");
     machine.add_packages("deb");
     machine.ok("apt-get update -q && apt-get install -qy --no-install-recommends /pontoon_*.deb");
     machine.use_socket("/run/pontoon.sock");

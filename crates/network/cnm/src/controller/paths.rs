@@ -16,6 +16,9 @@ use crate::locks::lock;
 use crate::model::Network;
 use crate::state::State;
 
+/// The cause may pass, such as a lack of pids.
+const RETRY: std::time::Duration = std::time::Duration::from_secs(10);
+
 impl Controller {
     /// Measures the path MTU to each node until it is dropped.
     pub async fn follow_path_mtus(&self, vtep: IpAddr) {
@@ -23,9 +26,14 @@ impl Controller {
         while !netstate::has_address(vtep) {
             tokio::time::sleep(netstate::ADDRESS_CHECK).await;
         }
-        let followed = path_probe::follow_path_mtus(self.0.kernel.as_ref(), self, vtep).await;
-        if let Err(error) = followed {
-            tracing::warn!(%vtep, %error, "cannot probe the path MTU to other nodes: large packets may be lost");
+        let mut has_warned = false;
+        while let Err(error) =
+            path_probe::follow_path_mtus(self.0.kernel.as_ref(), self, vtep).await
+        {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%vtep, %error, "cannot probe the path MTU to other nodes: large packets may be lost");
+            }
+            tokio::time::sleep(RETRY).await;
         }
     }
 

@@ -132,6 +132,8 @@ fn a_swarm_recovers_from_a_lack_of_pids() {
     h1.ok("docker swarm update --snapshot-interval 3");
     run(&h1, "client", "--network att");
     let token = h1.ok("docker swarm join-token -q worker");
+    // Idle threads end after ten seconds.
+    std::thread::sleep(std::time::Duration::from_secs(11));
 
     let shortages = [&h1, &h2].map(|host| Shortage::NoPids.begin(host));
     h1.sh("for n in $(seq 10); do echo $n | timeout 5 docker config create c$n -; done");
@@ -147,7 +149,7 @@ fn a_swarm_recovers_from_a_lack_of_pids() {
     ));
     wait_for_replicas(60, &h1, "web", "1/1");
     wait_until(60, "the task answers by its name and its port", || {
-        let by_name = "docker exec client wget -T 2 -qO- web/hostname";
+        let by_name = "docker exec client timeout 2 wget -qO- web/hostname";
         let by_port = format!("curl -fsm 2 {}:8080/hostname", h2.addr);
         h1.sh(&format!("{by_name} && {by_port}")).status == 0
     });
