@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need Debian 12, and root for network namespaces. Without root, `make test` skips what needs it.
 
-.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories disk-histories twin ageing soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories deploy-histories disk-histories twin ageing soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -48,6 +48,7 @@ help:
 	@echo "make migrate-test  SEEDS=50 random hosts move from Docker and back, with kills and full disks; FIRST=1 is the first seed"
 	@echo "make histories SEEDS=20 random histories of commands from the seed FIRST=1 on, with an audit after each step"
 	@echo "make compose-histories  the same for Compose on the swarm's endpoint, with absent nodes"
+	@echo "make deploy-histories  the same for a database with renames, jobs, rollbacks and nodes that join again"
 	@echo "make disk-histories  the same for one host with power cuts, shortages and killed processes"
 	@echo "make twin      the same beside dockerd; also records Docker's answers for the tests"
 	@echo "make ageing    a swarm lives through CYCLES=10000 crashes, jobs and redeploys, and nothing may grow"
@@ -164,6 +165,10 @@ migrate-test:
 histories:
 	@scripts/setup test
 	cargo test --locked --workspace --test histories -- --ignored --nocapture hunt::
+
+deploy-histories:
+	@scripts/setup test
+	cargo test --locked --workspace --test histories -- --ignored --nocapture deploys::
 
 disk-histories:
 	@scripts/setup full

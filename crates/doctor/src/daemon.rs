@@ -4,7 +4,6 @@ use engine_types::{swarm, system};
 
 use crate::installation::Installation;
 use crate::report::Report;
-use crate::requests::get;
 
 pub fn check_running(report: &mut Report, installation: &Installation) {
     let root = &installation.data_root;
@@ -75,19 +74,5 @@ pub fn check_swarm(report: &mut Report, swarm: &swarm::Info, listing: Option<&an
             }
             report.otherwise_ok(CHECK, "this node is active");
         }
-    }
-}
-
-/// Only a manager answers.
-pub async fn check_volumes(report: &mut Report, host: &str) {
-    let services: Vec<String> = get(host, "/pontoon/services-at-risk")
-        .await
-        .unwrap_or_default();
-    if !services.is_empty() {
-        report.warning(
-            "volumes",
-            format!("if a node fails, these services start on another with empty volumes: {}", services.join(", ")),
-            "give each the label pontoon.stay-with-volumes=true or false, or run pontoon swarm stay-with-volumes on",
-        );
     }
 }

@@ -20,6 +20,7 @@ mod programs;
 mod report;
 mod requests;
 mod routing;
+mod services;
 mod storage;
 
 pub use installation::{Installation, Settings};
@@ -52,7 +53,7 @@ pub async fn check(installation: &Installation, address: &str, agent: Option<Str
     if installation.is_daemon_running {
         routing::check(&mut report, address).await;
         nodes::check(&mut report, address).await;
-        daemon::check_volumes(&mut report, address).await;
+        services::check(&mut report, address).await;
     }
     if let Some(agent) = agent {
         flannel::check(&mut report, &agent).await;

@@ -202,7 +202,7 @@ async fn search(State(api): State<Api>, headers: HeaderMap, params: Params) -> R
         .await?)
 }
 
-/// `GET /distribution/{name}/json`: digest and platforms of an image in its registry.
+/// `GET /distribution/{name}/json`: digest and platforms of an image in its registry, or else the id of a manager's build.
 async fn distribution(
     State(api): State<Api>,
     Path(path): Path<String>,
@@ -211,10 +211,12 @@ async fn distribution(
     let Some(name) = path.strip_suffix("/json") else {
         return Ok(page_not_found());
     };
-    let engine = &api.backend.engine;
-    ok(&engine
+    let backend = &api.backend;
+    let found = backend
+        .engine
         .image_distribution(name, registry_auth(&headers))
-        .await?)
+        .await;
+    ok(&found.or_else(|error| backend.cluster.describe_build(name).ok_or(error))?)
 }
 
 /// Joins name and tag. `tag` may be a digest, or empty. It replaces a tag or digest in the name.

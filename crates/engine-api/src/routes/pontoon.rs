@@ -4,7 +4,8 @@
 //! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm; with `mesh=1`, of a whole mesh
 //! * `GET /pontoon/containers?all=1&filters=JSON`: the containers of all nodes
 //! * `POST /pontoon/question`: a manager asks for this node's part of flows, policies or a diagnosis
-//! * `POST /pontoon/fetch-image?id=ID`: a manager tells this node to fetch an image from it
+//! * `POST /pontoon/fetch-image?id=ID&name=NAME@DIGEST`: a manager tells this node to fetch an image from it
+//! * `POST /pontoon/send-image?id=ID&layer=DIFF-ID`: a manager asks for the description of an image, or for one of its layers
 //! * `GET /pontoon/policies?mesh=1`: the effective rules of each service and container
 //! * `POST /pontoon/attach?container=CONTAINER&to=HOST-INTERFACE&address=ADDRESS&gateway=ADDRESS&name=NAME&mac=MAC`
 //! * `POST /pontoon/detach?container=CONTAINER&interface=NAME`
@@ -13,6 +14,8 @@
 //! * `GET /pontoon/ipv6-clients`, `POST /pontoon/ipv6-clients?on=`: whether IPv6 clients reach the ports of services
 //! * `GET /pontoon/stay-with-volumes`, `POST /pontoon/stay-with-volumes?on=`: the default for services without that label
 //! * `GET /pontoon/services-at-risk`: the services that would leave their volumes if a node failed
+//! * `GET /pontoon/volumes`: the volumes of all nodes, with their users
+//! * `GET /pontoon/missing-images`: by the name of each manager, the services whose pinned images it lacks
 //! * `POST /pontoon/release?slot=SERVICE[.SLOT]&to=NODE`: lets waiting slots start without their volumes
 //! * `POST /pontoon/rotate-keys`: replaces the keys for gossip and for encrypted networks
 //! * `POST /pontoon/approve-node?node=NODE`: lets a node come back whose certificate has expired
@@ -46,6 +49,7 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/containers", get(containers))
         .route("/pontoon/question", post(question))
         .route("/pontoon/fetch-image", post(fetch_image))
+        .route("/pontoon/send-image", post(send_image))
         .route("/pontoon/attach", post(attach))
         .route("/pontoon/detach", post(detach))
         .route(
@@ -62,6 +66,8 @@ pub fn routes() -> Router<Api> {
             get(stay_with_volumes).merge(post(set_stay_with_volumes)),
         )
         .route("/pontoon/services-at-risk", get(services_at_risk))
+        .route("/pontoon/volumes", get(volumes))
+        .route("/pontoon/missing-images", get(missing_images))
         .route("/pontoon/release", post(release))
         .route("/pontoon/rotate-keys", post(rotate_keys))
         .route("/pontoon/approve-node", post(approve_node))
@@ -217,6 +223,14 @@ async fn services_at_risk(State(api): State<Api>) -> Reply {
     ok(&api.backend.cluster.services_at_risk()?)
 }
 
+async fn volumes(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.volume_copies().await?)
+}
+
+async fn missing_images(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.missing_images().await?)
+}
+
 async fn release(State(api): State<Api>, params: Params) -> Reply {
     api.backend
         .cluster
@@ -231,8 +245,20 @@ async fn rotate_keys(State(api): State<Api>) -> Reply {
 }
 
 async fn fetch_image(_: FromManager, State(api): State<Api>, params: Params) -> Reply {
-    api.backend.cluster.fetch_image(params.text("id")).await?;
+    api.backend
+        .cluster
+        .fetch_image(params.text("id"), params.optional("name"))
+        .await?;
     no_content()
+}
+
+async fn send_image(_: FromManager, State(api): State<Api>, params: Params) -> Reply {
+    let store = engine::toolkit::ImageStore::new(&api.backend.engine);
+    let id = params.required("id")?;
+    match params.optional("layer") {
+        Some(layer) => Ok(crate::body::tar(store.send_layer(id, layer)?)),
+        None => ok(&store.offer(id)?),
+    }
 }
 
 async fn approve_node(State(api): State<Api>, params: Params) -> Reply {

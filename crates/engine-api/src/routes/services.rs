@@ -58,8 +58,7 @@ async fn update(
     let version = params.version("service")?;
     let rollback = rollback(params.text("rollback"))?;
     let auth_from = match params.text("registryAuthFrom") {
-        "" => AuthFrom::Unsaid,
-        "spec" => AuthFrom::Spec,
+        "" | "spec" => AuthFrom::Spec,
         "previous-spec" => AuthFrom::PreviousSpec,
         _ => return Err(Error::invalid("unsupported registryAuthFrom value").into()),
     };

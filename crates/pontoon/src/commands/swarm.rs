@@ -81,6 +81,12 @@ pub fn command() -> Command {
                 .arg(host_arg()),
         )
         .subcommand(
+            Command::new("volumes")
+                .about("List the volumes of all nodes, and the services that use them")
+                .arg(host_arg())
+                .arg(format_arg()),
+        )
+        .subcommand(
             Command::new("release")
                 .about("Let tasks that wait for the node of their volumes start elsewhere, without that data")
                 .arg(Arg::new("slot").value_name("SERVICE[.SLOT]").required(true).help("All waiting tasks of a service, or one, such as db.1"))
@@ -118,6 +124,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
             }
             request(m, "POST", &path).map(drop)
         }
+        Some(("volumes", m)) => super::swarm_volumes::run(m),
         Some(("token", m)) => run_token(m),
         Some(("approve", m)) => {
             let node = m.get_one::<String>("node").map_or("", String::as_str);

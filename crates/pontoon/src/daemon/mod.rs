@@ -216,6 +216,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let (manager_connections, managers) = engine_api::ManagerListener::new();
     let config = cluster_config(
         settings,
+        &system,
         manager_connections,
         swarm_labels.clone(),
         &stand_in,
@@ -316,6 +317,7 @@ fn publish_network_events(events: &engine::Events) -> UnboundedSender<cnm::Netwo
 
 fn cluster_config(
     settings: &Settings,
+    system: &SystemInfo,
     manager_connections: swarm_node::Connections,
     engine_labels: Arc<ArcSwap<Vec<String>>>,
     stand_in: &StandIn,
@@ -336,6 +338,7 @@ fn cluster_config(
         engine_labels,
         generic_resources: settings.generic_resources.clone(),
         engine_version: ENGINE_VERSION.into(),
+        engine_id: system.id.clone(),
         stand_in: stand_in.clone(),
         engine_api: manager_connections,
         manager_access: settings.manager_access.unwrap_or(true),

@@ -6,6 +6,7 @@ mod common;
 
 mod answers;
 mod compose;
+mod deploys;
 mod hunt;
 mod mishaps;
 mod planted_faults;

@@ -14,8 +14,10 @@ use crate::common::flannel::Agent;
 use crate::common::mesh::{PASSWORD, host_states, mesh_flags, mesh_hosts};
 use crate::common::promise::{earlier_release, release};
 use crate::common::registry::{Options, Registry};
-use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, wait_until};
+use crate::common::swarm::{
+    CREATE_SERVICE, swarm_init, swarm_join, swarm_join_as, task_on, wait_for_replicas,
+};
+use crate::common::{Shell as _, TestLab, binary, eventually_eq, share_busybox, wait_until};
 use crate::description::{assert_nothing_lost, describe, promise};
 use crate::site::{Sharing, Site, fetches};
 
@@ -268,5 +270,96 @@ fn a_container_keeps_the_route_into_its_vpn() {
     host.restart_daemon().unwrap();
     assert!(!host.ok("docker exec vpn ip route").contains("default"));
     host.ok("docker rm -f vpn");
+    lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn databases_keep_their_nodes_whichever_release_leads() {
+    let lab = TestLab::without_daemons(&[3]);
+    let hosts = lab.hosts();
+    let [h1, h2, h3] = &hosts;
+    for host in &hosts {
+        install(host, &earlier_release());
+        host.spawn_pontoon(&host.dir().join("pontoon"), &[])
+            .unwrap();
+    }
+    if !h1
+        .ok(&format!("{} swarm --help", earlier_release().display()))
+        .contains("stay-with-volumes")
+    {
+        return;
+    }
+    share_busybox(&hosts);
+    swarm_init(h1);
+    swarm_join_as("manager", h2, h1);
+    swarm_join(h3, h1);
+    let tried = |host: &Host, line: &str| wait_until(120, line, || host.sh(line).status == 0);
+    let create = |host: &Host, name: &str, volume: &str, flags: &str| {
+        let options =
+            format!("-l pontoon.stay-with-volumes=true --mount src={volume},dst=/data {flags}");
+        tried(
+            host,
+            &format!("{CREATE_SERVICE} --name {name} {options} busybox sleep 1d"),
+        );
+    };
+    let start_on_worker = |host: &Host, name: &str| {
+        create(host, name, name, "--constraint node.role==worker");
+        wait_for_replicas(120, host, name, "1/1");
+        tried(
+            host,
+            &format!("docker service update -d --constraint-rm node.role==worker {name}"),
+        );
+    };
+    let waits = |host: &Host, name: &str| {
+        tried(
+            host,
+            &format!(
+                "docker service ps --no-trunc -f desired-state=running {name} | grep 'waits for its volumes on node h3'"
+            ),
+        );
+    };
+    let hand_over = |from: &Host, to: &Host| {
+        tried(to, &format!("docker node demote {}", from.name));
+        tried(from, "docker node ls 2>&1 | grep 'not a swarm manager'");
+        tried(to, &format!("docker node promote {}", from.name));
+        tried(from, "docker node ls");
+    };
+    start_on_worker(h1, "removed");
+    start_on_worker(h1, "older");
+    h1.ok("docker service rm removed");
+    install(h2, &binary());
+    h2.restart_daemon().unwrap();
+    hand_over(h1, h2);
+    start_on_worker(h2, "newer");
+    h2.ok("docker node update --availability drain h3");
+    create(h2, "renamed", "removed", "");
+    for name in ["older", "newer", "renamed"] {
+        waits(h2, name);
+    }
+    h2.ok("docker service rm renamed");
+
+    hand_over(h2, h1);
+    tried(h1, "docker service update -d --force newer");
+    waits(h1, "newer");
+    tried(
+        h2,
+        &format!("{} swarm release older --to h2", binary().display()),
+    );
+    task_on(h2, "older");
+
+    for host in [h1, h3] {
+        install(host, &binary());
+        host.restart_daemon().unwrap();
+    }
+    tried(h1, "docker node update --availability active h3");
+    tried(h3, "docker ps | grep newer");
+    tried(
+        h1,
+        &format!(
+            "{} swarm volumes | grep -E 'older +h2 .* older.1'",
+            binary().display()
+        ),
+    );
     lab.assert_clean();
 }

@@ -1,8 +1,8 @@
-//! Services with local volumes, when their node is cut off.
+//! Services with local volumes, when they change or their node does.
 
 use lab::Host;
 
-use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
+use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join, task_on, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 /// A database that takes its time to close.
@@ -73,5 +73,62 @@ fn a_database_stays_with_its_volume_or_says_that_it_has_left() {
         "{pontoon} swarm stay-with-volumes on && docker node update --availability drain h1"
     ));
     says("moves", "waits for its volumes on node h1");
+    lab.assert_clean();
+}
+
+#[lab::test(quick)]
+fn data_belongs_to_its_volume() {
+    if skip_on_docker("Docker knows nothing of a task's volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    let program = binary();
+    let pontoon = |line: &str| h1.sh(&format!("{} {line}", program.display())).stdout;
+    // The scheduler would choose h1.
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name busy --replicas 2 --constraint node.hostname==h2 busybox sleep 1d"
+    ));
+    h1.ok("docker volume create data");
+    h2.ok("docker run --rm -v data:/data busybox sh -c 'echo seed >/data/log'");
+    let database = DATABASE.replace("sleep 4", "sleep 1");
+    let create = |name: &str| {
+        let options = "-l pontoon.stay-with-volumes=true --update-order start-first --mount src=data,dst=/data";
+        h1.ok(&format!(
+            "{CREATE_SERVICE} --name {name} {options} {database} 2>&1"
+        ))
+    };
+    let mut expected = "seed open".to_owned();
+    let mut expect = |more: &str| {
+        expected += more;
+        eventually_eq(90, expected.clone(), || log(&h2, "data"));
+    };
+    assert!(create("db").contains("stops its old task first"));
+    expect("");
+    h1.ok("docker service update -d --force db");
+    expect(" close open");
+    h1.ok("docker service rm db");
+    create("postgres");
+    expect(" close open");
+
+    h1.ok("docker service create -d --no-resolve-image --name backup --mode replicated-job --mount src=data,dst=/data,ro busybox head -1 /data/log");
+    eventually_eq(60, "seed".to_owned(), || {
+        h1.ok("docker service logs --raw backup")
+    });
+    let listing = pontoon("swarm volumes");
+    let rows = Vec::from_iter(listing.split_whitespace()).join(" ");
+    assert_eq!(
+        rows,
+        "VOLUME NODE DATA USED BY data h1 none data h2 yes postgres.1"
+    );
+    assert!(!pontoon("doctor").contains("expects one copy"));
+    h1.ok("docker run --rm -v data:/data busybox touch /data/stray");
+    assert!(pontoon("doctor").contains("but postgres expects one copy"));
+
+    let former = node_id(&h2);
+    h2.ok("docker swarm leave");
+    h1.ok(&format!("docker node rm -f {former}"));
+    swarm_join(&h2, &h1);
+    expect(" close open");
     lab.assert_clean();
 }

@@ -2,9 +2,9 @@
 
 use lab::Host;
 
-use crate::common::swarm::{swarm_join_as, wait_for_replicas};
+use crate::common::swarm::{swarm_join_as, update_state, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, skip_on_docker, swarm_init, swarm_join, wait_until,
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, swarm_init, swarm_join, wait_until,
 };
 
 /// Nothing listens on this port, so each look-up fails at once.
@@ -229,4 +229,106 @@ fn transfers_and_rollbacks_outlast_the_manager_that_built_the_image() {
     wait_for_tasks(&h4, "shop_web", &[&first]);
     h1.start_daemon().unwrap();
     lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn only_a_request_for_a_build_deploys_it() {
+    if skip_on_docker("Docker's nodes need a registry") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [h1] = lab.hosts();
+    let update = |flags: &str, expected: &String| {
+        let said = h1.ok(&format!("docker service update -d {flags} web 2>&1"));
+        assert_eq!(
+            h1.ok("docker inspect -f '{{.PinnedImage}}' web"),
+            *expected,
+            "{flags}"
+        );
+        wait_for_tasks(&h1, "web", &[expected]);
+        said
+    };
+    let first = build(&h1, "busybox", 1);
+    h1.ok(&format!("{CREATE} --name web {APP} sleep 1000"));
+    let second = build(&h1, "busybox", 2);
+    for flags in [
+        "--replicas 1",
+        "--with-registry-auth",
+        &format!("--no-resolve-image --image {APP}"),
+    ] {
+        assert!(update(flags, &first).contains("--force"));
+    }
+    update(&format!("--image {APP} --env-add SCHEMA=2"), &second);
+    let shown = "docker inspect -f '{{with .Spec.TaskTemplate}}{{.ContainerSpec.Image}} {{len .Placement.Platforms}}{{end}}' web";
+    assert_eq!(h1.ok(shown), format!("{APP} 0"));
+
+    update("--rollback", &first);
+    for flags in ["--replicas 1", "--force", "--force"] {
+        assert!(update(flags, &first).contains(&format!("--image {APP}@{second}")));
+    }
+    update(&format!("--image {APP}@{second}"), &second);
+    update(&format!("--image {APP}@{first}"), &first);
+
+    // An automatic rollback keeps no previous spec.
+    h1.ok(&format!("tar -cT /dev/null | docker import - {APP}"));
+    h1.ok(&format!(
+        "docker service update -d --update-failure-action rollback --image {APP} web"
+    ));
+    eventually_eq(90, "rollback_completed".to_owned(), || {
+        update_state(&h1, "web")
+    });
+    update("--force", &first);
+    let third = build(&h1, "busybox", 3);
+    update("--force", &third);
+
+    h1.ok("echo a | docker secret create old -");
+    update("--secret-add old", &third);
+    update("--secret-rm old", &third);
+    h1.ok("docker secret rm old");
+    let refused = h1.sh("docker service rollback -d web").stderr;
+    assert!(refused.contains("secret not found: old"), "{refused}");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn any_manager_deploys_a_build_and_gets_it_back_from_a_worker() {
+    if skip_on_docker("Docker's nodes need a registry") {
+        return;
+    }
+    let lab = TestLab::new(&[3]);
+    let [h1, h2, h3] = lab.hosts();
+    swarm_init(&h1);
+    swarm_join_as("manager", &h2, &h1);
+    swarm_join(&h3, &h1);
+    let doctor = || h1.sh(&format!("{} doctor", binary().display())).stdout;
+    let first = build(&h1, "busybox", 1);
+    h1.ok("docker volume create mark");
+    wait_until(60, "h2 reaches h1", || {
+        h2.sh(&format!("{} swarm volumes", binary().display()))
+            .stdout
+            .contains("mark")
+    });
+    h2.ok(&format!("{CREATE} {ON_WORKER} --name web {APP} sleep 1000"));
+    wait_for_tasks(&h3, "web", &[&first]);
+    let second = build(&h1, "busybox", 2);
+    h1.ok(&format!("docker tag {APP} {APP}-2 && docker rmi {APP} && docker service update -d --image {APP}-2 web"));
+    wait_for_tasks(&h3, "web", &[&second]);
+    h2.ok(&format!("docker service update -d --image {APP} web"));
+    wait_for_tasks(&h3, "web", &[&first]);
+
+    // Only the worker is left with the image, and at first it is out of reach.
+    let copies = || [&h1, &h2].map(|host| image_id(host, &first) == first);
+    eventually_eq(90, [true; 2], copies);
+    h3.stop_daemon().unwrap();
+    wait_until(60, "the managers have lost it", || {
+        for host in [&h1, &h2] {
+            host.sh(&format!("docker rmi -f {first}"));
+        }
+        doctor().contains("manager h2 could not take over yet: it lacks images of web")
+            && copies() == [false; 2]
+    });
+    h3.start_daemon().unwrap();
+    eventually_eq(120, [true; 2], copies);
+    assert!(!doctor().contains("could not take over"));
+    lab.assert_clean_except(|line| line.contains("failed to copy"));
 }

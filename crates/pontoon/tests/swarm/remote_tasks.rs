@@ -273,6 +273,7 @@ fn only_current_managers_reach_a_node_and_the_node_decides() {
         "containers/app/forward",
         "pontoon/question",
         "pontoon/fetch-image",
+        "pontoon/send-image",
     ] {
         let answer = h3.ok(&format!(
             "curl -s -X POST --unix-socket {} d/{route}",

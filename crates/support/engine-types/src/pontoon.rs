@@ -167,3 +167,22 @@ pub enum StepState {
     /// Does not apply, or could not be checked.
     Skipped,
 }
+
+/// An element of `GET /pontoon/volumes`: a volume or a folder on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct VolumeCopy {
+    /// A folder's begins with a slash.
+    pub name: String,
+    pub node: String,
+    #[serde(rename = "NodeID")]
+    pub node_id: String,
+    /// The node is no longer in the swarm.
+    pub is_removed: bool,
+    /// `None` for a folder, and if the node does not say.
+    pub has_data: Option<bool>,
+    /// `SERVICE.SLOT`, or the name of a job or of a global service.
+    pub users: Vec<String>,
+    /// The services among them that expect the data to be on one node.
+    pub expect_one_copy: Vec<String>,
+}

@@ -4,6 +4,8 @@
 //! the rest, and soft rules decide among those that it accepts.
 
 use engine_types::{Error, Result, id, volume};
+use swarm::homes;
+use swarm::labels::ENGINE_ID;
 use swarm::standalone::{Rank, Refusal, explain};
 
 use crate::compose::{self, Company};
@@ -63,6 +65,8 @@ pub fn choose(
     };
     search.apply_rules(&mut left);
     search.follow_networks(&mut left);
+    search.follow_devices(&mut left);
+    search.follow_services(&mut left)?;
     search.follow_volumes(&mut left)?;
     search.follow_paths(&mut left)?;
     search.settle_volumes(&mut left)?;
@@ -259,6 +263,40 @@ impl<'a> Search<'a> {
         }
     }
 
+    fn follow_devices(&self, left: &mut Candidates) {
+        for path in self.needs.devices.iter().filter(|path| self.exists(path)) {
+            left.require(&format!("device {path}"), |(_, has)| {
+                has.paths.contains(path)
+            });
+        }
+    }
+
+    /// Keeps the container with the copy of a volume that a service uses, unless the user has named a node or it has a copy of its own.
+    fn follow_services(&self, left: &mut Candidates) -> Result<()> {
+        let state = &self.index.state;
+        if self.needs.names_node || !self.needs.pins.is_empty() {
+            return Ok(());
+        }
+        for name in &self.needs.sought_volumes {
+            let holders = homes::used_copies(state, name);
+            if self.home_has(|has| has.keeps_volume(name)) {
+                continue;
+            }
+            let is_holder =
+                |(node, has): &Node| holders.contains(&&*node.id) && has.keeps_volume(name);
+            let is_asked = |id: &&str| self.survey.found.iter().any(|(node, _)| node.id == *id);
+            if self.survey.found.iter().any(is_holder) {
+                left.require(&format!("a service's volume {name}"), is_holder);
+            } else if let Some(holder) = holders.iter().find(|id| !is_asked(id)) {
+                return Err(Error::unavailable(format!(
+                    "node {} has a service's volume {name}, and does not answer: for another node's or a new one, write NODE/{name}",
+                    homes::node_name(state, holder)
+                )));
+            }
+        }
+        Ok(())
+    }
+
     fn follow_volumes(&self, left: &mut Candidates) -> Result<()> {
         for name in &self.needs.sought_volumes {
             let is_kept = self.survey.any(|has| has.keeps_volume(name));
@@ -316,7 +354,7 @@ impl<'a> Search<'a> {
                 "{error}, and may have the data of {path}: to do without it, add constraint:node==NODE to the environment"
             )))
         };
-        for path in &self.needs.question.paths {
+        for path in &self.needs.paths {
             if self.exists(path) {
                 left.require(
                     &format!("the missing source of bind mount {path}"),
@@ -353,7 +391,7 @@ impl<'a> Search<'a> {
                 left.prefer(&reason, has_own_data);
             }
         }
-        for path in &self.needs.question.paths {
+        for path in &self.needs.paths {
             left.prefer(&format!("the data in {path}"), |(_, has)| {
                 has.has_data_at(path)
             });
@@ -386,7 +424,7 @@ impl<'a> Search<'a> {
             ));
         }
         let is_expected = node.is_own || self.is_home(node) || self.needs.names_node;
-        for path in &self.needs.question.paths {
+        for path in &self.needs.paths {
             if !has.has_data_at(path)
                 && let Some((other, _)) = self
                     .survey
@@ -411,12 +449,16 @@ impl<'a> Search<'a> {
     /// architecture. Returns `None` if the node lacks only the image.
     fn rank(&self, (node, inventory): &'a Node) -> Result<Option<(Ranking, &'a Image)>, Refusal> {
         let rank = self.planner.rank(&node.id, "")?;
-        let mut images: Vec<&Image> = Vec::new();
-        // Only a registry can send an image by its digest.
-        if !self.needs.question.image.contains('@') {
-            images.extend(&self.survey.own.image);
-        }
-        images.extend(&inventory.image);
+        // Nodes up to 0.5.0 get an image by its digest only from a registry.
+        let described = self.index.state.nodes.get(&node.id);
+        let is_current = described.is_some_and(|node| ENGINE_ID.is_set(&node.description));
+        let sent = self
+            .survey
+            .own
+            .image
+            .iter()
+            .filter(|_| is_current || !self.needs.question.image.contains('@'));
+        let images = Vec::from_iter(sent.chain(&inventory.image));
         let native = images
             .iter()
             .copied()
@@ -450,7 +492,7 @@ impl<'a> Search<'a> {
             )));
         }
         left.nodes.retain(|node| self.rank(node).is_ok());
-        if !self.needs.question.paths.is_empty() || self.has_loopback_port() {
+        if !self.needs.paths.is_empty() || self.has_loopback_port() {
             left.prefer("its home", |(node, _)| self.is_home(node));
             left.prefer("this manager's files or ports", |(node, _)| node.is_own);
         }

@@ -1,4 +1,5 @@
-//! What each node holds, as the managers have last seen it. Each node has one of `swarm::records`, with these entries:
+//! What each node holds, as the managers have last seen it. Each node has one of `swarm::records`. `swarm::homes` has its entries about
+//! services' data, and these are the others:
 //!
 //! | key | value |
 //! |---|---|
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use engine_types::id::short;
 use engine_types::{container, network};
 use raft_store::State;
-use swarm::records::{self, Entries};
+use swarm::records::{self, Entries, INCOMPLETE};
 
 use crate::compose;
 use crate::node::NodeEngine;
@@ -26,7 +27,6 @@ const MAX_HOMES: usize = 500;
 const MAX_SLOT_LENGTH: usize = 200;
 /// What protobuf adds to an entry.
 const OVERHEAD: usize = 8;
-const INCOMPLETE: &str = "incomplete";
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Kind {

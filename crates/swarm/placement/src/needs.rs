@@ -22,6 +22,9 @@ pub struct Needs {
     /// The user has named the node, in a name or in a rule.
     pub(crate) names_node: bool,
     pub company: Company,
+    /// The sources of bind mounts.
+    pub(crate) paths: BTreeSet<String>,
+    pub(crate) devices: BTreeSet<String>,
     pub(crate) writable_paths: BTreeSet<String>,
     /// What was taken out of the request, for [`read_back`].
     requested: Vec<String>,
@@ -61,6 +64,12 @@ impl Needs {
             .any(|rule| matches!(rule.subject, Subject::Image));
         let host = request.host_config.get_or_insert_default();
         needs.mounts(host)?;
+        let devices = host.resources.devices.iter().flatten();
+        needs.devices = devices
+            .map(|device| device.path_on_host.clone())
+            .filter(|path| path.starts_with('/'))
+            .collect();
+        needs.question.paths.extend(needs.devices.clone());
         if !host.network_mode.starts_with("container:") {
             host.network_mode = needs.network(planner, &host.network_mode)?;
         }
@@ -131,6 +140,7 @@ impl Needs {
 
     fn path(&mut self, source: &str, is_read_only: bool) {
         self.question.paths.insert(source.to_owned());
+        self.paths.insert(source.to_owned());
         if !is_read_only {
             self.writable_paths.insert(source.to_owned());
         }

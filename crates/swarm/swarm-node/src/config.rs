@@ -21,6 +21,8 @@ pub struct Config {
     /// Generic resources of this node, which services can reserve.
     pub generic_resources: Vec<GenericResource>,
     pub engine_version: String,
+    /// That of `docker info`.
+    pub engine_id: String,
     /// Where managers keep the swarm's objects, if not themselves.
     pub swarm_store: Option<ExternalStore>,
     /// Takes managers' connections to the Engine API.

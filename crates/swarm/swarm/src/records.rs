@@ -15,9 +15,28 @@ pub(crate) const KIND: &str = "pontoon-1";
 
 pub type Entries = BTreeMap<String, String>;
 
-/// Names the record of what a node holds. It is removed with the node.
+pub(crate) const NODE: &str = "node/";
+/// An entry of a node's record: the node holds more than the record says.
+pub const INCOMPLETE: &str = "incomplete";
+
+/// Names the record of what a node holds. Only its entries about data outlast the node.
 pub fn of_node(id: &str) -> String {
-    format!("node/{id}")
+    format!("{NODE}{id}")
+}
+
+/// Lists the rest of the name and the entries of each such record.
+pub(crate) fn with_prefix<'a>(
+    state: &'a State,
+    prefix: &str,
+) -> impl Iterator<Item = (&'a str, &'a Entries)> {
+    let records = state
+        .resources
+        .values()
+        .filter(|resource| resource.kind == KIND);
+    records.filter_map(move |record| {
+        let annotations = record.annotations.as_ref()?;
+        Some((annotations.name.strip_prefix(prefix)?, &annotations.labels))
+    })
 }
 
 pub(crate) fn find<'a>(state: &'a State, name: &str) -> Option<&'a pb::Resource> {

@@ -33,6 +33,11 @@ pub struct Offer {
 }
 
 impl Offer {
+    /// Returns the length of all layers. A transfer fails if it brings more.
+    pub fn size(&self) -> u64 {
+        self.layers.values().copied().fold(0, u64::saturating_add)
+    }
+
     /// Checks that this describes the image `id`, with all its layers and no others.
     fn check(&self, id: &str) -> Result<()> {
         if registry::digest(self.config.as_bytes()) != id {
@@ -108,7 +113,7 @@ impl ImageStore {
         let _layers = self.keep_layers().await;
         let layers = &self.images().layers;
         offer.layers.retain(|diff_id, _| !layers.has(diff_id));
-        let total = offer.layers.values().copied().fold(0, u64::saturating_add);
+        let total = offer.size();
         received.total.store(total, Ordering::Relaxed);
         received.bytes.store(0, Ordering::Relaxed);
         let mut transfers = Vec::new();

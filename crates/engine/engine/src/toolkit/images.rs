@@ -135,6 +135,11 @@ impl ImageStore {
         Ok(file.rootfs.diff_ids.into_iter().find(is_missing))
     }
 
+    /// Gives an image a name, which may have a registry's digest.
+    pub async fn name(&self, id: &str, reference: &Reference) -> Result<()> {
+        self.images().name(id, reference).await.map(drop)
+    }
+
     /// Stores and tags an image whose layers are stored already. Returns its id.
     pub async fn add(&self, config: String, tags: &[Reference]) -> Result<String> {
         let id = self.images().add(config).await?;

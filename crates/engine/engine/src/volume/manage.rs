@@ -53,6 +53,40 @@ impl Engine {
         .await
     }
 
+    /// Tells for each of these volumes whether it has data, if this host keeps it. Without names, it lists all that are not anonymous.
+    pub async fn volumes_with_data(
+        &self,
+        names: Option<Vec<String>>,
+    ) -> Result<std::collections::BTreeMap<String, bool>> {
+        let volumes = self.inner.volumes.clone();
+        blocking(move || {
+            let mut all = volumes.all_local();
+            // The data of one with a device is only there while it is mounted.
+            all.retain(|volume| {
+                let has_device = volume
+                    .options
+                    .as_ref()
+                    .is_some_and(|options| options.contains_key("device"));
+                let is_anonymous = volume
+                    .labels
+                    .as_ref()
+                    .is_some_and(|labels| labels.contains_key(ANONYMOUS));
+                !has_device
+                    && names
+                        .as_ref()
+                        .map_or(!is_anonymous, |names| names.contains(&volume.name))
+            });
+            let has_data = |volume: &Volume| {
+                crate::files::directory::has_entries(std::path::Path::new(&volume.mountpoint))
+            };
+            Ok(all
+                .iter()
+                .map(|volume| (volume.name.clone(), has_data(volume)))
+                .collect())
+        })
+        .await
+    }
+
     pub async fn volumes(&self, filters: &Filters) -> Result<Vec<Volume>> {
         filters.validate(&["dangling", "driver", "label", "name"])?;
         let dangling = flag(filters, "dangling")?;

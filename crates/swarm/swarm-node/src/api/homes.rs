@@ -1,13 +1,25 @@
-//! `pontoon swarm stay-with-volumes` and `release`.
+//! `pontoon swarm stay-with-volumes`, `volumes` and `release`.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use engine_types::pontoon::VolumeCopy;
 use engine_types::{Error, Result};
 use raft_store::State;
 use swarm::homes;
 use swarm::records::{self, Entries};
+use swarm_wire::pb;
 
 use super::lookup::find;
 use crate::errors;
 use crate::node::Cluster;
+use crate::tasks::Question;
+
+/// How long a node may take to say which volumes it has.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The leader and other managers write the same records.
+const ATTEMPTS: usize = 5;
 
 impl Cluster {
     pub async fn stays_with_volumes(&self) -> Result<bool> {
@@ -27,31 +39,130 @@ impl Cluster {
         Ok(homes::services_at_risk(&self.manager()?.view()))
     }
 
-    /// Forgets the homes that the slots of `SERVICE` or `SERVICE.SLOT` are waiting for, or replaces them by the node `to`.
+    /// Lets the waiting tasks of `SERVICE` or `SERVICE.SLOT` start on the node `to`, or else on any.
     pub async fn release(&self, reference: &str, to: Option<&str>) -> Result<()> {
-        let view = self.view().await?;
         let (service, slot) = reference.split_once('.').unzip();
-        let service = find(&view.services, service.unwrap_or(reference))?;
-        let name = homes::record_name(&service);
-        let mut entries = records::read(&view, &name).cloned().unwrap_or_default();
-        let to = to.map(|node| find(&view.nodes, node)).transpose()?;
-        let mut has_waited = false;
-        for task in view.service_tasks(&service.id) {
-            let number = task.slot.to_string();
-            if slot.is_none_or(|slot| slot == number) && homes::is_waiting(&view, task) {
-                has_waited = true;
-                match &to {
-                    Some(node) => entries.insert(number, node.id.clone()),
-                    None => entries.remove(&number),
-                };
+        let has_waited = AtomicBool::new(false);
+        self.change_records(|view| {
+            let service = find(&view.services, service.unwrap_or(reference))?;
+            let to = to.map(|node| find(&view.nodes, node)).transpose()?;
+            let changes = homes::release(view, &service, slot, to.as_ref().map(|node| &*node.id));
+            let changes = changes.map_err(Error::system)?;
+            // The first of several writes may have been enough.
+            let is_repeated = has_waited.fetch_or(changes.is_some(), Ordering::Relaxed);
+            changes.or(is_repeated.then(Vec::new)).ok_or_else(|| {
+                Error::conflict(format!(
+                    "{reference} does not wait for a node: to move a task that runs, first drain its node or change its constraints"
+                ))
+            })
+        })
+        .await
+    }
+
+    /// Records the nodes that have a service's volumes already, if no task has used them. Returns the service's warnings.
+    pub(super) async fn look_for_volumes(&self, spec: &pb::ServiceSpec) -> Result<Vec<String>> {
+        let view = self.manager()?.view();
+        let mut warnings = homes::warnings(&view, spec);
+        let names = homes::unknown_volumes(&view, spec);
+        if names.is_empty() {
+            return Ok(warnings);
+        }
+        let answers = self
+            .ask_for_volumes(&view, Some(names.iter().cloned().collect()))
+            .await?;
+        for (node, has) in &answers {
+            let filled = Vec::from_iter(names.iter().filter(|name| has.get(*name) == Some(&true)));
+            if !filled.is_empty() {
+                self.change_records(|view| {
+                    homes::adopt(view, node, &filled).map_err(Error::system)
+                })
+                .await?;
             }
         }
-        if !has_waited {
-            return Err(Error::conflict(format!(
-                "{reference} does not wait for a node: to move a task that runs, first drain its node or change its constraints"
-            )));
+        let silent = view
+            .nodes
+            .values()
+            .filter(|node| !answers.contains_key(&node.id));
+        let silent = Vec::from_iter(silent.take(5).map(|node| homes::node_name(&view, &node.id)));
+        if !silent.is_empty() {
+            warnings.push(format!(
+                "cannot ask {} for the service's volumes: if its data is there, give it a constraint for that node",
+                silent.join(", ")
+            ));
         }
-        self.write_record(&view, &name, entries).await
+        Ok(warnings)
+    }
+
+    /// Returns the local volumes of each node that answers, and whether they have data.
+    async fn ask_for_volumes(
+        &self,
+        view: &State,
+        names: Option<Vec<String>>,
+    ) -> Result<BTreeMap<String, BTreeMap<String, bool>>> {
+        let is_ready = |status: &pb::NodeStatus| status.state() == pb::node_status::State::Ready;
+        let nodes = view.nodes.values().filter(|node| {
+            node.status.as_ref().is_some_and(is_ready)
+                && swarm::labels::ENGINE_ID.is_set(&node.description)
+        });
+        let nodes = nodes.map(|node| node.id.clone()).collect();
+        let answers = self
+            .ask(nodes, &Question::Volumes { names }, NODE_TIMEOUT)
+            .await?;
+        Ok(answers
+            .into_iter()
+            .filter_map(|(node, answer)| Some((node, answer.ok()?)))
+            .collect())
+    }
+
+    /// Lists what the nodes say that they have, and what is recorded of those that say nothing.
+    pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>> {
+        let view = self.manager()?.view();
+        let answers = self.ask_for_volumes(&view, None).await?;
+        let mut all = homes::volumes(&view).map_err(Error::system)?;
+        for (node, volumes) in &answers {
+            for name in volumes.keys() {
+                all.entry((name.clone(), node.clone())).or_default();
+            }
+        }
+        let mut copies = Vec::new();
+        for ((name, node), holding) in all {
+            let answer = answers.get(&node).filter(|_| !name.starts_with('/'));
+            let has_data = answer.and_then(|volumes| volumes.get(&name).copied());
+            let is_gone = answer.is_some() && has_data.is_none();
+            if !is_gone || !holding.users.is_empty() {
+                copies.push(VolumeCopy {
+                    name,
+                    node: homes::node_name(&view, &node).to_owned(),
+                    is_removed: !view.nodes.contains_key(&node),
+                    node_id: node,
+                    has_data: has_data.or(is_gone.then_some(false)),
+                    users: holding.users.into_iter().collect(),
+                    expect_one_copy: holding.expect_one_copy.into_iter().collect(),
+                });
+            }
+        }
+        Ok(copies)
+    }
+
+    async fn change_records(
+        &self,
+        change: impl Fn(&State) -> Result<Vec<homes::Change>>,
+    ) -> Result<()> {
+        let mut result = Ok(());
+        for _ in 0..ATTEMPTS {
+            let view = self.view().await?;
+            result = Ok(());
+            for (name, entries) in change(&view)? {
+                result = self.write_record(&view, &name, entries).await;
+                if result.is_err() {
+                    break;
+                }
+            }
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
     }
 
     pub(super) async fn write_record(

@@ -1,16 +1,21 @@
-//! Sends an image to a node for a container that is no task, and keeps the images of services.
+//! Sends an image to a node for a container that is no task, keeps the images of services, and gets them back from nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request};
 use bytes::Bytes;
-use engine::toolkit::ImageStore;
+use encodings::percent;
 use engine::toolkit::syntax::Reference;
+use engine::toolkit::{ImageStore, Offer};
 use engine_types::{Error, Result};
+use futures_util::future::join_all;
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
-use swarm::images::{pins_of_services, runs_architecture};
+use swarm::images::{Pin, pins_of_services, runs_architecture};
 use swarm_wire::pb;
 use tokio::time::timeout;
 
@@ -19,12 +24,21 @@ use crate::node::{Cluster, LocalNode};
 
 const MAX_ANSWER: usize = 4 << 20;
 const SEND_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node may send nothing of a layer.
+const IDLE: Duration = Duration::from_secs(20);
+/// The limits for an image that a worker sends: its size, and the time for each layer.
+const MAX_FROM_WORKER: u64 = 16 << 30;
+const LAYER_TIME: Duration = Duration::from_secs(30 * 60);
+/// How many nodes are asked for an image that the managers lack.
+const MAX_ASKED: usize = 32;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct RemoteImage {
     pub id: String,
     pub architecture: String,
+    pub repo_digests: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -33,7 +47,7 @@ struct Refusal {
 }
 
 impl Cluster {
-    /// Gives a node this manager's image under `reference`, which is a tag or an id. The node
+    /// Gives a node this manager's image under `reference`, which is a tag, a digest or an id. The node
     /// fetches the layers that it lacks.
     pub async fn send_image(&self, node_id: &str, reference: &str) -> Result<()> {
         let sent = timeout(SEND_TIMEOUT, self.send_and_tag(node_id, reference)).await;
@@ -53,11 +67,6 @@ impl Cluster {
         {
             return Ok(());
         }
-        if reference.digest.is_some() {
-            return Err(Error::invalid(format!(
-                "cannot send image {name}: only a registry has an image by its digest"
-            )));
-        }
         let node = self.manager()?.view().nodes.get(node_id).cloned();
         if node.is_some_and(|node| !runs(&node, &image.architecture)) {
             return Err(Error::invalid(format!(
@@ -66,9 +75,12 @@ impl Cluster {
             )));
         }
         let _grant = member.context.served_images.grant(node_id, id);
-        let path = format!("/pontoon/fetch-image?id={id}");
+        let mut path = format!("/pontoon/fetch-image?id={id}");
+        if reference.digest.is_some() {
+            path += &format!("&name={}", percent::encode(name));
+        }
         self.image_call(node_id, Method::POST, &path).await?;
-        if !image.is_by_id {
+        if !image.is_by_id && reference.digest.is_none() {
             let tag = reference.tag.as_deref().unwrap_or("latest");
             let path = format!("/images/{id}/tag?repo={}&tag={tag}", reference.repository);
             self.image_call(node_id, Method::POST, &path).await?;
@@ -76,15 +88,120 @@ impl Cluster {
         Ok(())
     }
 
-    /// The node's side of [`Self::send_image`].
-    pub async fn fetch_image(&self, id: &str) -> Result<()> {
+    /// The node's side of [`Self::send_image`]. `name` has the digest by which the manager has pulled the image.
+    pub async fn fetch_image(&self, id: &str, name: Option<&str>) -> Result<()> {
         if Reference::parse(&format!("image@{id}")).is_err() {
             return Err(Error::invalid(format!("invalid image id {id:?}")));
         }
         let member = self.node.member().ok_or_else(errors::not_in_swarm)?;
         let transfer = member.context.images.fetch(id);
         drop(member);
-        transfer.wait().await
+        transfer.wait().await?;
+        match name {
+            Some(name) => {
+                ImageStore::new(&self.node.engine)
+                    .name(id, &Reference::parse(name)?)
+                    .await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Lists by each manager's name the services whose pinned images it lacks. It leaves out managers that do not answer.
+    pub async fn missing_images(&self) -> Result<BTreeMap<String, BTreeSet<String>>> {
+        #[derive(Deserialize)]
+        struct Listed {
+            #[serde(rename = "Id")]
+            id: String,
+        }
+        let view = &self.manager()?.view();
+        let managers = view
+            .nodes
+            .values()
+            .filter(|node| node.role() == pb::NodeRole::Manager);
+        let answers = managers.map(|node| async move {
+            let listing = self.image_call(&node.id, Method::GET, "/images/json?all=1");
+            let listing = timeout(LIST_TIMEOUT, listing).await.ok()?.ok()?;
+            let images: Vec<Listed> = serde_json::from_slice(&listing).ok()?;
+            let missing = pins_of_services(view)
+                .filter(|(_, pin)| images.iter().all(|image| image.id != pin.id));
+            let services = BTreeSet::from_iter(missing.map(|(service, _)| service.to_owned()));
+            (!services.is_empty())
+                .then(|| (swarm::homes::node_name(view, &node.id).to_owned(), services))
+        });
+        Ok(join_all(Vec::from_iter(answers))
+            .await
+            .into_iter()
+            .flatten()
+            .collect())
+    }
+
+    /// Finds a node that has an image although no manager offers it. Those with its tasks are asked first.
+    pub(crate) async fn find_image(
+        &self,
+        id: &str,
+        except: &BTreeSet<String>,
+    ) -> Option<(String, Offer)> {
+        let view = self.manager().ok()?.view();
+        let tasks = view
+            .tasks
+            .values()
+            .filter(|task| Pin::of(task.spec.as_ref()).is_some_and(|pin| pin.id == id));
+        let likely = BTreeSet::from_iter(tasks.map(|task| &task.node_id));
+        let mut nodes = Vec::from_iter(
+            view.nodes
+                .values()
+                .map(|node| node.id.clone())
+                .filter(|id| !except.contains(id)),
+        );
+        nodes.sort_by_key(|id| !likely.contains(id));
+        nodes.truncate(MAX_ASKED);
+        let path = &format!("/pontoon/send-image?id={id}");
+        let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(|node| async move {
+            let offer = timeout(LIST_TIMEOUT, self.image_call(&node, Method::POST, path))
+                .await
+                .ok()?
+                .ok()?;
+            let offer: Offer = serde_json::from_slice(&offer).ok()?;
+            (offer.size() <= MAX_FROM_WORKER).then_some((node, offer))
+        }));
+        while let Some(answer) = answers.next().await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+        None
+    }
+
+    pub(crate) fn layer_from(
+        &self,
+        node_id: &str,
+        id: &str,
+        diff_id: &str,
+    ) -> BoxStream<'static, Result<Bytes>> {
+        let (cluster, node_id) = (self.clone(), node_id.to_owned());
+        let request = Request::post(format!(
+            "/pontoon/send-image?id={id}&layer={}",
+            percent::encode(diff_id)
+        ));
+        let silent = |_| Error::unavailable("the node has stopped sending");
+        let open = async move {
+            let request = request.body(Body::empty()).map_err(Error::invalid)?;
+            let response = timeout(IDLE, cluster.call(&node_id, request))
+                .await
+                .map_err(silent)??;
+            Ok::<_, Error>(stream::try_unfold(
+                response.into_body().into_data_stream(),
+                move |mut chunks| async move {
+                    let chunk = timeout(IDLE, chunks.try_next()).await.map_err(silent)?;
+                    Ok(chunk.map_err(Error::system)?.map(|chunk| (chunk, chunks)))
+                },
+            ))
+        };
+        stream::once(open)
+            .try_flatten()
+            .take_until(tokio::time::sleep(LAYER_TIME))
+            .boxed()
     }
 
     pub(super) async fn image_on(&self, node_id: &str, name: &str) -> Result<RemoteImage> {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use engine_types::reference::is_exact;
 use engine_types::{Error, Filters, Result, swarm as api};
-use serde_json::Value;
 use swarm::homes;
 use swarm_wire::pb;
 
@@ -18,7 +17,6 @@ use crate::{convert, errors};
 /// The parameter `registryAuthFrom`.
 #[derive(Clone, Copy, PartialEq)]
 pub enum AuthFrom {
-    Unsaid,
     Spec,
     PreviousSpec,
 }
@@ -73,9 +71,9 @@ impl Cluster {
         if let Some(container) = container_spec(&mut spec) {
             container.pull_options = pull_options(registry_auth);
         }
-        if let Some(warning) = self.pin_image(&mut spec, None, true).await? {
-            warnings.get_or_insert_default().push(warning);
-        }
+        let mut more = Vec::from_iter(self.pin_image(&mut spec, None, true).await?);
+        more.extend(self.look_for_volumes(&spec).await?);
+        add_warnings(&mut warnings, more);
         let made = self
             .control()?
             .create_service(spec)
@@ -111,15 +109,13 @@ impl Cluster {
             container.pull_options = pull_options(registry_auth)
                 .or_else(|| old.and_then(|container| container.pull_options.clone()));
         }
-        // `service update --image` with the same name changes nothing. Unlike `service scale`, it says which credentials to use.
-        let names_credentials = auth_from != AuthFrom::Unsaid || !registry_auth.is_empty();
-        let is_redeploy = is_rewritten || names_credentials && changes_nothing(&service, &spec);
-        if !rollback
-            && let Some(warning) = self
-                .pin_image(&mut spec, Some(&service), is_redeploy)
-                .await?
-        {
-            warnings.get_or_insert_default().push(warning);
+        if !rollback {
+            let mut more = Vec::from_iter(
+                self.pin_image(&mut spec, Some(&service), is_rewritten)
+                    .await?,
+            );
+            more.extend(self.look_for_volumes(&spec).await?);
+            add_warnings(&mut warnings, more);
         }
         self.control()?
             .update_service(&service.id, version, spec, rollback)
@@ -209,37 +205,10 @@ impl Cluster {
     }
 }
 
-/// Compares the specs as clients see them, apart from the spelling of the image.
-fn changes_nothing(service: &pb::Service, new: &pb::ServiceSpec) -> bool {
-    let shown = |spec: pb::ServiceSpec| {
-        let mut json = serde_json::json!(
-            convert::service_json(&pb::Service {
-                spec: Some(spec),
-                ..Default::default()
-            })
-            .spec
-        );
-        normalize(&mut json);
-        json
-    };
-    shown(service.spec.clone().unwrap_or_default()) == shown(new.clone())
-}
-
-/// Undoes what the CLI does to a spec that it passes on: it sorts lists and adds empty parts.
-fn normalize(value: &mut Value) {
-    let Value::Object(fields) = value else { return };
-    fields.retain(|name, field| {
-        normalize(field);
-        if let Value::Array(items) = field
-            && !matches!(name.as_str(), "Args" | "Command" | "Test")
-        {
-            items.sort_by_cached_key(Value::to_string);
-        }
-        let is_empty = field.is_null()
-            || field.as_array().is_some_and(Vec::is_empty)
-            || field.as_object().is_some_and(|inner| inner.is_empty());
-        name != "Image" && !is_empty
-    });
+fn add_warnings(warnings: &mut Option<Vec<String>>, more: Vec<String>) {
+    if !more.is_empty() {
+        warnings.get_or_insert_default().extend(more);
+    }
 }
 
 fn container_spec(spec: &mut pb::ServiceSpec) -> Option<&mut pb::ContainerSpec> {
@@ -253,26 +222,4 @@ fn pull_options(registry_auth: &str) -> Option<pb::container_spec::PullOptions> 
     (!registry_auth.is_empty()).then(|| pb::container_spec::PullOptions {
         registry_auth: registry_auth.to_owned(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_order_of_arguments_is_a_change_but_not_that_of_variables() {
-        let spec = |args: [&str; 2], env: [&str; 2]| {
-            let json = serde_json::json!({"TaskTemplate": {"ContainerSpec": {"Image": "app", "Args": args, "Env": env}}});
-            convert::service_spec_pb(serde_json::from_value(json).unwrap()).unwrap()
-        };
-        let service = pb::Service {
-            spec: Some(spec(["1", "5"], ["B=1", "A=1"])),
-            ..Default::default()
-        };
-        assert!(changes_nothing(&service, &spec(["1", "5"], ["A=1", "B=1"])));
-        assert!(!changes_nothing(
-            &service,
-            &spec(["5", "1"], ["A=1", "B=1"])
-        ));
-    }
 }

@@ -1,5 +1,5 @@
 //! Fetches an image from whichever manager offers it first, and goes on with another one if the
-//! transfer breaks.
+//! transfer breaks. A manager also asks the workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -19,6 +19,8 @@ use tokio::sync::{SetOnce, watch};
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
+use crate::node::{Cluster, LocalNode};
+
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// How long to wait for a manager that does not answer, and may have the image.
 const WAIT_FOR_ANSWER: Duration = Duration::from_secs(20);
@@ -31,7 +33,7 @@ pub struct Fetcher {
     store: ImageStore,
     identity: Identity,
     /// Names the managers. The agent resumes its tasks before this is set.
-    agent: SetOnce<watch::Receiver<agent::Status>>,
+    agent: SetOnce<(watch::Receiver<agent::Status>, Weak<LocalNode>)>,
     transfers: Mutex<BTreeMap<String, Weak<Transfer>>>,
 }
 
@@ -62,11 +64,17 @@ impl Transfer {
     }
 }
 
-/// A manager that has the image.
+/// A node that has the image.
 struct Sender {
+    /// A manager's address, or a worker's id.
     addr: String,
-    client: Client,
+    way: Way,
     offer: Offer,
+}
+
+enum Way {
+    ManagerPort(Client),
+    EngineStream(Cluster),
 }
 
 impl Fetcher {
@@ -79,9 +87,9 @@ impl Fetcher {
         }
     }
 
-    pub fn set_agent(&self, agent: &agent::Agent) {
+    pub(crate) fn set_agent(&self, agent: &agent::Agent, node: &Arc<LocalNode>) {
         // A member has one agent.
-        let _ = self.agent.set(agent.status());
+        let _ = self.agent.set((agent.status(), Arc::downgrade(node)));
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -122,11 +130,12 @@ impl Fetcher {
         let mut attempt = 1;
         loop {
             let manager = sender.addr;
-            let open = |diff_id: &str| {
-                let chunks = sender.client.layer(&id, diff_id);
-                chunks
+            let open = |diff_id: &str| match &sender.way {
+                Way::ManagerPort(client) => client
+                    .layer(&id, diff_id)
                     .map_err(|status| Error::system(status.message()))
-                    .boxed()
+                    .boxed(),
+                Way::EngineStream(cluster) => cluster.layer_from(&manager, &id, diff_id),
             };
             let Err(error) = self
                 .store
@@ -172,7 +181,8 @@ impl Fetcher {
     }
 
     async fn ask_all(&self, id: &str, except: &BTreeSet<String>) -> Result<Sender> {
-        let status = self.agent.wait().await.borrow().clone();
+        let (status, node) = self.agent.wait().await;
+        let status = status.borrow().clone();
         let mut answers = FuturesUnordered::new();
         for manager in &status.managers {
             if manager.node_id != self.identity.node_id && !except.contains(&manager.addr) {
@@ -192,6 +202,12 @@ impl Fetcher {
                 }
             }
         }
+        if let Some(cluster) = node.upgrade().map(|node| Cluster { node })
+            && let Some((addr, offer)) = cluster.find_image(id, except).await
+        {
+            let way = Way::EngineStream(cluster);
+            return Ok(Sender { addr, way, offer });
+        }
         Err(error)
     }
 
@@ -206,7 +222,7 @@ impl Fetcher {
         let offer = offer.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Sender {
             addr,
-            client,
+            way: Way::ManagerPort(client),
             offer,
         })
     }

@@ -1,4 +1,4 @@
-//! Carries images that no registry has from managers to nodes. `api/image_pins.rs` decides which
+//! Carries images that no registry has from managers to nodes. `api/image_pins/` decides which
 //! images these are.
 
 mod fetch;

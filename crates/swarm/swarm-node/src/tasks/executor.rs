@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use swarm::agent::{Dependencies, Executor, TaskController};
 use swarm::anywhere::Directory;
 use swarm::ca::Identity;
-use swarm::labels::{HOST_NETWORKS, IPV6_CLIENTS, MANAGER_ACCESS};
+use swarm::labels::{ENGINE_ID, HOST_NETWORKS, IPV6_CLIENTS, MANAGER_ACCESS};
 use swarm_wire::pb;
 use tokio::sync::mpsc;
 use tracing::{error, warn};
@@ -71,6 +71,7 @@ impl Executor for NodeExecutor {
                     .chain([
                         HOST_NETWORKS.with(&host_networks),
                         MANAGER_ACCESS.with(&is_open),
+                        ENGINE_ID.with(&self.config.engine_id),
                         report.label(),
                     ])
                     .collect(),

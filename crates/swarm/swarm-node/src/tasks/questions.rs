@@ -11,6 +11,10 @@ pub enum Question {
         seconds: Option<u64>,
     },
     Policies,
+    /// Whether each of these local volumes has data, if it exists. Without names, it is about all that are not anonymous.
+    Volumes {
+        names: Option<Vec<String>>,
+    },
     /// Whether the node has followed the switch of `pontoon swarm anywhere`.
     Readiness,
     Explain {
@@ -37,6 +41,7 @@ pub async fn answer(context: &NodeContext, question: &str, manager_access: bool)
         Ok(Question::Explain { from, to, port }) => {
             json(context.engine.explain(&from, &to, port.as_deref()).await)
         }
+        Ok(Question::Volumes { names }) => json(context.engine.volumes_with_data(names).await),
         Ok(Question::Policies) => {
             let mut inventory = context.engine.policy_inventory();
             // The manager knows all services.

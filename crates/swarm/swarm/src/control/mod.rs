@@ -25,6 +25,7 @@ use crate::tls::Live;
 pub use cluster_spec::check_cluster_spec;
 use refusal::Refusal;
 pub use service_status::service_status;
+pub(crate) use services::check_payloads_exist;
 
 #[derive(Clone)]
 pub struct Control {

@@ -72,9 +72,15 @@ impl Control {
             let current = service.spec.clone().unwrap_or_default();
             if rollback {
                 roll_back(&mut service, current)?;
-                let mut spec = service.spec.iter();
-                spec.try_for_each(|spec| check_addresses(tx.state(), spec, id))
-                    .map_err(Refusal::invalid)?;
+                if let Some(spec) = &service.spec {
+                    check_addresses(tx.state(), spec, id).map_err(Refusal::invalid)?;
+                    check_payloads_exist(tx.state(), spec).map_err(|missing| {
+                        Refusal::invalid(format!(
+                            "cannot roll back service {}: {missing}",
+                            spec.name()
+                        ))
+                    })?;
+                }
             } else {
                 check_transition(&current, &spec)?;
                 check_against(tx.state(), &spec, id)?;
@@ -200,6 +206,11 @@ fn check_against(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(),
             "service needs ingress network, but no ingress network is present",
         ));
     }
+    check_payloads_exist(state, spec).map_err(Refusal::invalid)
+}
+
+/// Checks that the spec's secrets and configs exist.
+pub(crate) fn check_payloads_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
     let Some(Runtime::Container(container)) =
         spec.task.as_ref().and_then(|task| task.runtime.as_ref())
     else {
@@ -228,16 +239,13 @@ fn check_against(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(),
 fn check_exist<'a>(
     kind: &str,
     references: impl Iterator<Item = (&'a str, Option<String>)>,
-) -> Result<(), Refusal> {
+) -> Result<(), String> {
     let missing = references.filter(|(name, found)| found.as_deref() != Some(name));
     let missing: Vec<_> = missing.map(|(name, _)| name).collect();
     let plural = if missing.len() == 1 { "" } else { "s" };
     match missing.is_empty() {
         true => Ok(()),
-        false => Err(Refusal::invalid(format!(
-            "{kind}{plural} not found: {}",
-            missing.join(", ")
-        ))),
+        false => Err(format!("{kind}{plural} not found: {}", missing.join(", "))),
     }
 }
 

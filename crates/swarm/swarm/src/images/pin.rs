@@ -24,7 +24,11 @@ pub struct Pin {
 impl Pin {
     /// Ignores a pin for another name: a manager that knows no pins has changed the image since.
     pub fn of_container(container: &pb::ContainerSpec) -> Option<Self> {
-        let mut fields = container.labels.get(LABEL)?.split(' ');
+        Self::parse(container.labels.get(LABEL)?).filter(|pin| pin.name == container.image)
+    }
+
+    pub(super) fn parse(label: &str) -> Option<Self> {
+        let mut fields = label.split(' ');
         let pin = Self {
             name: fields.next()?.to_owned(),
             id: fields.next()?.to_owned(),
@@ -32,7 +36,7 @@ impl Pin {
             time: fields.next()?.parse().ok()?,
         };
         let digest = hex::decode(pin.id.strip_prefix("sha256:")?).ok()?;
-        (digest.len() == 32 && pin.name == container.image).then_some(pin)
+        (digest.len() == 32).then_some(pin)
     }
 
     pub fn of(task: Option<&pb::TaskSpec>) -> Option<Self> {

@@ -37,6 +37,8 @@ pub const TUNNEL: Label<Report> = Label::new("pontoon.anywhere.tunnel");
 pub const HOST_NETWORKS: Label<Vec<IpNet>> = Label::new("pontoon.host-networks");
 /// On an engine: whether managers may use its API.
 pub const MANAGER_ACCESS: Label<bool> = Label::new("pontoon.manager-access");
+/// On an engine: its id, which belongs to its data root. Releases up to 0.5.0 lack it.
+pub const ENGINE_ID: Label<String> = Label::new("pontoon.engine-id");
 
 /// Removes the labels that users neither see nor set. Releases have shown the other three, so scripts may read those.
 pub fn hide(labels: &mut Labels) {
@@ -48,6 +50,7 @@ pub fn hide(labels: &mut Labels) {
         TUNNEL.name,
         HOST_NETWORKS.name,
         MANAGER_ACCESS.name,
+        ENGINE_ID.name,
     ] {
         labels.remove(name);
     }

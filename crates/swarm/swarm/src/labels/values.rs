@@ -33,6 +33,16 @@ impl Value for u64 {}
 impl Value for Switch {}
 impl Value for Report {}
 
+impl Value for String {
+    fn decode(text: &str) -> Option<Self> {
+        (text.len() <= MAX_JSON).then(|| text.to_owned())
+    }
+
+    fn encode(&self, _: &str) -> String {
+        self.clone()
+    }
+}
+
 impl Value for Vec<IpNet> {
     fn decode(text: &str) -> Option<Self> {
         Some(

@@ -38,7 +38,7 @@ use self::memory::Memory;
 use self::slots::is_global;
 use crate::ext::{TaskExt, takes_same_tasks};
 use crate::pass::Pass;
-use crate::{homes, records};
+use crate::{homes, images};
 
 /// Collects what has changed, and reconciles it in [`Self::run`].
 #[derive(Default)]
@@ -46,7 +46,7 @@ pub struct Orchestrator {
     services: BTreeSet<String>,
     nodes: BTreeSet<String>,
     tasks_without_service: BTreeSet<String>,
-    stays_by_default: bool,
+    homes: homes::Upkeep,
     memory: Memory,
 }
 
@@ -79,8 +79,7 @@ impl Orchestrator {
             Object::Node(node) => {
                 self.nodes.insert(node.id.clone());
             }
-            Object::Resource(record) => self.services.extend(homes::service_of(record).cloned()),
-            _ => {}
+            _ => self.homes.handle_change(change),
         }
     }
 
@@ -96,8 +95,7 @@ impl Orchestrator {
         };
         let waited_for_node =
             old.desired_state() == pb::TaskState::Ready && old.observed() < pb::TaskState::Assigned;
-        let gets_home =
-            new.slot != 0 && new.observed() >= pb::TaskState::Starting && homes::may_have_home(new);
+        let gets_home = new.observed() >= pb::TaskState::Starting && homes::may_have_home(new);
         old.desired_state == new.desired_state
             && !waited_for_node
             && !gets_home
@@ -115,28 +113,10 @@ impl Orchestrator {
         for id in std::mem::take(&mut self.tasks_without_service) {
             reaper::reap_task_without_service(pass, &id)?;
         }
+        self.services.extend(self.homes.run(pass, &self.nodes)?);
         for id in std::mem::take(&mut self.nodes) {
             constraint_enforcer::run(pass, &id)?;
             self.add_services_of_node(pass, &id);
-            if !pass.state().nodes.contains_key(&id) {
-                records::remove(pass, &records::of_node(&id))?;
-            }
-        }
-        if self.stays_by_default != homes::stays_by_default(pass.state()) {
-            self.stays_by_default = !self.stays_by_default;
-            self.services.extend(
-                pass.state()
-                    .services
-                    .values()
-                    .map(|service| service.id.clone()),
-            );
-        }
-        if self
-            .services
-            .iter()
-            .any(|id| !pass.state().services.contains_key(id))
-        {
-            homes::forget_oldest(pass)?;
         }
         self.services.extend(self.memory.due(pass.now));
         for id in std::mem::take(&mut self.services) {
@@ -183,9 +163,12 @@ impl Orchestrator {
         let memory = &mut self.memory;
         let Some(service) = pass.state().services.get(id).cloned() else {
             memory.updates.remove(id);
+            images::forget_builds(pass, id)?;
             return reaper::reap_removed_service(pass, id);
         };
         task::update_labels(pass, &service)?;
+        self.homes.remember(pass, &service)?;
+        images::remember_rollback(pass, &service)?;
         match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {
             Some(Mode::Replicated(_)) => replicated::reconcile(memory, pass, &service)?,
             Some(Mode::Global(_)) => global::reconcile(memory, pass, &service)?,

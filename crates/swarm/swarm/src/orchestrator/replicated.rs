@@ -10,10 +10,10 @@ use swarm_wire::pb::service_spec::Mode;
 use super::memory::Memory;
 use super::restart::restart;
 use super::slots::{Key, Tasks};
-use super::{slots, task, update};
+use super::{restart_policy, slots, task, update};
 use crate::allocator::reserved_addresses;
 use crate::ext::{NodeExt, TaskExt};
-use crate::homes::{self, Tie};
+use crate::homes;
 use crate::pass::Pass;
 
 pub fn reconcile(
@@ -21,7 +21,6 @@ pub fn reconcile(
     pass: &mut Pass,
     service: &Arc<pb::Service>,
 ) -> Result<(), Error> {
-    homes::remember(pass, service)?;
     let state = pass.state().clone();
     for task in state
         .service_tasks(&service.id)
@@ -34,6 +33,8 @@ pub fn reconcile(
             });
         if task.ended() || evicted {
             restart(&mut memory.starts, pass, service, task)?;
+        } else if let Some(node) = node {
+            restart_policy::note_outage(pass, task, node)?;
         }
     }
 
@@ -43,28 +44,32 @@ pub fn reconcile(
     };
     let mut slots = slots::sort(pass.state(), service);
     let has_addresses = !reserved_addresses(service.as_ref()).is_empty();
+    // A single replica may have had its data in another slot than the first.
+    let mut with_data = BTreeMap::new();
+    if !has_addresses && slots.live.len() != replicas {
+        with_data = homes::slots_with_data(&state, service);
+    }
     let superfluous = if has_addresses {
         // Each slot has its address: keep slots 1 to n.
         above(&slots.live, replicas)
-    } else if homes::tie(&state, service) == Some(Tie::Stays) {
-        slots.live.keys().skip(replicas).cloned().collect()
     } else {
-        superfluous(&slots.live, replicas)
+        // The slots with data stay, and of those the first ones.
+        let mut others = slots.live.clone();
+        let kept =
+            Vec::from_iter(others.extract_if(.., |(slot, _), _| with_data.contains_key(slot)));
+        let mut keys = superfluous(&others, replicas.saturating_sub(kept.len()));
+        keys.extend(kept.into_iter().skip(replicas).map(|(key, _)| key));
+        keys
     };
     for key in superfluous {
         for task in slots.live.remove(&key).into_iter().flatten() {
             pass.set_desired(&task.id, pb::TaskState::Remove)?;
         }
     }
-    // A single replica may have had its data in another slot than the first.
-    let mut former = homes::slots_with_home(&state, service);
-    if has_addresses {
-        former.clear();
-    }
-    let free = former
-        .iter()
+    let free = with_data
+        .keys()
         .copied()
-        .chain((1..).filter(|slot| !former.contains(slot)))
+        .chain((1..).filter(|slot| !with_data.contains_key(slot)))
         .filter(|slot| !slots.live.contains_key(&(*slot, String::new())));
     for slot in free.take(replicas.saturating_sub(slots.live.len())) {
         slots.dead.remove(&(slot, String::new()));

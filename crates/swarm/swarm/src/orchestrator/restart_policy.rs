@@ -1,15 +1,20 @@
 //! Restart policies: whether a task is replaced, and after which delay.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use raft_store::Error;
 use swarm_wire::pb;
 use swarm_wire::pb::restart_policy::RestartCondition;
 
-use crate::ext::TaskExt;
-use crate::pass::{duration, time};
+use crate::ext::{NodeExt as _, TaskExt};
+use crate::pass::{Pass, duration, time};
 
 const DEFAULT_DELAY: Duration = Duration::from_secs(5);
+/// The label of a task that was kept while its node was down: when the node returned, in seconds since 1970, or else empty.
+const OUTAGE: &str = "pontoon.outage";
+/// How long a node that has returned may take to report what has become of its tasks.
+const REPORT_TIME: Duration = Duration::from_secs(60);
 
 fn policy(task: &pb::Task) -> Option<&pb::RestartPolicy> {
     task.spec.as_ref()?.restart.as_ref()
@@ -28,7 +33,7 @@ pub fn should_restart(slot: &[Arc<pb::Task>], task: &pb::Task) -> bool {
     let policy = policy(task);
     match policy.map_or(RestartCondition::Any, pb::RestartPolicy::condition) {
         RestartCondition::None => return false,
-        RestartCondition::OnFailure if task.observed() == pb::TaskState::Complete => return false,
+        RestartCondition::OnFailure if has_completed(task) => return false,
         RestartCondition::OnFailure | RestartCondition::Any => {}
     }
     let Some(policy) = policy.filter(|policy| policy.max_attempts > 0) else {
@@ -52,4 +57,39 @@ pub fn should_restart(slot: &[Arc<pb::Task>], task: &pb::Task) -> bool {
             .count(),
     };
     (attempts as u64) < policy.max_attempts
+}
+
+/// Marks a task that goes on although its node is down.
+pub fn note_outage(pass: &mut Pass, task: &pb::Task, node: &pb::Node) -> Result<(), Error> {
+    let value = if node.evicts(task) {
+        String::new()
+    } else if node.state() == pb::node_status::State::Ready && outage(task) == Some("") {
+        pass.now
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs()
+            .to_string()
+    } else {
+        return Ok(());
+    };
+    pass.change_task(&task.id, |task| {
+        let labels = &mut task.annotations.get_or_insert_default().labels;
+        labels.insert(OUTAGE.into(), value);
+    })
+}
+
+fn outage(task: &pb::Task) -> Option<&str> {
+    Some(task.annotations.as_ref()?.labels.get(OUTAGE)?)
+}
+
+/// A program exits with 0 when its host shuts down. That is no completion: any other task would have been replaced.
+fn has_completed(task: &pb::Task) -> bool {
+    let ended = task.changed_at().as_ref().and_then(time);
+    let is_by_outage = outage(task).is_some_and(|returned| match returned.parse::<u32>() {
+        Ok(seconds) => {
+            ended <= Some(UNIX_EPOCH + Duration::from_secs(seconds.into()) + REPORT_TIME)
+        }
+        Err(_) => true,
+    });
+    task.observed() == pb::TaskState::Complete && !is_by_outage
 }

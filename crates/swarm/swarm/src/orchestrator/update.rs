@@ -13,7 +13,9 @@ use super::memory::Memory;
 use super::progress::{Active, Progress};
 use super::slots::{Key, Tasks};
 use super::task;
-use crate::ext::TaskExt;
+use crate::control::check_payloads_exist;
+use crate::ext::{ServiceExt as _, TaskExt};
+use crate::homes;
 use crate::pass::{Pass, duration};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
@@ -58,10 +60,14 @@ pub fn run(
         true => spec.rollback,
         false => spec.update,
     });
-    let config = config.unwrap_or(pb::UpdateConfig {
+    let mut config = config.unwrap_or(pb::UpdateConfig {
         parallelism: 1,
         ..Default::default()
     });
+    // Both tasks would have one volume open.
+    if homes::stays(&state, service) && homes::writes_data(service.task_spec()) {
+        config.set_order(UpdateOrder::StopFirst);
+    }
     advance(memory, pass, service, slots, &dirty, &config)
 }
 
@@ -233,7 +239,15 @@ fn fail(
     action: FailureAction,
     task: &str,
 ) -> Result<(), Error> {
-    let because = format!("due to failure or early termination of task {task}");
+    let mut because = format!("due to failure or early termination of task {task}");
+    let mut action = action;
+    if action == FailureAction::Rollback
+        && let Some(previous) = &service.previous_spec
+        && let Err(missing) = check_payloads_exist(pass.state(), previous)
+    {
+        action = FailureAction::Pause;
+        because += &format!(", and cannot be rolled back: {missing}");
+    }
     change(pass, service, |service| {
         let previous = service.previous_spec.take();
         let status = service.update_status.get_or_insert_default();

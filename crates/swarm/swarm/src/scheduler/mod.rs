@@ -2,7 +2,7 @@
 //!
 //! Tasks are spread over the nodes that pass all [`filter`]s: first by the service's placement preferences, then by the number of
 //! the service's tasks on each node, then by the number of all tasks there. If no node is suitable, the task's status says why, and
-//! the task is scheduled again when a node has changed or another task has ended. A slot's home comes before all of that.
+//! the task is scheduled again when a node has changed or another task has ended. The node with a task's data comes before all of that.
 
 mod filter;
 mod generic;
@@ -110,7 +110,9 @@ impl Scheduler {
         let home = homes::home(state, task);
         let is_suitable = |node: &Arc<pb::Node>| {
             (task.node_id.is_empty() || task.node_id == node.id)
-                && home.is_none_or(|(home, tie)| tie == Tie::Prefers || home == node.id)
+                && home
+                    .as_ref()
+                    .is_none_or(|home| home.tie == Tie::Prefers || home.node() == Some(&node.id))
                 && filters.refusal(node, self.loads.on(&node.id)).is_none()
         };
         let fits = if self.unschedulable.contains(&task.id) {
@@ -146,7 +148,7 @@ impl Scheduler {
             tried.push(id);
             if !task.node_id.is_empty() {
                 self.check_preassigned(pass, &state, &mut loads, task)?;
-            } else if !self.send_home(pass, &state, &mut loads, task)? {
+            } else {
                 let version = task.spec_version.map(|version| version.index);
                 groups
                     .entry((task.service_id.clone(), version))
@@ -156,7 +158,15 @@ impl Scheduler {
         }
         for mut tasks in groups.into_values() {
             tasks.sort_by_key(|task| (task.slot, &task.id));
-            self.spread(pass, &state, &mut loads, &tasks)?;
+            // It has the nodes of the earlier groups, whose volumes this one may share.
+            let latest = pass.state().clone();
+            let mut free = Vec::new();
+            for task in tasks {
+                if !self.send_home(pass, &latest, &mut loads, task)? {
+                    free.push(task);
+                }
+            }
+            self.spread(pass, &state, &mut loads, &free)?;
         }
         for task in tried.iter().filter_map(|id| pass.state().tasks.get(id)) {
             loads.remove(task);
@@ -165,7 +175,7 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Assigns a task to its slot's home, or lets it wait for that. Returns false if it may go to any node.
+    /// Assigns a task to its home, or lets it wait for that. Returns false if it may go to any node.
     fn send_home(
         &mut self,
         pass: &mut Pass,
@@ -173,26 +183,33 @@ impl Scheduler {
         loads: &mut Loads,
         task: &pb::Task,
     ) -> Result<bool, Error> {
-        let Some((home, tie)) = homes::home(state, task) else {
+        let Some(home) = homes::home(state, task) else {
             return Ok(false);
         };
-        if tie == Tie::Prefers && self.failures.weight(task, home, pass.now) > 0 {
+        let (id, tie) = (home.node().unwrap_or_default(), home.tie);
+        if tie == Tie::Prefers && self.failures.weight(task, id, pass.now) > 0 {
             return Ok(false);
         }
         let mut obstacle = "it was removed".to_owned();
         let mut is_brief = false;
-        if let Some(node) = state.nodes.get(home) {
-            let Some(refusal) = filter::Filters::for_task(task).refusal(node, loads.on(home))
-            else {
-                assign(pass, loads, task, node, "scheduler assigned task to node")?;
+        if let Some(node) = state.nodes.get(id) {
+            let Some(refusal) = filter::Filters::for_task(task).refusal(node, loads.on(id)) else {
+                if tie == Tie::Stays && is_open_under_former_name(state, task, id) {
+                    self.unschedulable.insert(task.id.clone());
+                    pass.set_error(&task.id, "waits for a removed service to close its volumes")?;
+                } else {
+                    assign(pass, loads, task, node, "scheduler assigned task to node")?;
+                }
                 return Ok(true);
             };
             obstacle = filter::explain(std::slice::from_ref(&refusal));
             is_brief = match refusal {
                 // A new leader has yet to hear from it.
                 Refusal::NotReady => node.state() == pb::node_status::State::Unknown,
-                Refusal::Resources | Refusal::HostPort => state.node_tasks(home).any(|old| {
-                    old.named_slot() == task.named_slot() && !old.should_run() && !old.ended()
+                Refusal::Resources | Refusal::HostPort => state.node_tasks(id).any(|old| {
+                    let is_predecessor =
+                        old.named_slot() == task.named_slot() || homes::share_data(old, task);
+                    is_predecessor && !old.should_run() && !old.ended()
                 }),
                 // The node is up, and may only have missed its managers for a while.
                 Refusal::Tunnel(_) => true,
@@ -200,9 +217,10 @@ impl Scheduler {
             };
         }
         match tie {
-            Tie::Stays => {
-                pass.set_error(&task.id, &homes::waiting_text(state, task, home, &obstacle))?
-            }
+            Tie::Stays => pass.set_error(
+                &task.id,
+                &homes::waiting_text(state, task, &home, &obstacle),
+            )?,
             Tie::Prefers if is_brief => pass.set_error(&task.id, &obstacle)?,
             Tie::Prefers => return Ok(false),
         }
@@ -288,6 +306,14 @@ impl Scheduler {
         }
         Ok(())
     }
+}
+
+fn is_open_under_former_name(state: &State, task: &pb::Task, node: &str) -> bool {
+    state.node_tasks(node).any(|old| {
+        !state.services.contains_key(&old.service_id)
+            && !old.has_stopped()
+            && homes::share_data(old, task)
+    })
 }
 
 fn is_pending(task: &pb::Task) -> bool {

@@ -103,6 +103,14 @@ impl Context {
     }
 }
 
+/// Expands a template that does not refer to the task's node.
+pub(crate) fn without_node(task: &pb::Task, text: &str) -> Result<String, String> {
+    if !text.contains("{{") {
+        return Ok(text.to_owned());
+    }
+    Context::new(task, &pb::NodeDescription::default()).expand(text, &[])
+}
+
 /// Checks the syntax of a template when its config or secret is created. What it refers to is only known on the node.
 pub fn check_payload(templating: Option<&pb::Driver>, data: &[u8]) -> Result<(), String> {
     let unused: Function = Arc::new(|_| Ok(String::new()));

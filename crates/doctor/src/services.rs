@@ -1,0 +1,50 @@
+//! Checks that services would survive the loss of a node with their data and their images. Only a manager answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine_types::pontoon::VolumeCopy;
+
+use crate::report::Report;
+use crate::requests::survey;
+
+pub async fn check(report: &mut Report, host: &str) {
+    let (at_risk, copies, missing): (Vec<String>, Vec<VolumeCopy>, BTreeMap<String, Vec<String>>) = tokio::join!(
+        survey(host, "/pontoon/services-at-risk"),
+        survey(host, "/pontoon/volumes"),
+        survey(host, "/pontoon/missing-images"),
+    );
+    if !at_risk.is_empty() {
+        report.warning(
+            "volumes",
+            format!("if a node fails, these services start on another with empty volumes: {}", at_risk.join(", ")),
+            "give each the label pontoon.stay-with-volumes=true or false, or run pontoon swarm stay-with-volumes on",
+        );
+    }
+    for same_name in copies.chunk_by(|a, b| a.name == b.name) {
+        check_copies(report, same_name);
+    }
+    for (manager, services) in missing {
+        report.warning(
+            "images",
+            format!(
+                "manager {manager} could not take over yet: it lacks images of {}",
+                services.join(", ")
+            ),
+            "wait until it has copied them; its log says what keeps it from that",
+        );
+    }
+}
+
+fn check_copies(report: &mut Report, copies: &[VolumeCopy]) {
+    let filled = Vec::from_iter(copies.iter().filter(|copy| copy.has_data == Some(true)));
+    let services = BTreeSet::from_iter(copies.iter().flat_map(|copy| &copy.expect_one_copy));
+    let ([first, _, ..], Some(service)) = (&filled[..], services.first()) else {
+        return;
+    };
+    let nodes = Vec::from_iter(filled.iter().map(|copy| copy.node.as_str()));
+    report.warning(
+        "volumes",
+        format!("volume {} has data on {}, but {service} expects one copy", first.name, nodes.join(" and ")),
+        "pontoon swarm volumes shows which one is in use: save what you need of the other, and then remove it on its node",
+    );
+}

@@ -1,0 +1,127 @@
+//! The records of 0.5.0. `homes/SERVICE` has a node's id for each slot number.
+//!
+//! While a manager of that release may lead, the leader writes them too, and takes over what that release changes in them.
+
+use raft_store::{Error, State};
+use swarm_wire::pb;
+
+use super::choice::slots_with_data;
+use super::record::{self, User};
+use super::{is_job, places};
+use crate::ext::{NodeExt as _, ServiceExt as _};
+use crate::labels::ENGINE_ID;
+use crate::pass::Pass;
+use crate::records::{self, Entries};
+
+pub(super) const PREFIX: &str = "homes/";
+/// The entries with the service's id, and with the names of its volumes.
+const SERVICE: &str = "service";
+const VOLUMES: &str = "volumes";
+
+pub(super) fn service_of(record: &pb::Resource) -> Option<&str> {
+    record.annotations.as_ref()?.name.strip_prefix(PREFIX)
+}
+
+pub(super) fn has_older_manager(state: &State) -> bool {
+    state.nodes.values().any(|node| {
+        node.role() == pb::NodeRole::Manager
+            && node.runs_pontoon()
+            && !ENGINE_ID.is_set(&node.description)
+    })
+}
+
+pub(super) fn import(pass: &mut Pass, name: &str) -> Result<(), Error> {
+    let state = pass.state().clone();
+    let Some(entries) = records::read(&state, &format!("{PREFIX}{name}")) else {
+        return Ok(());
+    };
+    let service = described_service(&state, name, entries);
+    let user = |slot| User {
+        service: name.to_owned(),
+        slot,
+    };
+    let written = |slot| places::written(&places::task_of(&service, slot));
+    let known = slots_with_data(&state, &service);
+    for (slot, node) in &known {
+        if !entries.contains_key(&slot.to_string()) {
+            record::leave(pass, &user(*slot), &written(*slot), node)?;
+        }
+    }
+    for (key, node) in entries {
+        let Ok(slot) = key.parse() else { continue };
+        let places = written(slot);
+        // The record of a removed service stays as it was, also when another name has taken its data over.
+        let is_taken_over = |place: &String| {
+            let copy = record::copy(&state, node, place);
+            user(slot).service(&state).is_none()
+                && copy.is_some_and(|copy| !copy.left.contains(&user(slot)))
+        };
+        if known.get(&slot) != Some(node) && !places.iter().all(is_taken_over) {
+            record::claim(pass, &user(slot), &places, node)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the service, or a stand-in with the record's volumes if it was removed or has other volumes now.
+fn described_service(state: &State, name: &str, entries: &Entries) -> pb::Service {
+    let former = entries.get(VOLUMES).map_or("", String::as_str);
+    let former = Vec::from_iter(former.split_terminator('/'));
+    let user = User {
+        service: name.to_owned(),
+        slot: 1,
+    };
+    if let Some(service) = user.service(state) {
+        let volumes = places::volume_names(service.task_spec());
+        if former.is_empty() || volumes.is_empty() || volumes.iter().any(|own| former.contains(own))
+        {
+            return service.clone();
+        }
+    }
+    let mounts = former.iter().map(|source| pb::Mount {
+        r#type: pb::mount::Type::Volume.into(),
+        source: (*source).to_owned(),
+        ..Default::default()
+    });
+    let container = pb::ContainerSpec {
+        mounts: mounts.collect(),
+        ..Default::default()
+    };
+    let label = Entries::from([(super::LABEL.into(), "true".into())]);
+    let mut spec = pb::ServiceSpec {
+        annotations: Some(records::annotations(name, label)),
+        ..Default::default()
+    };
+    spec.task.get_or_insert_default().runtime = Some(pb::task_spec::Runtime::Container(container));
+    pb::Service {
+        id: entries.get(SERVICE).cloned().unwrap_or_default(),
+        spec: Some(spec),
+        ..Default::default()
+    }
+}
+
+pub(super) fn export(pass: &mut Pass, service: &pb::Service) -> Result<(), Error> {
+    let name = format!("{PREFIX}{}", service.name());
+    let slots = slots_with_data(pass.state(), service);
+    let is_new = records::read(pass.state(), &name).is_none();
+    if service.spec.as_ref().is_some_and(is_job) || is_new && slots.is_empty() {
+        return Ok(());
+    }
+    let mut entries = Entries::from_iter(
+        slots
+            .into_iter()
+            .map(|(slot, node)| (slot.to_string(), node)),
+    );
+    entries.insert(SERVICE.into(), service.id.clone());
+    entries.insert(
+        VOLUMES.into(),
+        places::volume_names(service.task_spec()).join("/"),
+    );
+    records::write(pass, &name, entries)
+}
+
+pub(super) fn remove_all(pass: &mut Pass) -> Result<(), Error> {
+    let state = pass.state().clone();
+    let mut all = records::with_prefix(&state, PREFIX);
+    all.try_for_each(|(service, _)| records::remove(pass, &format!("{PREFIX}{service}")))
+}
