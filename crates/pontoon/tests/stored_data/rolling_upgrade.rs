@@ -346,7 +346,7 @@ fn databases_keep_their_nodes_whichever_release_leads() {
         h2,
         &format!("{} swarm release older --to h2", binary().display()),
     );
-    task_on(h2, "older");
+    tried(h2, "docker ps | grep older");
 
     for host in [h1, h3] {
         install(host, &binary());
