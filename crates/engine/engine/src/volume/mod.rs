@@ -1,5 +1,6 @@
 //! Volumes, and the mounts that containers ask for.
 
+mod bind_disks;
 pub(crate) mod device;
 mod dockers_paths;
 pub(crate) mod fill;

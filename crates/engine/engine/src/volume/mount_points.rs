@@ -5,13 +5,12 @@ use std::path::Path;
 use engine_types::container::{HostConfig, Mount, MountPoint};
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Result};
-use subprocess::systemctl::{self, MissingMount};
 
-use crate::error::Doing;
 use crate::files::directory::has_entries;
 use crate::image::store::Images;
 use crate::model::mount::{ContainerMount, Submounts};
 use crate::model::record::Record;
+use crate::volume::bind_disks::{check_disk, create_source};
 use crate::volume::dockers_paths::redirect;
 use crate::volume::mount_request::{
     Options, bind_mount, destination, image_mount, subpath, tmpfs, tmpfs_mount,
@@ -276,35 +275,6 @@ pub(crate) fn create_bind_sources(mounts: &mut [ContainerMount], host: &HostConf
         }
     }
     Ok(())
-}
-
-pub(super) fn create_source(source: &Path) -> Result<()> {
-    check_disk(source, |_| true)?;
-    let what = format!(
-        "error while creating mount source path '{}'",
-        source.display()
-    );
-    std::fs::create_dir_all(source).doing(what)
-}
-
-/// Without its disk, a container would start without its data, and write to the wrong disk.
-fn check_disk(source: &Path, counts: impl Fn(&MissingMount) -> bool) -> Result<()> {
-    let real = disk::resolve(source);
-    let missing = systemctl::missing_mounts().unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot ask systemd whether a container's disks are mounted");
-        Vec::new()
-    });
-    match missing
-        .iter()
-        .find(|mount| real.starts_with(&mount.path) && counts(mount))
-    {
-        Some(mount) => Err(Error::unavailable(format!(
-            "mount source path '{}' is missing, because {} is not mounted",
-            source.display(),
-            mount.path.display()
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Paths of the host that a request mounts.

@@ -97,7 +97,7 @@ pub(super) fn bind_mount(
                 mount.source
             )));
         }
-        super::mount_points::create_source(source)?;
+        super::bind_disks::create_source(source)?;
     }
     Ok(ContainerMount {
         point: MountPoint {

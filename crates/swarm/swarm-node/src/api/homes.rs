@@ -141,6 +141,7 @@ impl Cluster {
                 });
             }
         }
+        copies.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
         Ok(copies)
     }
 

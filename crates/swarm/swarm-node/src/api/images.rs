@@ -1,9 +1,10 @@
 //! Sends an image to a node for a container that is no task, keeps the images of services, and gets them back from nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request};
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use swarm_wire::pb;
 use tokio::time::timeout;
 
 use crate::errors;
+use crate::images::Workers;
 use crate::node::{Cluster, LocalNode};
 
 const MAX_ANSWER: usize = 4 << 20;
@@ -136,74 +138,6 @@ impl Cluster {
             .collect())
     }
 
-    /// Finds a node that has an image although no manager offers it. Those with its tasks are asked first.
-    pub(crate) async fn find_image(
-        &self,
-        id: &str,
-        except: &BTreeSet<String>,
-    ) -> Option<(String, Offer)> {
-        let view = self.manager().ok()?.view();
-        let tasks = view
-            .tasks
-            .values()
-            .filter(|task| Pin::of(task.spec.as_ref()).is_some_and(|pin| pin.id == id));
-        let likely = BTreeSet::from_iter(tasks.map(|task| &task.node_id));
-        let mut nodes = Vec::from_iter(
-            view.nodes
-                .values()
-                .map(|node| node.id.clone())
-                .filter(|id| !except.contains(id)),
-        );
-        nodes.sort_by_key(|id| !likely.contains(id));
-        nodes.truncate(MAX_ASKED);
-        let path = &format!("/pontoon/send-image?id={id}");
-        let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(|node| async move {
-            let offer = timeout(LIST_TIMEOUT, self.image_call(&node, Method::POST, path))
-                .await
-                .ok()?
-                .ok()?;
-            let offer: Offer = serde_json::from_slice(&offer).ok()?;
-            (offer.size() <= MAX_FROM_WORKER).then_some((node, offer))
-        }));
-        while let Some(answer) = answers.next().await {
-            if answer.is_some() {
-                return answer;
-            }
-        }
-        None
-    }
-
-    pub(crate) fn layer_from(
-        &self,
-        node_id: &str,
-        id: &str,
-        diff_id: &str,
-    ) -> BoxStream<'static, Result<Bytes>> {
-        let (cluster, node_id) = (self.clone(), node_id.to_owned());
-        let request = Request::post(format!(
-            "/pontoon/send-image?id={id}&layer={}",
-            percent::encode(diff_id)
-        ));
-        let silent = |_| Error::unavailable("the node has stopped sending");
-        let open = async move {
-            let request = request.body(Body::empty()).map_err(Error::invalid)?;
-            let response = timeout(IDLE, cluster.call(&node_id, request))
-                .await
-                .map_err(silent)??;
-            Ok::<_, Error>(stream::try_unfold(
-                response.into_body().into_data_stream(),
-                move |mut chunks| async move {
-                    let chunk = timeout(IDLE, chunks.try_next()).await.map_err(silent)?;
-                    Ok(chunk.map_err(Error::system)?.map(|chunk| (chunk, chunks)))
-                },
-            ))
-        };
-        stream::once(open)
-            .try_flatten()
-            .take_until(tokio::time::sleep(LAYER_TIME))
-            .boxed()
-    }
-
     pub(super) async fn image_on(&self, node_id: &str, name: &str) -> Result<RemoteImage> {
         let path = format!("/images/{name}/json");
         let json = self.image_call(node_id, Method::GET, &path).await?;
@@ -223,6 +157,79 @@ impl Cluster {
             "node {node_id}: {:.500}",
             refusal.message
         )))
+    }
+}
+
+#[async_trait]
+impl Workers for Weak<LocalNode> {
+    /// Finds a node that has an image although no manager offers it. Those with its tasks are asked first.
+    async fn find_image(&self, id: &str, except: &BTreeSet<String>) -> Option<(String, Offer)> {
+        let cluster = &Cluster {
+            node: self.upgrade()?,
+        };
+        let view = cluster.manager().ok()?.view();
+        let tasks = view
+            .tasks
+            .values()
+            .filter(|task| Pin::of(task.spec.as_ref()).is_some_and(|pin| pin.id == id));
+        let likely = BTreeSet::from_iter(tasks.map(|task| &task.node_id));
+        let mut nodes = Vec::from_iter(
+            view.nodes
+                .values()
+                .map(|node| node.id.clone())
+                .filter(|id| !except.contains(id)),
+        );
+        nodes.sort_by_key(|id| !likely.contains(id));
+        nodes.truncate(MAX_ASKED);
+        let path = &format!("/pontoon/send-image?id={id}");
+        let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(|node| async move {
+            let offer = timeout(LIST_TIMEOUT, cluster.image_call(&node, Method::POST, path))
+                .await
+                .ok()?
+                .ok()?;
+            let offer: Offer = serde_json::from_slice(&offer).ok()?;
+            (offer.size() <= MAX_FROM_WORKER).then_some((node, offer))
+        }));
+        while let Some(answer) = answers.next().await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+        None
+    }
+
+    fn layer_from(
+        &self,
+        node_id: &str,
+        id: &str,
+        diff_id: &str,
+    ) -> BoxStream<'static, Result<Bytes>> {
+        let (node, node_id) = (self.upgrade(), node_id.to_owned());
+        let request = Request::post(format!(
+            "/pontoon/send-image?id={id}&layer={}",
+            percent::encode(diff_id)
+        ));
+        let silent = |_| Error::unavailable("the node has stopped sending");
+        let open = async move {
+            let cluster = Cluster {
+                node: node.ok_or_else(errors::not_in_swarm)?,
+            };
+            let request = request.body(Body::empty()).map_err(Error::invalid)?;
+            let response = timeout(IDLE, cluster.call(&node_id, request))
+                .await
+                .map_err(silent)??;
+            Ok::<_, Error>(stream::try_unfold(
+                response.into_body().into_data_stream(),
+                move |mut chunks| async move {
+                    let chunk = timeout(IDLE, chunks.try_next()).await.map_err(silent)?;
+                    Ok(chunk.map_err(Error::system)?.map(|chunk| (chunk, chunks)))
+                },
+            ))
+        };
+        stream::once(open)
+            .try_flatten()
+            .take_until(tokio::time::sleep(LAYER_TIME))
+            .boxed()
     }
 }
 

@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use engine::toolkit::{ImageStore, Offer, Received};
 use engine_types::{Error, ErrorKind, Result};
 use futures_util::future::{BoxFuture, Shared};
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{BoxStream, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use retry::Backoff;
 use swarm::agent;
@@ -19,8 +21,6 @@ use tokio::sync::{SetOnce, watch};
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
-use crate::node::{Cluster, LocalNode};
-
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// How long to wait for a manager that does not answer, and may have the image.
 const WAIT_FOR_ANSWER: Duration = Duration::from_secs(20);
@@ -29,11 +29,24 @@ const WAIT_FOR_MANAGER: Duration = Duration::from_secs(2);
 /// How often a transfer may break.
 const ATTEMPTS: usize = 5;
 
+/// The other nodes, as a manager reaches them. On a worker, none has an image.
+#[async_trait]
+pub trait Workers: Send + Sync {
+    /// Returns the id of a node that has the image.
+    async fn find_image(&self, id: &str, except: &BTreeSet<String>) -> Option<(String, Offer)>;
+    fn layer_from(
+        &self,
+        node_id: &str,
+        id: &str,
+        diff_id: &str,
+    ) -> BoxStream<'static, Result<Bytes>>;
+}
+
 pub struct Fetcher {
     store: ImageStore,
     identity: Identity,
     /// Names the managers. The agent resumes its tasks before this is set.
-    agent: SetOnce<(watch::Receiver<agent::Status>, Weak<LocalNode>)>,
+    agent: SetOnce<(watch::Receiver<agent::Status>, Arc<dyn Workers>)>,
     transfers: Mutex<BTreeMap<String, Weak<Transfer>>>,
 }
 
@@ -74,7 +87,7 @@ struct Sender {
 
 enum Way {
     ManagerPort(Client),
-    EngineStream(Cluster),
+    EngineStream(Arc<dyn Workers>),
 }
 
 impl Fetcher {
@@ -87,9 +100,9 @@ impl Fetcher {
         }
     }
 
-    pub(crate) fn set_agent(&self, agent: &agent::Agent, node: &Arc<LocalNode>) {
+    pub fn set_agent(&self, agent: &agent::Agent, workers: Arc<dyn Workers>) {
         // A member has one agent.
-        let _ = self.agent.set((agent.status(), Arc::downgrade(node)));
+        let _ = self.agent.set((agent.status(), workers));
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -135,7 +148,7 @@ impl Fetcher {
                     .layer(&id, diff_id)
                     .map_err(|status| Error::system(status.message()))
                     .boxed(),
-                Way::EngineStream(cluster) => cluster.layer_from(&manager, &id, diff_id),
+                Way::EngineStream(workers) => workers.layer_from(&manager, &id, diff_id),
             };
             let Err(error) = self
                 .store
@@ -181,7 +194,7 @@ impl Fetcher {
     }
 
     async fn ask_all(&self, id: &str, except: &BTreeSet<String>) -> Result<Sender> {
-        let (status, node) = self.agent.wait().await;
+        let (status, workers) = self.agent.wait().await;
         let status = status.borrow().clone();
         let mut answers = FuturesUnordered::new();
         for manager in &status.managers {
@@ -202,10 +215,8 @@ impl Fetcher {
                 }
             }
         }
-        if let Some(cluster) = node.upgrade().map(|node| Cluster { node })
-            && let Some((addr, offer)) = cluster.find_image(id, except).await
-        {
-            let way = Way::EngineStream(cluster);
+        if let Some((addr, offer)) = workers.find_image(id, except).await {
+            let way = Way::EngineStream(workers.clone());
             return Ok(Sender { addr, way, offer });
         }
         Err(error)

@@ -5,6 +5,6 @@ mod fetch;
 mod replicate;
 mod serve;
 
-pub use self::fetch::{Fetcher, Transfer};
+pub use self::fetch::{Fetcher, Transfer, Workers};
 pub use self::replicate::replicate;
 pub use self::serve::ServedImages;

@@ -225,7 +225,9 @@ impl LocalNode {
             .await
             .map_err(errors::from_ca)?;
         agent.offer_engine(self.config.engine_api.clone(), self.config.manager_access);
-        context.images.set_agent(&agent, self);
+        context
+            .images
+            .set_agent(&agent, Arc::new(Arc::downgrade(self)));
         let role = Role {
             identity: identity.clone(),
             agent: agent.clone(),

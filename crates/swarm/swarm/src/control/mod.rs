@@ -10,6 +10,7 @@ mod names;
 mod networks;
 mod nodes;
 mod payloads;
+mod references;
 mod refusal;
 mod resources;
 mod root;
@@ -23,9 +24,9 @@ use tonic::Status;
 
 use crate::tls::Live;
 pub use cluster_spec::check_cluster_spec;
+pub(crate) use references::check_payloads_exist;
 use refusal::Refusal;
 pub use service_status::service_status;
-pub(crate) use services::check_payloads_exist;
 
 #[derive(Clone)]
 pub struct Control {

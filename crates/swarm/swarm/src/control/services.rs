@@ -8,10 +8,10 @@ use raft_store::{Kind, State};
 use swarm_wire::pb;
 use swarm_wire::pb::port_config::PublishMode;
 use swarm_wire::pb::service_spec::Mode;
-use swarm_wire::pb::task_spec::Runtime;
 use swarm_wire::pb::update_status::UpdateState;
 use tonic::Status;
 
+use super::references::check_payloads_exist;
 use super::refusal::Refusal;
 use super::{Control, spec};
 use crate::allocator::check_addresses;
@@ -207,46 +207,6 @@ fn check_against(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(),
         ));
     }
     check_payloads_exist(state, spec).map_err(Refusal::invalid)
-}
-
-/// Checks that the spec's secrets and configs exist.
-pub(crate) fn check_payloads_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
-    let Some(Runtime::Container(container)) =
-        spec.task.as_ref().and_then(|task| task.runtime.as_ref())
-    else {
-        return Ok(());
-    };
-    let name = |annotations: &Option<pb::Annotations>| annotations.as_ref().map(|a| a.name.clone());
-    check_exist(
-        "secret",
-        container.secrets.iter().map(|reference| {
-            let secret = state.secrets.get(&reference.secret_id);
-            let found = secret.and_then(|secret| name(&secret.spec.as_ref()?.annotations));
-            (reference.secret_name.as_str(), found)
-        }),
-    )?;
-    check_exist(
-        "config",
-        container.configs.iter().map(|reference| {
-            let config = state.configs.get(&reference.config_id);
-            let found = config.and_then(|config| name(&config.spec.as_ref()?.annotations));
-            (reference.config_name.as_str(), found)
-        }),
-    )
-}
-
-/// Checks that each reference has the id and the name of an existing object.
-fn check_exist<'a>(
-    kind: &str,
-    references: impl Iterator<Item = (&'a str, Option<String>)>,
-) -> Result<(), String> {
-    let missing = references.filter(|(name, found)| found.as_deref() != Some(name));
-    let missing: Vec<_> = missing.map(|(name, _)| name).collect();
-    let plural = if missing.len() == 1 { "" } else { "s" };
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(format!("{kind}{plural} not found: {}", missing.join(", "))),
-    }
 }
 
 /// Checks that no other service uses the ports. Two services may publish the same port in host mode; the scheduler then puts them on

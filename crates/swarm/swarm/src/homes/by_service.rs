@@ -6,8 +6,9 @@ use raft_store::{Error, State};
 use swarm_wire::pb;
 
 use super::choice::slots_with_data;
+use super::places;
 use super::record::{self, User};
-use super::{is_job, places};
+use super::spec::is_job;
 use crate::ext::{NodeExt as _, ServiceExt as _};
 use crate::labels::ENGINE_ID;
 use crate::pass::Pass;
@@ -87,7 +88,7 @@ fn described_service(state: &State, name: &str, entries: &Entries) -> pb::Servic
         mounts: mounts.collect(),
         ..Default::default()
     };
-    let label = Entries::from([(super::LABEL.into(), "true".into())]);
+    let label = Entries::from([(super::spec::LABEL.into(), "true".into())]);
     let mut spec = pb::ServiceSpec {
         annotations: Some(records::annotations(name, label)),
         ..Default::default()

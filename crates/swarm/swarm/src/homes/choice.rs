@@ -8,7 +8,8 @@ use swarm_wire::pb;
 
 use super::places::{self, Mounted};
 use super::record::{self, DataCopy, User, VOLUME};
-use super::{Tie, is_job, label, stays, stays_by_default, tie, width};
+use super::spec::{is_job, label, width};
+use super::tie::{Tie, stays, stays_by_default, tie};
 use crate::constraint;
 use crate::ext::{NodeExt as _, ServiceExt as _, TaskExt as _};
 
@@ -79,7 +80,7 @@ impl<'a> Search<'a, '_> {
 
     /// A slot keeps its node when its mounts change, unless it changes from some volumes to others.
     fn former(&self, mounted: &[Mounted]) -> Option<Home<'a>> {
-        let own_place = places::own_place(&self.user);
+        let own_place = self.user.own_place();
         let mut copies = Vec::new();
         if self.has_label {
             copies = record::of_service(self.state, &self.user.service);
@@ -281,7 +282,7 @@ pub(crate) fn slots_with_data(state: &State, service: &pb::Service) -> BTreeMap<
             .filter(|user| user.service == service.name() && !user.is_job())
         {
             let written = places::written(&places::task_of(service, user.slot));
-            if place == places::own_place(user) || written.iter().any(|own| own == place) {
+            if place == user.own_place() || written.iter().any(|own| own == place) {
                 slots.insert(user.slot, node.to_owned());
             }
         }

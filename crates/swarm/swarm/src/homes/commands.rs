@@ -6,9 +6,11 @@ use std::time::SystemTime;
 use raft_store::{Error, State, Tx};
 use swarm_wire::pb;
 
-use super::choice::present_tie;
+use super::choice::{home, is_waiting, present_tie};
 use super::record::{self, VOLUME};
-use super::{Tie, by_service, home, is_waiting, places, tie, width};
+use super::spec::width;
+use super::tie::{Tie, tie};
+use super::{by_service, places};
 use crate::ext::{ServiceExt as _, TaskExt as _};
 use crate::pass::Pass;
 use crate::records::{self, Entries};

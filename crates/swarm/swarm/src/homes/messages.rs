@@ -4,9 +4,11 @@ use raft_store::State;
 use swarm_wire::pb;
 use swarm_wire::pb::update_config::UpdateOrder;
 
-use super::choice::{node_filter, present_tie};
+use super::choice::{Home, home, is_waiting, node_filter, present_tie};
+use super::places;
 use super::record::{self, node_name};
-use super::{Home, Tie, home, is_job, is_waiting, label, places, tie, width};
+use super::spec::{is_job, label, width};
+use super::tie::{Tie, tie};
 use crate::ext::{NodeExt as _, ServiceExt as _, TaskExt as _};
 
 /// A task's label with the name of the home that its slot has left.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use swarm_wire::pb;
 
-use super::record::{FOLDER, SERVICE, User, VOLUME};
-use super::{LABEL, label};
+use super::record::{FOLDER, User, VOLUME};
+use super::spec::{LABEL, label};
 use crate::ext::TaskExt as _;
 use crate::template;
 
@@ -111,18 +111,13 @@ pub(crate) fn share_data(writer: &pb::Task, other: &pb::Task) -> bool {
     written.any(|own| theirs.iter().any(|their| their.place == own.place))
 }
 
-/// The place of a task that writes to no other one.
-pub(super) fn own_place(user: &User) -> String {
-    format!("{SERVICE}{}", user.service)
-}
-
 /// Lists the places in which a task is recorded. Only the label says that a folder has data.
 pub(super) fn written(task: &pb::Task) -> Vec<String> {
     let has_label = label(task.service_annotations.as_ref()) == Some(true);
     let mut all = mounted(task);
     all.retain(|mount| !mount.is_read_only && (has_label || !mount.is_folder()));
     if all.is_empty() {
-        return vec![own_place(&user(task))];
+        return vec![user(task).own_place()];
     }
     all.into_iter().map(|mount| mount.place).collect()
 }
@@ -144,7 +139,7 @@ pub(super) fn task_of(service: &pb::Service, slot: u64) -> pb::Task {
     let spec = service.spec.clone().unwrap_or_default();
     pb::Task {
         service_id: service.id.clone(),
-        job_iteration: super::is_job(&spec).then(pb::Version::default),
+        job_iteration: super::spec::is_job(&spec).then(pb::Version::default),
         service_annotations: spec.annotations,
         spec: spec.task,
         slot,

@@ -20,7 +20,7 @@ use crate::records::{self, Entries};
 pub(super) const DATA: &str = "data/";
 pub(super) const VOLUME: &str = "volume/";
 pub(super) const FOLDER: &str = "folder/";
-pub(super) const SERVICE: &str = "service/";
+const SERVICE: &str = "service/";
 const HOST: &str = "host";
 const ENGINE: &str = "engine";
 /// How many copies a node's record keeps that no present service uses.
@@ -38,6 +38,11 @@ pub(super) struct User {
 impl User {
     pub fn is_job(&self) -> bool {
         self.slot == 0
+    }
+
+    /// The place of a task that writes to no other one.
+    pub fn own_place(&self) -> String {
+        format!("{SERVICE}{}", self.service)
     }
 
     pub fn service<'a>(&self, state: &'a State) -> Option<&'a pb::Service> {
@@ -217,7 +222,7 @@ pub(super) fn claim(
     node: &str,
 ) -> Result<(), Error> {
     let state = pass.state().clone();
-    let own_place = super::places::own_place(user);
+    let own_place = user.own_place();
     for place in places.iter().chain([&own_place]) {
         let is_claimed = places.contains(place);
         for (other, copy) in copies(&state, place) {
@@ -252,7 +257,7 @@ pub(super) fn leave(
     node: &str,
 ) -> Result<(), Error> {
     let state = pass.state().clone();
-    for place in places.iter().chain([&super::places::own_place(user)]) {
+    for place in places.iter().chain([&user.own_place()]) {
         if copy(&state, node, place).is_some() {
             change(pass, node, place, |copy| {
                 copy.users.retain(|other| {

@@ -6,7 +6,9 @@ use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 
 use super::record::{self, DataCopy};
-use super::{DEFAULTS, by_service, is_job, places, stays_by_default, tie};
+use super::spec::is_job;
+use super::tie::{DEFAULTS, stays_by_default, tie};
+use super::{by_service, places};
 use crate::ext::{NodeExt as _, TaskExt as _};
 use crate::pass::{Pass, time};
 use crate::records::{self, Entries};

@@ -1,0 +1,37 @@
+//! Keeps the source of a bind mount off the disk that lies under a missing mount.
+
+use std::path::Path;
+
+use engine_types::{Error, Result};
+use subprocess::systemctl::{self, MissingMount};
+
+use crate::error::Doing;
+
+pub(super) fn create_source(source: &Path) -> Result<()> {
+    check_disk(source, |_| true)?;
+    let what = format!(
+        "error while creating mount source path '{}'",
+        source.display()
+    );
+    std::fs::create_dir_all(source).doing(what)
+}
+
+/// Without its disk, a container would start without its data, and write to the wrong disk.
+pub(super) fn check_disk(source: &Path, counts: impl Fn(&MissingMount) -> bool) -> Result<()> {
+    let real = disk::resolve(source);
+    let missing = systemctl::missing_mounts().unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot ask systemd whether a container's disks are mounted");
+        Vec::new()
+    });
+    match missing
+        .iter()
+        .find(|mount| real.starts_with(&mount.path) && counts(mount))
+    {
+        Some(mount) => Err(Error::unavailable(format!(
+            "mount source path '{}' is missing, because {} is not mounted",
+            source.display(),
+            mount.path.display()
+        ))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,45 @@
+//! A service's references to secrets and configs.
+
+use raft_store::State;
+use swarm_wire::pb;
+use swarm_wire::pb::task_spec::Runtime;
+
+/// Checks that the spec's secrets and configs exist.
+pub(crate) fn check_payloads_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
+    let Some(Runtime::Container(container)) =
+        spec.task.as_ref().and_then(|task| task.runtime.as_ref())
+    else {
+        return Ok(());
+    };
+    let name = |annotations: &Option<pb::Annotations>| annotations.as_ref().map(|a| a.name.clone());
+    check_exist(
+        "secret",
+        container.secrets.iter().map(|reference| {
+            let secret = state.secrets.get(&reference.secret_id);
+            let found = secret.and_then(|secret| name(&secret.spec.as_ref()?.annotations));
+            (reference.secret_name.as_str(), found)
+        }),
+    )?;
+    check_exist(
+        "config",
+        container.configs.iter().map(|reference| {
+            let config = state.configs.get(&reference.config_id);
+            let found = config.and_then(|config| name(&config.spec.as_ref()?.annotations));
+            (reference.config_name.as_str(), found)
+        }),
+    )
+}
+
+/// Checks that each reference has the id and the name of an existing object.
+fn check_exist<'a>(
+    kind: &str,
+    references: impl Iterator<Item = (&'a str, Option<String>)>,
+) -> Result<(), String> {
+    let missing = references.filter(|(name, found)| found.as_deref() != Some(name));
+    let missing: Vec<_> = missing.map(|(name, _)| name).collect();
+    let plural = if missing.len() == 1 { "" } else { "s" };
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(format!("{kind}{plural} not found: {}", missing.join(", "))),
+    }
+}
