@@ -20,10 +20,10 @@ const STEPS: usize = 10;
 /// Restart policies wait up to a minute.
 const RECOVERY: Duration = Duration::from_secs(120);
 
-/// The commands. `$N` is the step's name; its first letter is the kind of object.
+/// The commands. `$N` is the step's name; its first letter is the kind of object. A container's is `x`, with which no id begins.
 const VERBS: &str = r#"
 run() {
-    case $N in c1) policy=unless-stopped ;; *) policy=always ;; esac
+    case $N in x1) policy=unless-stopped ;; *) policy=always ;; esac
     docker run -d --name $N --restart $policy --stop-timeout 0 --network app -v $RUN/$N:/run -v /bin \
         --health-cmd true --health-interval 1s --health-retries 1 busybox sh -c 'echo started; exec sleep 1d'
 }
@@ -36,7 +36,7 @@ build() { printf 'FROM busybox\nRUN echo %s >/proof' $N | docker build -t $REGIS
 join() { docker swarm join --token $TOKEN $MANAGER; }
 remove() {
     case $N in
-        c?) docker rm -fv $N && ! docker container inspect $N ;;
+        x?) docker rm -fv $N && ! docker container inspect $N ;;
         v?) docker volume rm $N ;;
         n?) docker network rm $N ;;
         i?) docker rmi $REGISTRY/$N ;;
@@ -45,7 +45,7 @@ remove() {
 }
 exists() {
     case $N in
-        c?) docker container inspect $N ;;
+        x?) docker container inspect $N ;;
         v?) docker volume inspect $N ;;
         n?) docker network inspect $N ;;
         i?) docker image inspect $REGISTRY/$N ;;
@@ -55,7 +55,7 @@ exists() {
 # Succeeds if the object works. Without $IS_ACKNOWLEDGED, its command may have stopped at any point.
 works() {
     case $N in
-        c?)
+        x?)
             [ "$IS_ACKNOWLEDGED" ] || docker start $N || return
             docker inspect -f '{{.State.Status}} {{.State.Health.Status}} {{.State.Error}}' $N | tee /dev/stderr | grep -q '^running healthy' &&
                 docker exec $N nslookup -type=a $N. && docker logs $N ;;
@@ -72,11 +72,11 @@ fn history(seed: u64) -> Vec<String> {
     let mut made = Vec::new();
     let mut steps = Vec::new();
     while steps.len() < STEPS {
-        let name = random.pick(&["c1", "c1", "c2", "c2", "v1", "n1", "i1", "i2", "swarm"]);
+        let name = random.pick(&["x1", "x1", "x2", "x2", "v1", "n1", "i1", "i2", "swarm"]);
         let verb = match (made.contains(&name), &name[..1]) {
-            (true, "c") => random.pick(&["crash", "crash", "remove"]),
+            (true, "x") => random.pick(&["crash", "crash", "remove"]),
             (true, _) => "remove",
-            (false, "c") => "run",
+            (false, "x") => "run",
             (false, "v") => "fill",
             (false, "n") => "network",
             (false, "i") => random.pick(&["pull", "load", "build"]),

@@ -180,6 +180,9 @@ impl Inner {
             let is_deleted = is_empty && self.runtimes.delete(&runtime, id, false).await.is_ok();
             if !is_deleted && let Err(error) = self.runtimes.delete(&runtime, id, true).await {
                 tracing::warn!(id, %error, "OCI runtime failed to delete container");
+                // This needs no process, which the host may be short of.
+                let host = container.with(|record| record.host_config.clone());
+                self.remove_leftovers(id, &host).await;
             }
             let (rootfs, shm, bundle) = (
                 self.rootfs(id),

@@ -322,7 +322,7 @@ impl Engine {
 
 impl Inner {
     /// Removes what a killed runtime leaves behind: its state, and a cgroup that may have processes.
-    async fn remove_leftovers(&self, id: &str, host: &HostConfig) {
+    pub(super) async fn remove_leftovers(&self, id: &str, host: &HostConfig) {
         self.runtimes.forget(id);
         self.clear_cgroup(id, host).await;
     }

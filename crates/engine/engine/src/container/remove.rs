@@ -2,22 +2,26 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use disk::Survives;
 use engine_types::{Error, Filters, Result};
+use retry::Backoff;
 
 use crate::database::{CONTAINERS, Write};
-use crate::engine::Engine;
+use crate::engine::{Engine, Inner};
 use crate::error::{blocking, lock};
 use crate::files::directory::{has_entries, remove_dir};
 use crate::filter::{labels_allowed, seconds, until};
 use crate::metrics::Action;
+use crate::model::mount::ContainerMount;
 use crate::runtime::signal;
 use crate::state::container::Container;
 
 /// This file marks a container's folder before its record is deleted. Without it, the folder may belong to a record that was lost.
 const REMOVED: &str = "removed";
+const FAILED_REMOVAL: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+const REMOVAL_ATTEMPTS: usize = 60;
 
 /// Whether a folder without a record may be deleted: it is marked, or its container has written no file.
 pub(super) fn is_disposable(dir: &Path) -> bool {
@@ -28,6 +32,38 @@ pub(super) fn is_disposable(dir: &Path) -> bool {
 pub(super) fn remove_folder(dir: &Path) {
     remove_dir(&dir.join("upper"));
     remove_dir(dir);
+}
+
+impl Inner {
+    /// Removes the folder and the anonymous volumes of a container without a record. Returns whether the folder is gone.
+    async fn remove_files(self: &Arc<Self>, id: &str, mounts: Vec<ContainerMount>) -> bool {
+        let (inner, id) = (self.clone(), id.to_owned());
+        let is_gone = blocking(move || {
+            // They were out of reach if the container has ended while the data root was covered.
+            inner.unmount_leftovers(&id);
+            let dir = inner.data_dir(&id);
+            remove_folder(&dir);
+            Ok(!dir.exists() && disk::check_root(&dir).is_ok())
+        });
+        let is_gone = is_gone.await == Ok(true);
+        self.remove_anonymous_volumes(&mounts).await;
+        is_gone
+    }
+
+    /// Waits for a disk that has failed in the middle of a removal.
+    async fn remove_files_later(self: Arc<Self>, id: String, mut mounts: Vec<ContainerMount>) {
+        let mut backoff = FAILED_REMOVAL;
+        for _ in 0..REMOVAL_ATTEMPTS {
+            tokio::select! {
+                () = self.closed() => return,
+                () = tokio::time::sleep(backoff.pause()) => {}
+            }
+            mounts.retain(|mount| mount.anonymous && Path::new(&mount.point.source).exists());
+            if self.remove_files(&id, mounts.clone()).await {
+                return;
+            }
+        }
+    }
 }
 
 impl Engine {
@@ -74,8 +110,7 @@ impl Engine {
             key: container.id.clone(),
             value: None,
         };
-        let dir = inner.data_dir(&container.id);
-        let marked = dir.clone();
+        let marked = inner.data_dir(&container.id);
         blocking(move || {
             if !is_disposable(&marked) {
                 // A removal has to work on a full disk. Only a crash would then leave the folder.
@@ -90,17 +125,13 @@ impl Engine {
         lock(&inner.execs).retain(|_, exec| exec.container != container.id);
         let mounts = container.with(|record| record.mounts.clone());
         let auto = container.with(|record| record.host_config.auto_remove);
-        let owner = inner.clone();
-        let id = container.id.clone();
-        blocking(move || {
-            // They were out of reach if the container has ended while the data root was covered.
-            owner.unmount_leftovers(&id);
-            remove_folder(&dir);
-            Ok(())
-        })
-        .await?;
-        if volumes || auto {
-            inner.remove_anonymous_volumes(&mounts).await;
+        let mounts = if volumes || auto { mounts } else { Vec::new() };
+        if !inner.remove_files(&container.id, mounts.clone()).await {
+            boxed::spawn(
+                inner
+                    .clone()
+                    .remove_files_later(container.id.clone(), mounts),
+            );
         }
         inner.event(container, "destroy", &[]);
         inner.metrics.record(Action::Container("delete"), begin);
