@@ -11,7 +11,7 @@ use crate::data_root;
 use crate::identity::KERNEL_MARK;
 use crate::instance_lock::{check_dockerd, daemon_flags, is_daemon_running};
 use crate::settings::environment_file::{EnvironmentFile, OWN_ENVIRONMENT};
-use crate::settings::{DATA_ROOT, Settings, dockers_root};
+use crate::settings::{DATA_ROOT, Settings, dockers_root, unit};
 
 pub fn command() -> Command {
     Command::new("doctor")
@@ -65,14 +65,17 @@ fn read_settings(given: Option<Vec<String>>) -> Result<Settings> {
         return read(flags);
     }
     let file = EnvironmentFile::read(OWN_ENVIRONMENT);
-    let next = read(file.words("PONTOON_OPTS"));
+    let mut flags = unit::flags();
+    // A host without the unit may name its sockets in `daemon.json`.
+    flags.retain(|flag| flag != unit::SOCKET_FLAG);
+    let next = read(flags);
     let mut settings = match (daemon_flags(KERNEL_MARK), next) {
         (None, next) => next?,
         (Some(flags), Ok(_)) => read(flags)?,
         (Some(flags), Err(error)) => {
             let mut running = read(flags)?;
             let mistake = format!(
-                "the daemon would not start with the flags in {OWN_ENVIRONMENT}: {error:#}"
+                "the daemon would not start with the flags in {OWN_ENVIRONMENT} or in its unit: {error:#}"
             );
             running.mistakes.push(mistake);
             running

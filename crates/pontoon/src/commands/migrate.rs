@@ -16,8 +16,8 @@ use super::client::{format_arg, wants_json};
 use crate::daemon::engine_config;
 use crate::identity::KERNEL_MARK;
 use crate::instance_lock::find_program;
-use crate::settings::dockerd::{Given, unit_flags};
-use crate::settings::{self, DATA_ROOT, Settings};
+use crate::settings::dockerd::Given;
+use crate::settings::{self, DATA_ROOT, Settings, unit};
 
 pub fn command() -> Command {
     let dir = |name: &'static str, help: &'static str| {
@@ -160,7 +160,7 @@ fn request(matches: &ArgMatches) -> Result<Request> {
         return Ok(request);
     }
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let settings = Settings::with_flags(unit_flags().iter().map(String::as_str));
+    let settings = Settings::with_flags(unit::flags().iter().map(String::as_str));
     if let Ok(settings) = &settings {
         request.may_relocate = settings.data_root == settings::resolved(&request.data_root)?;
         if !request.may_relocate {

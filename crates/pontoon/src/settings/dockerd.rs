@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::environment_file::{EnvironmentFile, OWN_ENVIRONMENT};
 use super::flags::{self, FLAGS, Kind, Support};
 use super::options::Options;
-use super::{CONFIG_FILES, DATA_ROOT, default_file, file, hosts, is_switched_off, tls};
+use super::{CONFIG_FILES, DATA_ROOT, default_file, file, hosts, is_switched_off, tls, unit};
 
 const DOCKERS_ENVIRONMENT: &str = "/etc/default/docker";
 /// Each engine has its own values for these keys. Pontoon takes none from dockerd's flags.
@@ -31,19 +31,10 @@ fn words(path: &str, variable: &str) -> Vec<String> {
     EnvironmentFile::read(path).words(variable)
 }
 
-/// The flags that `pontoon.service` gives the daemon.
-pub fn unit_flags() -> Vec<String> {
-    [
-        vec!["--host=fd://".to_owned()],
-        words(OWN_ENVIRONMENT, "PONTOON_OPTS"),
-    ]
-    .concat()
-}
-
 /// The data root and the exec root of `pontoon.service`, even if other settings are wrong. A folder without Pontoon's files may
 /// be Docker's, so the default stands in for it.
 pub fn unit_roots() -> [PathBuf; 2] {
-    let own = Given::read(unit_flags(), default_file(CONFIG_FILES, &mut Vec::new()));
+    let own = Given::read(unit::flags(), default_file(CONFIG_FILES, &mut Vec::new()));
     let roots = [
         ("data-root", DATA_ROOT, "engine.redb"),
         ("exec-root", "/run/pontoon", "networks.lock"),
@@ -153,7 +144,7 @@ impl Given {
     /// The settings of this dockerd that Pontoon's unit would not have, by name, with remedies.
     /// Values are left out, because they may hold passwords.
     pub fn dropped(&self) -> BTreeMap<String, String> {
-        let own = Self::read(unit_flags(), default_file(CONFIG_FILES, &mut Vec::new()));
+        let own = Self::read(unit::flags(), default_file(CONFIG_FILES, &mut Vec::new()));
         let mut dropped = BTreeMap::new();
         let mut add = |name: &str, remedy: String| {
             dropped.insert(

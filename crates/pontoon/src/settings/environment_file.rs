@@ -66,29 +66,30 @@ impl EnvironmentFile {
 
     /// The arguments that `$variable` stands for in `ExecStart`.
     pub fn words(&self, variable: &str) -> Vec<String> {
-        let mut words = Vec::new();
-        let mut word: Option<String> = None;
-        let mut quote = None;
-        let mut characters = self
-            .variables
-            .get(variable)
-            .map_or("", String::as_str)
-            .chars();
-        while let Some(character) = characters.next() {
-            match (character, quote) {
-                ('\\', _) => word.get_or_insert_default().extend(characters.next()),
-                (' ' | '\t' | '\n' | '\r', None) => words.extend(word.take()),
-                ('"' | '\'', None) => {
-                    quote = Some(character);
-                    word.get_or_insert_default();
-                }
-                _ if quote == Some(character) => quote = None,
-                _ => word.get_or_insert_default().push(character),
-            }
-        }
-        words.extend(word);
-        words
+        split_words(self.variables.get(variable).map_or("", String::as_str))
     }
+}
+
+/// Splits at white space outside quotes, as systemd does.
+pub fn split_words(text: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match (character, quote) {
+            ('\\', _) => word.get_or_insert_default().extend(characters.next()),
+            (' ' | '\t' | '\n' | '\r', None) => words.extend(word.take()),
+            ('"' | '\'', None) => {
+                quote = Some(character);
+                word.get_or_insert_default();
+            }
+            _ if quote == Some(character) => quote = None,
+            _ => word.get_or_insert_default().push(character),
+        }
+    }
+    words.extend(word);
+    words
 }
 
 fn flaw(name: &str) -> Option<&'static str> {

@@ -32,6 +32,7 @@ pub mod proxies;
 mod registries;
 mod swarm_store;
 mod tls;
+pub mod unit;
 
 pub use self::cluster_store::ClusterStore;
 pub use self::discovery::Discovery;

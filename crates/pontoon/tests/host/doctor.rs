@@ -196,6 +196,29 @@ fn assert_sound(host: &Host) {
 }
 
 #[lab::test(full)]
+fn faults_of_the_mesh_s_password_file() {
+    if skip_on_docker("doctor is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let file = h1.dir().join("password");
+    let flags = format!("--mesh {} --mesh-password-file {}", h1.addr, file.display());
+    assert_finds(&h1, "", &flags, "No such file");
+    for (text, expected) in [
+        ("\n", "it is empty"),
+        ("\u{feff}a long password", "byte order mark"),
+        ("a long password", "chmod 600"),
+    ] {
+        std::fs::write(&file, text).unwrap();
+        assert_finds(&h1, "", &flags, expected);
+    }
+    let sound = findings(&h1, &format!("chmod 600 {};", file.display()), &flags);
+    assert!(!sound.contains("--mesh-password-file"), "{sound}");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
 fn faults_of_forwarding_and_routes() {
     if skip_on_docker("doctor is Pontoon's") {
         return;
@@ -283,6 +306,7 @@ fn faults_of_the_daemon_and_its_databases() {
         }
     });
     check_damage("network/networks.redb", |bytes| bytes.truncate(8192));
+    check_damage("engine.redb", Vec::clear);
     check_damage("swarm/raft/store.redb", |bytes| bytes[4096..].fill(0));
 
     let tasks = data.join("swarm/worker/tasks.db");

@@ -63,7 +63,8 @@ fn the_daemon_and_containers_wait_for_their_disks_and_removal_leaves_them() {
         inspect(&h1, "films", "{{.State.Error}}").contains("/media is not mounted")
     });
     machine.ok("ln -s /media /link && rm /run/plugged && systemctl start --no-block media.mount");
-    for source in ["/media", "/media/new", "/link/new"] {
+    h1.ok("docker volume create -o type=none -o o=bind -o device=/media bound");
+    for source in ["/media", "/media/new", "/link/new", "bound"] {
         let refused = h1
             .sh(&format!("docker run --rm -v {source}:/x busybox true"))
             .stderr;
@@ -92,6 +93,45 @@ fn the_daemon_and_containers_wait_for_their_disks_and_removal_leaves_them() {
     eventually_eq(30, String::new(), || {
         machine.sh("pgrep -l 'pontoon|conmon'").stdout
     });
+    lab.assert_clean();
+}
+
+#[lab::test(full, busy)]
+fn the_daemon_waits_for_the_disk_that_its_data_root_links_to() {
+    if skip_on_docker(NOT_DOCKER) {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let machine = boot_with_program(&h1);
+    add_late_disk(&machine, "/data", "device");
+    machine.ok("mkdir /data/pontoon && ln -s /data/pontoon /var/lib/pontoon && /pontoon install");
+    machine.use_socket("/run/pontoon.sock");
+    h1.ok("docker volume create rows");
+
+    machine.ok("rm /run/plugged && systemctl stop pontoon.socket pontoon && sleep 1 && umount -Rl /data && systemctl stop device");
+    machine.ok("systemctl start --no-block data.mount pontoon");
+    wait_until(60, "the daemon waits", || {
+        machine
+            .ok("journalctl -u pontoon")
+            .contains("waiting until /data")
+    });
+    assert_eq!(machine.ok("ls /data; touch /run/plugged"), "");
+    machine.ok("systemctl start pontoon");
+    assert_eq!(h1.ok("docker volume ls -q"), "rows");
+
+    // The next start would use a drop-in's flags.
+    for line in [
+        "Environment=PONTOON_OPTS=--no-such-flag",
+        "ExecStart=\nExecStart=/usr/bin/pontoon daemon --no-such-flag",
+    ] {
+        machine.ok(&format!(
+            "rm -f /etc/default/pontoon && mkdir -p /etc/systemd/system/pontoon.service.d && \
+             printf '[Service]\n{line}\n' >/etc/systemd/system/pontoon.service.d/own.conf && systemctl daemon-reload"
+        ));
+        let doctor = machine.sh("pontoon doctor").stdout;
+        assert!(doctor.contains("--no-such-flag"), "{doctor}");
+    }
     lab.assert_clean();
 }
 

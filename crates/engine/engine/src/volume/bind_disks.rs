@@ -6,6 +6,7 @@ use engine_types::{Error, Result};
 use subprocess::systemctl::{self, MissingMount};
 
 use crate::error::Doing;
+use crate::files::directory::has_entries;
 
 pub(super) fn create_source(source: &Path) -> Result<()> {
     check_disk(source, |_| true)?;
@@ -16,8 +17,16 @@ pub(super) fn create_source(source: &Path) -> Result<()> {
     std::fs::create_dir_all(source).doing(what)
 }
 
+/// An empty folder may be the mount point. A disk that systemd has given up may be optional.
+pub(super) fn check_source(source: &Path) -> Result<()> {
+    if source.is_dir() && !has_entries(source) {
+        check_disk(source, |mount| mount.is_pending)?;
+    }
+    Ok(())
+}
+
 /// Without its disk, a container would start without its data, and write to the wrong disk.
-pub(super) fn check_disk(source: &Path, counts: impl Fn(&MissingMount) -> bool) -> Result<()> {
+fn check_disk(source: &Path, counts: impl Fn(&MissingMount) -> bool) -> Result<()> {
     let real = disk::resolve(source);
     let missing = systemctl::missing_mounts().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot ask systemd whether a container's disks are mounted");

@@ -17,6 +17,7 @@ use rustix::mount::{
 };
 
 use crate::error::Doing;
+use crate::volume::bind_disks::check_source;
 
 /// The options `type`, `device`, `o` and `size`.
 pub(crate) type DeviceOptions = BTreeMap<String, String>;
@@ -96,6 +97,7 @@ pub(crate) fn open(options: &DeviceOptions) -> Result<Detached> {
     let mut parsed = MountOptions::parse(option("o"));
     let tree = match parsed.bind {
         Some(recursive) => {
+            check_source(Path::new(device))?;
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
             rustix::mount::open_tree(CWD, device, flags | recursive).doing(what())?
         }

@@ -6,11 +6,10 @@ use engine_types::container::{HostConfig, Mount, MountPoint};
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Result};
 
-use crate::files::directory::has_entries;
 use crate::image::store::Images;
 use crate::model::mount::{ContainerMount, Submounts};
 use crate::model::record::Record;
-use crate::volume::bind_disks::{check_disk, create_source};
+use crate::volume::bind_disks::{check_source, create_source};
 use crate::volume::dockers_paths::redirect;
 use crate::volume::mount_request::{
     Options, bind_mount, destination, image_mount, subpath, tmpfs, tmpfs_mount,
@@ -269,9 +268,8 @@ pub(crate) fn create_bind_sources(mounts: &mut [ContainerMount], host: &HostConf
         let source = Path::new(&mount.point.source);
         if mount.is_recreated && !source.exists() {
             create_source(source)?;
-        } else if source.is_dir() && !has_entries(source) {
-            // It may be the mount point. A disk that systemd has given up may be optional.
-            check_disk(source, |mount| mount.is_pending)?;
+        } else {
+            check_source(source)?;
         }
     }
     Ok(())
