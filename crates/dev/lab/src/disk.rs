@@ -14,8 +14,13 @@ const SIZE: u64 = 512 << 20;
 impl Host {
     /// Puts the data root on an ext4 file system in a loop device. Call it before the daemon starts.
     pub fn add_disk(&self) -> Result<()> {
+        self.add_disk_of(SIZE)
+    }
+
+    /// [`Self::add_disk`] with room for that many bytes.
+    pub fn add_disk_of(&self, size: u64) -> Result<()> {
         fs::create_dir_all(self.dir().join("data"))?;
-        File::create(self.disk())?.set_len(SIZE)?;
+        File::create(self.disk())?.set_len(size)?;
         program(&["mkfs.ext4", "-q", &self.disk().to_string_lossy()])?;
         self.mount_disk()
     }

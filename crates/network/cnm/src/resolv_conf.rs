@@ -136,19 +136,25 @@ impl ResolvConf {
 
     /// Reads the host's file and returns its path. If it only names systemd-resolved's stub, which containers cannot reach, the
     /// file with the real servers is read instead.
-    pub fn of_host() -> (Self, &'static str) {
-        Self::choose(|path| disk::read_text(path).ok())
+    pub fn of_host() -> Result<(Self, &'static str)> {
+        Self::choose(|path| match disk::read_text(path) {
+            Ok(text) => Ok(Some(text)),
+            // As in Docker, a host may have no such file.
+            Err(_) if !std::path::Path::new(path).is_file() => Ok(None),
+            // Without the host's servers, queries would go to public ones.
+            Err(error) => Err(Error::system(format!("cannot read {path}: {error}"))),
+        })
     }
 
     /// Another resolver may use the stub's address. Then the file with the real servers does not exist.
-    fn choose(read: impl Fn(&str) -> Option<String>) -> (Self, &'static str) {
+    fn choose(read: impl Fn(&str) -> Result<Option<String>>) -> Result<(Self, &'static str)> {
         const USUAL: &str = "/etc/resolv.conf";
         const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
-        let conf = Self::parse(&read(USUAL).unwrap_or_default());
+        let conf = Self::parse(&read(USUAL)?.unwrap_or_default());
         let is_stub = conf.nameservers[..] == [Nameserver::from(IpAddr::from([127, 0, 0, 53]))];
-        match read(BEHIND_STUB).filter(|_| is_stub) {
-            Some(behind) => (Self::parse(&behind), BEHIND_STUB),
-            None => (conf, USUAL),
+        match read(BEHIND_STUB)?.filter(|_| is_stub) {
+            Some(behind) => Ok((Self::parse(&behind), BEHIND_STUB)),
+            None => Ok((conf, USUAL)),
         }
     }
 
@@ -296,8 +302,9 @@ mod tests {
                 } else {
                     behind
                 };
-                server.map(|server| format!("nameserver {server}"))
-            });
+                Ok(server.map(|server| format!("nameserver {server}")))
+            })
+            .unwrap();
             assert_eq!(conf.nameservers, [server.parse::<Nameserver>().unwrap()]);
         }
     }

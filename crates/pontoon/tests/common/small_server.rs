@@ -37,6 +37,10 @@ pub enum Shortage {
     FullRun,
     /// The daemon can start no thread and no process.
     NoPids,
+    /// The daemon can open no file and no socket.
+    NoDescriptors,
+    /// The daemon's system calls get no memory. It needs [`can_limit_memory`].
+    NoMemory,
 }
 
 /// A shortage lasts until this is dropped.
@@ -46,7 +50,7 @@ impl Shortage {
     pub fn begin(self, host: &Host) -> Ongoing {
         let (begin, end) = match self {
             Self::FullDisk => (
-                "for i in 1 2; do sync -f $DATA; fallocate -l 1g $DATA/ballast; done; true",
+                "for i in 1 2; do sync -f $DATA; fallocate -l 4g $DATA/ballast; done; true",
                 "rm $DATA/ballast; sync -f $DATA",
             ),
             Self::StalledDisk => ("fsfreeze -f $DATA", "fsfreeze -u $DATA"),
@@ -54,17 +58,29 @@ impl Shortage {
             Self::ReadOnlyDisk => ("mount -o bind,ro $DATA $DATA", "umount --lazy $DATA"),
             Self::CoveredDisk => ("mount -t tmpfs other $DATA", "umount $DATA"),
             Self::FullRun => ("! cat /dev/zero >$RUN/ballast", "rm $RUN/ballast"),
-            Self::NoPids => return limit_pids(host),
+            Self::NoPids => return limit(host, "pids", "echo 1 >pids.max", "true"),
+            Self::NoDescriptors => return limit_descriptors(host),
+            Self::NoMemory => {
+                let begin = "echo 1 >memory.oom_control && echo 4096 >memory.limit_in_bytes";
+                return limit(host, "memory", begin, "echo -1 >memory.limit_in_bytes");
+            }
         };
         host.ok(&with_roots(host, begin));
         Ongoing(host.clone(), with_roots(host, end))
     }
 }
 
-fn limit_pids(host: &Host) -> Ongoing {
+/// Only cgroup v1 can withhold memory without killing a process.
+pub fn can_limit_memory() -> bool {
+    std::fs::exists("/sys/fs/cgroup/memory").unwrap()
+}
+
+/// Moves the daemon to a cgroup of its own, in whose folder `begin` and `end` run.
+fn limit(host: &Host, controller: &str, begin: &str, end: &str) -> Ongoing {
     let pid = host.daemon_pid().unwrap();
-    let (root, controller) = if std::fs::exists("/sys/fs/cgroup/pids").unwrap() {
-        ("/sys/fs/cgroup/pids", "pids")
+    let own = format!("/sys/fs/cgroup/{controller}");
+    let (root, controller) = if std::fs::exists(&own).unwrap() {
+        (own.as_str(), controller)
     } else {
         ("/sys/fs/cgroup", "")
     };
@@ -73,12 +89,19 @@ fn limit_pids(host: &Host) -> Ongoing {
     ));
     let group = format!("{root}{}-daemon", host.cgroup());
     host.ok(&format!(
-        "mkdir -p {group} && echo {pid} >{group}/cgroup.procs && echo 1 >{group}/pids.max"
+        "mkdir -p {group} && cd {group} && {begin} && echo {pid} >cgroup.procs"
     ));
     let end = format!(
-        "for pid in $(cat {group}/cgroup.procs); do echo $pid >{root}{former}/cgroup.procs; done; rmdir {group}"
+        "cd {group}; {end}; for pid in $(cat cgroup.procs); do echo $pid >{root}{former}/cgroup.procs; done; rmdir {group}"
     );
     Ongoing(host.clone(), end)
+}
+
+fn limit_descriptors(host: &Host) -> Ongoing {
+    let prlimit = format!("prlimit --pid {} --nofile", host.daemon_pid().unwrap());
+    let former = host.ok(&format!("{prlimit} --noheadings --raw -o SOFT"));
+    host.ok(&format!("{prlimit}=3:"));
+    Ongoing(host.clone(), format!("{prlimit}={former}:"))
 }
 
 impl Drop for Ongoing {

@@ -32,6 +32,8 @@ const FAILED_RESTART: Backoff = Backoff::new(Duration::from_millis(200), Duratio
 const INVALID_RESTART: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(60));
 /// Pause before a removal that the disk has refused is tried again.
 const DISK_RETRY: Duration = Duration::from_secs(3);
+/// How many descriptors the handling of an exit needs at once, with some to spare.
+const EXIT_DESCRIPTORS: usize = 16;
 
 impl Engine {
     /// Waits in the background for the container's exit, and handles it.
@@ -93,6 +95,10 @@ impl Engine {
         }
         // Before anything waits for the disk, which may be stalled.
         self.inner.withdraw_names(&container.id).await;
+        tokio::select! {
+            () = wait_for_descriptors() => {}
+            () = self.inner.closed() => return,
+        }
         let end = read_end(&self.inner.bundle(&container.id));
         let mut record = container.record();
         let ran = elapsed(&record.state.started_at, &end.finished);
@@ -215,8 +221,17 @@ pub(crate) fn record_exit(record: &mut Record, end: &End, restart: bool) {
     }
 }
 
+/// Without descriptors, conmon would seem to be dead and the exit code lost, and the container could not be torn down.
+async fn wait_for_descriptors() {
+    let open = || (0..EXIT_DESCRIPTORS).map(|_| std::fs::File::open("/"));
+    while std::io::Result::<Vec<_>>::from_iter(open()).is_err() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// Waits until the container has exited and conmon has written its exit code. `group` is the container's cgroup.
 async fn wait_for_exit(bundle: &Path, process: &Process, group: String) {
+    wait_for_descriptors().await;
     if let Some(conmon) = conmon_of(bundle) {
         let late = async {
             let _ = ended(&process.handle).await;

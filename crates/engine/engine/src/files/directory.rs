@@ -30,8 +30,12 @@ pub(crate) fn ids_in(dir: &Path) -> Vec<String> {
         .collect()
 }
 
+/// A folder that cannot be read may have some.
 pub(crate) fn has_entries(dir: &Path) -> bool {
-    std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
+    match std::fs::read_dir(dir) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+    }
 }
 
 /// A temporary folder, which is removed when it is dropped, however deep its contents are.

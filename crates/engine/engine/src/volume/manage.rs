@@ -1,5 +1,6 @@
 //! `docker volume`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use engine_types::volume::{CreateRequest, PruneReport, Volume};
@@ -8,6 +9,7 @@ use engine_types::{Error, ErrorKind, Filters, Result};
 use super::store::ANONYMOUS;
 use crate::engine::{Engine, Inner};
 use crate::error::blocking;
+use crate::files::directory::has_entries;
 use crate::files::tree;
 use crate::filter::{labels_allowed, name_matches};
 use crate::model::mount::ContainerMount;
@@ -57,32 +59,25 @@ impl Engine {
     pub async fn volumes_with_data(
         &self,
         names: Option<Vec<String>>,
-    ) -> Result<std::collections::BTreeMap<String, bool>> {
+    ) -> Result<BTreeMap<String, bool>> {
+        // On the wrong disk, every volume would seem to be gone.
+        self.check_data_root()?;
         let volumes = self.inner.volumes.clone();
         blocking(move || {
-            let mut all = volumes.all_local();
-            // The data of one with a device is only there while it is mounted.
-            all.retain(|volume| {
-                let has_device = volume
-                    .options
-                    .as_ref()
-                    .is_some_and(|options| options.contains_key("device"));
-                let is_anonymous = volume
-                    .labels
-                    .as_ref()
-                    .is_some_and(|labels| labels.contains_key(ANONYMOUS));
-                !has_device
-                    && names
-                        .as_ref()
-                        .map_or(!is_anonymous, |names| names.contains(&volume.name))
-            });
-            let has_data = |volume: &Volume| {
-                crate::files::directory::has_entries(std::path::Path::new(&volume.mountpoint))
-            };
-            Ok(all
-                .iter()
-                .map(|volume| (volume.name.clone(), has_data(volume)))
-                .collect())
+            let mut found = BTreeMap::new();
+            for name in volumes.local_names()? {
+                let (labels, options) = volumes.labels_and_options(&name).unwrap_or_default();
+                let is_wanted = match &names {
+                    Some(names) => names.contains(&name),
+                    None => !labels.unwrap_or_default().contains_key(ANONYMOUS),
+                };
+                // The data of one with a device is only there while it is mounted.
+                if is_wanted && !options.unwrap_or_default().contains_key("device") {
+                    let has_data = has_entries(&volumes.data(&name));
+                    found.insert(name, has_data);
+                }
+            }
+            Ok(found)
         })
         .await
     }
@@ -91,7 +86,7 @@ impl Engine {
         filters.validate(&["dangling", "driver", "label", "name"])?;
         let dangling = flag(filters, "dangling")?;
         let volumes = self.inner.volumes.clone();
-        let all = blocking(move || Ok(volumes.all())).await?;
+        let all = blocking(move || volumes.all()).await?;
         let kept = all.into_iter().filter(|volume| {
             filters.any("name", |want| name_matches(want, &volume.name))
                 && filters.any("driver", |want| want == volume.driver)
@@ -135,7 +130,7 @@ impl Engine {
         let (inner, filters) = (self.inner.clone(), filters.clone());
         let report = blocking(move || {
             let mut report = PruneReport::default();
-            for volume in inner.volumes.all_local() {
+            for volume in inner.volumes.all_local()? {
                 let labels = volume.labels.unwrap_or_default();
                 // Those with a file system of their own take no space here. Docker leaves them alone, too.
                 let wanted = volume.options.is_none()

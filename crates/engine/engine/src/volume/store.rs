@@ -246,23 +246,33 @@ impl Volumes {
     }
 
     /// Waits for plugins.
-    pub fn all(&self) -> Vec<Volume> {
-        let mut all = self.all_local();
+    pub fn all(&self) -> Result<Vec<Volume>> {
+        let mut all = self.all_local()?;
         let mut others = self.all_of_plugins();
         others.retain(|other| !all.iter().any(|volume| volume.name == other.name));
         all.extend(others);
         all.sort_by(|a, b| a.name.cmp(&b.name));
-        all
+        Ok(all)
     }
 
     /// The volumes of the driver `local`.
-    pub fn all_local(&self) -> Vec<Volume> {
-        let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        let names = names.filter(|name| self.exists(name));
-        names
-            .filter_map(|name| self.get_local(&name).ok())
-            .collect()
+    pub fn all_local(&self) -> Result<Vec<Volume>> {
+        let names = self.local_names()?;
+        let volumes = names.iter().filter_map(|name| self.get_local(name).ok());
+        Ok(volumes.collect())
+    }
+
+    pub(super) fn local_names(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        let entries = match std::fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(names),
+            entries => entries.doing("list the volumes")?,
+        };
+        for entry in entries {
+            let name = entry.doing("list the volumes")?.file_name();
+            names.extend(name.into_string().ok().filter(|name| self.exists(name)));
+        }
+        Ok(names)
     }
 
     /// Removes a volume. With `force`, it is forgotten even if its plugin does not remove it.

@@ -188,7 +188,7 @@ async fn allocate_and_install(
     lock: &NetworkLock,
     network: &mut Network,
 ) -> Result<()> {
-    let avoid = reserved_subnets(context).await;
+    let avoid = reserved_subnets(context).await?;
     let skip_gateway = plugin::skips_gateway(context, network).await?;
     let given = plugin::request_pools(context, network, skip_gateway).await;
     let claimed = given.and_then(|()| context.state().claim_given_pools(network));

@@ -31,7 +31,7 @@ pub(super) async fn ensure_gateway_bridge_has_ipv6(context: &Context) -> Result<
     }
     let lock = context.network_locks.exclusive(&bridge.id).await;
     context.state().network(lock.id())?;
-    let avoid = reserved_subnets(context).await;
+    let avoid = reserved_subnets(context).await?;
     let Some((before, after)) = take_ipv6(&mut context.state(), &avoid)? else {
         return Ok(());
     };

@@ -1,5 +1,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use engine_types::Result;
 use ipnet::IpNet;
 use netstate::Ns;
 
@@ -8,13 +9,13 @@ use crate::resolv_conf::ResolvConf;
 
 /// Subnets that default pools must not overlap: those that the host has routes to, its name servers, and those that the
 /// administrator excludes.
-pub(crate) async fn reserved_subnets(context: &Context) -> Vec<IpNet> {
+pub(crate) async fn reserved_subnets(context: &Context) -> Result<Vec<IpNet>> {
     let routes = context.run_in(&Ns::Host, routes).await;
     let mut subnets = routes.unwrap_or_default();
     subnets.extend(&context.config.excluded);
-    let (conf, _) = ResolvConf::of_host();
+    let (conf, _) = ResolvConf::of_host()?;
     subnets.extend(conf.nameservers.iter().map(|server| IpNet::from(server.ip)));
-    subnets
+    Ok(subnets)
 }
 
 /// Destinations of the routes in the calling thread's network namespace, without default routes.

@@ -127,7 +127,7 @@ pub(crate) fn resolv_conf(
         _ => Kind::Legacy,
     };
     let ipv6 = sandbox.endpoints.iter().any(|e| e.ipv6.is_some());
-    let (host, source) = ResolvConf::of_host();
+    let (host, source) = ResolvConf::of_host()?;
     let mut rendered = host.render(source, kind, &overrides, ipv6);
     if kind == Kind::Host
         && overrides.is_empty()

@@ -170,7 +170,7 @@ pub(crate) async fn follow_host_resolv_conf(context: Weak<Context>) {
             return;
         };
         let conf = ResolvConf::of_host();
-        if conf != known {
+        if conf.is_ok() && conf != known {
             tracing::info!("the host's resolv.conf has changed");
             known = conf;
             let containers: Vec<_> = context.state().resolvers.keys().cloned().collect();

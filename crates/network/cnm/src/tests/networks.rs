@@ -441,7 +441,7 @@ async fn incompatible_networks_cannot_be_combined() {
     // The container has copies of the host's files.
     for (ours, theirs) in [
         ("h/hosts", "/etc/hosts"),
-        ("h/resolv.conf", ResolvConf::of_host().1),
+        ("h/resolv.conf", ResolvConf::of_host().unwrap().1),
     ] {
         let ours = std::fs::read(world.dir.path().join(ours)).unwrap();
         assert_eq!(ours, std::fs::read(theirs).unwrap());

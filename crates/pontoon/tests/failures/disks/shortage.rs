@@ -8,7 +8,7 @@ use super::NOT_DOCKER;
 use crate::common::background::Background;
 use crate::common::container::{address, inspect, pid, run};
 use crate::common::registry::{Options, Registry};
-use crate::common::small_server::{Shortage, small_servers, with_roots};
+use crate::common::small_server::{Shortage, can_limit_memory, small_servers, with_roots};
 use crate::common::swarm::{
     CREATE_SERVICE, create_overlay, swarm_init, swarm_join, task_on, wait_for_replicas,
 };
@@ -153,6 +153,50 @@ fn a_swarm_recovers_from_a_lack_of_pids() {
         let by_port = format!("curl -fsm 2 {}:8080/hostname", h2.addr);
         h1.sh(&format!("{by_name} && {by_port}")).status == 0
     });
+    lab.assert_clean_except(|line| !line.contains("panicked"));
+}
+
+#[lab::test(full)]
+fn a_lack_of_descriptors_or_memory_changes_no_result_and_no_name() {
+    if skip_on_docker(NOT_DOCKER) {
+        return;
+    }
+    let lab = small_servers(1);
+    let [h1] = lab.hosts();
+    h1.ok("docker network create app");
+    run(&h1, "client", "--network app");
+    let resolvers = || h1.ok("pgrep -x --ns $$ --nslist net pontoon-dns");
+    let before = resolvers();
+    let mut shortages = vec![("first", Shortage::NoDescriptors)];
+    if can_limit_memory() {
+        shortages.push(("second", Shortage::NoMemory));
+    } else {
+        lab::skip_part("a lack of memory needs cgroup v1");
+    }
+    for (name, shortage) in shortages {
+        h1.ok("docker run -d --name job --network app --restart on-failure busybox sh -c 'until [ -e /done ]; do sleep 0.1; done'");
+        let job = pid(&h1, "job");
+        let ongoing = shortage.begin(&h1);
+        h1.ok(&format!("touch /proc/{job}/root/done && sleep 10"));
+        drop(ongoing);
+
+        eventually_eq(30, "exited 0 0".to_owned(), || {
+            inspect(
+                &h1,
+                "job",
+                "{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}",
+            )
+        });
+        h1.ok("docker rm job");
+        run(&h1, name, "--network app");
+        let lookup = |name: &str| h1.sh(&format!("docker exec client nslookup -type=a {name}."));
+        wait_until(30, "the names are right", || {
+            lookup(name).status == 0 && lookup("job").status != 0
+        });
+        assert_eq!(resolvers(), before, "{shortage:?}");
+    }
+    let log = std::fs::read_to_string(h1.log()).unwrap();
+    assert!(!log.contains("resolv.conf has changed"));
     lab.assert_clean_except(|line| !line.contains("panicked"));
 }
 
