@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need Debian 12, and root for network namespaces. Without root, `make test` skips what needs it.
 
-.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories deploy-histories disk-histories twin ageing soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories deploy-histories disk-histories site-events twin ageing soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -51,6 +51,7 @@ help:
 	@echo "make deploy-histories  the same for a database with renames, jobs, rollbacks and nodes that join again"
 	@echo "make disk-histories  the same for one host with power cuts, shortages and killed processes"
 	@echo "make twin      the same beside dockerd; also records Docker's answers for the tests"
+	@echo "make site-events  the site of docs/site.md meets deploys, power cuts and shortages under steady writes"
 	@echo "make ageing    a swarm lives through CYCLES=10000 crashes, jobs and redeploys, and nothing may grow"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel beside_docker\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
@@ -182,6 +183,10 @@ twin:
 	@scripts/setup full
 	target/clients/dockerd/bin/dockerd --version
 	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo test --locked --workspace --test histories -- --ignored --nocapture --test-threads=1 answers:: twin::
+
+site-events:
+	@scripts/setup full
+	cargo test --locked --workspace --test swarm -- --ignored --nocapture site_events::
 
 ageing:
 	@scripts/setup full

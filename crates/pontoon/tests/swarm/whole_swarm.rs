@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::common::background::Background;
 use crate::common::registry::{Options, Registry};
-use crate::common::swarm::swarm_join_as;
+use crate::common::swarm::{CREATE_SERVICE, swarm_join_as, wait_for_replicas};
 use crate::common::{
     Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, swarm_init, swarm_join,
     wait_until,
@@ -62,6 +62,52 @@ fn three_nodes_are_one_engine() {
         "",
     );
     drop(events);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_container_runs_on_a_node_that_has_what_it_needs() {
+    if skip_on_docker("Docker has no endpoint for a whole swarm") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[3]);
+    let hosts = lab.hosts();
+    let [h1, h2, h3] = &hosts;
+    let [all, ..] = hosts.each_ref().map(start);
+    swarm_init(h1);
+    swarm_join(h2, h1);
+    swarm_join(h3, h1);
+    wait_for_nodes(&all);
+
+    // Two nodes have data in a volume of that name, and the service's copy counts.
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name db -l pontoon.stay-with-volumes=true --constraint node.hostname==h3 --mount src=data,dst=/data \
+         busybox sh -c 'echo rows >/data/rows; sleep 1d'"
+    ));
+    wait_for_replicas(60, h1, "db", "1/1");
+    h2.ok("docker run --rm -v data:/data busybox sh -c 'echo stray >/data/rows'");
+    lists(
+        &all,
+        "docker run --rm -v data:/data busybox cat /data/rows",
+        "rows",
+    );
+
+    let registry = Registry::start(h1, 5000, Options::default());
+    let name = format!("{}/cache", registry.address);
+    h1.ok(&format!("docker tag busybox {name} && docker push {name}"));
+    let digest = h1.ok(&format!(
+        "docker image inspect -f '{{{{index .RepoDigests 0}}}}' {name}"
+    ));
+    all.ok(&format!("{RUN} --name h2/cache {digest} sleep 600"));
+    assert_eq!(h2.ok("docker inspect -f '{{.Config.Image}}' cache"), digest);
+
+    refuses(
+        &all,
+        "docker run --rm --device /dev/no-stick busybox true",
+        "/dev/no-stick",
+    );
+    all.ok("docker run --rm --device /dev/zero:/dev/stick busybox test -c /dev/stick");
+    drop(registry);
     lab.assert_clean();
 }
 

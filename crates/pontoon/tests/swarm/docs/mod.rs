@@ -21,6 +21,7 @@ use crate::common::{
 use lab::{Host, Router};
 
 mod machine;
+mod site_events;
 
 /// How long a command that is marked as waiting is repeated.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

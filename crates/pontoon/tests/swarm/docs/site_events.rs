@@ -1,0 +1,286 @@
+//! `make site-events`: the site of docs/site.md lives through deploys, power cuts, shortages and changes of its nodes, while a client
+//! writes. **After each event, the site answers again and has every entry that it has acknowledged.**
+
+use std::collections::BTreeSet;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+use lab::Host;
+
+use super::machine::{import_site_images, write_programs};
+use super::{Reader, parse};
+use crate::common::markdown::Part;
+use crate::common::small_server::{Shortage, cut_power};
+use crate::common::swarm::{change_address, node_id, swarm_join_by_route};
+use crate::common::{Shell as _, TestLab, start_pontoon, swarm_init, swarm_join_all, wait_until};
+
+const PAGE: &str = "docs/site.md";
+const RECOVERY: Duration = Duration::from_secs(180);
+/// How long a node is cut off, frozen or short of something.
+const OUTAGE: Duration = Duration::from_secs(10);
+/// The site counts as steady after this many writes in a row.
+const STEADY: usize = 25;
+const DEPLOY: &str = "docker stack deploy --detach=true --prune -c site.yaml site";
+
+/// A write's number, and whether the site has acknowledged it.
+type Write = (u64, bool);
+
+/// A `curl` outside the swarm that tries each node in turn, as with several addresses in DNS.
+fn curl(hosts: &[Host; 3]) -> String {
+    format!(
+        "curl -fsS --connect-timeout 2 -m 5 --cacert {}/site.crt --resolve site.example:443:{},{},{} https://site.example",
+        hosts[0].dir().display(),
+        hosts[0].addr,
+        hosts[1].addr,
+        hosts[2].addr
+    )
+}
+
+fn write_steadily(client: &Host, curl: &str, writes: &Sender<Write>) {
+    for number in 0.. {
+        let output = client.sh(&format!("{curl} -d {number}"));
+        if writes.send((number, output.status == 0)).is_err() {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+/// Follows the page until its backup, on hosts whose disks lose in a power cut what was not synced.
+fn set_up() -> TestLab {
+    let lab = TestLab::without_daemons(&[3]);
+    let hosts = lab.all_hosts();
+    for host in &hosts {
+        host.add_disk_of(2 << 30).unwrap();
+        host.add_run().unwrap();
+        write_programs(host);
+        start_pontoon(host, &[]);
+    }
+    import_site_images(&hosts[0]);
+    swarm_init(&hosts[0]);
+    swarm_join_all(&hosts[1..], &hosts[0]);
+    let mut reader = Reader {
+        path: PAGE,
+        lab: Some(lab),
+        ..Reader::default()
+    };
+    for part in parse(PAGE) {
+        match part {
+            Part::Lab(_) => {}
+            // Lab hosts have their sockets at different paths.
+            Part::File { path, text } => {
+                let socket = hosts[0].socket().display().to_string();
+                let socket = socket.replace("/h1/", "/{{.Node.Hostname}}/");
+                let text = text.replace("/var/run/docker.sock:", &format!("{socket}:"));
+                reader.write_file(&path, &text);
+            }
+            Part::Command(command) if command.text.contains("pg_dump") => break,
+            Part::Command(command) => reader.run(&command),
+        }
+    }
+    // Unlike the official image, this one does not sync a new database.
+    hosts[0].ok("sync");
+    reader.lab.take().unwrap()
+}
+
+struct Site {
+    lab: TestLab,
+    hosts: [Host; 3],
+    /// The host whose daemon gets the commands.
+    manager: Host,
+    writes: Receiver<Write>,
+    acknowledged: BTreeSet<String>,
+}
+
+impl Site {
+    /// Runs a line in the folder with the site's files. There may be no leader for a moment.
+    fn ok(&self, line: &str) {
+        let line = format!("cd {} && {line}", self.hosts[0].dir().display());
+        wait_until(90, &line, || self.manager.sh(&line).status == 0);
+    }
+
+    fn is_complete(&self) -> bool {
+        let list = "docker stack services site --format '{{.Replicas}}' | sort | xargs";
+        let updates = "docker service inspect -f '{{json .UpdateStatus}}' $(docker service ls -q)";
+        let updates = self.manager.sh(updates).stdout;
+        let is_updating = updates.contains("updating") || updates.contains("rollback_started");
+        !is_updating && self.manager.sh(list).stdout.trim() == "1/1 1/1 2/2"
+    }
+
+    /// Lets an event happen, waits for the site, and prints a row of the table.
+    fn survive(&mut self, name: &str, event: impl FnOnce(&mut Self)) {
+        let begin = Instant::now();
+        event(self);
+        let mut writes = Vec::new();
+        loop {
+            let is_complete = self.is_complete();
+            writes.extend(self.writes.try_iter());
+            let latest = Vec::from_iter(self.writes.iter().take(STEADY));
+            let is_steady = latest.iter().all(|(_, is_acknowledged)| *is_acknowledged);
+            writes.extend(latest);
+            if is_complete && is_steady {
+                break;
+            }
+            assert!(
+                begin.elapsed() < RECOVERY,
+                "{name}: the site does not recover\n{}",
+                self.manager.sh("docker stack ps --no-trunc site").stdout
+            );
+        }
+        let requests = writes.len();
+        writes.retain(|(_, is_acknowledged)| *is_acknowledged);
+        let numbers = writes.iter().map(|(number, _)| number.to_string());
+        self.acknowledged.extend(numbers);
+        let page = self.lab.outside().ok(&curl(&self.hosts));
+        let entries = BTreeSet::from_iter(page.lines().map(str::to_owned));
+        let lost = Vec::from_iter(self.acknowledged.difference(&entries));
+        assert!(lost.is_empty(), "{name}: these entries are lost: {lost:?}");
+        let failed = requests - writes.len();
+        println!("event: {failed:3} of {requests:3} requests failed: {name}");
+    }
+
+    fn deploys(&mut self) {
+        for (name, line) in [
+            (
+                "a new build is deployed",
+                "echo '# 2' >>app.py && tar -c Dockerfile app.py | docker build -t guestbook - && DEPLOY",
+            ),
+            ("it is rolled back", "docker service rollback -d site_app"),
+            (
+                "an autoscaler repeats an update",
+                "for i in 1 2 3; do docker service update -d --replicas 2 site_app; done",
+            ),
+            (
+                "the application is forced",
+                "docker service update -d --force site_app",
+            ),
+            (
+                "the database is forced",
+                "docker service update -d --force site_db",
+            ),
+            (
+                "the database is scaled to 0 and back",
+                "docker service scale site_db=0 && docker service scale -d site_db=1",
+            ),
+            (
+                "a job reads the database's volume",
+                "docker service create -q --name job --mode replicated-job --mount src=site_data,dst=/data,ro postgres:17 \
+                 busybox test -s /data/PG_VERSION && docker service rm job",
+            ),
+            (
+                "the certificate is rotated",
+                "cat site.crt site.key | docker secret create site2.pem - && \
+                 sed -i 's/site.pem: {external: true/&, name: site2.pem/' site.yaml && DEPLOY",
+            ),
+            ("the old one is removed", "docker secret rm site.pem"),
+            (
+                "the stack is removed and deployed again",
+                "docker stack rm --detach=false site; sleep 5; DEPLOY",
+            ),
+            (
+                "the database is renamed",
+                "sed -i 's/^  db:/  postgres:/; s/networks: .back./networks: {back: {aliases: [db]}}/' site.yaml && DEPLOY",
+            ),
+        ] {
+            self.survive(name, |site| site.ok(&line.replace("DEPLOY", DEPLOY)));
+        }
+    }
+
+    fn mishaps(&mut self, role: &str, host: &Host) {
+        let name = |event: &str| format!("{role}: {event}");
+        self.survive(&name("a power cut"), |_| cut_power(host));
+        self.survive(&name("the daemon is killed"), |_| {
+            host.kill_daemon().unwrap();
+            host.start_daemon().unwrap();
+        });
+        self.survive(&name("the daemon is frozen"), |_| {
+            let pid = host.daemon_pid().unwrap();
+            let seconds = OUTAGE.as_secs();
+            host.ok(&format!(
+                "kill -STOP {pid}; sleep {seconds}; kill -CONT {pid}"
+            ));
+        });
+        self.survive(&name("it is cut off"), |site| {
+            site.lab.network().partition(&[&host.name]).unwrap();
+            std::thread::sleep(OUTAGE);
+            site.lab.network().heal().unwrap();
+        });
+        for shortage in [
+            Shortage::FullDisk,
+            Shortage::StalledDisk,
+            Shortage::ReadOnlyDisk,
+            Shortage::CoveredDisk,
+            Shortage::FullRun,
+            Shortage::NoPids,
+            Shortage::NoDescriptors,
+        ] {
+            self.survive(&name(&format!("{shortage:?}")), |_| {
+                let _ongoing = shortage.begin(host);
+                std::thread::sleep(OUTAGE);
+            });
+        }
+    }
+
+    fn changes_of_nodes(&mut self, database: &Host) {
+        let first = self.manager.clone();
+        self.survive("all nodes lose their power", |site| {
+            for host in &site.hosts {
+                host.power_off().unwrap();
+            }
+            for host in site.hosts.iter().rev() {
+                host.start_daemon().unwrap();
+            }
+        });
+        self.survive("the database's node leaves and joins again", |site| {
+            let former = node_id(database);
+            database.ok("docker swarm leave");
+            site.ok(&format!("docker node rm -f {former}"));
+            swarm_join_by_route(database, &first);
+        });
+        self.survive("it gets another address", |_| {
+            change_address(database, 77);
+        });
+        self.survive("the workers become managers", |site| {
+            site.ok("docker node promote h2 h3");
+            site.ok("[ $(docker node ls | grep -c Reachable) = 2 ]");
+            site.ok("! bin/pontoon doctor | grep 'take over'");
+        });
+        self.survive("the first manager dies for good", |site| {
+            first.power_off().unwrap();
+            site.manager = database.clone();
+            site.ok("docker node ls | grep 'h1 .*Down'");
+        });
+    }
+}
+
+#[test]
+#[ignore = "make site-events"]
+fn no_write_is_lost() {
+    let lab = set_up();
+    let hosts = lab.hosts();
+    let manager = hosts[0].clone();
+    let node =
+        manager.ok("docker service ps -f desired-state=running --format '{{.Node}}' site_db");
+    let database = hosts.iter().find(|host| host.name == node).unwrap().clone();
+    let (sender, writes) = channel();
+    let client = lab.outside();
+    let curl = curl(&hosts);
+    let writer = std::thread::spawn(move || write_steadily(&client, &curl, &sender));
+    let mut site = Site {
+        lab,
+        hosts,
+        manager: manager.clone(),
+        writes,
+        acknowledged: BTreeSet::new(),
+    };
+    site.deploys();
+    site.mishaps("the database's node", &database);
+    site.mishaps("the manager", &manager);
+    site.changes_of_nodes(&database);
+    println!("all {} entries are there", site.acknowledged.len());
+    drop(site.writes);
+    writer.join().unwrap();
+    site.lab
+        .without(&manager)
+        .assert_clean_except(|line| !line.contains("panicked"));
+}
