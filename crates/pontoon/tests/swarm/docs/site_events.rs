@@ -2,6 +2,8 @@
 //! writes. **After each event, the site answers again and has every entry that it has acknowledged.**
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -20,26 +22,55 @@ const RECOVERY: Duration = Duration::from_secs(180);
 const OUTAGE: Duration = Duration::from_secs(10);
 /// The site counts as steady after this many writes in a row.
 const STEADY: usize = 25;
+/// The last byte of the address that the database's node moves to.
+const NEW_ADDRESS: u8 = 77;
 const DEPLOY: &str = "docker stack deploy --detach=true --prune -c site.yaml site";
 
 /// A write's number, and whether the site has acknowledged it.
 type Write = (u64, bool);
 
-/// A `curl` outside the swarm that tries each node in turn, as with several addresses in DNS.
-fn curl(hosts: &[Host; 3]) -> String {
-    format!(
-        "curl -fsS --connect-timeout 2 -m 5 --cacert {}/site.crt --resolve site.example:443:{},{},{} https://site.example",
-        hosts[0].dir().display(),
-        hosts[0].addr,
-        hosts[1].addr,
-        hosts[2].addr
-    )
+/// A client outside the swarm. Like a browser with several addresses from DNS, it keeps to one until it cannot connect there.
+#[derive(Clone)]
+struct Client {
+    host: Host,
+    certificate: PathBuf,
+    addresses: Vec<Ipv4Addr>,
 }
 
-fn write_steadily(client: &Host, curl: &str, writes: &Sender<Write>) {
+impl Client {
+    fn new(lab: &TestLab) -> Self {
+        let hosts = lab.all_hosts();
+        let mut addresses = Vec::from_iter(hosts.iter().map(|host| host.addr));
+        let [a, b, c, _] = hosts[0].addr.octets();
+        addresses.push(Ipv4Addr::new(a, b, c, NEW_ADDRESS));
+        Self {
+            host: lab.outside(),
+            certificate: hosts[0].dir().join("site.crt"),
+            addresses,
+        }
+    }
+
+    fn request(&mut self, flags: &str) -> Option<String> {
+        for _ in 0..self.addresses.len() {
+            let output = self.host.sh(&format!(
+                "curl -fs --connect-timeout 2 -m 5 -w '%{{stderr}}%{{time_connect}}' --cacert {} \
+                 --resolve site.example:443:{} https://site.example {flags}",
+                self.certificate.display(),
+                self.addresses[0]
+            ));
+            if output.stderr.trim() != "0.000000" {
+                return (output.status == 0).then_some(output.stdout);
+            }
+            self.addresses.rotate_left(1);
+        }
+        None
+    }
+}
+
+fn write_steadily(mut client: Client, writes: &Sender<Write>) {
     for number in 0.. {
-        let output = client.sh(&format!("{curl} -d {number}"));
-        if writes.send((number, output.status == 0)).is_err() {
+        let answer = client.request(&format!("-d {number}"));
+        if writes.send((number, answer.is_some())).is_err() {
             return;
         }
         std::thread::sleep(Duration::from_millis(200));
@@ -88,6 +119,7 @@ struct Site {
     hosts: [Host; 3],
     /// The host whose daemon gets the commands.
     manager: Host,
+    client: Client,
     writes: Receiver<Write>,
     acknowledged: BTreeSet<String>,
 }
@@ -123,7 +155,7 @@ impl Site {
             }
             assert!(
                 begin.elapsed() < RECOVERY,
-                "{name}: the site does not recover\n{}",
+                "{name}: the site does not recover (steady: {is_steady})\n{}",
                 self.manager.sh("docker stack ps --no-trunc site").stdout
             );
         }
@@ -131,7 +163,7 @@ impl Site {
         writes.retain(|(_, is_acknowledged)| *is_acknowledged);
         let numbers = writes.iter().map(|(number, _)| number.to_string());
         self.acknowledged.extend(numbers);
-        let page = self.lab.outside().ok(&curl(&self.hosts));
+        let page = self.client.request("").unwrap();
         let entries = BTreeSet::from_iter(page.lines().map(str::to_owned));
         let lost = Vec::from_iter(self.acknowledged.difference(&entries));
         assert!(lost.is_empty(), "{name}: these entries are lost: {lost:?}");
@@ -238,7 +270,7 @@ impl Site {
             swarm_join_by_route(database, &first);
         });
         self.survive("it gets another address", |_| {
-            change_address(database, 77);
+            change_address(database, NEW_ADDRESS);
         });
         self.survive("the workers become managers", |site| {
             site.ok("docker node promote h2 h3");
@@ -263,13 +295,14 @@ fn no_write_is_lost() {
         manager.ok("docker service ps -f desired-state=running --format '{{.Node}}' site_db");
     let database = hosts.iter().find(|host| host.name == node).unwrap().clone();
     let (sender, writes) = channel();
-    let client = lab.outside();
-    let curl = curl(&hosts);
-    let writer = std::thread::spawn(move || write_steadily(&client, &curl, &sender));
+    let client = Client::new(&lab);
+    let writing = client.clone();
+    let writer = std::thread::spawn(move || write_steadily(writing, &sender));
     let mut site = Site {
         lab,
         hosts,
         manager: manager.clone(),
+        client,
         writes,
         acknowledged: BTreeSet::new(),
     };
