@@ -216,7 +216,9 @@ async fn distribution(
         .engine
         .image_distribution(name, registry_auth(&headers))
         .await;
-    ok(&found.or_else(|error| backend.cluster.describe_build(name).ok_or(error))?)
+    let client = headers.get(axum::http::header::USER_AGENT);
+    let is_cli = client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"));
+    ok(&found.or_else(|error| backend.cluster.describe_build(name, is_cli).ok_or(error))?)
 }
 
 /// Joins name and tag. `tag` may be a digest, or empty. It replaces a tag or digest in the name.

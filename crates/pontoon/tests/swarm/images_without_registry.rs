@@ -100,7 +100,14 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     let before = template(&h1, "web");
     let warning = h1.ok("docker service scale -d web=1 2>&1");
     assert!(warning.contains("has a newer image"), "{warning}");
-    h1.ok(&format!("curl -s --unix-socket {} http://docker/distribution/{APP}/json && docker service scale -d web=1", h1.socket().display()));
+    let ask = format!(
+        "curl -fs --unix-socket {} http://docker/distribution/{APP}/json",
+        h1.socket().display()
+    );
+    assert_ne!(h1.sh(&ask).status, 0, "a script would skip its push");
+    h1.ok(&format!(
+        "{ask} -A Docker-Client/28 && docker service scale -d web=1"
+    ));
     assert_eq!(template(&h1, "web"), before);
 
     // The worker gets no image of another node's task. 5 is NOT_FOUND, 7 PERMISSION_DENIED.
@@ -231,6 +238,22 @@ fn transfers_and_rollbacks_outlast_the_manager_that_built_the_image() {
     lab.assert_clean();
 }
 
+fn pinned(manager: &Host, service: &str) -> String {
+    manager.ok(&format!(
+        "docker inspect -f '{{{{.PinnedImage}}}}' {service}"
+    ))
+}
+
+/// Sends a spec without a runtime, as Ansible does, after a change by `jq`.
+fn rewrite(manager: &Host, service: &str, change: &str) {
+    let curl = format!("curl -fs --unix-socket {}", manager.socket().display());
+    let url = format!("http://docker/services/{service}");
+    manager.ok(&format!(
+        "version=$({curl} {url} | jq .Version.Index) && {curl} {url} | jq '.Spec | del(.TaskTemplate.Runtime) | {change}' | \
+         {curl} -H Content-Type:application/json -d @- {url}/update?version=$version"
+    ));
+}
+
 #[lab::test(full)]
 fn only_a_request_for_a_build_deploys_it() {
     if skip_on_docker("Docker's nodes need a registry") {
@@ -240,16 +263,15 @@ fn only_a_request_for_a_build_deploys_it() {
     let [h1] = lab.hosts();
     let update = |flags: &str, expected: &String| {
         let said = h1.ok(&format!("docker service update -d {flags} web 2>&1"));
-        assert_eq!(
-            h1.ok("docker inspect -f '{{.PinnedImage}}' web"),
-            *expected,
-            "{flags}"
-        );
+        assert_eq!(pinned(&h1, "web"), *expected, "{flags}");
         wait_for_tasks(&h1, "web", &[expected]);
         said
     };
     let first = build(&h1, "busybox", 1);
     h1.ok(&format!("{CREATE} --name web {APP} sleep 1000"));
+    h1.ok(&format!(
+        "{CREATE} --name worker --replicas 0 {APP} sleep 1000"
+    ));
     let second = build(&h1, "busybox", 2);
     for flags in [
         "--replicas 1",
@@ -266,7 +288,16 @@ fn only_a_request_for_a_build_deploys_it() {
     for flags in ["--replicas 1", "--force", "--force"] {
         assert!(update(flags, &first).contains(&format!("--image {APP}@{second}")));
     }
+    h1.ok("docker service update -d --force worker");
+    assert_eq!(pinned(&h1, "worker"), first);
+    rewrite(&h1, "worker", ".");
+    assert_eq!(pinned(&h1, "worker"), first);
     update(&format!("--image {APP}@{second}"), &second);
+    rewrite(&h1, "worker", ".Mode.Replicated.Replicas = 1");
+    assert_eq!(pinned(&h1, "worker"), first);
+    rewrite(&h1, "worker", ".");
+    assert_eq!(pinned(&h1, "worker"), second);
+    h1.ok("docker service rm worker");
     update(&format!("--image {APP}@{first}"), &first);
 
     // An automatic rollback keeps no previous spec.
@@ -287,6 +318,25 @@ fn only_a_request_for_a_build_deploys_it() {
     h1.ok("docker secret rm old");
     let refused = h1.sh("docker service rollback -d web").stderr;
     assert!(refused.contains("secret not found: old"), "{refused}");
+
+    let network = h1.ok("docker network create -d overlay old");
+    update("--network-add old", &third);
+    update("--network-rm old", &third);
+    wait_until(60, "the network is removed", || {
+        h1.sh("docker network rm old").status == 0
+    });
+    let refused = h1.sh("docker service rollback -d web").stderr;
+    assert!(
+        refused.contains(&format!("network {network} not found")),
+        "{refused}"
+    );
+
+    h1.ok(&format!(
+        "echo 'services: {{w: {{image: \"{APP}@{third}\", deploy: {{replicas: 0}}}}}}' | docker stack deploy -d -c - named"
+    ));
+    build(&h1, "busybox", 4);
+    h1.ok("docker service update -d --force named_w");
+    assert_eq!(pinned(&h1, "named_w"), third);
     lab.assert_clean();
 }
 
@@ -311,6 +361,11 @@ fn any_manager_deploys_a_build_and_gets_it_back_from_a_worker() {
     h2.ok(&format!("{CREATE} {ON_WORKER} --name web {APP} sleep 1000"));
     wait_for_tasks(&h3, "web", &[&first]);
     let second = build(&h1, "busybox", 2);
+    h2.ok(&format!("{CREATE} --name late --replicas 0 {APP}"));
+    assert_eq!(pinned(&h2, "late"), first);
+    h1.ok(&format!("docker service update -d --image {APP} late"));
+    assert_eq!(pinned(&h1, "late"), second);
+    h1.ok("docker service rm late");
     h1.ok(&format!("docker tag {APP} {APP}-2 && docker rmi {APP} && docker service update -d --image {APP}-2 web"));
     wait_for_tasks(&h3, "web", &[&second]);
     h2.ok(&format!("docker service update -d --image {APP} web"));

@@ -74,7 +74,9 @@ impl Control {
                 roll_back(&mut service, current)?;
                 if let Some(spec) = &service.spec {
                     check_addresses(tx.state(), spec, id).map_err(Refusal::invalid)?;
-                    check_payloads_exist(tx.state(), spec).map_err(|missing| {
+                    let found = check_networks_exist(tx.state(), spec)
+                        .and_then(|()| check_payloads_exist(tx.state(), spec));
+                    found.map_err(|missing| {
                         Refusal::invalid(format!(
                             "cannot roll back service {}: {missing}",
                             spec.name()
@@ -184,14 +186,25 @@ fn check_transition(old: &pb::ServiceSpec, new: &pb::ServiceSpec) -> Result<(), 
     }
 }
 
+fn network_ids(spec: &pb::ServiceSpec) -> impl Iterator<Item = &String> {
+    let task_networks = spec.task.iter().flat_map(|task| &task.networks);
+    spec.networks
+        .iter()
+        .chain(task_networks)
+        .map(|config| &config.target)
+}
+
+fn check_networks_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
+    match network_ids(spec).find(|id| !state.networks.contains_key(id)) {
+        Some(id) => Err(format!("network {id} not found")),
+        None => Ok(()),
+    }
+}
+
 /// Checks a spec against the other objects. `own` is the id of the service if it exists already.
 fn check_against(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(), Refusal> {
-    let task_networks = spec.task.iter().flat_map(|task| &task.networks);
-    for config in spec.networks.iter().chain(task_networks) {
-        let network = state
-            .networks
-            .get(&config.target)
-            .ok_or_else(|| Refusal::not_found(format!("network {} not found", config.target)))?;
+    check_networks_exist(state, spec).map_err(Refusal::not_found)?;
+    for network in network_ids(spec).filter_map(|id| state.networks.get(id)) {
         if network.is_ingress() {
             return Err(Refusal::invalid(format!(
                 "Service cannot be explicitly attached to the ingress network {:?}",

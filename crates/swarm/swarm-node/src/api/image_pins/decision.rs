@@ -8,7 +8,7 @@ pub enum Wish {
     /// The request passes on the image that it has read from the service.
     #[default]
     Nothing,
-    /// `--force`.
+    /// `--force`, or a spec that an API client has written anew.
     Restart,
     /// The latest build of the name.
     Latest,
@@ -24,6 +24,8 @@ pub struct Build {
     pub time: i64,
     /// It was pulled from the name's repository, or pushed to it.
     pub is_published: bool,
+    /// It is known from a service's pin, whose time it has.
+    pub is_held: bool,
 }
 
 #[derive(Clone, Default)]
@@ -126,7 +128,12 @@ pub fn decide(facts: Facts) -> (Image, Option<String>) {
         name: name.clone(),
         id: build.id.clone(),
         architecture: build.architecture.clone(),
-        time: if is_earlier { build.time } else { facts.now },
+        // Otherwise a later build on another manager would count as older.
+        time: if is_earlier || build.is_held {
+            build.time
+        } else {
+            facts.now
+        },
     };
     (Image::Pinned(pin), warning)
 }

@@ -21,17 +21,21 @@ use crate::node::Cluster;
 
 /// With this value of the label, each node runs its own image of the name.
 const UNPINNED: &str = "local";
+/// `docker stack deploy` gives each service this label, with the image as the file names it.
+const STACK_IMAGE: &str = "com.docker.stack.image";
 /// How long a node may take to say whether it has an image.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Answers `GET /distribution/NAME/json` for a build that no registry has. The client sends the digest back in a service's spec.
     /// That is the image's id, and the media type says so. Platforms would become constraints in the spec.
-    pub fn describe_build(&self, name: &str) -> Option<Value> {
+    ///
+    /// Others than Docker's CLI ask whether they have to push a name, so they get no answer for one that can be pushed.
+    pub fn describe_build(&self, name: &str, is_cli: bool) -> Option<Value> {
         let view = self.manager().ok()?.view();
-        let reference = Reference::parse(name)
-            .ok()
-            .filter(|reference| reference.digest.is_none())?;
+        let reference = Reference::parse(name).ok().filter(|reference| {
+            reference.digest.is_none() && (is_cli || !can_be_pushed(reference))
+        })?;
         let store = ImageStore::new(&self.node.engine);
         let id = match store.describe(name) {
             Ok(local) if local.is_published || local.is_by_id => return None,
@@ -53,6 +57,9 @@ impl Cluster {
         old: Option<&pb::Service>,
         is_written_anew: bool,
     ) -> Result<Option<String>> {
+        let labels = spec.annotations.as_ref().map(|own| &own.labels);
+        let stack_image = labels.and_then(|labels| labels.get(STACK_IMAGE)).cloned();
+        let is_written_anew = is_written_anew && (stack_image.is_some() || !only_scales(spec, old));
         let Some(pb::TaskSpec {
             runtime: Some(Runtime::Container(container)),
             force_update,
@@ -107,7 +114,7 @@ impl Cluster {
             }),
             unpinned_since: same.and_then(|old| oldest_running_task(&view, old)),
             rolled_back: same.and_then(|old| rolled_back(&view, old)),
-            can_be_pushed: reference.repository.contains('/'),
+            can_be_pushed: can_be_pushed(&reference),
             released: image_by_digest(&view, old, &reference),
             now: milliseconds(SystemTime::now()),
             ..Facts::default()
@@ -124,10 +131,24 @@ impl Cluster {
                 Wish::Exact
             }
             Some(_) => Wish::Latest,
-            None if is_deploy => Wish::Latest,
-            None if is_forced => Wish::Restart,
+            None if old_task.is_none() || is_deploy && stack_image.is_some() => Wish::Latest,
+            None if is_deploy || is_forced => Wish::Restart,
             None => Wish::Nothing,
         };
+        if facts.wish == Wish::Restart {
+            // Like a registry's digest, an id in the stack's file holds.
+            let named = stack_image.zip(facts.pin.clone());
+            if let Some((_, pin)) = named.filter(|(image, pin)| image.ends_with(&pin.id)) {
+                facts.build = Some(pinned_build(pin));
+            }
+            let others = view
+                .services
+                .values()
+                .filter_map(|other| rolled_back(&view, other));
+            let mut same =
+                others.filter(|pin| facts.build.as_ref().is_some_and(|build| build.id == pin.id));
+            facts.rolled_back = same.next().or(facts.rolled_back.take());
+        }
         let unpublished = facts.build.as_ref().filter(|build| !build.is_published);
         if facts.wish != Wish::Nothing && (unpublished.is_some() || facts.pin.is_some()) {
             if let Some(build) = unpublished {
@@ -185,12 +206,26 @@ impl Cluster {
     }
 }
 
+/// Whether a spec differs from the service's in its replicas, but not in its tasks.
+fn only_scales(spec: &pb::ServiceSpec, old: Option<&pb::Service>) -> bool {
+    let unpinned = |spec: &pb::ServiceSpec| {
+        let mut task = spec.task.clone()?;
+        if let Some(Runtime::Container(container)) = &mut task.runtime {
+            container.labels.remove(LABEL);
+        }
+        Some(task)
+    };
+    let old = old.and_then(|old| old.spec.as_ref());
+    old.is_some_and(|old| old.mode != spec.mode && unpinned(old) == unpinned(spec))
+}
+
 fn local_build(image: engine::toolkit::LocalImage) -> Build {
     Build {
         id: image.id,
         architecture: image.architecture,
         time: image.tagged,
         is_published: image.is_published,
+        is_held: false,
     }
 }
 
@@ -200,6 +235,7 @@ fn pinned_build(pin: Pin) -> Build {
         architecture: pin.architecture,
         time: pin.time,
         is_published: false,
+        is_held: true,
     }
 }
 
@@ -217,6 +253,10 @@ fn take_build(view: &State, store: &ImageStore, image: &mut String) -> Option<Bu
         .or_else(|| pinned().map(pinned_build))?;
     image.truncate(image.find('@')?);
     Some(build)
+}
+
+fn can_be_pushed(reference: &Reference) -> bool {
+    reference.repository.contains('/')
 }
 
 fn image_of(task: &pb::TaskSpec) -> &str {
