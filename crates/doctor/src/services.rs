@@ -30,7 +30,7 @@ pub async fn check(report: &mut Report, host: &str) {
                 "manager {manager} could not take over yet: it lacks images of {}",
                 services.join(", ")
             ),
-            "wait until it has copied them; its log says what keeps it from that",
+            "wait until it has copied them; its log says what keeps it from that. If no node has one, deploy a new build",
         );
     }
 }
@@ -45,6 +45,6 @@ fn check_copies(report: &mut Report, copies: &[VolumeCopy]) {
     report.warning(
         "volumes",
         format!("volume {} has data on {}, but {service} expects one copy", first.name, nodes.join(" and ")),
-        "pontoon swarm volumes shows which one is in use: save what you need of the other, and then remove it on its node",
+        "pontoon swarm volumes shows which one is in use, and the other may be newer: compare them before you remove one",
     );
 }

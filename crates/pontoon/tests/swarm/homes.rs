@@ -132,3 +132,67 @@ fn data_belongs_to_its_volume() {
     expect(" close open");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_volume_that_is_gone_is_not_replaced_by_an_empty_one() {
+    if skip_on_docker("Docker knows nothing of a task's volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    let create = format!("{CREATE_SERVICE} -l pontoon.stay-with-volumes=true --restart-delay 1s");
+    let database = DATABASE.replace("sleep 4; ", "");
+    h1.ok(
+        "docker swarm update --task-history-limit 1 && docker node update --availability pause h1",
+    );
+    h1.ok(&format!(
+        "{create} --name db --mount src=data,dst=/data {database}"
+    ));
+    wait_for_replicas(60, &h1, "db", "1/1");
+    let remove = |host: &Host| {
+        wait_until(60, "the volume is removed", || {
+            host.sh("docker container prune -f && docker volume rm data")
+                .status
+                == 0
+        });
+    };
+
+    h1.ok(
+        "docker node update --availability active h1 && docker node update --availability drain h2",
+    );
+    remove(&h2);
+    h1.ok("docker node update --availability active h2");
+    let mut refused = std::collections::BTreeSet::new();
+    wait_until(60, "several tasks are refused", || {
+        let tasks = h1.ok("docker service ps --no-trunc --format '{{.ID}} {{.Error}}' db");
+        refused.extend(
+            tasks
+                .lines()
+                .filter(|task| task.contains("volume data is gone"))
+                .map(str::to_owned),
+        );
+        refused.len() > 3
+    });
+    assert_eq!(h2.ok("docker volume ls -q"), "");
+    h2.ok("docker volume create data");
+    eventually_eq(60, "open".to_owned(), || log(&h2, "data"));
+
+    // It is moved by hand.
+    h1.ok("docker service scale -d db=0 && docker run --rm -v data:/data busybox sh -c 'echo moved >/data/log'");
+    remove(&h2);
+    let said = h1.ok("docker service scale -d db=1 2>&1");
+    assert!(said.contains("volume data is gone from node h2"), "{said}");
+    eventually_eq(60, "moved open".to_owned(), || log(&h1, "data"));
+
+    // It is emptied on purpose.
+    h1.ok("docker service scale -d db=0");
+    remove(&h1);
+    h1.ok("docker service scale -d db=1");
+    eventually_eq(60, "open".to_owned(), || log(&h1, "data"));
+
+    let said = h1.ok(&format!(
+        "{create} --name other --mount dst=/data {database} 2>&1"
+    ));
+    assert!(said.contains("new anonymous volumes"), "{said}");
+    lab.assert_clean();
+}

@@ -92,6 +92,20 @@ fn a_container_runs_on_a_node_that_has_what_it_needs() {
         "rows",
     );
 
+    // Every node has this folder.
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path().display();
+    h3.ok(&format!("mkdir -p {folder}/photos"));
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name files -l pontoon.stay-with-volumes=true --constraint node.hostname==h3 \
+         --mount type=bind,src={folder},dst=/data busybox sleep 1d"
+    ));
+    wait_for_replicas(60, h1, "files", "1/1");
+    all.ok(&format!(
+        "{RUN} --name backup -v {folder}/photos:/data:ro busybox sleep 600"
+    ));
+    h3.ok("docker inspect backup");
+
     let registry = Registry::start(h1, 5000, Options::default());
     let name = format!("{}/cache", registry.address);
     h1.ok(&format!("docker tag busybox {name} && docker push {name}"));

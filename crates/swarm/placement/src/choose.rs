@@ -68,6 +68,7 @@ pub fn choose(
     search.follow_devices(&mut left);
     search.follow_services(&mut left)?;
     search.follow_volumes(&mut left)?;
+    search.follow_folders(&mut left);
     search.follow_paths(&mut left)?;
     search.settle_volumes(&mut left)?;
     let ((node, inventory), image) = search.schedule(left)?;
@@ -295,6 +296,16 @@ impl<'a> Search<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Prefers the node on which a service keeps its data in a folder, unless the container has had a node before.
+    fn follow_folders(&self, left: &mut Candidates) {
+        for path in self.needs.paths.iter().filter(|_| self.home.is_none()) {
+            let holders = homes::used_folders(&self.index.state, path);
+            left.prefer(&format!("a service's data in {path}"), |(node, has)| {
+                holders.contains(&&*node.id) && self.needs.paths.is_subset(&has.paths)
+            });
+        }
     }
 
     fn follow_volumes(&self, left: &mut Candidates) -> Result<()> {

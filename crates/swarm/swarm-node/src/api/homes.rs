@@ -59,25 +59,40 @@ impl Cluster {
         .await
     }
 
-    /// Records the nodes that have a service's volumes already, if no task has used them. Returns the service's warnings.
+    /// Records the nodes that have a service's volumes, if no task has used them or they were moved by hand. Returns the service's warnings.
     pub(super) async fn look_for_volumes(&self, spec: &pb::ServiceSpec) -> Result<Vec<String>> {
         let view = self.manager()?.view();
         let mut warnings = homes::warnings(&view, spec);
-        let names = homes::unknown_volumes(&view, spec);
-        if names.is_empty() {
+        let sought = homes::sought_volumes(&view, spec);
+        if sought.is_empty() {
             return Ok(warnings);
         }
         let answers = self
-            .ask_for_volumes(&view, Some(names.iter().cloned().collect()))
+            .ask_for_volumes(&view, Some(sought.keys().cloned().collect()))
             .await?;
-        for (node, has) in &answers {
-            let filled = Vec::from_iter(names.iter().filter(|name| has.get(*name) == Some(&true)));
-            if !filled.is_empty() {
-                self.change_records(|view| {
-                    homes::adopt(view, node, &filled).map_err(Error::system)
-                })
-                .await?;
+        for (name, recorded) in &sought {
+            let lacks =
+                |node: &String| answers.get(node).is_some_and(|has| !has.contains_key(name));
+            if !recorded.iter().all(lacks) {
+                continue;
             }
+            warnings.extend(recorded.iter().map(|node| {
+                format!(
+                    "volume {name} is gone from node {}",
+                    homes::node_name(&view, node)
+                )
+            }));
+            let filled = answers
+                .iter()
+                .filter(|(_, has)| has.get(name) == Some(&true));
+            let found = Vec::from_iter(filled.map(|(node, _)| node));
+            self.change_records(|view| {
+                homes::adopt(view, name, &found, recorded).map_err(Error::system)
+            })
+            .await?;
+        }
+        if !sought.values().any(Vec::is_empty) {
+            return Ok(warnings);
         }
         let silent = view
             .nodes

@@ -8,6 +8,7 @@ use cnm::NetworkHold;
 use engine_types::container::{InspectResponse, State};
 use engine_types::{Error, ErrorKind, Result};
 use swarm::agent::{Dependencies, TaskController, TaskError};
+use swarm::homes::expects_volume;
 use swarm::template::Context as Templates;
 use swarm_wire::pb;
 use swarm_wire::pb::endpoint_spec::ResolutionMode;
@@ -64,6 +65,7 @@ impl ContainerTask {
         let spec = request::container_spec(&self.task)?;
         let binds = self.secrets.write(spec, &templates, &self.dependencies)?;
         let spec = templates.container(spec).map_err(Error::invalid)?;
+        self.check_volumes(&spec).await?;
         let request = request::create_request(&self.task, &spec, binds)?;
         let auth = spec.pull_options.as_ref();
         let auth = auth.map_or("", |options| &options.registry_auth);
@@ -80,6 +82,30 @@ impl ContainerTask {
                 request::connections(&self.task)?,
             )
             .await?;
+        Ok(())
+    }
+
+    /// Refuses to replace a volume that has had the service's data by an empty one.
+    async fn check_volumes(&self, spec: &pb::ContainerSpec) -> Result<()> {
+        for mount in &spec.mounts {
+            let name = &mount.source;
+            let options = mount.volume_options.as_ref();
+            let driver = options.and_then(|options| options.driver_config.as_ref());
+            // The data of such a volume outlasts it.
+            let has_device = driver.is_some_and(|driver| driver.options.contains_key("device"));
+            if has_device || !expects_volume(&self.task, name) {
+                continue;
+            }
+            match self.context.engine.volume(name).await {
+                Err(error) if error.kind == ErrorKind::NotFound => {
+                    return Err(Error::not_found(format!(
+                        "volume {name} is gone from this node: mount its disk or restore it there; \
+                         after `docker volume create {name}` there, the task starts without its data"
+                    )));
+                }
+                found => drop(found?),
+            }
+        }
         Ok(())
     }
 

@@ -148,8 +148,9 @@ impl<'a> Search<'a, '_> {
 
     fn best_copies(&self, mount: &Mounted) -> Vec<(&'a str, DataCopy)> {
         let (state, user) = (self.state, &self.user);
-        let mut copies = record::copies(state, &mount.place);
-        if copies.is_empty() && mount.is_shared && !mount.is_folder() {
+        let mut copies = record::copies_around(state, &mount.place);
+        let is_unused = copies.iter().all(|(_, copy)| copy.is_abandoned());
+        if is_unused && mount.is_shared && !mount.is_folder() {
             copies = self.coming_copies(mount);
         }
         copies.retain(|(_, copy)| {
@@ -292,7 +293,16 @@ pub(crate) fn slots_with_data(state: &State, service: &pb::Service) -> BTreeMap<
 
 /// Lists the nodes on which present replicas keep a volume.
 pub fn used_copies<'a>(state: &'a State, volume: &str) -> Vec<&'a str> {
-    let mut copies = record::copies(state, &format!("{VOLUME}{volume}"));
+    used(state, &format!("{VOLUME}{volume}"))
+}
+
+/// The same for a folder.
+pub fn used_folders<'a>(state: &'a State, path: &str) -> Vec<&'a str> {
+    used(state, &places::folder(path))
+}
+
+fn used<'a>(state: &'a State, place: &str) -> Vec<&'a str> {
+    let mut copies = record::copies_around(state, place);
     let best_tie = |copy: &DataCopy| {
         copy.users
             .iter()

@@ -85,12 +85,13 @@ pub fn release(
     Ok(has_waited.then_some(changed))
 }
 
-/// Lists the volumes of a service that would wait for them, but whose nodes are not recorded.
-pub fn unknown_volumes(state: &State, spec: &pb::ServiceSpec) -> BTreeSet<String> {
+/// Lists the volumes of a service that would wait for them, unless a task runs with one on its recorded node. Each has the nodes
+/// on which replicas have used it.
+pub fn sought_volumes(state: &State, spec: &pb::ServiceSpec) -> BTreeMap<String, Vec<String>> {
     /// Of larger services, only the first slots' volumes are looked for.
     const MAX_SLOTS: u64 = 256;
     if tie(state, spec) != Some(Tie::Stays) {
-        return BTreeSet::new();
+        return BTreeMap::new();
     }
     let service = pb::Service {
         spec: Some(spec.clone()),
@@ -98,19 +99,61 @@ pub fn unknown_volumes(state: &State, spec: &pb::ServiceSpec) -> BTreeSet<String
     };
     let slots = 1..=width(spec).unwrap_or(1).clamp(1, MAX_SLOTS);
     let mounted = slots.flat_map(|slot| places::mounted(&places::task_of(&service, slot)));
-    let mut places = BTreeSet::from_iter(mounted.map(|mount| mount.place));
-    places.retain(|place| record::copies(state, place).is_empty());
-    let volumes = places.iter().filter_map(|place| place.strip_prefix(VOLUME));
-    volumes.map(str::to_owned).collect()
+    let is_running = |user: &record::User| {
+        let service = user.service(state);
+        let mut tasks = service
+            .iter()
+            .flat_map(|service| state.service_tasks(&service.id));
+        tasks.any(|task| task.slot == user.slot && runs(task))
+    };
+    let mut sought = BTreeMap::new();
+    for place in BTreeSet::from_iter(mounted.map(|mount| mount.place)) {
+        let mut copies = record::copies(state, &place);
+        let is_unknown = copies.is_empty();
+        let is_in_use = copies
+            .iter()
+            .flat_map(|(_, copy)| &copy.users)
+            .any(is_running);
+        copies.retain(|(_, copy)| copy.has_service());
+        if let Some(name) = place.strip_prefix(VOLUME)
+            && (is_unknown || !is_in_use && !copies.is_empty())
+        {
+            let nodes = copies.into_iter().map(|(node, _)| node.to_owned());
+            sought.insert(name.to_owned(), nodes.collect());
+        }
+    }
+    sought
 }
 
-/// Records volumes that a node has with data.
-pub fn adopt(state: &State, node: &str, volumes: &[&String]) -> Result<Vec<Change>, Error> {
+fn runs(task: &pb::Task) -> bool {
+    task.should_run() && task.observed() == pb::TaskState::Running
+}
+
+/// Records that the nodes `found` have a volume with data, and that its former nodes `lost` do not. A copy that is recorded
+/// already stays what it is: it may be stale. Returns no change unless a new copy is found.
+pub fn adopt(
+    state: &State,
+    volume: &str,
+    found: &[&String],
+    lost: &[String],
+) -> Result<Vec<Change>, Error> {
+    let place = format!("{VOLUME}{volume}");
     let after = draft(state, |pass| {
-        let mut places = volumes.iter().map(|name| format!("{VOLUME}{name}"));
-        places.try_for_each(|place| record::change(pass, node, &place, |_| {}))
+        let mut new = found.to_vec();
+        new.retain(|node| record::copy(pass.state(), node, &place).is_none());
+        for node in &new {
+            record::change(pass, node, &place, |_| {})?;
+        }
+        for node in lost.iter().filter(|_| !new.is_empty()) {
+            record::change(pass, node, &place, |copy| copy.left.append(&mut copy.users))?;
+        }
+        Ok(())
     })?;
-    Ok(changes(state, &after, &records::of_node(node)))
+    let mut changed = Vec::new();
+    for node in found.iter().copied().chain(lost) {
+        changed.extend(changes(state, &after, &records::of_node(node)));
+    }
+    Ok(changed)
 }
 
 /// A volume or a folder on one node.
@@ -152,6 +195,13 @@ pub fn volumes(state: &State) -> Result<BTreeMap<(String, String), Holding>, Err
                 .to_owned(),
         )
     };
+    // A service of that name may have other mounts now.
+    let mounts = |user: &record::User, place: &str| {
+        user.service(state).is_some_and(|service| {
+            let mounted = places::mounted(&places::task_of(service, user.slot));
+            mounted.iter().any(|mount| mount.place == place)
+        })
+    };
     let mut all = BTreeMap::<(String, String), Holding>::new();
     for (node, entries) in record::all(state) {
         for (place, copy) in record::places(entries) {
@@ -161,15 +211,13 @@ pub fn volumes(state: &State) -> Result<BTreeMap<(String, String), Holding>, Err
                 .users
                 .iter()
                 .filter(|user| user.is_job() || present_tie(state, user).is_some())
+                .filter(|user| mounts(user, place))
             {
                 holding.add(state, user, true);
             }
         }
     }
-    let runs = |task: &&std::sync::Arc<pb::Task>| {
-        task.should_run() && task.observed() == pb::TaskState::Running
-    };
-    for task in state.tasks.values().filter(runs) {
+    for task in state.tasks.values().filter(|task| runs(task)) {
         for mount in places::mounted(task) {
             let is_recorded = record::copy(state, &task.node_id, &mount.place).is_some();
             if let Some(name) = name(&mount.place).filter(|_| is_recorded || !mount.is_folder()) {

@@ -108,13 +108,21 @@ pub fn remark(state: &State, task: &pb::Task) -> Option<String> {
 /// Returns the warnings for a service that is created or updated.
 pub fn warnings(state: &State, spec: &pb::ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();
+    let name = spec.name();
+    let task = spec.task_spec();
+    if label(spec.annotations.as_ref()) == Some(true)
+        && (places::all_mounts(task).is_empty() || places::has_anonymous_volume(task))
+    {
+        warnings.push(format!(
+            "{name} keeps only named volumes and bind mounts: each task gets new anonymous volumes, also for its image's VOLUME"
+        ));
+    }
     if tie(state, spec) != Some(Tie::Stays)
         || is_job(spec)
         || !places::writes_data(spec.task_spec())
     {
         return warnings;
     }
-    let name = spec.name();
     if spec
         .update
         .iter()

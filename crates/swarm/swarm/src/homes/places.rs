@@ -28,12 +28,15 @@ impl Mounted {
     }
 }
 
-fn mounts(spec: Option<&pb::TaskSpec>) -> impl Iterator<Item = &pb::Mount> {
-    let mounts = match spec.and_then(|spec| spec.runtime.as_ref()) {
-        Some(pb::task_spec::Runtime::Container(container)) => &container.mounts[..],
+pub(super) fn all_mounts(spec: Option<&pb::TaskSpec>) -> &[pb::Mount] {
+    match spec.and_then(|spec| spec.runtime.as_ref()) {
+        Some(pb::task_spec::Runtime::Container(container)) => &container.mounts,
         _ => &[],
-    };
-    mounts.iter().filter(|mount| keeps_data(mount))
+    }
+}
+
+fn mounts(spec: Option<&pb::TaskSpec>) -> impl Iterator<Item = &pb::Mount> {
+    all_mounts(spec).iter().filter(|mount| keeps_data(mount))
 }
 
 /// Whether the mount's data stays on the node, for the task's successor.
@@ -75,6 +78,18 @@ pub(crate) fn writes_data(spec: Option<&pb::TaskSpec>) -> bool {
     mounts(spec).any(|mount| !mount.readonly)
 }
 
+pub(super) fn folder(path: &str) -> String {
+    let path = PathBuf::from_iter(Path::new(path).components());
+    format!("{FOLDER}{}", path.display())
+}
+
+/// Whether a task has a volume that its successor will not get.
+pub(super) fn has_anonymous_volume(spec: Option<&pb::TaskSpec>) -> bool {
+    let is_anonymous =
+        |mount: &pb::Mount| mount.r#type() == pb::mount::Type::Volume && mount.source.is_empty();
+    all_mounts(spec).iter().any(is_anonymous)
+}
+
 pub(super) fn mounted(task: &pb::Task) -> Vec<Mounted> {
     let mut all = Vec::new();
     for mount in mounts(task.spec.as_ref()) {
@@ -90,8 +105,7 @@ pub(super) fn mounted(task: &pb::Task) -> Vec<Mounted> {
             continue;
         }
         let place = if mount.r#type() == pb::mount::Type::Bind {
-            let path = PathBuf::from_iter(Path::new(&name).components());
-            format!("{FOLDER}{}", path.display())
+            folder(&name)
         } else {
             format!("{VOLUME}{name}")
         };

@@ -122,6 +122,17 @@ pub(super) fn copies<'a>(state: &'a State, place: &str) -> Vec<(&'a str, DataCop
         .collect()
 }
 
+/// Also finds the copies of the nearest recorded folder that contains `place`.
+pub(super) fn copies_around<'a>(state: &'a State, mut place: &str) -> Vec<(&'a str, DataCopy)> {
+    loop {
+        let found = copies(state, place);
+        match place.rsplit_once('/') {
+            Some((parent, _)) if found.is_empty() && parent.starts_with(FOLDER) => place = parent,
+            _ => return found,
+        }
+    }
+}
+
 /// Lists the node and the place of each copy that a service uses or has left, and maybe some others.
 pub(super) fn of_service<'a>(state: &'a State, service: &str) -> Vec<(&'a str, &'a str, DataCopy)> {
     let mut copies = Vec::new();

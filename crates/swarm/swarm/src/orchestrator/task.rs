@@ -5,6 +5,7 @@ use swarm_wire::pb;
 
 use crate::constraint;
 use crate::ext::{ServiceExt, TaskExt};
+use crate::homes;
 use crate::pass::Pass;
 
 /// Creates a task in a slot, or on a node for a global service. Returns its id.
@@ -21,7 +22,7 @@ pub fn create(
     let log_driver = spec.log_driver.clone();
     let log_driver =
         log_driver.or_else(|| defaults.and_then(|defaults| defaults.log_driver.clone()));
-    let task = pb::Task {
+    let mut task = pb::Task {
         id: id.clone(),
         spec: Some(spec),
         spec_version: service.spec_version,
@@ -42,6 +43,7 @@ pub fn create(
         job_iteration: service.job_status.and_then(|status| status.job_iteration),
         ..Default::default()
     };
+    homes::expect_volumes(pass.state(), service, &mut task);
     pass.tx.create(task)?;
     Ok(id)
 }

@@ -257,6 +257,18 @@ fn jobs_and_other_services_join_the_data_or_wait() {
 }
 
 #[test]
+fn a_job_joins_the_folder_that_contains_its_own() {
+    for (source, expected) in [("/srv/db/wal", "n2"), ("/srv/db2", "n1")] {
+        let mut sim = start_with(keeper("/srv/db"));
+        add_job(&mut sim, "backup", |spec| {
+            mount(spec, source, true);
+            stay(spec);
+        });
+        assert_eq!(outcome(&mut sim, "backup"), expected, "{source}");
+    }
+}
+
+#[test]
 fn a_slot_keeps_its_node_when_its_mounts_change() {
     for (before, after, expected) in [
         ("/a", "/b", "n2"),
