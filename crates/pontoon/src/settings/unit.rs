@@ -10,7 +10,11 @@ pub const SOCKET_FLAG: &str = "--host=fd://";
 
 pub fn flags() -> Vec<String> {
     let mut file = EnvironmentFile::read(OWN_ENVIRONMENT);
-    // The file overrides `Environment=`.
+    for line in property(SERVICE, "EnvironmentFiles").lines() {
+        let path = line.rsplit_once(" (").map_or(line, |(path, _)| path);
+        file.variables.extend(EnvironmentFile::read(path).variables);
+    }
+    // The files override `Environment=`.
     for assignment in split_words(&property(SERVICE, "Environment")) {
         if let Some((name, value)) = assignment.split_once('=') {
             file.variables.entry(name.into()).or_insert(value.into());

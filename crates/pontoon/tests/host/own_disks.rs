@@ -121,8 +121,10 @@ fn the_daemon_waits_for_the_disk_that_its_data_root_links_to() {
     assert_eq!(h1.ok("docker volume ls -q"), "rows");
 
     // The next start would use a drop-in's flags.
+    machine.ok("echo PONTOON_OPTS=--no-such-flag >/etc/own");
     for line in [
         "Environment=PONTOON_OPTS=--no-such-flag",
+        "EnvironmentFile=/etc/own",
         "ExecStart=\nExecStart=/usr/bin/pontoon daemon --no-such-flag",
     ] {
         machine.ok(&format!(

@@ -162,27 +162,31 @@ fn a_volume_that_is_gone_is_not_replaced_by_an_empty_one() {
     );
     remove(&h2);
     h1.ok("docker node update --availability active h2");
-    let mut refused = std::collections::BTreeSet::new();
-    wait_until(60, "several tasks are refused", || {
-        let tasks = h1.ok("docker service ps --no-trunc --format '{{.ID}} {{.Error}}' db");
-        refused.extend(
-            tasks
-                .lines()
-                .filter(|task| task.contains("volume data is gone"))
-                .map(str::to_owned),
-        );
-        refused.len() > 3
-    });
+    let waits = || {
+        wait_until(60, "the task waits", || {
+            h1.ok("docker service ps --no-trunc -f desired-state=running db")
+                .contains("volume data is gone")
+        });
+    };
+    waits();
+    // A stray copy does not attract it.
+    h1.ok("docker run --rm -v data:/data busybox touch /data/stray && docker service update -d --force db && sleep 3");
+    waits();
+    h1.ok("docker volume rm data");
     assert_eq!(h2.ok("docker volume ls -q"), "");
     h2.ok("docker volume create data");
     eventually_eq(60, "open".to_owned(), || log(&h2, "data"));
 
     // It is moved by hand.
-    h1.ok("docker service scale -d db=0 && docker run --rm -v data:/data busybox sh -c 'echo moved >/data/log'");
-    remove(&h2);
-    let said = h1.ok("docker service scale -d db=1 2>&1");
-    assert!(said.contains("volume data is gone from node h2"), "{said}");
-    eventually_eq(60, "moved open".to_owned(), || log(&h1, "data"));
+    for (from, to) in [(&h2, &h1), (&h1, &h2), (&h2, &h1)] {
+        h1.ok("docker service scale -d db=0");
+        to.ok("docker run --rm -v data:/data busybox sh -c 'echo moved >/data/log'");
+        remove(from);
+        let said = h1.ok("docker service scale -d db=1 2>&1");
+        let warning = format!("gone from node {}; node {} has one", from.name, to.name);
+        assert!(said.contains(&warning), "{said}");
+        eventually_eq(60, "moved open".to_owned(), || log(to, "data"));
+    }
 
     // It is emptied on purpose.
     h1.ok("docker service scale -d db=0");

@@ -331,10 +331,12 @@ fn only_a_request_for_a_build_deploys_it() {
         "{refused}"
     );
 
-    h1.ok(&format!(
+    let deploy = format!(
         "echo 'services: {{w: {{image: \"{APP}@{third}\", deploy: {{replicas: 0}}}}}}' | docker stack deploy -d -c - named"
-    ));
+    );
+    h1.ok(&deploy);
     build(&h1, "busybox", 4);
+    h1.ok(&format!("{deploy} --resolve-image changed"));
     h1.ok("docker service update -d --force named_w");
     assert_eq!(pinned(&h1, "named_w"), third);
     lab.assert_clean();

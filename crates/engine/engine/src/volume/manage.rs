@@ -77,6 +77,12 @@ impl Engine {
                     found.insert(name, has_data);
                 }
             }
+            for name in names.into_iter().flatten() {
+                // It is not gone if it has a device, or belongs to a plugin.
+                if !found.contains_key(&name) && volumes.get(&name).is_ok() {
+                    found.insert(name, false);
+                }
+            }
             Ok(found)
         })
         .await

@@ -76,16 +76,23 @@ impl Cluster {
             if !recorded.iter().all(lacks) {
                 continue;
             }
-            warnings.extend(recorded.iter().map(|node| {
-                format!(
-                    "volume {name} is gone from node {}",
-                    homes::node_name(&view, node)
-                )
-            }));
             let filled = answers
                 .iter()
                 .filter(|(_, has)| has.get(name) == Some(&true));
             let found = Vec::from_iter(filled.map(|(node, _)| node));
+            for node in recorded {
+                let mut warning = format!(
+                    "volume {name} is gone from node {}",
+                    homes::node_name(&view, node)
+                );
+                for other in found.iter().take(5) {
+                    warning += &format!(
+                        "; node {} has one with data",
+                        homes::node_name(&view, other)
+                    );
+                }
+                warnings.push(warning);
+            }
             self.change_records(|view| {
                 homes::adopt(view, name, &found, recorded).map_err(Error::system)
             })

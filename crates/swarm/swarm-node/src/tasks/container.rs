@@ -8,7 +8,7 @@ use cnm::NetworkHold;
 use engine_types::container::{InspectResponse, State};
 use engine_types::{Error, ErrorKind, Result};
 use swarm::agent::{Dependencies, TaskController, TaskError};
-use swarm::homes::expects_volume;
+use swarm::homes::expected_volumes;
 use swarm::template::Context as Templates;
 use swarm_wire::pb;
 use swarm_wire::pb::endpoint_spec::ResolutionMode;
@@ -65,7 +65,6 @@ impl ContainerTask {
         let spec = request::container_spec(&self.task)?;
         let binds = self.secrets.write(spec, &templates, &self.dependencies)?;
         let spec = templates.container(spec).map_err(Error::invalid)?;
-        self.check_volumes(&spec).await?;
         let request = request::create_request(&self.task, &spec, binds)?;
         let auth = spec.pull_options.as_ref();
         let auth = auth.map_or("", |options| &options.registry_auth);
@@ -86,25 +85,18 @@ impl ContainerTask {
     }
 
     /// Refuses to replace a volume that has had the service's data by an empty one.
-    async fn check_volumes(&self, spec: &pb::ContainerSpec) -> Result<()> {
-        for mount in &spec.mounts {
-            let name = &mount.source;
-            let options = mount.volume_options.as_ref();
-            let driver = options.and_then(|options| options.driver_config.as_ref());
-            // The data of such a volume outlasts it.
-            let has_device = driver.is_some_and(|driver| driver.options.contains_key("device"));
-            if has_device || !expects_volume(&self.task, name) {
+    async fn check_volumes(&self) -> Result<(), TaskError> {
+        for name in expected_volumes(&self.task) {
+            let Err(error) = self.context.engine.volume(name).await else {
                 continue;
-            }
-            match self.context.engine.volume(name).await {
-                Err(error) if error.kind == ErrorKind::NotFound => {
-                    return Err(Error::not_found(format!(
-                        "volume {name} is gone from this node: mount its disk or restore it there; \
-                         after `docker volume create {name}` there, the task starts without its data"
-                    )));
-                }
-                found => drop(found?),
-            }
+            };
+            return Err(TaskError::Temporary(match error.kind {
+                ErrorKind::NotFound => format!(
+                    "volume {name} is gone from this node: mount its disk or restore it there; \
+                     after `docker volume create {name}` there, the task starts without its data"
+                ),
+                _ => error.to_string(),
+            }));
         }
         Ok(())
     }
@@ -225,6 +217,7 @@ impl TaskController for ContainerTask {
         if self.has_run() {
             return Err(removed());
         }
+        self.check_volumes().await?;
         let pinned = self.image.get(&self.task, &self.context.images).await?;
         self.create(pinned.as_deref()).await.map_err(fatal)
     }

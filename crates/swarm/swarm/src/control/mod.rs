@@ -24,7 +24,7 @@ use tonic::Status;
 
 use crate::tls::Live;
 pub use cluster_spec::check_cluster_spec;
-pub(crate) use references::check_payloads_exist;
+pub(crate) use references::check_rollback;
 use refusal::Refusal;
 pub use service_status::service_status;
 

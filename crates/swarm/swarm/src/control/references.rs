@@ -1,11 +1,11 @@
-//! A service's references to secrets and configs.
+//! A service's references to secrets, configs and networks.
 
 use raft_store::State;
 use swarm_wire::pb;
 use swarm_wire::pb::task_spec::Runtime;
 
 /// Checks that the spec's secrets and configs exist.
-pub(crate) fn check_payloads_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
+pub(super) fn check_payloads_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
     let Some(Runtime::Container(container)) =
         spec.task.as_ref().and_then(|task| task.runtime.as_ref())
     else {
@@ -42,4 +42,25 @@ fn check_exist<'a>(
         true => Ok(()),
         false => Err(format!("{kind}{plural} not found: {}", missing.join(", "))),
     }
+}
+
+pub(super) fn network_ids(spec: &pb::ServiceSpec) -> impl Iterator<Item = &String> {
+    let task_networks = spec.task.iter().flat_map(|task| &task.networks);
+    spec.networks
+        .iter()
+        .chain(task_networks)
+        .map(|config| &config.target)
+}
+
+pub(super) fn check_networks_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
+    match network_ids(spec).find(|id| !state.networks.contains_key(id)) {
+        Some(id) => Err(format!("network {id} not found")),
+        None => Ok(()),
+    }
+}
+
+/// Checks that nothing was removed that a previous spec needs.
+pub(crate) fn check_rollback(state: &State, previous: &pb::ServiceSpec) -> Result<(), String> {
+    check_networks_exist(state, previous)?;
+    check_payloads_exist(state, previous)
 }

@@ -11,7 +11,7 @@ use swarm_wire::pb::service_spec::Mode;
 use swarm_wire::pb::update_status::UpdateState;
 use tonic::Status;
 
-use super::references::check_payloads_exist;
+use super::references::{check_networks_exist, check_payloads_exist, check_rollback, network_ids};
 use super::refusal::Refusal;
 use super::{Control, spec};
 use crate::allocator::check_addresses;
@@ -74,9 +74,7 @@ impl Control {
                 roll_back(&mut service, current)?;
                 if let Some(spec) = &service.spec {
                     check_addresses(tx.state(), spec, id).map_err(Refusal::invalid)?;
-                    let found = check_networks_exist(tx.state(), spec)
-                        .and_then(|()| check_payloads_exist(tx.state(), spec));
-                    found.map_err(|missing| {
+                    check_rollback(tx.state(), spec).map_err(|missing| {
                         Refusal::invalid(format!(
                             "cannot roll back service {}: {missing}",
                             spec.name()
@@ -183,21 +181,6 @@ fn check_transition(old: &pb::ServiceSpec, new: &pb::ServiceSpec) -> Result<(), 
     match old.name() == new.name() {
         true => Ok(()),
         false => Err(Refusal::unimplemented("renaming services is not supported")),
-    }
-}
-
-fn network_ids(spec: &pb::ServiceSpec) -> impl Iterator<Item = &String> {
-    let task_networks = spec.task.iter().flat_map(|task| &task.networks);
-    spec.networks
-        .iter()
-        .chain(task_networks)
-        .map(|config| &config.target)
-}
-
-fn check_networks_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
-    match network_ids(spec).find(|id| !state.networks.contains_key(id)) {
-        Some(id) => Err(format!("network {id} not found")),
-        None => Ok(()),
     }
 }
 

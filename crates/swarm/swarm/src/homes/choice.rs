@@ -37,7 +37,7 @@ pub(crate) fn home<'a>(state: &'a State, task: &pb::Task) -> Option<Home<'a>> {
     let spec = state.services.get(&task.service_id)?.spec.as_ref()?;
     let width = width(spec)?;
     let label = label(spec.annotations.as_ref());
-    let mounted = places::mounted(task);
+    let mounted = places::sought(state, task);
     if !label.unwrap_or(!mounted.is_empty()) {
         return None;
     }
@@ -148,7 +148,7 @@ impl<'a> Search<'a, '_> {
 
     fn best_copies(&self, mount: &Mounted) -> Vec<(&'a str, DataCopy)> {
         let (state, user) = (self.state, &self.user);
-        let mut copies = record::copies_around(state, &mount.place);
+        let mut copies = record::copies(state, &mount.place);
         let is_unused = copies.iter().all(|(_, copy)| copy.is_abandoned());
         if is_unused && mount.is_shared && !mount.is_folder() {
             copies = self.coming_copies(mount);
@@ -302,7 +302,7 @@ pub fn used_folders<'a>(state: &'a State, path: &str) -> Vec<&'a str> {
 }
 
 fn used<'a>(state: &'a State, place: &str) -> Vec<&'a str> {
-    let mut copies = record::copies_around(state, place);
+    let mut copies = record::copies(state, record::enclosing(state, place));
     let best_tie = |copy: &DataCopy| {
         copy.users
             .iter()

@@ -63,7 +63,11 @@ pub fn release(
                 continue;
             };
             let mut mounted = home.former_places;
-            mounted.extend(places::mounted(task).into_iter().map(|mount| mount.place));
+            mounted.extend(
+                places::sought(&state, task)
+                    .into_iter()
+                    .map(|mount| mount.place),
+            );
             for node in home.nodes {
                 if Some(node) != to {
                     record::leave(pass, &user, &mounted, node)?;
@@ -85,8 +89,8 @@ pub fn release(
     Ok(has_waited.then_some(changed))
 }
 
-/// Lists the volumes of a service that would wait for them, unless a task runs with one on its recorded node. Each has the nodes
-/// on which replicas have used it.
+/// Lists the volumes of a service that would wait for them, each with its recorded nodes. A recorded volume can only have been
+/// moved while its services were removed or scaled to 0. Otherwise its disk may just be absent.
 pub fn sought_volumes(state: &State, spec: &pb::ServiceSpec) -> BTreeMap<String, Vec<String>> {
     /// Of larger services, only the first slots' volumes are looked for.
     const MAX_SLOTS: u64 = 256;
@@ -99,34 +103,27 @@ pub fn sought_volumes(state: &State, spec: &pb::ServiceSpec) -> BTreeMap<String,
     };
     let slots = 1..=width(spec).unwrap_or(1).clamp(1, MAX_SLOTS);
     let mounted = slots.flat_map(|slot| places::mounted(&places::task_of(&service, slot)));
-    let is_running = |user: &record::User| {
-        let service = user.service(state);
-        let mut tasks = service
-            .iter()
-            .flat_map(|service| state.service_tasks(&service.id));
-        tasks.any(|task| task.slot == user.slot && runs(task))
+    let is_present = |user: &record::User| {
+        let spec = user
+            .service(state)
+            .and_then(|service| service.spec.as_ref());
+        !user.is_job() && spec.is_some_and(|spec| width(spec) != Some(0))
     };
     let mut sought = BTreeMap::new();
-    for place in BTreeSet::from_iter(mounted.map(|mount| mount.place)) {
-        let mut copies = record::copies(state, &place);
+    for name in BTreeSet::from_iter(mounted.filter_map(|mount| mount.plain_volume)) {
+        let mut copies = record::copies(state, &format!("{VOLUME}{name}"));
         let is_unknown = copies.is_empty();
         let is_in_use = copies
             .iter()
             .flat_map(|(_, copy)| &copy.users)
-            .any(is_running);
+            .any(is_present);
         copies.retain(|(_, copy)| copy.has_service());
-        if let Some(name) = place.strip_prefix(VOLUME)
-            && (is_unknown || !is_in_use && !copies.is_empty())
-        {
+        if is_unknown || !is_in_use && !copies.is_empty() {
             let nodes = copies.into_iter().map(|(node, _)| node.to_owned());
-            sought.insert(name.to_owned(), nodes.collect());
+            sought.insert(name, nodes.collect());
         }
     }
     sought
-}
-
-fn runs(task: &pb::Task) -> bool {
-    task.should_run() && task.observed() == pb::TaskState::Running
 }
 
 /// Records that the nodes `found` have a volume with data, and that its former nodes `lost` do not. A copy that is recorded
@@ -145,7 +142,7 @@ pub fn adopt(
             record::change(pass, node, &place, |_| {})?;
         }
         for node in lost.iter().filter(|_| !new.is_empty()) {
-            record::change(pass, node, &place, |copy| copy.left.append(&mut copy.users))?;
+            record::forget(pass, node, &place)?;
         }
         Ok(())
     })?;
@@ -217,7 +214,10 @@ pub fn volumes(state: &State) -> Result<BTreeMap<(String, String), Holding>, Err
             }
         }
     }
-    for task in state.tasks.values().filter(|task| runs(task)) {
+    let runs = |task: &&std::sync::Arc<pb::Task>| {
+        task.should_run() && task.observed() == pb::TaskState::Running
+    };
+    for task in state.tasks.values().filter(runs) {
         for mount in places::mounted(task) {
             let is_recorded = record::copy(state, &task.node_id, &mount.place).is_some();
             if let Some(name) = name(&mount.place).filter(|_| is_recorded || !mount.is_folder()) {

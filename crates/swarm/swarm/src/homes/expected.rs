@@ -4,9 +4,10 @@ use raft_store::State;
 use swarm_wire::pb;
 
 use super::places;
-use super::record::{self, VOLUME};
+use super::record;
 use super::tie::stays;
 use crate::ext::TaskExt as _;
+use crate::pass::time;
 
 /// A task's label with a word `NODE-ID/VOLUME` for each of them.
 const EXPECTS: &str = "pontoon.expects-volumes";
@@ -20,34 +21,37 @@ fn marks(task: &pb::Task) -> impl Iterator<Item = (&str, &str)> {
     words.filter_map(|word| word.split_once('/'))
 }
 
-pub fn expects_volume(task: &pb::Task, name: &str) -> bool {
-    marks(task).any(|mark| mark == (&task.node_id, name))
+pub fn expected_volumes(task: &pb::Task) -> Vec<&str> {
+    let here = marks(task).filter(|(node, _)| *node == task.node_id);
+    here.map(|(_, name)| name).collect()
 }
 
-/// Marks a new task with the volumes of its predecessors. One without any may start afresh: its service is new, or was scaled
+/// Marks a new task with the volumes of its predecessor. One without a predecessor may start afresh: its service is new, or was scaled
 /// to 0, which is when users empty a database.
 pub(crate) fn expect_volumes(state: &State, service: &pb::Service, task: &mut pb::Task) {
     let user = places::user(task);
     if user.is_job() || !stays(state, service) {
         return;
     }
-    let mut predecessors = Vec::from_iter(state.service_tasks(&service.id));
-    predecessors
-        .retain(|old| old.slot == task.slot && old.desired_state() != pb::TaskState::Remove);
-    let has_used = |old: &pb::Task, node: &str, name: &str| {
-        let has_run = (pb::TaskState::Running..=pb::TaskState::Failed).contains(&old.observed());
-        // The rejected tasks push the one that has run out of the history.
-        has_run && old.node_id == node || marks(old).any(|mark| mark == (node, name))
+    let in_slot = state
+        .service_tasks(&service.id)
+        .filter(|old| old.slot == task.slot && old.desired_state() != pb::TaskState::Remove);
+    let Some(old) = in_slot.max_by_key(|old| old.meta.and_then(|meta| time(&meta.created_at?)))
+    else {
+        return;
     };
+    let has_run = (pb::TaskState::Running..=pb::TaskState::Failed).contains(&old.observed());
     let mut words = Vec::new();
-    for place in places::written(task) {
-        let Some(name) = place.strip_prefix(VOLUME) else {
+    for mount in places::mounted(task) {
+        let Some(name) = &mount.plain_volume else {
             continue;
         };
-        for (node, copy) in record::copies(state, &place) {
-            if copy.users.contains(&user)
-                && predecessors.iter().any(|old| has_used(old, node, name))
-            {
+        let has_written = has_run && places::written(old).contains(&mount.place);
+        for (node, copy) in record::copies(state, &mount.place) {
+            // A predecessor that has only waited passes its marks on.
+            let was_there =
+                has_written && old.node_id == node || marks(old).any(|mark| mark == (node, name));
+            if was_there && copy.users.contains(&user) {
                 words.push(format!("{node}/{name}"));
             }
         }

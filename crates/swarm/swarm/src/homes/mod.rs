@@ -20,7 +20,7 @@ pub(crate) use self::choice::{home, outlasts_outage, slots_with_data};
 pub use self::choice::{is_waiting, services_at_risk, used_copies, used_folders};
 pub use self::commands::{Change, adopt, release, sought_volumes, volumes};
 pub(crate) use self::expected::expect_volumes;
-pub use self::expected::expects_volume;
+pub use self::expected::expected_volumes;
 pub use self::messages::{moved_from, remark, warnings};
 pub(crate) use self::messages::{note_move, waiting_text};
 pub(crate) use self::places::{may_have_home, share_data, writes_data};

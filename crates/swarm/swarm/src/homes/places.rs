@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use raft_store::State;
 use swarm_wire::pb;
 
-use super::record::{FOLDER, User, VOLUME};
+use super::record::{self, FOLDER, User, VOLUME};
 use super::spec::{LABEL, label};
 use crate::ext::TaskExt as _;
 use crate::template;
@@ -20,6 +21,8 @@ pub(super) struct Mounted {
     pub is_read_only: bool,
     /// All slots of the service use this name.
     pub is_shared: bool,
+    /// The name of a volume that takes its data along when it is removed, if the name is the same on all nodes.
+    pub plain_volume: Option<String>,
 }
 
 impl Mounted {
@@ -39,6 +42,10 @@ fn mounts(spec: Option<&pb::TaskSpec>) -> impl Iterator<Item = &pb::Mount> {
     all_mounts(spec).iter().filter(|mount| keeps_data(mount))
 }
 
+fn driver(mount: &pb::Mount) -> Option<&pb::Driver> {
+    mount.volume_options.as_ref()?.driver_config.as_ref()
+}
+
 /// Whether the mount's data stays on the node, for the task's successor.
 fn keeps_data(mount: &pb::Mount) -> bool {
     let source = &mount.source;
@@ -50,10 +57,8 @@ fn keeps_data(mount: &pb::Mount) -> bool {
         matches!(driver.name.as_str(), "" | "local")
             && !matches!(kind, "nfs" | "nfs4" | "cifs" | "ceph" | "tmpfs")
     };
-    let options = mount.volume_options.as_ref();
-    let driver = options.and_then(|options| options.driver_config.as_ref());
     match mount.r#type() {
-        pb::mount::Type::Volume => driver.is_none_or(is_local),
+        pb::mount::Type::Volume => driver(mount).is_none_or(is_local),
         pb::mount::Type::Bind => !WITHOUT_DATA
             .iter()
             .any(|top| Path::new(source).starts_with(top)),
@@ -104,7 +109,9 @@ pub(super) fn mounted(task: &pb::Task) -> Vec<Mounted> {
         if name.len() > MAX_NAME {
             continue;
         }
-        let place = if mount.r#type() == pb::mount::Type::Bind {
+        let is_folder = mount.r#type() == pb::mount::Type::Bind;
+        let has_device = driver(mount).is_some_and(|driver| driver.options.contains_key("device"));
+        let place = if is_folder {
             folder(&name)
         } else {
             format!("{VOLUME}{name}")
@@ -113,7 +120,19 @@ pub(super) fn mounted(task: &pb::Task) -> Vec<Mounted> {
             place,
             is_read_only: mount.readonly,
             is_shared: !has_slot || is_by_node,
+            plain_volume: (!is_folder && !has_device && !is_by_node).then_some(name),
         });
+    }
+    all
+}
+
+/// Like [`mounted`], but a job or a reader seeks a part of a service's folder where that folder is.
+pub(super) fn sought(state: &State, task: &pb::Task) -> Vec<Mounted> {
+    let mut all = mounted(task);
+    for mount in &mut all {
+        if mount.is_read_only || task.job_iteration.is_some() {
+            mount.place = record::enclosing(state, &mount.place).to_owned();
+        }
     }
     all
 }

@@ -122,15 +122,17 @@ pub(super) fn copies<'a>(state: &'a State, place: &str) -> Vec<(&'a str, DataCop
         .collect()
 }
 
-/// Also finds the copies of the nearest recorded folder that contains `place`.
-pub(super) fn copies_around<'a>(state: &'a State, mut place: &str) -> Vec<(&'a str, DataCopy)> {
-    loop {
-        let found = copies(state, place);
-        match place.rsplit_once('/') {
-            Some((parent, _)) if found.is_empty() && parent.starts_with(FOLDER) => place = parent,
-            _ => return found,
-        }
-    }
+/// Returns the nearest folder at or above `place` in which a service keeps data, or else `place`.
+pub(super) fn enclosing<'a>(state: &State, place: &'a str) -> &'a str {
+    let parent = |place: &&'a str| Some(place.rsplit_once('/')?.0);
+    std::iter::successors(Some(place), parent)
+        .take_while(|place| place.starts_with(FOLDER))
+        .find(|place| {
+            copies(state, place)
+                .iter()
+                .any(|(_, copy)| copy.has_service())
+        })
+        .unwrap_or(place)
 }
 
 /// Lists the node and the place of each copy that a service uses or has left, and maybe some others.
@@ -182,6 +184,15 @@ pub(super) fn change(
     if let Some(node) = state.nodes.get(node) {
         identify(&mut entries, node);
     }
+    records::write(pass, &name, entries)
+}
+
+pub(super) fn forget(pass: &mut Pass, node: &str, place: &str) -> Result<(), Error> {
+    let name = records::of_node(node);
+    let Some(mut entries) = records::read(pass.state(), &name).cloned() else {
+        return Ok(());
+    };
+    entries.remove(&format!("{DATA}{place}"));
     records::write(pass, &name, entries)
 }
 

@@ -122,7 +122,10 @@ impl Upkeep {
                 continue;
             }
             // A job is released for one run. The next one needs the data again.
-            for mount in places::mounted(task).iter().filter(|_| user.is_job()) {
+            for mount in places::sought(&state, task)
+                .iter()
+                .filter(|_| user.is_job())
+            {
                 for (node, copy) in record::copies(&state, &mount.place) {
                     if copy.left.contains(&user) && copy.has_service() {
                         record::change(pass, node, &mount.place, |copy| {

@@ -13,7 +13,7 @@ use super::memory::Memory;
 use super::progress::{Active, Progress};
 use super::slots::{Key, Tasks};
 use super::task;
-use crate::control::check_payloads_exist;
+use crate::control::check_rollback;
 use crate::ext::{ServiceExt as _, TaskExt};
 use crate::homes;
 use crate::pass::{Pass, duration};
@@ -243,7 +243,7 @@ fn fail(
     let mut action = action;
     if action == FailureAction::Rollback
         && let Some(previous) = &service.previous_spec
-        && let Err(missing) = check_payloads_exist(pass.state(), previous)
+        && let Err(missing) = check_rollback(pass.state(), previous)
     {
         action = FailureAction::Pause;
         because += &format!(", and cannot be rolled back: {missing}");

@@ -82,7 +82,7 @@ pub fn decide(facts: Facts) -> (Image, Option<String>) {
             "this manager's image {name} was rolled back: `docker service update --image {name}@{}` deploys it again",
             build.id
         ));
-    } else if other.is_some() && new.is_none() && pin.is_some() && *wish == Wish::Latest {
+    } else if other.is_some() && new.is_none() && pin.is_some() && *wish != Wish::Nothing {
         warning = Some(format!(
             "this manager's image {name} is older than the service's, which stays: to deploy it, tag it again"
         ));

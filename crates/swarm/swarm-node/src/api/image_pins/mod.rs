@@ -125,6 +125,7 @@ impl Cluster {
         if facts.build.is_none() && old_task.is_none() {
             facts.build = self.build_of_other_manager(&view, &name).await;
         }
+        let has_sent_id = sent.is_some();
         facts.wish = match sent {
             Some(sent) if facts.build.as_ref().is_none_or(|named| named.id != sent.id) => {
                 facts.build = Some(sent);
@@ -135,12 +136,19 @@ impl Cluster {
             None if is_deploy || is_forced => Wish::Restart,
             None => Wish::Nothing,
         };
+        // Like a registry's digest, an id in the stack's file holds.
+        if let Some((image, pin)) = stack_image.zip(facts.pin.clone())
+            && image.ends_with(&pin.id)
+            && !has_sent_id
+        {
+            facts.build = Some(pinned_build(pin));
+        }
+        // A step to an earlier time would count as a rollback.
+        let former = old.and_then(|old| Pin::of(old.spec.as_ref()?.task.as_ref()));
+        if let Some((build, former)) = facts.build.as_mut().zip(former) {
+            build.is_held &= former.time < build.time;
+        }
         if facts.wish == Wish::Restart {
-            // Like a registry's digest, an id in the stack's file holds.
-            let named = stack_image.zip(facts.pin.clone());
-            if let Some((_, pin)) = named.filter(|(image, pin)| image.ends_with(&pin.id)) {
-                facts.build = Some(pinned_build(pin));
-            }
             let others = view
                 .services
                 .values()

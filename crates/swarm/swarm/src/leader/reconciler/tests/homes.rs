@@ -266,6 +266,13 @@ fn a_job_joins_the_folder_that_contains_its_own() {
         });
         assert_eq!(outcome(&mut sim, "backup"), expected, "{source}");
     }
+
+    let mut sim = start_with(keeper("/srv/db"));
+    sim.set_node_state("n2", Down);
+    add_job(&mut sim, "backup", keeper("/srv/db/wal"));
+    assert!(outcome(&mut sim, "backup").starts_with("waits"));
+    release(&mut sim, "backup", None);
+    assert_eq!(outcome(&mut sim, "backup"), "n1");
 }
 
 #[test]
