@@ -39,6 +39,8 @@ pub const OPTIONS: &[[&str; 4]] = &[
      "The node on which the task's slot has left its volumes."],
     ["pontoon.other-copy", "label of a task, set by Pontoon", "none; a node's name",
      "That node has data under the name of the task's new volume."],
+    ["pontoon.expects-volumes", "label of a task, set by Pontoon", "none; words `NODE-ID/VOLUME`",
+     "The task waits if that node no longer has the volume."],
     ["pontoon.outage", "label of a task, set by Pontoon", "none; empty, or a time",
      "The task was kept while its node was down, until that time."],
     ["pontoon.movable", "label of a volume, set by Pontoon", "none; `true`",
