@@ -111,18 +111,18 @@ fn a_host_boots_without_its_peers() {
     let [m1, mut m2] = mesh([&h1, &h2]);
     h1.ok(&server("db", "--network net"));
     // The addresses outside the range belong to the host that has created the network.
-    m1.ok("pontoon network create ranged --subnet 10.9.0.0/24 --ip-range 10.9.0.128/25");
+    m1.ok("pontoon network create ranged --subnet 172.31.0.0/24 --ip-range 172.31.0.128/25");
     h2.ok(&server(
         "app",
         "--network net --network ranged --restart always",
     ));
     h2.ok(&server(
         "fixed",
-        "--network ranged --restart always --ip 10.9.0.9",
+        "--network ranged --restart always --ip 172.31.0.9",
     ));
     // The address of a stopped container is not the next one that its host gives out.
-    m1.ok("pontoon network create whole --subnet 10.9.1.0/24");
-    h2.ok(&server("chosen", "--network whole --ip 10.9.1.9"));
+    m1.ok("pontoon network create whole --subnet 172.31.1.0/24");
+    h2.ok(&server("chosen", "--network whole --ip 172.31.1.9"));
     h2.ok(&format!(
         "docker stop chosen && {} && docker start chosen",
         server("any", "--network whole")

@@ -37,12 +37,12 @@ fn containers_of_both_engines_share_names_and_addresses() {
         ""
     );
 
-    m2.ok("pontoon network create six --internal --ipv6 --subnet 10.9.0.0/24 --ip-range 10.9.0.128/25 --subnet fd09::/64");
-    let fixed = server("fixed", "--network six --ip 10.9.0.9 --ip6 fd09::9");
+    m2.ok("pontoon network create six --internal --ipv6 --subnet 172.31.0.0/24 --ip-range 172.31.0.128/25 --subnet fd09::/64");
+    let fixed = server("fixed", "--network six --ip 172.31.0.9 --ip6 fd09::9");
     h1.ok(&fixed);
     assert_refused(&m2, &fixed, "in use");
     h2.ok("docker network connect six db");
-    for to in ["10.9.0.9 80", "fd09::9 80"] {
+    for to in ["172.31.0.9 80", "fd09::9 80"] {
         eventually_eq(20, "fixed".to_owned(), || answer(&h2, "db", to));
     }
     h2.ok("docker network disconnect six db");

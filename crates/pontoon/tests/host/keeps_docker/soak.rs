@@ -59,7 +59,7 @@ fn play(duration: Duration) {
     let [m1, m2] = mesh([&h1, &h2]);
     let machines = [&m1, &m2];
     m1.ok(r#"echo '{"live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker"#);
-    m2.ok("pontoon network create small --subnet 10.9.0.0/28");
+    m2.ok("pontoon network create small --subnet 172.31.0.0/28");
     let mut scope = audit::Scope {
         names: NETWORKS.map(|network| format!("on-{network}")).into(),
         ..Default::default()
