@@ -91,8 +91,10 @@ fn limit(host: &Host, controller: &str, begin: &str, end: &str) -> Ongoing {
     host.ok(&format!(
         "mkdir -p {group} && cd {group} && {begin} && echo {pid} >cgroup.procs"
     ));
+    // The daemon may start processes while it is moved back.
     let end = format!(
-        "cd {group}; {end}; for pid in $(cat cgroup.procs); do echo $pid >{root}{former}/cgroup.procs; done; rmdir {group}"
+        "cd {group}; {end}; for try in $(seq 50); do for pid in $(cat cgroup.procs); do echo $pid >{root}{former}/cgroup.procs; done; \
+         rmdir {group} && break; sleep 0.1; done; test ! -e {group}"
     );
     Ongoing(host.clone(), end)
 }

@@ -115,12 +115,11 @@ fn data_belongs_to_its_volume() {
     eventually_eq(60, "seed".to_owned(), || {
         h1.ok("docker service logs --raw backup")
     });
-    let listing = pontoon("swarm volumes");
-    let rows = Vec::from_iter(listing.split_whitespace()).join(" ");
-    assert_eq!(
-        rows,
-        "VOLUME NODE DATA USED BY data h1 none data h2 yes postgres.1"
-    );
+    // The job counts as a user until its end is reported.
+    let rows = "VOLUME NODE DATA USED BY data h1 none data h2 yes postgres.1";
+    eventually_eq(30, rows.to_owned(), || {
+        Vec::from_iter(pontoon("swarm volumes").split_whitespace()).join(" ")
+    });
     assert!(!pontoon("doctor").contains("expects one copy"));
     h1.ok("docker run --rm -v data:/data busybox touch /data/stray");
     assert!(pontoon("doctor").contains("but postgres expects one copy"));
