@@ -144,6 +144,7 @@ pub struct Config {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct HostConfig {
+    pub cap_add: Option<Vec<String>>,
     pub network_mode: String,
     pub port_bindings: Ports,
     pub restart_policy: RestartPolicy,

@@ -53,7 +53,10 @@ fn check_way_out(sandbox: Sandbox, faults: &mut Vec<String>) {
         let first = |is_ipv6| offered.iter().find(|gateway| gateway.is_ipv6() == is_ipv6);
         found.iter().eq([false, true].into_iter().filter_map(first))
     };
-    if !is_right {
+    // Such a container may have deleted its route, as a kill switch does.
+    let mut added = sandbox.container.host_config.cap_add.iter().flatten();
+    let has_cut_off = found.is_empty() && added.any(|name| name.ends_with("NET_ADMIN"));
+    if !is_right && !has_cut_off {
         faults.push(format!(
             "{sandbox} has default routes via {found:?}, and its networks offer {offered:?}"
         ));
