@@ -105,6 +105,10 @@ impl Engine {
         };
         let begin = Instant::now();
         let inner = &self.inner;
+        if inner.bundle(&container.id).exists() {
+            // A lack of memory has interrupted this at the container's exit.
+            inner.tear_down(container).await;
+        }
         let deleted = Write {
             table: CONTAINERS,
             key: container.id.clone(),
