@@ -105,10 +105,12 @@ impl Engine {
         };
         let begin = Instant::now();
         let inner = &self.inner;
+        // A lack of memory may have interrupted this at the container's exit.
         if inner.bundle(&container.id).exists() {
-            // A lack of memory has interrupted this at the container's exit.
             inner.tear_down(container).await;
         }
+        let host = container.with(|record| record.host_config.clone());
+        inner.remove_leftovers(&container.id, &host).await;
         let deleted = Write {
             table: CONTAINERS,
             key: container.id.clone(),
