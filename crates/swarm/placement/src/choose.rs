@@ -300,7 +300,10 @@ impl<'a> Search<'a> {
 
     /// Prefers the node on which a service keeps its data in a folder, unless the container has had a node before.
     fn follow_folders(&self, left: &mut Candidates) {
-        for path in self.needs.paths.iter().filter(|_| self.home.is_none()) {
+        if self.home.is_some() {
+            return;
+        }
+        for path in &self.needs.paths {
             let holders = homes::used_folders(&self.index.state, path);
             left.prefer(&format!("a service's data in {path}"), |(node, has)| {
                 holders.contains(&&*node.id) && self.needs.paths.is_subset(&has.paths)

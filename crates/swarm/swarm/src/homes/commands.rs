@@ -138,10 +138,13 @@ pub fn adopt(
     let after = draft(state, |pass| {
         let mut new = found.to_vec();
         new.retain(|node| record::copy(pass.state(), node, &place).is_none());
-        for node in &new {
+        if new.is_empty() {
+            return Ok(());
+        }
+        for node in new {
             record::change(pass, node, &place, |_| {})?;
         }
-        for node in lost.iter().filter(|_| !new.is_empty()) {
+        for node in lost {
             record::forget(pass, node, &place)?;
         }
         Ok(())

@@ -24,7 +24,7 @@ pub struct Build {
     pub time: i64,
     /// It was pulled from the name's repository, or pushed to it.
     pub is_published: bool,
-    /// It is known from a service's pin, whose time it has.
+    /// It comes from a service's pin, and `time` is the time of that pin.
     pub is_held: bool,
 }
 

@@ -30,7 +30,7 @@ impl Cluster {
     /// Answers `GET /distribution/NAME/json` for a build that no registry has. The client sends the digest back in a service's spec.
     /// That is the image's id, and the media type says so. Platforms would become constraints in the spec.
     ///
-    /// Others than Docker's CLI ask whether they have to push a name, so they get no answer for one that can be pushed.
+    /// Scripts use this route to learn whether they have to push. So for a name that can be pushed, only Docker's CLI gets this answer.
     pub fn describe_build(&self, name: &str, is_cli: bool) -> Option<Value> {
         let view = self.manager().ok()?.view();
         let reference = Reference::parse(name).ok().filter(|reference| {
