@@ -103,10 +103,11 @@ dockerd-test:
 	PONTOON_E2E_ENGINE=docker cargo nextest run --locked --workspace --no-fail-fast --profile dockerd
 	@scripts/test-report target/nextest/dockerd/junit.xml
 
+PONTOON_E2E_DOCKERD ?= $(CURDIR)/target/clients/dockerd/bin
 mixed-test:
 	@scripts/setup full
-	target/clients/dockerd/bin/dockerd --version
-	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo nextest run --locked --workspace --no-fail-fast --test mixed_swarm
+	"$(PONTOON_E2E_DOCKERD)/dockerd" --version
+	PATH="$(PONTOON_E2E_DOCKERD):$$PATH" cargo nextest run --locked --workspace --no-fail-fast --test mixed_swarm
 
 slow-links-test:
 	@scripts/setup full

@@ -7,7 +7,7 @@ use lab::Host;
 use serde_json::Value;
 
 use crate::common::{
-    Shell as _, TestLab, pause, start_pontoon, swarm_init, swarm_join_all, wait_until,
+    Shell as _, TestLab, dockerd, pause, start_pontoon, swarm_init, swarm_join_all, wait_until,
 };
 
 /// Seconds to wait for anything: enough for both daemons on a busy machine.
@@ -17,14 +17,14 @@ pub const TIMEOUT: u64 = 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     Pontoon,
-    /// Docker's own daemon, 20.10.
+    /// The dockerd of the `PATH`.
     Docker,
 }
 
 pub fn start(host: &Host, engine: Engine, flags: &[&str]) {
     match engine {
         Engine::Pontoon => start_pontoon(host, flags),
-        Engine::Docker => host.spawn_dockerd(flags).unwrap(),
+        Engine::Docker => dockerd::start(host, flags),
     }
 }
 

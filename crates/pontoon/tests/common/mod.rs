@@ -14,6 +14,7 @@ pub mod anywhere;
 pub mod background;
 pub mod container;
 pub mod dns_server;
+pub mod dockerd;
 pub mod engine_lab;
 pub mod error_table;
 pub mod etcd;

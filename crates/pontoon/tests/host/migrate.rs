@@ -7,7 +7,7 @@ use lab::Host;
 use crate::common::background::Background;
 use crate::common::container::{address, inspect};
 use crate::common::{
-    Shell as _, TestLab, binary, connect, eventually_eq, skip_on_docker, wait_until,
+    Shell as _, TestLab, binary, connect, dockerd, eventually_eq, skip_on_docker, wait_until,
 };
 
 fn path(host: &Host, name: &str) -> String {
@@ -16,8 +16,7 @@ fn path(host: &Host, name: &str) -> String {
 
 fn start_docker(host: &Host) {
     let flags = std::env::var("PONTOON_E2E_DOCKER_FLAGS").unwrap_or_default();
-    host.spawn_dockerd(&flags.split_whitespace().collect::<Vec<_>>())
-        .unwrap();
+    dockerd::start(host, &flags.split_whitespace().collect::<Vec<_>>());
 }
 
 fn start_pontoon(host: &Host, root: &str) {

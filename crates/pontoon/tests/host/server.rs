@@ -7,14 +7,14 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use lab::{Host, Output};
 use serde_json::Value;
 
-use crate::common::{Shell, TestLab, binary, skip_on_docker};
+use crate::common::{Shell, TestLab, binary, dockerd, skip_on_docker};
 
 /// The time limit of a command or a request.
 pub const PATIENCE: Duration = Duration::from_secs(240);
@@ -61,6 +61,7 @@ echo ready
 exec cat
 "#;
 
+/// `PONTOON_E2E_DOCKERD` replaces both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dockerd {
     /// The machine's own: 20.10 on Debian 12.
@@ -98,9 +99,14 @@ impl Server {
         if skip_on_docker("migrate is Pontoon's") {
             return None;
         }
-        let current =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients/dockerd/bin");
-        if dockerd == Dockerd::Current && !current.join("dockerd").exists() {
+        let folder = match dockerd {
+            Dockerd::Installed => dockerd::chosen_folder(),
+            Dockerd::Current => Some(dockerd::folder()),
+        };
+        if folder
+            .as_ref()
+            .is_some_and(|folder| !folder.join("dockerd").exists())
+        {
             lab::skip("a current dockerd is missing: scripts/setup full says why");
             return None;
         }
@@ -111,7 +117,7 @@ impl Server {
             .args([&format!("{DISK}{BOOT}"), "boot"])
             .arg(binary().canonicalize().unwrap())
             .arg(include_str!("systemctl.sh"))
-            .args((dockerd == Dockerd::Current).then_some(current))
+            .args(folder)
             .env("SERVER_DIR", host.dir())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
@@ -159,6 +165,10 @@ impl Server {
 
     /// Starts dockerd with these settings as its `daemon.json`, and imports the image `busybox`.
     pub fn start_docker(&self, settings: &Value) {
+        let mut settings = settings.clone();
+        if let Some(backend) = dockerd::prepare_firewall_backend(&self.host) {
+            settings["firewall-backend"] = backend.into();
+        }
         fs::write(self.path("/etc/docker/daemon.json"), settings.to_string()).unwrap();
         self.ok("systemctl start docker");
         self.host.import_busybox().unwrap();

@@ -1,14 +1,14 @@
 //! `pontoon migrate`: nodes of a Docker swarm change to Pontoon and back, and stay the same nodes.
 
-use std::path::Path;
-
 use crate::common::container::run;
 use crate::common::mixed_swarm::Engine::Docker;
 use crate::common::mixed_swarm::{
     TIMEOUT, create_dnsrr_service, create_service, hosts, swarm_join_as, wait_for_connectivity,
     wait_for_same_view, wait_for_service,
 };
-use crate::common::{Shell as _, eventually_eq, swarm_init, swarm_join, wait_until};
+use crate::common::{
+    Shell as _, binary, dockerd, eventually_eq, swarm_init, swarm_join, wait_until,
+};
 use lab::Host;
 use serde_json::Value;
 
@@ -27,8 +27,7 @@ fn pontoon_directories(host: &Host) -> [String; 4] {
 fn start_pontoon(host: &Host) {
     let flags = pontoon_directories(host);
     let flags = flags.each_ref().map(String::as_str);
-    host.spawn_pontoon(Path::new(env!("CARGO_BIN_EXE_pontoon")), &flags)
-        .unwrap();
+    host.spawn_pontoon(&binary(), &flags).unwrap();
     host.import_busybox().unwrap();
 }
 
@@ -36,7 +35,7 @@ fn start_pontoon(host: &Host) {
 fn migrate(host: &Host, options: &str) -> (bool, Value, String) {
     let output = host.sh(&format!(
         "{} migrate --from {} --from-exec-root {} {} --format json {options}",
-        env!("CARGO_BIN_EXE_pontoon"),
+        binary().display(),
         host.dir().join("data").display(),
         host.dir().join("exec").display(),
         pontoon_directories(host).join(" ")
@@ -201,7 +200,7 @@ fn docker_worker_migrates_to_pontoon_and_back() {
         host.ok(&format!("ls {}", host.dir().join("px/netns").display())),
         ""
     );
-    host.spawn_dockerd(&[]).unwrap();
+    dockerd::start(host, &[]);
     set_availability(manager, "active");
     eventually_eq(TIMEOUT, false, runs_pontoon);
     eventually_eq(TIMEOUT, ready, || id_and_status(manager, "h2"));
@@ -281,7 +280,7 @@ fn only_manager_of_a_docker_swarm_migrates_to_pontoon_and_back() {
     manager.stop_daemon().unwrap();
     let (succeeded, plan, error) = migrate(&manager, "--undo");
     assert!(succeeded, "{plan} {error}");
-    manager.spawn_dockerd(&[]).unwrap();
+    dockerd::start(&manager, &[]);
     eventually_eq(TIMEOUT, changed, || objects(&manager));
     assert!(
         !manager
@@ -335,7 +334,7 @@ fn one_of_three_docker_managers_migrates_to_pontoon_and_back() {
     h3.stop_daemon().unwrap();
     let (succeeded, plan, error) = migrate(&h3, "--undo");
     assert!(succeeded, "{plan} {error}");
-    h3.spawn_dockerd(&[]).unwrap();
+    dockerd::start(&h3, &[]);
     agree("two");
     for manager in [&h1, &h2, &h3] {
         eventually_eq(TIMEOUT, "one\ntwo".to_owned(), || secrets(manager));

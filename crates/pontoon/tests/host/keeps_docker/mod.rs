@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use lab::Host;
 
 use crate::common::background::PingMonitor;
-use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, dockerd, skip_on_docker, wait_until};
 use crate::machine::Machine;
 
 fn clients() -> PathBuf {
@@ -22,7 +22,7 @@ fn lab(hosts: usize) -> Option<TestLab> {
     if skip_on_docker("the mesh is Pontoon's") {
         return None;
     }
-    if !clients().join("dockerd/bin/dockerd").exists() {
+    if !dockerd::folder().join("dockerd").exists() {
         lab::skip("Docker 28 is not installed");
         return None;
     }
@@ -45,9 +45,15 @@ pub fn boot<const N: usize>(hosts: [&Host; N]) -> [Machine; N] {
         let machine = Machine::boot(host);
         machine.ok("apt-get update -qq && apt-get install -qqy docker.io && systemctl stop docker.socket docker containerd && mv /usr/sbin/dockerd /old-dockerd");
         host.ok(&format!(
-"cd {} && cp -rT {keys} root/.ssh && cp {1}/dockerd/bin/docker* usr/sbin && cp {1}/dockerd/bin/containerd* $(which docker) usr/bin &&
+"cd {} && cp -rT {keys} root/.ssh && cp {2}/docker* usr/sbin && cp {2}/containerd* $(which docker) usr/bin &&
              install -Dt usr/libexec/docker/cli-plugins {1}/compose/bin/docker-compose",
-machine.root().display(), clients().display()));
+machine.root().display(), clients().display(), dockerd::folder().display()));
+        if let Some(backend) = dockerd::prepare_firewall_backend(host) {
+            // Tests replace `daemon.json`.
+            machine.ok(&format!(
+                "echo DOCKER_OPTS=--firewall-backend={backend} >>/etc/default/docker"
+            ));
+        }
         machine.ok("systemctl start docker");
         machine.use_socket("/run/docker.sock");
         host.import_busybox().unwrap();
