@@ -46,9 +46,15 @@ pub fn boot<const N: usize>(hosts: [&Host; N]) -> [Machine; N] {
         machine.ok("apt-get update -qq && apt-get install -qqy docker.io && systemctl stop docker.socket docker containerd && mv /usr/sbin/dockerd /old-dockerd");
         host.ok(&format!(
 "cd {} && cp -rT {keys} root/.ssh && cp {2}/docker* usr/sbin && cp {2}/containerd* $(which docker) usr/bin &&
+             {{ [ ! -e {2}/runc ] || cp {2}/runc usr/sbin; }} &&
              install -Dt usr/libexec/docker/cli-plugins {1}/compose/bin/docker-compose",
 machine.root().display(), clients().display(), dockerd::folder().display()));
         if let Some(backend) = dockerd::prepare_firewall_backend(host) {
+            // dockerd runs `nft`, which the machine's repository lacks.
+            host.ok(&format!(
+                "cd {} && nft=$(which nft) && cp $nft usr/sbin && cp $(ldd $nft | grep -o '/lib.*\\.so[.0-9]*' | grep -vE '/(libc|ld-[^/]*)\\.so') usr/lib",
+                machine.root().display()
+            ));
             // Tests replace `daemon.json`.
             machine.ok(&format!(
                 "echo DOCKER_OPTS=--firewall-backend={backend} >>/etc/default/docker"
