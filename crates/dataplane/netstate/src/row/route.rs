@@ -42,4 +42,8 @@ pub struct NexthopGroup {
     pub link: String,
     /// Ids of [`Nexthop`]s.
     pub members: BTreeSet<u32>,
+    /// Hash buckets. Members beyond this number get no packets. A group with another number needs another id.
+    pub buckets: u16,
+    /// How long a bucket must be without packets before it moves to a new member.
+    pub idle_seconds: u16,
 }

@@ -22,10 +22,8 @@ const RESILIENT: u16 = 1;
 const RES_BUCKETS: u16 = 1;
 const RES_IDLE_TIMER: u16 = 2;
 
-/// Hash buckets of a resilient group. Their number cannot be changed later.
-const BUCKETS: u16 = 64;
-/// How long a bucket must be without traffic before it may move to a new member, in hundredths of a second.
-const IDLE: u32 = 1000;
+/// The unit of the kernel's timers (`USER_HZ`).
+const TICKS_PER_SECOND: u32 = 100;
 
 /// `struct nhmsg`. It must be all zero except when something is created.
 fn header(kind: u16, family: u8) -> [u8; 8] {
@@ -56,10 +54,13 @@ pub fn group(group: &NexthopGroup, kind: u16, flags: u16) -> Msg {
         });
         msg.put(NHA_GROUP, &members.collect::<Vec<u8>>())
             .put(NHA_GROUP_TYPE, &RESILIENT.to_ne_bytes())
-            .nest(NHA_RES_GROUP, |group| {
-                group
-                    .put(RES_BUCKETS, &BUCKETS.to_ne_bytes())
-                    .u32(RES_IDLE_TIMER, IDLE);
+            .nest(NHA_RES_GROUP, |resilient| {
+                resilient
+                    .put(RES_BUCKETS, &group.buckets.to_ne_bytes())
+                    .u32(
+                        RES_IDLE_TIMER,
+                        u32::from(group.idle_seconds) * TICKS_PER_SECOND,
+                    );
             });
     }
     msg
@@ -87,6 +88,9 @@ pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<Obse
                 .chunks_exact(8)
                 .filter_map(|member| wire::u32_at(member, 0))
                 .collect(),
+            // These are not compared: each change of the members sets them.
+            buckets: 0,
+            idle_seconds: 0,
         }),
         None => Row::Nexthop(Nexthop {
             ns,

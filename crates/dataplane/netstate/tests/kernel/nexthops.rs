@@ -10,6 +10,10 @@ const GROUP: u32 = 200;
 
 /// The group of these backends (`10.1.0.<n>`), and the address that leads to it.
 fn service(backends: &[u8]) -> Vec<Row> {
+    service_with(backends, GROUP, 64, 10)
+}
+
+fn service_with(backends: &[u8], group: u32, buckets: u16, idle_seconds: u16) -> Vec<Row> {
     let link = || "br0".to_owned();
     let nexthop = |n: &u8| {
         Row::Nexthop(Nexthop {
@@ -23,14 +27,16 @@ fn service(backends: &[u8]) -> Vec<Row> {
     let mut rows: Vec<Row> = backends.iter().map(nexthop).collect();
     rows.push(Row::NexthopGroup(NexthopGroup {
         ns: Ns::Host,
-        id: GROUP,
+        id: group,
         link: link(),
         members,
+        buckets,
+        idle_seconds,
     }));
     rows.push(Row::MultipathRoute {
         ns: Ns::Host,
         dst: format!("{VIP}/32").parse().unwrap(),
-        group: GROUP,
+        group,
         link: link(),
     });
     rows
@@ -70,6 +76,47 @@ fn a_group_follows_its_members_and_goes() {
         state.remove("service").await.unwrap();
         assert_eq!((nexthops(), route()), (vec![], String::new()));
         assert_eq!(state.stats().failed, 0);
+    });
+}
+
+/// The number of members that have a bucket.
+fn members_in_use() -> usize {
+    let buckets = run("ip nexthop bucket");
+    BTreeSet::from_iter(buckets.lines().map(|line| line.split("nhid").nth(1))).len()
+}
+
+#[lab::test(quick)]
+fn busy_buckets_move_only_without_an_idle_time() {
+    isolated(|| async {
+        let state = world().await;
+        run("sysctl -w net.ipv4.fib_multipath_hash_policy=1");
+        let set = |backends, idle| state.set("service", service_with(backends, GROUP, 8, idle));
+        set(&[2, 3], 600).await.unwrap();
+        // A bucket counts as unused if it was used in the tick in which it was filled.
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+        for port in 1..500 {
+            socket.send_to(b"", (VIP, port)).unwrap();
+        }
+        set(&[2, 3, 4], 600).await.unwrap();
+        assert_eq!(members_in_use(), 2);
+        set(&[2, 3, 4, 5], 0).await.unwrap();
+        assert_eq!(members_in_use(), 4);
+    });
+}
+
+#[lab::test(quick)]
+fn a_route_moves_to_a_larger_group_and_back() {
+    isolated(|| async {
+        let state = world().await;
+        for (count, group, buckets) in [(64, 200, 64), (100, 201, 4096), (64, 200, 64)] {
+            let backends = Vec::from_iter(2..2 + count);
+            let rows = service_with(&backends, group, buckets, 0);
+            state.set("service", rows).await.unwrap();
+            assert!(run("ip route").contains(&format!("nhid {group}")));
+            assert_eq!(members_in_use(), backends.len());
+            assert_eq!(state.audit().await.unwrap(), [""; 0]);
+        }
     });
 }
 

@@ -21,6 +21,13 @@ use super::segments::{self, namespace};
 use super::{docker_tasks, floating_addresses, routed_flows};
 use crate::rows::sysctl;
 
+/// The hash buckets of a route's group. Each task needs one.
+const BUCKETS: u16 = 64;
+/// For a service with more tasks. Such a group takes 128 KiB in the kernel.
+const MANY_BUCKETS: u16 = 4096;
+/// Without a table of [flows](routed_flows), a flow keeps its task only because a bucket does not move until it is idle for so long.
+const IDLE_SECONDS: u16 = 10;
+
 pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
     let address = service.address;
     let Some(segment) = segments::of_address(network, address) else {
@@ -55,7 +62,16 @@ pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
     let direct: Vec<IpAddr> = direct.map(|(backend, _)| *backend).collect();
     let ns = namespace(network);
     if !direct.is_empty() {
-        rows.extend(route_rows(&ns, &segment.bridge(), address, &direct));
+        // The buckets of a busy service are never idle, so a new task would get none.
+        let has_flows = routed_flows::table(network, host, address.is_ipv6()).is_some();
+        let idle_seconds = if has_flows { 0 } else { IDLE_SECONDS };
+        rows.extend(route_rows(
+            &ns,
+            &segment.bridge(),
+            address,
+            &direct,
+            idle_seconds,
+        ));
     }
     if !direct.is_empty() || docker_tasks::is_supported(network, host) {
         rows.extend(docker_tasks::service_rows(network, service, &slots, host));
@@ -72,9 +88,19 @@ pub fn rows(network: &Network, service: &Service, host: &Host) -> Vec<Row> {
 }
 
 /// Routes packets for `service` to its backends, each connection to one of them.
-fn route_rows(ns: &Ns, link: &str, service: IpAddr, backends: &[IpAddr]) -> Vec<Row> {
+fn route_rows(
+    ns: &Ns,
+    link: &str,
+    service: IpAddr,
+    backends: &[IpAddr],
+    idle_seconds: u16,
+) -> Vec<Row> {
     // The short form of an address is unique in the network, so it serves as the nexthop's id.
-    let group = short_address(service);
+    let (group, buckets) = if backends.len() <= BUCKETS.into() {
+        (short_address(service), BUCKETS)
+    } else {
+        (large_group(service), MANY_BUCKETS)
+    };
     let nexthop = |backend: &IpAddr| {
         Row::Nexthop(Nexthop {
             ns: ns.clone(),
@@ -90,6 +116,8 @@ fn route_rows(ns: &Ns, link: &str, service: IpAddr, backends: &[IpAddr]) -> Vec<
             id: group,
             link: link.into(),
             members: backends.iter().map(|b| short_address(*b)).collect(),
+            buckets,
+            idle_seconds,
         }),
         Row::MultipathRoute {
             ns: ns.clone(),
@@ -105,6 +133,16 @@ fn route_rows(ns: &Ns, link: &str, service: IpAddr, backends: &[IpAddr]) -> Vec<
     // Otherwise the kernel walks all routes whenever a group changes, to report those that use it.
     rows.push(sysctl(ns, "net/ipv4/nexthop_compat_mode", "0"));
     rows
+}
+
+/// The id of a service's group with [`MANY_BUCKETS`]. It lies above the short addresses, and has the last 27 bits of the service's.
+fn large_group(service: IpAddr) -> u32 {
+    let first = if service.is_ipv6() {
+        0xf800_0000
+    } else {
+        0xf000_0000
+    };
+    first | (short_address(service) & 0x07ff_ffff)
 }
 
 /// Turns on balancing at connect for the sockets of a sandbox.

@@ -143,6 +143,35 @@ fn several_subnets_per_family() {
     insta::assert_snapshot!(show(&rows));
 }
 
+#[test]
+fn each_task_gets_a_bucket_at_once_unless_buckets_keep_the_flows() {
+    let mut net = network("overlay", &[]);
+    net.scope = cnm::model::Scope::Swarm;
+    net.pools = vec![pool("10.0.1.0/24", "10.0.1.1", Some(4097))];
+    let group = |tasks: u8, host: &Host| {
+        let service = cnm::model::Service {
+            address: ip("10.0.1.2"),
+            policy: netstate::BalancePolicy::Random,
+            backends: (0..tasks)
+                .map(|n| ([10, 0, 1, 3 + n].into(), true))
+                .collect(),
+        };
+        let mut rows = Overlay.service_rows(&net, &service, host).into_iter();
+        rows.find_map(|row| match row {
+            netstate::Row::NexthopGroup(group) => {
+                Some((group.id, group.buckets, group.idle_seconds))
+            }
+            _ => None,
+        })
+    };
+    // Running hosts have this group, whose number of buckets cannot change.
+    assert_eq!(group(64, &host()), Some((0x0a00_0102, 64, 0)));
+    assert_eq!(group(65, &host()), Some((0xf200_0102, 4096, 0)));
+    let mut without_dup = host();
+    without_dup.unsupported.dup = [true; 2];
+    assert_eq!(group(2, &without_dup), Some((0x0a00_0102, 64, 10)));
+}
+
 /// A task of a service with a virtual IP, and how clients reach it with and without balancing at connect.
 #[test]
 fn service_address() {
