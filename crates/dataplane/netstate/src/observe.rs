@@ -61,9 +61,10 @@ impl Kernel {
         for (key, row) in desired.in_ns(ns) {
             match row {
                 Row::Address { .. } => addresses = true,
-                Row::Route(_) | Row::MultipathRoute { .. } | Row::Unreachable { .. } => {
-                    routes = true
-                }
+                Row::Route(_)
+                | Row::MultipathRoute { .. }
+                | Row::LocalRoute { .. }
+                | Row::Unreachable { .. } => routes = true,
                 Row::NexthopGroup(_) => nexthops = true,
                 Row::FwmarkRule { .. } => rules = true,
                 Row::EspKey(_) | Row::EspPolicy(_) => has_esp = true,

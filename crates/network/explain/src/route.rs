@@ -116,6 +116,7 @@ fn rank(row: &Row) -> u8 {
         | Row::Nexthop(_)
         | Row::NexthopGroup(_)
         | Row::MultipathRoute { .. }
+        | Row::LocalRoute { .. }
         | Row::RouteLocalnet { .. }
         | Row::Unreachable { .. }
         | Row::FwmarkRule { .. } => 3,

@@ -29,6 +29,7 @@ pub enum Item {
     NexthopGroup(u32),
     /// Destination and routing table.
     Route(IpNet, u32),
+    LocalRoute(String, Ipv4Addr),
     Unreachable(IpNet),
     RouteLocalnet(String),
     /// Whether it is for IPv6; mark, mask and routing table.
@@ -124,6 +125,7 @@ impl Row {
             Row::Nexthop(n) => (&n.ns, Item::Nexthop(n.id)),
             Row::NexthopGroup(n) => (&n.ns, Item::NexthopGroup(n.id)),
             Row::MultipathRoute { ns, dst, .. } => (ns, Item::Route(dst.trunc(), MAIN_TABLE)),
+            Row::LocalRoute { ns, link, ip } => (ns, Item::LocalRoute(link.clone(), *ip)),
             Row::Unreachable { ns, dst, .. } => (ns, Item::Unreachable(dst.trunc())),
             Row::RouteLocalnet { ns, link } => (ns, Item::RouteLocalnet(link.clone())),
             Row::FwmarkRule {

@@ -72,6 +72,12 @@ pub enum Row {
         /// The link that the group's members are on.
         link: String,
     },
+    /// Keeps packets to a loopback address in the namespace, also if their socket is bound to this link.
+    LocalRoute {
+        ns: Ns,
+        link: String,
+        ip: std::net::Ipv4Addr,
+    },
     /// Refuses packets to `dst` while no other route leads there, so that they do not take the default route.
     Unreachable {
         ns: Ns,

@@ -63,6 +63,7 @@ impl Display for Row {
             Row::MultipathRoute { ns, dst, group, .. } => {
                 write!(f, "route {dst} nhid {group}{}", In(ns))
             }
+            Row::LocalRoute { ns, link, ip } => write!(f, "route local {ip} dev {link}{}", In(ns)),
             Row::Unreachable { ns, dst, blackhole } => {
                 let kind = if *blackhole {
                     "blackhole"

@@ -23,6 +23,7 @@ pub fn link_of(row: &Row) -> Option<&str> {
         Row::Address { link, .. }
         | Row::Neighbour { link, .. }
         | Row::Fdb { link, .. }
+        | Row::LocalRoute { link, .. }
         | Row::MultipathRoute { link, .. } => Some(link),
         Row::Route(route) => Some(&route.link),
         Row::WireGuard(device) => Some(&device.link),
@@ -55,6 +56,7 @@ pub fn message(row: &Row, index: u32, verb: Verb) -> Option<Msg> {
         Row::MultipathRoute { dst, group, .. } => {
             route::via_group(*dst, *group, kind(route::RTM_NEWROUTE), flags)
         }
+        Row::LocalRoute { ip, .. } => route::local(*ip, index, kind(route::RTM_NEWROUTE), flags),
         Row::Nexthop(n) => nexthop::single(n, index, kind(nexthop::RTM_NEWNEXTHOP), flags),
         Row::NexthopGroup(n) => nexthop::group(n, kind(nexthop::RTM_NEWNEXTHOP), flags),
         Row::FwmarkRule {

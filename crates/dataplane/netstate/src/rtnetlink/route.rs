@@ -1,7 +1,7 @@
 //! Routes: `RTM_NEWROUTE` and related messages.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 
@@ -72,6 +72,16 @@ pub fn via_group(dst: IpNet, group: u32, kind: u16, flags: u16) -> Msg {
     let fixed = header(RTN_UNICAST, dst, None, kind);
     let mut msg = message(fixed, dst, MAIN_TABLE, None, kind, flags);
     msg.u32(RTA_NH_ID, group);
+    msg
+}
+
+/// A route to this host on one link. Its metric is the link's index, so that each link can have one.
+pub fn local(ip: Ipv4Addr, index: u32, kind: u16, flags: u16) -> Msg {
+    let dst = IpAddr::V4(ip).into();
+    let mut fixed = header(RTN_LOCAL, dst, None, kind);
+    fixed[6] = libc::RT_SCOPE_HOST;
+    let mut msg = message(fixed, dst, libc::RT_TABLE_LOCAL.into(), None, kind, flags);
+    msg.u32(RTA_OIF, index).u32(RTA_PRIORITY, index);
     msg
 }
 
@@ -300,6 +310,7 @@ pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<Obse
         _ => return None,
     };
     let (ns, dst) = (ns.clone(), IpNet::new(dst.unwrap_or(default), prefix).ok()?);
+    let ours = *body.get(5)? == PROTOCOL;
     let row = match group {
         _ if matches!(kind, RTN_UNREACHABLE | RTN_BLACKHOLE) => Row::Unreachable {
             ns,
@@ -311,6 +322,14 @@ pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<Obse
             dst,
             group,
             link: String::new(),
+        },
+        _ if kind == RTN_LOCAL && ours => match dst.addr() {
+            IpAddr::V4(ip) => Row::LocalRoute {
+                ns,
+                link: link?.clone(),
+                ip,
+            },
+            IpAddr::V6(_) => return None,
         },
         _ if kind != RTN_UNICAST => return None,
         _ => Row::Route(Route {
@@ -324,7 +343,7 @@ pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<Obse
     };
     Some(ObservedEntry {
         row,
-        ours: *body.get(5)? == PROTOCOL,
+        ours,
         permanent: true,
     })
 }

@@ -12,6 +12,7 @@ mod conntrack_lookup;
 mod esp;
 mod foreign_links;
 mod host_settings;
+mod local_routes;
 mod macvlan_ipvlan;
 mod nexthops;
 mod nftables;

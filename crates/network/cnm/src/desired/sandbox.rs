@@ -9,6 +9,7 @@ use super::resolver::resolver_rows;
 use super::rows::default_route;
 use crate::driver::Driver;
 use crate::model::{Endpoint, Network, Sandbox};
+use crate::resolv_conf::RESOLVER;
 use crate::state::State;
 
 /// Rows of a sandbox and of each of its endpoints.
@@ -111,6 +112,12 @@ fn endpoint_rows(
     }
     if *ns == Ns::Host {
         rows.retain(|row| !reaches_beyond_link(row));
+        // Before systemd 252.2, resolved sends a link's queries out of that link, also those to a loopback address.
+        rows.push(Row::LocalRoute {
+            ns: Ns::Host,
+            link: endpoint.ifname.clone(),
+            ip: RESOLVER,
+        });
     }
     if sandbox.spec.role.is_borrowed() {
         leave_interface_to_docker(&mut rows, endpoint, ns);
