@@ -82,8 +82,8 @@ mod zone;
 pub use config::{Config, DefaultBridge};
 pub use control_plane::{ControlPlane, SharedNetwork, Subnet};
 pub use controller::{
-    AttachRequest, ConnectRequest, Controller, Description, Exposure, Handover, Interface, Metrics,
-    SandboxInfo, Traffic, drift, hold_healing, overlap_warning,
+    AttachRequest, ConnectRequest, Controller, Description, Exposed, Exposure, Handover, Interface,
+    Metrics, SandboxInfo, Traffic, drift, hold_healing, overlap_warning,
 };
 pub use desired::redirect_rows;
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use anyhow::{Result, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use cnm::Exposure;
+use cnm::{Exposed, Exposure};
 use encodings::percent;
 use engine_types::network::{CreateOptions, CreateRequest, IPAM, IPAMConfig, Inspect};
 use ipnet::IpNet;
@@ -225,10 +225,14 @@ fn create(matches: &ArgMatches) -> Result<()> {
 fn settle_and_print(matches: &ArgMatches) {
     let warnings = request(matches, "POST", "/pontoon/settle")
         .and_then(|body| Ok(serde_json::from_slice(&body)?));
-    for warning in warnings.unwrap_or_else(|error| vec![format!("{error:#}")]) {
+    warn(&warnings.unwrap_or_else(|error| vec![format!("{error:#}")]));
+    println!("{}", name(matches));
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
         eprintln!("warning: {}", warning.replace(char::is_control, " "));
     }
-    println!("{}", name(matches));
 }
 
 fn expose(matches: &ArgMatches) -> Result<()> {
@@ -239,10 +243,11 @@ fn expose(matches: &ArgMatches) -> Result<()> {
         forward: all(matches, "forward"),
         ..Exposure::default()
     };
-    let exposure: Exposure = serde_json::from_slice(&post(matches, "/pontoon/exposed", &wanted)?)?;
-    for address in exposure.addresses {
+    let exposed: Exposed = serde_json::from_slice(&post(matches, "/pontoon/exposed", &wanted)?)?;
+    for address in exposed.exposure.addresses {
         println!("{address}");
     }
+    warn(&exposed.warnings);
     Ok(())
 }
 

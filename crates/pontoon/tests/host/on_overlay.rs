@@ -1,5 +1,8 @@
 //! `pontoon network expose` gives the host an address on an overlay, in every mode.
 
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
 use crate::common::background::Background;
 use crate::common::etcd::Etcd;
 use crate::common::mesh::{host_states, mesh};
@@ -136,5 +139,112 @@ fn a_host_that_was_removed_from_its_mesh_joins_again() {
     wait_until(60, "h2 is on the network", || {
         h2.sh(&format!("ping -c1 -W1 {first}")).status == 0
     });
+    lab.assert_clean();
+}
+
+/// Gives a program a system bus and a `/run/systemd` in the script's folder, and makes it process 1 as far as `/proc` tells.
+const IN_SYSTEM: &str = r#"#!/bin/sh
+exec unshare --mount sh -ec '
+  mkdir -p /run/dbus /run/systemd $0/bus $0/systemd
+  mount --bind $0/bus /run/dbus
+  mount --bind $0/systemd /run/systemd
+  mount --bind $0/passwd /etc/passwd
+  mount --bind /proc/$$ /proc/1
+  PATH=$0:$PATH exec "$@"' "${0%/*}" "$@"
+"#;
+const BUS: &str = r#"<busconfig><type>system</type><listen>unix:path=/run/dbus/system_bus_socket</listen><policy context="default">
+<allow user="*"/><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>"#;
+
+/// Before 252.2, it sends a link's queries out of that link.
+#[lab::test(full)]
+fn names_resolve_once_an_old_systemd_resolved_runs_and_expose_asks_for_it() {
+    if skip_on_docker("expose is Pontoon's") {
+        return;
+    }
+    let systemd = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients/systemd-247");
+    if !systemd.join(".versions").exists() {
+        return lab::skip("systemd-247 is missing: run scripts/setup full");
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let folder = h1.dir().join("old-system");
+    std::fs::create_dir_all(&folder).unwrap();
+    let (dir, systemd, pontoon) = (
+        folder.display(),
+        systemd.display(),
+        binary().display().to_string(),
+    );
+    let old = |program| {
+        format!(
+            "#!/bin/sh\nLD_LIBRARY_PATH={systemd}/lib/systemd:$(echo {systemd}/usr/lib/*-linux-gnu) exec {systemd}/{program} \"$@\""
+        )
+    };
+    for (name, text) in [
+        ("enter", IN_SYSTEM.into()),
+        (
+            "daemon",
+            format!("#!/bin/sh\nexec {dir}/enter {pontoon} \"$@\""),
+        ),
+        ("resolvectl", old("usr/bin/resolvectl")),
+        ("resolved", old("lib/systemd/systemd-resolved")),
+        (
+            "passwd",
+            "root:x:0:0::/:\nsystemd-resolve:x:996:996::/:\n".into(),
+        ),
+        ("bus.conf", BUS.into()),
+    ] {
+        std::fs::write(folder.join(name), text).unwrap();
+        std::fs::set_permissions(folder.join(name), std::fs::Permissions::from_mode(0o755))
+            .unwrap();
+    }
+    h1.spawn_pontoon(&folder.join("daemon"), &[]).unwrap();
+    h1.import_busybox().unwrap();
+    h1.ok(&format!("docker swarm init --advertise-addr {}", h1.addr));
+    let expose = |n: u8| {
+        let output = h1.sh(&format!(
+            "{pontoon} network expose net{n} --ip 10.9.{n}.99 --inbound"
+        ));
+        assert_eq!(
+            (output.status, output.stdout),
+            (0, format!("10.9.{n}.99\n"))
+        );
+        output.stderr
+    };
+    for n in [1, 2] {
+        h1.ok(&format!(
+            "{pontoon} network create net{n} --subnet 10.9.{n}.0/24"
+        ));
+        h1.ok(&format!(
+            "docker run -d --name web{n} --network net{n} --ip 10.9.{n}.80 busybox sleep 600"
+        ));
+        assert!(expose(n).contains("no systemd-resolved"));
+    }
+
+    let _bus = Background::start(
+        &h1,
+        &format!("{dir}/enter dbus-daemon --config-file {dir}/bus.conf"),
+    );
+    wait_until(20, "the bus listens", || {
+        folder.join("bus/system_bus_socket").exists()
+    });
+    let resolved = Background::start(&h1, &format!("{dir}/enter resolved"));
+    let finds = |server: &str, n: u8| {
+        let ask = format!("dig +short +time=1 +tries=1 {server} web{n}.net{n}.pontoon.internal");
+        eventually_eq(30, format!("10.9.{n}.80\n"), || h1.sh(&ask).stdout);
+    };
+    for server in ["@127.0.0.53", "@127.0.0.11", "@127.0.0.11 +tcp"] {
+        finds(server, 1);
+    }
+    assert_eq!(expose(1), "");
+    // The other link is enough.
+    h1.ok(&format!("{pontoon} network hide net1"));
+    finds("@127.0.0.53", 2);
+    // Containers get no resolver of the host, although its ports are open to them.
+    h1.ok("! docker exec web2 timeout 2 nslookup web2.net2.pontoon.internal 10.9.2.99");
+    // Its socket's file stays.
+    drop(resolved);
+    assert!(expose(2).contains("no systemd-resolved"));
+    h1.ok(&format!("{pontoon} network hide net2"));
+    h1.ok("! ip route show table local | grep 127.0.0.11");
     lab.assert_clean();
 }

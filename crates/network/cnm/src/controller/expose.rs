@@ -44,6 +44,16 @@ impl Exposure {
     }
 }
 
+/// The answer to a request for an [`Exposure`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Exposed {
+    #[serde(flatten)]
+    pub exposure: Exposure,
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
     exposures: Vec<Exposure>,
@@ -70,7 +80,13 @@ impl Controller {
     }
 
     /// Puts the host on a network, or changes how it is there.
-    pub async fn expose(&self, mut wanted: Exposure) -> Result<Exposure> {
+    pub async fn expose(&self, wanted: Exposure) -> Result<Exposed> {
+        let exposure = self.set_exposure(wanted).await?;
+        let warnings = Vec::from_iter(systemd_resolved::warning(&exposure.network).await);
+        Ok(Exposed { exposure, warnings })
+    }
+
+    async fn set_exposure(&self, mut wanted: Exposure) -> Result<Exposure> {
         let mut progress = self.0.exposing.lock().await;
         let mut all = self.exposures()?;
         wanted.is_fixed = !wanted.addresses.is_empty();

@@ -37,7 +37,7 @@ pub use attach::AttachRequest;
 pub use borrowed::{Description, Handover};
 pub use connect::ConnectRequest;
 pub use drift::{drift, hold_healing};
-pub use expose::Exposure;
+pub use expose::{Exposed, Exposure};
 pub use host_networks::overlap_warning;
 pub use metrics::{Interface, Metrics};
 pub use netstate::Traffic;
