@@ -21,7 +21,9 @@ impl Overlay2<'_> {
     pub fn other_drivers(&self) -> Result<Vec<String>> {
         let mut others = Vec::new();
         for (driver, dir) in files::entries(&self.0.join("image"))? {
+            // Docker 29 also has a file there, `identity-cache.db`.
             if driver != "overlay2"
+                && !dir.is_file()
                 && !files::entries(&dir.join("imagedb/content/sha256"))?.is_empty()
             {
                 others.push(driver);
@@ -95,5 +97,22 @@ impl Overlay2<'_> {
     pub fn writable_layer(&self, container: &str) -> Option<PathBuf> {
         let record = self.records().join("layerdb/mounts").join(container);
         Some(self.folder(&record.join("mount-id"))?.join("diff"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_file_among_the_drivers_folders_is_no_driver() {
+        let root = tempfile::tempdir().unwrap();
+        let images = root.path().join("image/vfs/imagedb/content/sha256");
+        fs::create_dir_all(&images).unwrap();
+        fs::write(images.join("1"), "{}").unwrap();
+        fs::write(root.path().join("image/identity-cache.db"), "").unwrap();
+        assert_eq!(Overlay2(root.path()).other_drivers().unwrap(), ["vfs"]);
     }
 }

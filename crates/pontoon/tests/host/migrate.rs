@@ -109,6 +109,7 @@ fn move_and_move_back(host: &Host, client: &Host, root: &str) {
             .all(|rule| rule.starts_with("-P") || rule.contains("DOCKER-USER")),
         "{rules}"
     );
+    assert_eq!(host.ok("nft list tables | grep docker || true"), "");
     start_pontoon(host, root);
     assert_eq!(inventory(host), before);
     eventually_eq(10, "db".to_owned(), || {

@@ -26,7 +26,8 @@ pub fn assert_fails(server: &Server, flags: &str, parts: &[&str]) {
 
 #[lab::test(full)]
 fn blockers_stop_nothing_and_can_be_left_behind() {
-    let Some(server) = with_database(Dockerd::Installed, &json!({})) else {
+    let settings = json!({"storage-driver": "overlay2"});
+    let Some(server) = with_database(Dockerd::Installed, &settings) else {
         return;
     };
     server.ok(&format!(
