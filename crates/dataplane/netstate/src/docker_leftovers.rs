@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
+use rustix::io::Errno;
 use subprocess::firewall::Iptables;
 
 use crate::error::Error;
@@ -10,7 +11,7 @@ use crate::host_firewall::is_bridge_name;
 use crate::netlink::{Protocol, Socket};
 use crate::netns::{is_namespace, unmount};
 use crate::nftables::{messages, read::host_tables};
-use crate::row::nft::Table;
+use crate::row::nft::{Family, Table};
 use crate::rtnetlink::link;
 
 const IPTABLES: [&str; 4] = ["filter", "nat", "raw", "mangle"];
@@ -116,6 +117,25 @@ pub fn release_docker_bridges(has_firewall: impl Fn(bool) -> bool) -> io::Result
     for (iptables, table, commands) in deletions {
         if has_firewall(iptables == Iptables::V6) {
             iptables.change(table, &commands)?;
+        }
+    }
+    for table in tables()? {
+        if has_firewall(table.family == Family::Ip6) {
+            flush_inbound_chains(&table, &unused)?;
+        }
+    }
+    Ok(())
+}
+
+/// Empties the chains in which Docker's nftables back end drops what goes to a bridge's unpublished ports.
+fn flush_inbound_chains(table: &Table, bridges: &[&str]) -> io::Result<()> {
+    let mut socket = Socket::open(Protocol::Netfilter)?;
+    for bridge in bridges {
+        let flush = messages::flush_chain(table, &format!("filter-forward-in__{bridge}"));
+        if let Err((_, nack)) = socket.transact(&messages::transaction([flush]))
+            && nack.errno != Errno::NOENT
+        {
+            return Err(nack.errno.into());
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use crate::common::container::{address, run};
 use crate::common::http_service::{CLIENT_ADDRESS_SERVER, client_address_seen};
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker};
+use crate::common::{Shell as _, TestLab, binary, dockerd, eventually_eq, skip_on_docker};
 
 #[lab::test(full)]
 fn a_subnet_of_dockers_works_or_is_refused() {
@@ -12,7 +12,7 @@ fn a_subnet_of_dockers_works_or_is_refused() {
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
     let create = |n: u8| format!("docker network create --subnet 172.28.{n}.0/24 net{n}");
-    h1.spawn_dockerd(&[]).unwrap();
+    dockerd::start(&h1, &[]);
     let unused = format!("br-{:.12}", h1.ok(&create(1)));
     let in_use = format!("br-{:.12}", h1.ok(&create(2)));
     h1.ok(&format!(
@@ -22,11 +22,23 @@ fn a_subnet_of_dockers_works_or_is_refused() {
     h1.stop_daemon().unwrap();
     // A container has stayed, as with `--live-restore`. The rule is that of Docker 28 and later.
     h1.ok(&format!("ip link add veth-left master {in_use} type veth"));
+    h1.sh("iptables -N DOCKER");
     h1.ok("iptables -A DOCKER ! -i docker0 -o docker0 -j DROP");
+    // The same rule in the nftables backend of Docker 29.
+    let nft_drop = |family: &str| {
+        h1.ok(&format!(
+            "nft 'table {family} docker-bridges {{
+               chain filter-forward-in__docker0 {{ ct state established,related accept; iifname docker0 accept; drop; }}
+               chain filter-FORWARD {{ type filter hook forward priority filter; oifname docker0 jump filter-forward-in__docker0; }}
+             }}'"
+        ))
+    };
+    nft_drop("ip");
     // An administrator's rule has to stay, and so has a rule that none of Pontoon's replaces.
     let snat = format!("POSTROUTING -t nat -s 172.28.1.200 ! -o {unused} -j SNAT --to 192.0.2.1");
     let drop_ipv6 = "DOCKER ! -i docker0 -o docker0 -j DROP";
     h1.ok(&format!("iptables -A {snat}"));
+    nft_drop("ip6");
     h1.sh("ip6tables -N DOCKER");
     h1.ok(&format!("ip6tables -A {drop_ipv6}"));
 
@@ -41,6 +53,7 @@ fn a_subnet_of_dockers_works_or_is_refused() {
     h1.spawn_pontoon(&binary(), &flags).unwrap();
     h1.ok(&format!("iptables -D {snat}"));
     h1.ok(&format!("ip6tables -D {drop_ipv6}"));
+    h1.ok("nft list chain ip6 docker-bridges filter-forward-in__docker0 | grep drop");
     h1.import_busybox().unwrap();
     h1.ok(&create(1));
     let outside = lab.outside();
@@ -68,7 +81,7 @@ fn a_subnet_of_dockers_works_or_is_refused() {
     // Docker gets its bridge back.
     h1.ok("docker rm -f on-net1 on-bridge client && docker network prune -f");
     h1.stop_daemon().unwrap();
-    h1.spawn_dockerd(&[]).unwrap();
+    dockerd::start(&h1, &[]);
     assert!(h1.ok("ip route show 172.28.1.0/24").contains(&unused));
     lab.assert_clean();
 }
