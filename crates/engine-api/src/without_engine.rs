@@ -50,6 +50,7 @@ impl WithoutEngine {
             .route("/pontoon/explain", get(explain))
             .route("/pontoon/traffic", get(traffic))
             .route("/pontoon/policies", get(policies))
+            .route("/pontoon/admission", get(absence).post(admit))
             .route("/pontoon/leave", post(leave))
             .fallback(unknown)
             .layer(from_fn(run_to_end));
@@ -106,6 +107,15 @@ async fn traffic(State(host): State<WithoutEngine>, params: Params) -> Reply {
 
 async fn policies(State(host): State<WithoutEngine>) -> Reply {
     ok(&host.mesh.policies().await?)
+}
+
+async fn absence(State(host): State<WithoutEngine>) -> Reply {
+    ok(&host.mesh.absence())
+}
+
+async fn admit(State(host): State<WithoutEngine>) -> Reply {
+    host.mesh.admit().await?;
+    no_content()
 }
 
 async fn leave(State(host): State<WithoutEngine>, params: Params) -> Reply {

@@ -136,6 +136,8 @@ impl Agent {
                 self.is_pending = self.is_new_in_mesh;
                 beside_docker::install(&membership, progress)?;
             }
+            Request::AdmitToMesh => return Ok(json!(host::admission::admit(progress).await?)),
+            Request::StartContainer(name) => host::admission::start(&name).await?,
             Request::LeaveMesh { force } => {
                 self.lock()?;
                 beside_docker::remove(force, progress).await?;

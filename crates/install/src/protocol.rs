@@ -30,7 +30,11 @@ pub enum Request {
     CheckDocker,
     /// Installs or upgrades the service for that.
     JoinMesh(Membership),
-    /// Removes it.
+    /// Lets the host back in, if it stays out of its mesh. Answered by the containers that are to start then.
+    AdmitToMesh,
+    /// Starts one of them.
+    StartContainer(String),
+    /// Removes the service.
     LeaveMesh {
         force: bool,
     },

@@ -1,5 +1,6 @@
 //! Plans the installation on this host, and its removal.
 
+pub(crate) mod admission;
 pub mod beside_docker;
 mod files;
 pub(crate) mod packages;

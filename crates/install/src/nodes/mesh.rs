@@ -1,7 +1,7 @@
 //! `pontoon mesh add` and `leave`, for hosts that keep Docker. All hosts are checked before the first one changes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use engine_types::pontoon::{MeshHost, MeshHostState};
@@ -11,7 +11,7 @@ use serde_json::from_value;
 use super::add::undo;
 use super::closed_ports::probe_on;
 use super::context::typed_address;
-use super::manager::wait;
+use super::manager::{retry, wait};
 use super::remote::{Access, Remote, THIS_HOST};
 use super::terminal::{check_interrupt, report};
 use crate::protocol::{ApiCall, Membership, Port, Probe, Request};
@@ -23,6 +23,7 @@ const IN_TUNNEL: [Port; 4] = [
     Port::Tcp(7946),
     Port::Udp(7946),
 ];
+const FIRST_ADDRESSES: Duration = Duration::from_secs(30);
 
 pub struct MeshAdd {
     pub hosts: Vec<String>,
@@ -58,6 +59,16 @@ async fn own_entry(remote: &mut Remote) -> Result<MeshHost> {
             remote.name
         )
     })
+}
+
+/// Lets those hosts back in that were removed, cloned or restored. Notes their containers, each with the position of its host.
+async fn admit(remotes: &mut [Remote], to_start: &mut Vec<(usize, String)>) -> Result<()> {
+    for (index, remote) in remotes.iter_mut().enumerate() {
+        let admitted = remote.ask(Request::AdmitToMesh).await;
+        let containers: Vec<String> = from_value(admitted.context(remote.name.clone())?)?;
+        to_start.extend(containers.into_iter().map(|name| (index, name)));
+    }
+    Ok(())
 }
 
 impl MeshAdd {
@@ -101,15 +112,33 @@ impl MeshAdd {
                 .await
                 .context(remote.name.clone())?;
         }
+        let mut to_start = Vec::new();
+        admit(remotes, &mut to_start).await?;
         report("pontoon", "wait until the hosts reach each other");
-        wait(self.timeout, async || self.check_paths(remotes).await)
-            .await
-            .with_context(|| {
-                format!(
-                    "open port 6783 for TCP and UDP at {}, or name another address with --via",
-                    Vec::from_iter(membership.via).join(" or ")
-                )
-            })?;
+        let reached = wait(self.timeout, async || {
+            // A host may learn only now that it is out.
+            admit(remotes, &mut to_start).await?;
+            self.check_paths(remotes).await
+        });
+        let reached = reached.await.with_context(|| {
+            format!(
+                "open port 6783 for TCP and UDP at {}, or name another address with --via",
+                Vec::from_iter(membership.via).join(" or ")
+            )
+        });
+        // The host may have yet to learn the networks, and to get addresses.
+        let deadline = Instant::now() + FIRST_ADDRESSES;
+        for (index, container) in to_start {
+            let remote = &mut remotes[index];
+            let start = async || remote.ask(Request::StartContainer(container.clone())).await;
+            let text = match retry(deadline.saturating_duration_since(Instant::now()), start).await
+            {
+                Ok(_) => format!("started {container}"),
+                Err(error) => format!("warning: {error:#}"),
+            };
+            report(&remote.name, &text);
+        }
+        reached?;
         if has_new && remotes.len() > 1 {
             check_firewalls(remotes).await?;
         }

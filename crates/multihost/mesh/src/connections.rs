@@ -14,6 +14,7 @@ use retry::Backoff;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tracing::{debug, info, warn};
@@ -146,10 +147,13 @@ async fn exchange(node: &Arc<Node>, mut connection: Connection, peer: &Hello) ->
     debug!(host = peer.name, peer.protocol, "connected to a mesh host");
     let mut records = node.follow_records();
     let mut known = Known::default();
+    let to_tell = |records: &mut watch::Receiver<Arc<Records>>| {
+        node.to_tell(records.borrow_and_update().clone())
+    };
     let mut sign_of_life = interval(SIGN_OF_LIFE);
     sign_of_life.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let news = known.take_news(&records.borrow_and_update());
+        let news = known.take_news(&to_tell(&mut records));
         if !news.is_empty() {
             connection.send(&Message::Records(news)).await?;
         }
@@ -168,14 +172,14 @@ async fn exchange(node: &Arc<Node>, mut connection: Connection, peer: &Hello) ->
                     Message::Give(wanted) => node.change(|own| own.give(&wanted, peer.id)).await?,
                     Message::Ask(question) => {
                         let result = answer(node, peer.id, question).await;
-                        let records = known.take_news(&records.borrow_and_update());
+                        let records = known.take_news(&to_tell(&mut records));
                         connection.send(&Message::Reply { result, records }).await?;
                         continue;
                     }
                     Message::TakeOver => node.change(|own| own.agree()).await?,
                     _ => bail!("unexpected message"),
                 };
-                let records = known.take_news(&records.borrow_and_update());
+                let records = known.take_news(&to_tell(&mut records));
                 connection.send(&Message::Answer { granted, records }).await?;
             }
         }
@@ -211,9 +215,8 @@ async fn request(node: &Node, host: HostId, question: &Message) -> Result<Result
     if peer.id != host {
         bail!("another host has its address");
     }
-    connection
-        .send(&Message::Records(Records::clone(&records)))
-        .await?;
+    let records = Arc::unwrap_or_clone(node.to_tell(node.records()));
+    connection.send(&Message::Records(records)).await?;
     connection.send(question).await?;
     loop {
         match connection.receive().await? {

@@ -16,11 +16,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
+use crate::absence::Absence;
 use crate::address::address;
 use crate::answers::Question;
 use crate::connection::Message;
 use crate::connections::{ask, consult};
 use crate::data_path::MTU;
+use crate::local::Local;
 use crate::member::{Denied, Wanted};
 use crate::new_network::Request;
 use crate::node::Node;
@@ -33,6 +35,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub struct MeshControlPlane {
     /// `None` while this host has no identity in the mesh.
     pub running: watch::Receiver<Option<Running>>,
+    pub absence: watch::Receiver<Option<Absence>>,
+    pub local: Arc<Local>,
     /// Subnets that the administrator excludes.
     pub excluded: Vec<IpNet>,
     pub attached: watch::Sender<Attached>,
@@ -42,21 +46,45 @@ pub struct MeshControlPlane {
 pub type Attached = BTreeSet<(String, String)>;
 
 impl MeshControlPlane {
-    fn node(&self) -> Result<Arc<Node>> {
+    fn current(&self) -> Option<Arc<Node>> {
         let running = self.running.borrow();
-        let node = running.as_ref().map(|running| running.node.clone());
-        node.ok_or_else(|| {
-            Error::unavailable(
-                "this host joins the mesh as a new one, once all its containers have left the mesh's networks: stop them first",
-            )
-        })
+        running.as_ref().map(|running| running.node.clone())
+    }
+
+    /// For the error, it asks the engine about its containers.
+    fn node(&self) -> Result<Arc<Node>> {
+        if let Some(node) = self.current() {
+            return Ok(node);
+        }
+        let absence = self.absence.borrow().clone();
+        Err(Error::unavailable(match absence {
+            Some(absence) => absence.explain(&self.local),
+            None => "this host is not in the mesh now: see pontoon doctor".into(),
+        }))
+    }
+
+    /// Returns the node that gives a container its addresses.
+    async fn node_for(&self, network: &str, container_id: &str) -> Result<Arc<Node>> {
+        let absence = self.absence.borrow().clone();
+        if let Some(absence) = absence {
+            match (absence.restarting(&self.local), absence.node) {
+                (Some(all), Some(former)) if all.contains_key(container_id) => return Ok(former),
+                // Waiting would not help, and would hold up dockerd.
+                (None, _) => return self.node(),
+                _ => {}
+            }
+        }
+        self.wait_for_network(network).await;
+        self.node()
     }
 
     /// Returns false if the host has lost the identity that the container's address belongs to.
     fn note_attached(&self, node: &Arc<Node>, network_id: &str, container_id: &str) -> bool {
         // The identity cannot change while this is borrowed.
-        let running = self.running.borrow();
-        let is_current = running.iter().any(|now| Arc::ptr_eq(&now.node, node));
+        let (running, absence) = (self.running.borrow(), self.absence.borrow());
+        let former = absence.iter().flat_map(|absence| &absence.node);
+        let mut nodes = running.iter().map(|now| &now.node).chain(former);
+        let is_current = nodes.any(|now| Arc::ptr_eq(now, node));
         if is_current {
             let entry = (network_id.to_owned(), container_id.to_owned());
             self.attached.send_if_modified(|all| all.insert(entry));
@@ -99,13 +127,13 @@ impl ControlPlane for MeshControlPlane {
     }
 
     fn id_if_renamable(&self, name: &str) -> Option<String> {
-        let records = self.node().ok()?.records();
+        let records = self.current()?.records();
         let id = &records.find_network(name)?.network.id;
         (records.network_name(id) == name).then(|| id.clone())
     }
 
     async fn list(&self) -> Result<Vec<Inspect>> {
-        let Ok(node) = self.node() else {
+        let Some(node) = self.current() else {
             return Ok(Vec::new());
         };
         let records = node.records();
@@ -173,8 +201,7 @@ impl ControlPlane for MeshControlPlane {
         container_id: &str,
         addresses: Vec<String>,
     ) -> Result<(SharedNetwork, Vec<IpNet>)> {
-        self.wait_for_network(network).await;
-        let node = self.node()?;
+        let node = self.node_for(network, container_id).await?;
         let records = node.records();
         let found = records
             .find_network(network)
@@ -212,7 +239,7 @@ impl ControlPlane for MeshControlPlane {
     async fn detach(&self, network_id: &str, container_id: &str) -> Result<()> {
         let entry = (network_id.to_owned(), container_id.to_owned());
         self.attached.send_if_modified(|all| all.remove(&entry));
-        let Ok(node) = self.node() else {
+        let Some(node) = self.current() else {
             // Its addresses are not this host's any more.
             return Ok(());
         };

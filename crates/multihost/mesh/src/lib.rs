@@ -21,8 +21,8 @@
 //!   host that needs more asks others for some of theirs (`ring`, `member`). So no address is given out twice, however the hosts
 //!   are separated.
 //! * **Everything else sees a flat network**: each host has an address in the tunnel that it keeps when its own address changes.
-//! * **A host without an identity joins as a new one**: after it has been removed, and if it is a copy of a host that still runs
-//!   (`mesh`, `running`).
+//! * **A host loses its identity** if it has been removed, if others know a later record of it than it has told (`member`), or if its
+//!   data is from another machine (`machine`). It joins as a new one only after somebody has acted (`absence`).
 //!
 //! Invariant: what a host has told others is on its disk.
 //!
@@ -41,6 +41,7 @@
 //! This crate does not encrypt or relay packets (`tunnel` does), and does not know containers (`cnm` does).
 #![forbid(unsafe_code)]
 
+mod absence;
 mod address;
 mod answers;
 mod check;
@@ -55,6 +56,7 @@ pub mod fuzzing;
 mod handshake;
 mod known;
 mod local;
+mod machine;
 mod maintenance;
 mod member;
 mod mesh;

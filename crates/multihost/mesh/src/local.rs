@@ -1,5 +1,6 @@
 //! The mesh's interface to this host's networks and containers.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -17,6 +18,12 @@ pub trait Containers: Send + Sync + 'static {
     /// Whether this host's endpoints on a network keep it from being removed.
     fn needs(&self, _network: &str) -> bool {
         true
+    }
+
+    /// Ids and names of the containers that a restart policy keeps on one of the networks with these ids. `None` if the engine
+    /// cannot tell: a host that has lost its identity then waits for [`Mesh::admit`](crate::Mesh::admit).
+    fn restarting(&self, _networks: &dyn Fn(&str) -> bool) -> Option<BTreeMap<String, String>> {
+        None
     }
 
     /// Returns when the engine has the mesh's present networks.

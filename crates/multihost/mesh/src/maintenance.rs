@@ -1,4 +1,4 @@
-//! Work that nobody waits for: sharing addresses among the hosts, and forgetting removed networks.
+//! Work that nobody waits for: sharing addresses among the hosts, outdating snapshots, and forgetting removed networks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +14,24 @@ use crate::connections::ask;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Each host stores each new record, so this is the time between two such writes in a mesh of any size.
+const ADVANCE: Duration = Duration::from_secs(60);
+
+/// A snapshot can be told from a reboot only if the others have seen a later record than the snapshot has.
+pub async fn outdate_snapshots(node: Arc<Node>) {
+    loop {
+        let hosts = node.records().members().count().max(1);
+        sleep(ADVANCE.saturating_mul(hosts as u32)).await;
+        if !node.connected().is_empty()
+            && let Err(error) = node.change(|own| own.advance()).await
+        {
+            debug!(
+                error = format!("{error:#}"),
+                "cannot advance this host's record"
+            );
+        }
+    }
+}
 
 /// Asks for addresses of each network before a container needs them, so that it can start while other hosts are out of reach.
 /// Takes over the addresses of removed hosts.

@@ -10,6 +10,7 @@ use cnm::model::{ANCHOR_SANDBOX, HOST_SANDBOX};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::absence::{COPY, REMOVED};
 use crate::address::HostId;
 use crate::check::check;
 use crate::offsets::Layout;
@@ -18,6 +19,20 @@ use crate::ring::Ring;
 
 /// A span with fewer addresses may consist of ones that users have chosen.
 const SHORT_SPAN: u64 = 16;
+/// A record that replaces a copy's is this far ahead, so that it also replaces those that the copy has written meanwhile.
+const LEAD: u64 = 100;
+
+/// Whether this host is the one that the others know by its id.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Standing {
+    /// It has met no other host since its start, and keeps its own record to itself. No later version than this one has left it.
+    Unchecked {
+        told: u64,
+    },
+    Genuine,
+    /// Another host has, or had, the same id and later records.
+    Copy,
+}
 
 pub struct Member {
     id: HostId,
@@ -26,8 +41,7 @@ pub struct Member {
     in_use: BTreeMap<String, BTreeMap<String, Vec<IpAddr>>>,
     /// This host is asking all others whether it may take over the addresses of removed hosts.
     taking_over: bool,
-    /// Another host has the same id, and keeps it.
-    is_copy: bool,
+    standing: Standing,
 }
 
 /// Addresses that a host would like to have from their owner.
@@ -56,7 +70,7 @@ impl Member {
             records,
             in_use: BTreeMap::new(),
             taking_over: false,
-            is_copy: false,
+            standing: Standing::Genuine,
         }
     }
 
@@ -72,18 +86,25 @@ impl Member {
         self.records.is_removed(self.id)
     }
 
+    pub fn standing(&self) -> Standing {
+        self.standing
+    }
+
     /// Why this host has to join the mesh as a new one.
     pub fn lost_identity(&self) -> Option<&'static str> {
-        match (self.is_removed(), self.is_copy) {
-            (true, _) => Some("it has been removed"),
-            (_, true) => Some("it is a copy of another host"),
+        match (self.is_removed(), self.standing) {
+            (true, _) => Some(REMOVED),
+            (_, Standing::Copy) => Some(COPY),
             _ => None,
         }
     }
 
-    /// Takes changes of the records back.
-    pub fn restore(&mut self, records: Records) {
+    /// Goes back to what is on the disk. A copy stays one.
+    pub fn restore(&mut self, records: Records, standing: Standing) {
         self.records = records;
+        if self.standing != Standing::Copy {
+            self.standing = standing;
+        }
     }
 
     /// Remembers the addresses of a container that was running before this host's daemon was.
@@ -105,6 +126,11 @@ impl Member {
         }
     }
 
+    /// Gives this host's record a new version, which no snapshot from before has.
+    pub fn advance(&mut self) {
+        self.describe(|own| own.version += 1);
+    }
+
     /// Learns what another host has sent.
     pub fn learn(&mut self, from: HostId, news: Records, spare: u16) -> Result<()> {
         if self.records.is_removed(from) {
@@ -118,21 +144,30 @@ impl Member {
     /// Learns what another host knows. `spare` is a random number, in case another host has the same one as this host.
     pub fn merge(&mut self, news: Records, spare: u16) {
         let own = self.records.hosts.get(&self.id).cloned();
+        let is_copy = |(own, known): (&Host, &Host)| match self.standing {
+            // This host has not written that version, or its disk has forgotten it.
+            Standing::Unchecked { told } => known.version > told,
+            // Of two hosts that have both been accepted, the one that was started last gives way.
+            _ => known.version > own.version && known.started <= own.started,
+        };
+        if own
+            .as_ref()
+            .zip(news.hosts.get(&self.id))
+            .is_some_and(is_copy)
+        {
+            self.standing = Standing::Copy;
+        }
         self.records.merge(news);
-        if self.is_removed() || self.is_copy {
+        if self.lost_identity().is_some() {
             return;
         }
-        // Others may remember something that this host said before it was restored from a backup.
+        self.standing = Standing::Genuine;
+        // A copy has been started, and learns of this host from the answer.
         if let (Some(own), Some(known)) = (own, self.records.hosts.get_mut(&self.id))
             && own != *known
         {
-            // Only a running daemon can have replaced what this one says. Of the two hosts, the one that was started last gives way.
-            if known.replaces == own.started && known.started < own.started {
-                self.is_copy = true;
-                return;
-            }
             *known = Host {
-                version: known.version + 1,
+                version: known.version + LEAD,
                 replaces: known.started,
                 ..own
             };

@@ -1,7 +1,7 @@
 //! Starts a mesh, and answers the commands about its hosts.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use cnm::ControlPlane;
 use cnm::model::Scope;
 use engine_types::Error;
-use engine_types::pontoon::{MeshHost, MeshHostState};
+use engine_types::pontoon::{MeshAbsence, MeshHost, MeshHostState};
 use futures_util::future::join_all;
 use netstate::NetState;
 use tokio::sync::{Mutex, watch};
@@ -17,17 +17,26 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use crate::absence::Absence;
 use crate::address::address;
 use crate::answers::Question;
 use crate::connections::consult;
 use crate::control_plane::{Attached, MeshControlPlane};
 use crate::local::{Containers, Local};
+use crate::machine::Machine;
 use crate::password;
 use crate::running::{Running, Surroundings, Tasks};
 use crate::state_file::{self, Identity};
 
 const RETRY: Duration = Duration::from_secs(5);
 const FAREWELL: Duration = Duration::from_secs(5);
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Time for the last endpoints of a host that somebody has added to go.
+const ADMISSION: Duration = Duration::from_secs(30);
+/// Time for gossip to notice that a removed host is cut off.
+const SILENCE: Duration = Duration::from_secs(20);
+/// Gossip keeps the names of a host for two seconds longer, in case it returns.
+const LAST_NAMES: Duration = Duration::from_millis(2500);
 
 pub struct Config {
     /// `<data-root>/mesh`
@@ -50,6 +59,8 @@ pub struct Config {
 pub struct Mesh {
     /// `None` while this host has to join as a new one and cannot yet.
     running: watch::Receiver<Option<Running>>,
+    absence: watch::Receiver<Option<Absence>>,
+    is_admitted: Arc<AtomicBool>,
     local: Arc<Local>,
     plane: Arc<dyn ControlPlane>,
     task: Arc<Mutex<JoinSet<()>>>,
@@ -81,6 +92,7 @@ impl Mesh {
             key_file: config.key_file,
             excluded_interfaces: config.excluded_interfaces,
             secret,
+            machine: Machine::read(Path::new("/")),
             tunnel: Arc::new(config.tunnel),
             stand_in: config.stand_in,
             local: local.clone(),
@@ -89,7 +101,15 @@ impl Mesh {
         let identity = known.unwrap_or_else(Identity::generate);
         let mut current = None;
         let mut waits_for_disk = false;
-        if !identity.records.is_removed(identity.id) {
+        let (absent, absence) = watch::channel(None);
+        if let Some(reason) = identity.loss(&around.machine) {
+            absent.send_replace(Some(Absence {
+                reason,
+                former_id: identity.id,
+                records: Arc::new(identity.records.clone()),
+                node: None,
+            }));
+        } else {
             match Running::start(&around, identity.clone()).await {
                 Ok(started) => current = Some(started),
                 // Users need the daemon to make room.
@@ -102,6 +122,8 @@ impl Mesh {
         let plane = MeshControlPlane {
             attached: attach,
             running: running.clone(),
+            absence: absence.clone(),
+            local: local.clone(),
             excluded: around.local.networks.excluded_subnets().to_vec(),
         };
         let plane: Arc<dyn ControlPlane> = Arc::new(plane);
@@ -110,15 +132,19 @@ impl Mesh {
             .networks
             .set_control_plane(Scope::Global, Some(plane.clone()));
         sender.send_replace(current.as_ref().map(|(running, _)| running.clone()));
+        let is_admitted = Arc::new(AtomicBool::new(false));
+        let admitted = is_admitted.clone();
         let mut task = JoinSet::new();
         task.spawn(async move {
             if waits_for_disk {
                 current = Some(keep_starting(&around, identity, &sender).await);
             }
-            renew_identity(around, current, sender, attached).await;
+            renew_identity(around, current, sender, absent, attached, &admitted).await;
         });
         Ok(Self {
             running,
+            absence,
+            is_admitted,
             local,
             plane,
             task: Arc::new(task.into()),
@@ -146,6 +172,31 @@ impl Mesh {
         self.running().is_ok()
     }
 
+    /// Says why this host is out of the mesh, if it has lost its identity.
+    pub fn absence(&self) -> Option<MeshAbsence> {
+        let absence = self.absence.borrow().clone()?;
+        let is_listed = !absence.records.is_removed(absence.former_id);
+        Some(MeshAbsence {
+            reason: absence.reason.into(),
+            listed_id: is_listed.then(|| absence.former_id.to_string()),
+        })
+    }
+
+    /// Lets a host that has lost its identity join as a new one. Its containers must have stopped.
+    pub async fn admit(&self) -> engine_types::Result<()> {
+        let mut absence = self.absence.clone();
+        self.is_admitted.store(true, Ordering::SeqCst);
+        let joined = absence.wait_for(Option::is_none);
+        let has_joined = matches!(timeout(ADMISSION, joined).await, Ok(Ok(_)));
+        self.is_admitted.store(false, Ordering::SeqCst);
+        if has_joined {
+            return Ok(());
+        }
+        Err(Error::conflict(
+            "this host cannot join: stop its containers on the mesh's networks, and see pontoon doctor",
+        ))
+    }
+
     /// Whether a user has removed the network. One that this host has not heard of does not count.
     pub fn is_removed(&self, network: &str) -> bool {
         let is_removed = |running: Running| {
@@ -161,6 +212,10 @@ impl Mesh {
 
     /// Ends this host's part in the mesh. Fails if there are other hosts, and none has heard of that.
     pub async fn leave(&self) -> engine_types::Result<()> {
+        // Its former id may be another host's.
+        if self.absence().is_some() {
+            return Ok(());
+        }
         let Running {
             node, data_path, ..
         } = self.running()?;
@@ -227,15 +282,17 @@ impl Mesh {
         hosts
     }
 
-    /// Removes a host that is gone for good. The others take over its addresses.
+    /// Removes a host that is gone for good. The others take over its addresses. Returns when its names are gone.
     pub async fn remove_host(&self, term: &str) -> engine_types::Result<()> {
-        let node = self.running()?.node;
+        let Running {
+            node, data_path, ..
+        } = self.running()?;
         let records = node.records();
         let named = records
             .members()
             .filter(|(id, host)| host.name == term || id.to_string() == term);
-        let mut named = named.map(|(id, _)| id);
-        let (Some(id), None) = (named.next(), named.next()) else {
+        let mut named = named.map(|(id, host)| (id, address(host.number)));
+        let (Some((id, address)), None) = (named.next(), named.next()) else {
             return Err(Error::not_found(format!(
                 "no host {term} in the mesh, or several: `pontoon mesh ls` shows names and ids"
             )));
@@ -246,47 +303,81 @@ impl Mesh {
             )));
         }
         let removed = node.change(|own| own.remove_host(id)).await;
-        removed
-            .map(drop)
-            .map_err(|error| Error::system(format!("{error:#}")))
+        removed.map_err(|error| Error::system(format!("{error:#}")))?;
+        // The stand-in of a stopped daemon has gossiped until now.
+        let is_heard = async || {
+            let gossip = data_path.gossip.lock().await;
+            let Some(gossip) = &*gossip else { return false };
+            let peers = gossip.agent.cluster_peers().await;
+            peers.iter().any(|peer| peer.addr == address)
+        };
+        let forgotten = async {
+            while is_heard().await {
+                sleep(CHECK_EVERY).await;
+            }
+            sleep(LAST_NAMES).await;
+        };
+        let _ = timeout(SILENCE, forgotten).await;
+        Ok(())
     }
 }
 
-/// Joins the mesh as a new host whenever this one has lost its identity.
+/// Takes this host out of the mesh whenever it has lost its identity, and joins as a new host once it may.
 async fn renew_identity(
     around: Surroundings,
     mut current: Option<(Running, Tasks)>,
     running: watch::Sender<Option<Running>>,
+    absent: watch::Sender<Option<Absence>>,
     mut attached: watch::Receiver<Attached>,
+    is_admitted: &AtomicBool,
 ) {
-    let mut endpoints = around.local.networks.local_endpoints();
+    let local = &around.local;
+    let endpoints = local.networks.local_endpoints();
     loop {
-        let reason = match &current {
-            Some((running, _)) => running.node.wait_for_lost_identity().await,
-            None => "it has been removed",
-        };
-        running.send_replace(None);
         if let Some((former, tasks)) = current.take() {
+            let reason = former.node.wait_for_lost_identity().await;
+            absent.send_replace(Some(Absence {
+                reason,
+                former_id: former.node.id,
+                records: former.node.records(),
+                node: Some(former.node.clone()),
+            }));
+            running.send_replace(None);
             former.stop(tasks, &around).await;
         }
-        // Others may use the addresses of this host's containers by now.
-        around.local.networks.withdraw_host().await;
-        let containers: usize = {
-            let local = endpoints.borrow();
-            local.networks.values().map(BTreeMap::len).sum()
+        let Some(absence) = absent.borrow().clone() else {
+            return;
         };
-        let containers = containers.max(attached.borrow().len());
-        warn!(
-            reason,
-            containers,
-            "this host joins the mesh as a new one, once its containers have left the mesh's networks"
-        );
-        // `attached` lacks the containers that were running before this daemon started.
-        let left = endpoints.wait_for(|local| local.networks.is_empty());
-        if left.await.is_err() || attached.wait_for(Attached::is_empty).await.is_err() {
+        // Others may use the addresses of this host's containers by now.
+        local.networks.withdraw_host().await;
+        while local.containers.get().is_none() {
+            sleep(CHECK_EVERY).await;
+        }
+        warn!(former_id = %absence.former_id, "{}", absence.explain(local));
+        loop {
+            let may_join = match absence.restarting(local) {
+                Some(restarting) => restarting.is_empty(),
+                None => is_admitted.load(Ordering::SeqCst),
+            };
+            // `attached` lacks the containers that were running before this daemon started.
+            if may_join && endpoints.borrow().networks.is_empty() && attached.borrow().is_empty() {
+                break;
+            }
+            local
+                .networks
+                .set_waiting("--mesh", Some(absence.explain(local)));
+            sleep(CHECK_EVERY).await;
+        }
+        // A container may have got a former address just now.
+        absent.send_replace(Some(Absence {
+            node: None,
+            ..absence
+        }));
+        if attached.wait_for(Attached::is_empty).await.is_err() {
             return;
         }
         current = Some(keep_starting(&around, Identity::generate(), &running).await);
+        absent.send_replace(None);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
@@ -12,7 +13,8 @@ use crate::address::{HostId, address, is_inside};
 use crate::connection::{Hello, PROTOCOL};
 use crate::handshake::Tls;
 use crate::local::Local;
-use crate::member::Member;
+use crate::machine::Machine;
+use crate::member::{Member, Standing};
 use crate::older_hosts::OlderHosts;
 use crate::records::{Host, Records};
 use crate::secret::{HostKey, Secret};
@@ -26,6 +28,9 @@ pub struct Node {
     pub older_hosts: OlderHosts,
     pub local: Arc<Local>,
     dir: PathBuf,
+    machine: Machine,
+    /// The disk says that this host is [`Standing::Genuine`].
+    is_genuine: Arc<AtomicBool>,
     member: Arc<tokio::sync::Mutex<Member>>,
     records: watch::Sender<Arc<Records>>,
     lost_identity: Notify,
@@ -48,6 +53,7 @@ pub enum Direction {
 impl Node {
     pub fn new(
         dir: PathBuf,
+        machine: Machine,
         member: Member,
         secret: &Secret,
         private_key: HostKey,
@@ -63,6 +69,8 @@ impl Node {
             local,
             secret: secret.clone(),
             dir,
+            machine,
+            is_genuine: Arc::new((member.standing() == Standing::Genuine).into()),
             member: Arc::new(member.into()),
             records,
             lost_identity: Notify::new(),
@@ -76,6 +84,15 @@ impl Node {
 
     pub fn follow_records(&self) -> watch::Receiver<Arc<Records>> {
         self.records.subscribe()
+    }
+
+    /// Leaves out this host's own record, until another host has shown that it knows no later one. The record of a restored
+    /// host could replace that evidence, and the record of a clone would make the original look restored.
+    pub fn to_tell(&self, mut records: Arc<Records>) -> Arc<Records> {
+        if !self.is_genuine.load(Ordering::SeqCst) {
+            Arc::make_mut(&mut records).hosts.remove(&self.id);
+        }
+        records
     }
 
     pub fn own_record(&self) -> Host {
@@ -114,27 +131,32 @@ impl Node {
     /// Changes this host's state. Changes of records are on the disk before others hear of them, or do not happen.
     pub async fn change<T>(&self, change: impl FnOnce(&mut Member) -> T) -> Result<T> {
         let mut member = self.member.clone().lock_owned().await;
+        let before = member.standing();
         let result = change(&mut member);
-        if *member.records() != **self.records.borrow() {
-            let identity = Identity {
-                id: self.id,
-                private_key: self.private_key.clone(),
-                records: member.records().clone(),
-            };
-            let (dir, published) = (self.dir.clone(), self.records.clone());
-            // It keeps the lock and runs to its end, even if the caller is cancelled.
-            let commit = move || {
-                let saved = state_file::save(&dir, &identity);
-                match &saved {
-                    Ok(()) => drop(published.send_replace(Arc::new(identity.records))),
-                    Err(_) => member.restore(Records::clone(&published.borrow())),
-                }
-                saved.map(|()| member)
-            };
-            member = tokio::task::spawn_blocking(commit).await??;
-        }
+        // Whoever waits needs the lock, and so gets on only after the write.
         if member.lost_identity().is_some() {
             self.lost_identity.notify_one();
+        }
+        if *member.records() != **self.records.borrow() || member.standing() != before {
+            let identity = Identity::of(&member, self.private_key.clone(), self.machine.clone());
+            let (dir, published) = (self.dir.clone(), self.records.clone());
+            let is_genuine = self.is_genuine.clone();
+            // It keeps the lock and runs to its end, even if the caller is cancelled.
+            let commit = move || {
+                let former = published.borrow().clone();
+                // Hosts advance their records all the time, which must not cut off one whose disk is full.
+                if let Err(error) = state_file::save(&dir, &identity)
+                    && (member.standing() != before
+                        || !identity.records.is_only_later_than(&former, identity.id))
+                {
+                    member.restore(Records::clone(&former), before);
+                    return Err(error);
+                }
+                is_genuine.store(member.standing() == Standing::Genuine, Ordering::SeqCst);
+                published.send_replace(Arc::new(identity.records));
+                Ok(())
+            };
+            tokio::task::spawn_blocking(commit).await??;
         }
         Ok(result)
     }

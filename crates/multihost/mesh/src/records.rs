@@ -168,6 +168,18 @@ impl Records {
         }
     }
 
+    /// Whether these records have nothing new but later versions of other hosts than `own`.
+    pub fn is_only_later_than(&self, former: &Records, own: HostId) -> bool {
+        let news = self.unknown_to(former);
+        let is_only_later = |(id, mut host): (HostId, Host)| {
+            former.hosts.get(&id).is_some_and(|former| {
+                host.version = former.version;
+                id != own && host == *former
+            })
+        };
+        news.networks.is_empty() && news.hosts.into_iter().all(is_only_later)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.hosts.is_empty() && self.networks.is_empty()
     }

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 use crate::address::PORT;
 use crate::data_path::DataPath;
 use crate::local::Local;
+use crate::machine::Machine;
 use crate::member::Member;
 use crate::node::Node;
 use crate::older_hosts::OlderHosts;
@@ -33,6 +34,7 @@ pub struct Surroundings {
     pub hosts: Vec<String>,
     pub excluded_interfaces: Vec<String>,
     pub secret: Secret,
+    pub machine: Machine,
     pub tunnel: Arc<tunnel::Supervisor>,
     pub stand_in: stand_in::StandIn,
     pub local: Arc<Local>,
@@ -53,13 +55,14 @@ pub type Tasks = JoinSet<()>;
 impl Running {
     pub async fn start(around: &Surroundings, identity: Identity) -> Result<(Self, Tasks)> {
         let networks = &around.local.networks;
-        let mut member = Member::new(identity.id, identity.records);
+        let mut member = identity.member();
         add_containers(&mut member, networks).await;
         let (dir, key) = (around.dir.clone(), identity.private_key);
         let public_key = key.public()?;
         let older_hosts = OlderHosts::load(around.key_file.clone(), public_key);
         let node = Arc::new(Node::new(
             dir,
+            around.machine.clone(),
             member,
             &around.secret,
             key,
@@ -72,7 +75,8 @@ impl Running {
             let free = own.free_number(random);
             own.describe(|host| {
                 host.name = cnm::host_name();
-                host.started = now.as_nanos() as u64;
+                // A copy must seem younger than its original, whatever its clock says.
+                host.started = host.started.saturating_add(1).max(now.as_nanos() as u64);
                 host.public_key = Some(public_key);
                 host.tunnel.get_or_insert_default().started = host.started;
                 if host.number == 0 {
@@ -108,6 +112,7 @@ impl Running {
         }
         tasks.spawn(boxed::future(data_path.clone().follow()));
         tasks.spawn(boxed::future(maintenance::share_addresses(node.clone())));
+        tasks.spawn(boxed::future(maintenance::outdate_snapshots(node.clone())));
         tasks.spawn(boxed::future(maintenance::forget_networks(
             node.clone(),
             networks.clone(),

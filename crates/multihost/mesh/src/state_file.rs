@@ -7,7 +7,10 @@ use anyhow::{Context as _, Result};
 use disk::{Survives, json};
 use serde::{Deserialize, Serialize};
 
+use crate::absence::{COPY, OTHER_MACHINE, REMOVED};
 use crate::address::HostId;
+use crate::machine::Machine;
+use crate::member::{Member, Standing};
 use crate::records::Records;
 use crate::secret::HostKey;
 
@@ -18,6 +21,21 @@ pub struct Identity {
     #[serde(default = "new_key")]
     pub private_key: HostKey,
     pub records: Records,
+    /// The machine that has written this.
+    #[serde(default)]
+    pub machine: Machine,
+    /// See [`Standing::Copy`].
+    #[serde(default)]
+    is_copy: bool,
+    unchecked: Option<Unchecked>,
+}
+
+/// See [`Standing::Unchecked`].
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Unchecked {
+    /// The daemon that says so. One of an older release keeps the field, and tells its record all the same.
+    started: u64,
+    told: u64,
 }
 
 fn new_key() -> HostKey {
@@ -30,11 +48,53 @@ impl json::Record for Identity {
 
 impl Identity {
     pub fn generate() -> Self {
+        let member = Member::new(HostId(rand::random()), Records::default());
+        Self::of(&member, new_key(), Machine::default())
+    }
+
+    pub fn of(member: &Member, private_key: HostKey, machine: Machine) -> Self {
+        let (id, records) = (member.id(), member.records().clone());
+        let unchecked = match (member.standing(), records.hosts.get(&id)) {
+            (Standing::Unchecked { told }, Some(own)) => Some(Unchecked {
+                started: own.started,
+                told,
+            }),
+            _ => None,
+        };
         Self {
-            id: HostId(rand::random()),
-            private_key: new_key(),
-            records: Records::default(),
+            id,
+            private_key,
+            records,
+            machine,
+            is_copy: member.standing() == Standing::Copy,
+            unchecked,
         }
+    }
+
+    /// Why a host cannot start with this identity.
+    pub fn loss(&self, machine: &Machine) -> Option<&'static str> {
+        if self.records.is_removed(self.id) {
+            Some(REMOVED)
+        } else if self.is_copy {
+            Some(COPY)
+        } else {
+            machine
+                .is_other_than(&self.machine)
+                .then_some(OTHER_MACHINE)
+        }
+    }
+
+    /// The member that a daemon starts with.
+    pub fn member(&self) -> Member {
+        let mut member = Member::new(self.id, Records::default());
+        let standing = self.records.hosts.get(&self.id).map(|own| {
+            let unchecked = self.unchecked.filter(|it| it.started == own.started);
+            Standing::Unchecked {
+                told: unchecked.map_or(own.version, |it| it.told),
+            }
+        });
+        member.restore(self.records.clone(), standing.unwrap_or(Standing::Genuine));
+        member
     }
 }
 

@@ -1,10 +1,14 @@
 //! Hosts with the same identity, and records of other releases.
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
+use crate::absence::COPY;
 use crate::address::HostId;
 use crate::known::Known;
-use crate::member::{Member, Wanted};
+use crate::machine::Machine;
+use crate::member::{Member, Standing, Wanted};
 use crate::records::Records;
 use crate::state_file::{self, Identity};
 
@@ -16,37 +20,127 @@ fn start(id: HostId, records: &Records, started: u64) -> Member {
     member
 }
 
-#[test]
-fn copy_of_a_host_gives_way() {
-    let mut first = start(HOST, &Records::default(), 1);
-    let mut copy = start(HOST, first.records(), 2);
-    let mut third = start(HostId(8), &Records::default(), 3);
-    for _ in 0..5 {
-        for member in [&mut first, &mut copy] {
-            third.merge(member.records().clone(), 5);
-            member.merge(third.records().clone(), 5);
+fn disk(member: &Member) -> Identity {
+    let key = Identity::generate().private_key;
+    let stored = json!(Identity::of(member, key, Machine::default()));
+    serde_json::from_value(stored).unwrap()
+}
+
+fn boot(disk: &Identity, started: u64) -> Member {
+    let mut member = disk.member();
+    member.describe(|own| own.started = started);
+    member
+}
+
+/// Both tell what they may, until neither has news.
+fn meet(one: &mut Member, other: &mut Member) {
+    let to_tell = |member: &Member| {
+        let mut records = member.records().clone();
+        if member.standing() != Standing::Genuine {
+            records.hosts.remove(&member.id());
         }
+        records
+    };
+    for _ in 0..3 {
+        let (ones, others) = (to_tell(one), to_tell(other));
+        one.merge(others, 5);
+        other.merge(ones, 6);
     }
-    assert_eq!(copy.lost_identity(), Some("it is a copy of another host"));
-    assert_eq!(first.lost_identity(), None);
-    assert_eq!(first.records(), third.records());
+}
+
+/// A host, and a witness that knows it.
+fn two_hosts() -> (Member, Member) {
+    let mut host = start(HOST, &Records::default(), 1);
+    let mut witness = start(HostId(8), &Records::default(), 1);
+    meet(&mut host, &mut witness);
+    (host, witness)
 }
 
 #[test]
-fn host_that_was_restored_from_a_backup_keeps_its_identity() {
-    let mut host = start(HOST, &Records::default(), 1);
-    let backup = host.records().clone();
-    let mut others = Vec::new();
-    for number in 5..8 {
-        host.describe(|own| own.number = number);
-        others.push(host.records().clone());
+fn copy_of_a_running_host_gives_way_for_good() {
+    let (mut first, mut witness) = two_hosts();
+    let mut copy = boot(&disk(&first), 2);
+    meet(&mut copy, &mut witness);
+    meet(&mut first, &mut witness);
+    copy.advance();
+    meet(&mut copy, &mut witness);
+    assert_eq!(disk(&copy).loss(&Machine::default()), Some(COPY));
+    assert_eq!(first.lost_identity(), None);
+    assert_eq!(first.records(), witness.records());
+}
+
+#[test]
+fn snapshot_stays_out_however_often_it_boots_alone_and_does_not_oust_the_original() {
+    let (mut host, mut witness) = two_hosts();
+    let mut snapshot = disk(&host);
+    host.advance();
+    meet(&mut host, &mut witness);
+    for started in 2..20 {
+        snapshot = disk(&boot(&snapshot, started));
     }
-    let mut restored = start(HOST, &backup, 2);
-    for other in others {
-        restored.merge(other, 5);
-    }
+    let mut restored = boot(&snapshot, 20);
+    meet(&mut restored, &mut witness);
+    assert_eq!(restored.lost_identity(), Some(COPY));
+    let mut host = boot(&disk(&host), 21);
+    meet(&mut host, &mut witness);
+    assert_eq!(host.lost_identity(), None);
+}
+
+#[test]
+fn snapshot_is_noticed_after_it_has_met_a_host_that_was_away() {
+    let (mut host, mut witness) = two_hosts();
+    let mut away = start(HostId(9), witness.records(), 1);
+    let snapshot = disk(&host);
+    (0..2).for_each(|_| host.advance());
+    meet(&mut host, &mut witness);
+    let mut restored = boot(&snapshot, 2);
+    meet(&mut restored, &mut away);
     assert_eq!(restored.lost_identity(), None);
-    assert_eq!(restored.records().hosts[&HOST].started, 2);
+    meet(&mut restored, &mut witness);
+    assert_eq!(restored.lost_identity(), Some(COPY));
+}
+
+#[test]
+fn reboots_absences_and_older_releases_cost_no_host_its_identity() {
+    for seed in 0..50 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut hosts = [1, 2, 3, 4].map(|id| start(HostId(id), &Records::default(), 1));
+        for now in 2..200 {
+            let [one, other] = [(); 2].map(|()| random.random_range(0..hosts.len()));
+            let host = &mut hosts[one];
+            match random.random_range(0..6) {
+                0 | 1 => *host = boot(&disk(host), now),
+                2 => host.advance(),
+                // An older release runs for a while. It keeps the fields that it does not know, and tells its record at once.
+                3 => {
+                    let mut stored = disk(host);
+                    stored.records = boot(&stored, now).records().clone();
+                    *host = boot(&stored, now + 1000);
+                    if one != other {
+                        hosts[other].merge(stored.records, 5);
+                    }
+                }
+                _ => {
+                    if let Ok([one, other]) = hosts.get_disjoint_mut([one, other]) {
+                        meet(one, other);
+                    }
+                }
+            }
+            let lost = hosts.iter().find_map(Member::lost_identity);
+            assert_eq!(lost, None, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn only_the_advance_of_another_host_need_not_be_stored() {
+    let (mut host, _) = two_hosts();
+    let former = host.records().clone();
+    host.advance();
+    assert!(host.records().is_only_later_than(&former, HostId(8)));
+    assert!(!host.records().is_only_later_than(&former, HOST));
+    host.describe(|own| own.number = 9);
+    assert!(!host.records().is_only_later_than(&former, HostId(8)));
 }
 
 /// Records with fields of a newer release at each depth, and two records of a newer format.

@@ -39,7 +39,9 @@ pub fn command() -> Command {
                 .long_about(
                     "Remove a host that is gone for good.\n\n\
                      Its addresses can be used again as soon as all other hosts of the mesh are connected. If the host comes \
-                     back, it joins as a new one once its containers have left the mesh's networks.",
+                     back, it stays out of the mesh, so that nobody reaches its outdated containers. Beside Docker, pontoon mesh add \
+                     lets it in again. With Pontoon's engine, it joins as a new one once you have stopped its containers on the \
+                     mesh's networks.",
                 )
                 .arg(Arg::new("name").required(true).value_name("HOST").help("Name or id of the host"))
                 .arg(host_arg()),
@@ -53,7 +55,10 @@ fn add_command() -> Command {
             "Make a mesh of hosts that run Docker 28 or later, over ssh.\n\n\
              Installs this program as the service pontoon-mesh, and waits until the hosts reach each other. It restarts neither \
              dockerd nor a container. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
-             To add a host to a mesh, name one of its hosts too. Those that have the service already are upgraded to this program.",
+             To add a host to a mesh, name one of its hosts too. Those that have the service already are upgraded to this program.\n\n\
+             A host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. The command \
+             then lists its containers on the mesh's networks, and starts them again with new addresses. First remove those whose \
+             data is outdated.",
         )
         .arg(hosts_arg().required(true).help("Hosts, as ssh names them; localhost for this one"))
         .arg(Arg::new("via").long("via").value_name("ADDRESS").action(ArgAction::Append).help("Name or address at which the others reach a host of the mesh [default: the addresses that ssh uses]"))

@@ -1,5 +1,7 @@
 //! Starts this host's part in a mesh, if the settings name one.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use engine_types::pontoon::Explanation;
@@ -64,5 +66,9 @@ impl mesh::Containers for OwnContainers {
 
     fn policy_inventory(&self) -> mesh::Inventory {
         self.0.policy_inventory()
+    }
+
+    fn restarting(&self, networks: &dyn Fn(&str) -> bool) -> Option<BTreeMap<String, String>> {
+        Some(self.0.restarting_on(networks))
     }
 }

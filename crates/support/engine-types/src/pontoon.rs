@@ -69,6 +69,15 @@ pub struct Tunnel {
     pub answers: bool,
 }
 
+/// `GET /pontoon/admission`, beside Docker: a host that stays out of its mesh until somebody adds it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct MeshAbsence {
+    pub reason: String,
+    /// Its former id, if the mesh still lists a host with that id.
+    pub listed_id: Option<String>,
+}
+
 /// `GET /pontoon/mesh`: a host of the mesh that this daemon is in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

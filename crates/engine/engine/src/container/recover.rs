@@ -13,7 +13,7 @@ use engine_types::reference::is_exact;
 
 use super::remove::{is_disposable, remove_folder};
 use super::start::record_start;
-use crate::container::exit::record_exit;
+use crate::container::exit::{has_policy, record_exit};
 use crate::container::health;
 use crate::engine::{Engine, Inner};
 use crate::error::{blocking, lock};
@@ -296,6 +296,23 @@ impl Engine {
                 tracing::warn!(path = %dir.display(), "keeping the files of a container that the database does not list: delete them if you do not need them");
             }
         }
+    }
+
+    /// Ids and names of the containers that nobody has stopped, and that a restart policy keeps on one of the networks with these ids.
+    pub fn restarting_on(&self, networks: &dyn Fn(&str) -> bool) -> BTreeMap<String, String> {
+        let mut all = self.inner.containers.all();
+        all.retain(|container| {
+            let awaits_restart = container.awaits_restart();
+            container.with(|r| {
+                let is_kept = has_policy(r) && (r.state.running || awaits_restart);
+                (is_kept || restarts_at_boot(r))
+                    && !r.state.manually_stopped
+                    && r.networks
+                        .values()
+                        .any(|request| networks(&request.network))
+            })
+        });
+        all.iter().map(|one| (one.id.clone(), one.name())).collect()
     }
 
     /// Starts the given containers in the background, and removes those with `--rm` that have ended.

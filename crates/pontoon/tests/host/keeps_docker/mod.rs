@@ -3,6 +3,7 @@
 mod failures;
 mod installation;
 mod networks;
+mod returning_hosts;
 mod soak;
 
 use std::path::{Path, PathBuf};
