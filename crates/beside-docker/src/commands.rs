@@ -1,76 +1,116 @@
 //! Answers the user's commands, from this host or through the mesh.
 
-use std::sync::atomic::Ordering;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cnm::model::{GATEWAY_BRIDGE, HOST_SANDBOX, Knowledge};
+use cnm::model::{HOST_SANDBOX, Knowledge};
 use engine_types::container::Summary;
 use engine_types::network::Inspect;
-use engine_types::pontoon::Explanation;
-use engine_types::{Error, ErrorKind, Result};
+use engine_types::pontoon::{Explanation, Step, StepState};
+use engine_types::{Error, Result};
 use explain::{Container, Target};
 use mesh::{Containers, Inventory};
-use serde_json::json;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::docker::{name_of, networks_of};
-use crate::driver::{Driver, NAME, sandbox_of};
+use crate::driver::Driver;
+use crate::labels::why_rules_miss;
+use crate::leave::Departure;
+use crate::machine::{Call, Input, Machine};
+use crate::names::Clash;
+use crate::records::NAME;
 
 /// `pontoon doctor` takes a service that needs two seconds for a missing one.
 const DOCTORS_PATIENCE: Duration = Duration::from_millis(1700);
+
+/// What is wrong between Docker and the mesh. In each text, advice follows the first full stop.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Findings {
+    pub problems: Vec<String>,
+    pub warnings: Vec<String>,
+}
 
 #[async_trait]
 impl Containers for Driver {
     async fn explain(&self, from: &str, to: &str, port: Option<&str>) -> Result<Explanation> {
         let port = port.map(str::parse).transpose()?;
         self.check_docker()?;
-        let inspected = match self.docker.inspect(from).await {
-            Err(error) if error.kind == ErrorKind::NotFound => {
-                return Err(Error::not_found(format!(
-                    "this host has no container {from}: name its host with --node"
-                )));
-            }
-            inspected => inspected?,
-        };
-        let id = &sandbox_of(&inspected.network_settings.sandbox_key);
-        let name = inspected.name.trim_start_matches('/');
-        if self.networks.sandbox(id).is_none() {
-            return Err(Error::invalid(format!(
-                "container {name} does not run on a network of the mesh"
-            )));
-        }
-        self.networks
+        let container = self.jobs.inspect(from).await?.ok_or_else(|| {
+            Error::not_found(format!(
+                "this host has no container {from}: name its host with --node"
+            ))
+        })?;
+        let name = container.name();
+        let id = &self
+            .read(|machine| machine.sandbox_of(&container))
+            .ok_or_else(|| {
+                Error::invalid(format!(
+                    "container {name} does not run on a network of the mesh"
+                ))
+            })?;
+        let networks = &self.jobs.networks;
+        let mut explanation = networks
             .explain(Container { id, name }, Target::Named(to), port)
-            .await
+            .await?;
+        for step in &mut explanation.steps {
+            if step.name == "policy"
+                && step.state == StepState::Wrong
+                && let Some(reason) = why_rules_miss(&container, &step.text)
+            {
+                step.advice = reason;
+            }
+        }
+        let mut clashes = self.clashes(Some(&container.id)).into_iter();
+        let at = explanation
+            .steps
+            .iter()
+            .position(|step| step.name == "name");
+        if let (Some(clash), Some(at)) = (
+            clashes.find(|clash| clash.name.eq_ignore_ascii_case(to)),
+            at,
+        ) {
+            let step = Step {
+                name: "name".into(),
+                state: StepState::Skipped,
+                text: clash.text,
+                advice: String::new(),
+            };
+            explanation.steps.insert(at + 1, step);
+        }
+        Ok(explanation)
     }
 
     fn policy_inventory(&self) -> Inventory {
-        let sandboxes = self.networks.borrowed().into_keys();
-        self.networks
-            .policy_inventory(sandboxes.map(|id| (id, Vec::new())).collect())
+        let sandboxes = self.jobs.networks.borrowed().into_keys();
+        let sandboxes = sandboxes.map(|id| (id, Vec::new())).collect();
+        self.jobs.networks.policy_inventory(sandboxes)
     }
 
     fn needs(&self, network: &str) -> bool {
-        self.endpoints
-            .any(|endpoint| endpoint.binding.network == network && endpoint.netns.is_some())
-            || self
-                .bindings
-                .any(|binding| binding.network == network && binding.is_on_demand)
-            || self
-                .networks
-                .endpoints(HOST_SANDBOX)
-                .values()
-                .any(|own| own.network_id == network)
+        let is_used = self.read(|machine| {
+            let mut joined = machine
+                .endpoints()
+                .filter(|endpoint| endpoint.netns.is_some());
+            let mut on_demand = machine.bindings().filter(|binding| binding.is_on_demand);
+            joined.any(|endpoint| endpoint.binding.network == network)
+                || on_demand.any(|binding| binding.network == network)
+        });
+        let own = self.jobs.networks.endpoints(HOST_SANDBOX);
+        is_used || own.values().any(|own| own.network_id == network)
     }
 
     async fn settle(&self) -> Result<()> {
         self.check_docker()?;
-        let mut problems = self.settle_networks().await?;
-        let warnings = self
-            .networks
+        let refused = self.ask(Call::Settle).await?;
+        let mut problems: Vec<String> = serde_json::from_value(refused).map_err(Error::system)?;
+        let networks = &self.jobs.networks;
+        let warnings = networks
             .overlap_warnings()
             .into_iter()
-            .chain(self.networks.waiting());
+            .chain(networks.waiting());
         problems.extend(warnings.map(|text| text.trim_start_matches("WARNING: ").into()));
         if problems.is_empty() {
             return Ok(());
@@ -81,7 +121,7 @@ impl Containers for Driver {
 
 impl Driver {
     fn check_docker(&self) -> Result<()> {
-        if self.docker.is_answering.load(Ordering::Relaxed) {
+        if self.read(Machine::is_docker_answering) {
             return Ok(());
         }
         Err(Error::unavailable(format!(
@@ -90,42 +130,71 @@ impl Driver {
         )))
     }
 
-    /// Lists what is wrong between Docker and the mesh. Advice follows the first full stop.
-    pub async fn problems(&self) -> Vec<String> {
-        match tokio::time::timeout(DOCTORS_PATIENCE, self.find_problems()).await {
+    fn clashes(&self, container: Option<&str>) -> Vec<Clash> {
+        let bound: Vec<String> = self.read(|machine| {
+            machine
+                .bindings()
+                .map(|binding| binding.network.clone())
+                .collect()
+        });
+        let on_mesh = bound
+            .into_iter()
+            .map(|id| (id.clone(), self.jobs.networks.names_on(&id)));
+        let on_mesh = BTreeMap::from_iter(on_mesh);
+        self.read(|machine| machine.clashes(container, &on_mesh))
+    }
+
+    pub async fn findings(&self) -> Findings {
+        let problems = match tokio::time::timeout(DOCTORS_PATIENCE, self.find_problems()).await {
             Ok(found) => found.unwrap_or_else(|error| vec![error.message]),
             Err(_) => vec!["Docker does not answer in time. See journalctl -u docker".into()],
-        }
+        };
+        let warnings = self
+            .clashes(None)
+            .into_iter()
+            .map(|clash| clash.text)
+            .collect();
+        Findings { problems, warnings }
     }
 
     async fn find_problems(&self) -> Result<Vec<String>> {
         self.check_docker()?;
-        let mut problems = self.settling.lock().await.problems.clone();
-        if self
-            .networks
-            .borrowed()
-            .values()
-            .any(|known| matches!(known, Knowledge::Nothing | Knowledge::Refused))
-        {
+        let (docker, networks) = (&self.jobs.docker, &self.jobs.networks);
+        let mut problems = self.read(|machine| machine.problems().to_vec());
+        let is_closed = |known| matches!(known, Knowledge::Nothing | Knowledge::Refused);
+        if networks.borrowed().into_values().any(is_closed) {
             problems.push("a container accepts no connections, because its labels are unknown or wrong. See journalctl -u pontoon-mesh".into());
         }
-        for network in self.docker.get::<Vec<Inspect>>("/networks").await? {
+        let dockers: Vec<Inspect> = docker.get("/networks").await?;
+        for network in &dockers {
             let is_ignored =
                 network.driver != NAME && network.options.iter().any(policy::has_policy);
             if is_ignored || network.labels.iter().any(policy::has_policy) {
                 problems.push(format!("nothing enforces the policy of network {}. Give it to pontoon network create, with --opt", network.name));
             }
         }
-        for container in self.docker.get::<Vec<Summary>>("/containers/json").await? {
+        let info: Value = docker.get("/info").await?;
+        if info["Swarm"]["LocalNodeState"]
+            .as_str()
+            .is_some_and(|state| state != "inactive")
+        {
+            problems.push("Docker is in a swarm, whose gossip needs the same port 7946 as the mesh's, so the networks of only one of them reach other hosts. Run docker swarm leave, or pontoon mesh leave and then restart Docker".into());
+        }
+        for container in docker.get::<Vec<Summary>>("/containers/json").await? {
             let mut is_on_mesh = false;
             for (name, listed) in networks_of(&container) {
-                let Some(endpoint) = self.endpoints.get(&listed.endpoint_id) else {
+                let find = |machine: &Machine| {
+                    machine
+                        .endpoints()
+                        .find(|own| own.id == listed.endpoint_id)
+                        .cloned()
+                };
+                let Some(endpoint) = self.read(find) else {
                     continue;
                 };
                 is_on_mesh = true;
                 if let Some(sandbox) = endpoint.sandbox()
-                    && self
-                        .networks
+                    && networks
                         .lacks_interface(&sandbox, &endpoint.binding.network)
                         .await
                         == Ok(true)
@@ -143,69 +212,38 @@ impl Driver {
         Ok(problems)
     }
 
-    /// Takes all networks away from Docker, and this host out of the mesh. Returns a warning if the other hosts do not know that.
+    /// Takes all networks away from Docker, and this host out of the mesh. Returns warnings about what is left to do.
     pub async fn leave(&self, force: bool, is_dry_run: bool) -> Result<Option<String>> {
         self.check_docker()?;
-        let mut settling = self.settling.lock().await;
-        let dockers: Vec<Inspect> = self.docker.get("/networks").await?;
-        let ours = Vec::from_iter(dockers.iter().filter(|network| network.driver == NAME));
-        // A stopped container could not start again without its network.
-        let containers: Vec<Summary> = self.docker.get("/containers/json?all=1").await?;
-        let mut users = Vec::new();
-        for network in &ours {
-            let is_on_it = |container: &&Summary| {
-                networks_of(container).any(|(name, endpoint)| {
-                    *name == network.name || endpoint.network_id == network.id
-                })
-            };
-            users.extend(
-                containers
-                    .iter()
-                    .filter(is_on_it)
-                    .map(|container| (container, network)),
-            );
-        }
-        if !force && !users.is_empty() {
-            let names = Vec::from_iter(users.iter().map(|(container, _)| name_of(container)));
-            return Err(Error::conflict(format!(
-                "these containers are on the mesh: {}. Remove them, or disconnect them with --force",
-                names.join(", ")
-            )));
-        }
+        Departure::check(&self.config.docker_socket, force).await?;
         if is_dry_run {
             return Ok(None);
         }
-        for (container, network) in users {
-            let path = format!("/networks/{}/disconnect", network.id);
-            self.docker
-                .post(&path, json!({"Container": container.id}))
-                .await?;
+        self.feed(Input::Leaving(true)).await;
+        let taken = self.take_networks_away(force).await;
+        if taken.is_err() {
+            self.feed(Input::Leaving(false)).await;
         }
-        for network in ours {
-            self.docker.remove_network(&network.id).await?;
-        }
-        if let Some(bridge) = dockers
-            .iter()
-            .find(|network| network.name == GATEWAY_BRIDGE && self.is_younger(network))
-        {
-            // Docker refuses if another driver has come to use it.
-            let _ = self.docker.remove_network(&bridge.id).await;
-        }
-        for exposure in self.networks.exposures()? {
-            self.networks.hide(&exposure.network_id).await?;
-        }
-        settling.has_left = true;
-        Ok(self.mesh.leave().await.err().map(|error| error.message))
+        let mut warnings = taken?;
+        warnings.extend(
+            self.jobs
+                .mesh
+                .leave()
+                .await
+                .err()
+                .map(|error| error.message),
+        );
+        Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
     }
 
-    /// Whether Docker has created a network since this service first ran.
-    fn is_younger(&self, network: &Inspect) -> bool {
-        let installed = self
-            .config
-            .data_root
-            .metadata()
-            .and_then(|root| root.created());
-        let created = network.created.0.parse::<jiff::Timestamp>();
-        matches!((installed, created), (Ok(installed), Ok(created)) if installed < std::time::SystemTime::from(created))
+    async fn take_networks_away(&self, force: bool) -> Result<Vec<String>> {
+        // Docker may be getting a network right now.
+        self.ask(Call::Settle).await?;
+        let departure = Departure::check(&self.config.docker_socket, force).await?;
+        let warnings = departure.apply(&self.config.data_root).await?;
+        for exposure in self.jobs.networks.exposures()? {
+            self.jobs.networks.hide(&exposure.network_id).await?;
+        }
+        Ok(warnings)
     }
 }

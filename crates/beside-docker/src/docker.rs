@@ -1,78 +1,25 @@
 //! Requests to Docker's API, and its events.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
 use encodings::percent;
 use engine_types::container::Summary;
 use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result};
-use policy::Labels;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::UnixStream;
 
+use crate::container::Container;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+#[derive(Clone)]
 pub struct Docker {
     socket: PathBuf,
-    /// Whether its events arrive.
-    pub is_answering: AtomicBool,
-}
-
-/// The parts of `docker inspect` that are used. The others change between Docker's releases.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct Inspected {
-    pub name: String,
-    pub image: String,
-    pub config: Option<Labelled>,
-    pub network_settings: NetworkSettings,
-}
-
-impl Inspected {
-    pub fn labels(&self) -> Labels {
-        self.config
-            .as_ref()
-            .and_then(|config| config.labels.clone())
-            .unwrap_or_default()
-    }
-}
-
-#[derive(Deserialize)]
-pub struct Labelled {
-    #[serde(rename = "Labels")]
-    labels: Option<Labels>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct NetworkSettings {
-    pub sandbox_key: PathBuf,
-    /// The host's ports, by the container's.
-    pub ports: Option<BTreeMap<String, Option<Vec<Value>>>>,
-    pub networks: Option<BTreeMap<String, EndpointSettings>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Event {
-    pub r#type: String,
-    pub action: String,
-    pub actor: Actor,
-}
-
-#[derive(Deserialize)]
-pub struct Actor {
-    #[serde(rename = "ID")]
-    pub id: String,
-    #[serde(rename = "Attributes")]
-    pub attributes: Labels,
 }
 
 /// Returns a container's own name. The others are those of legacy links.
@@ -93,17 +40,56 @@ pub fn networks_of(container: &Summary) -> impl Iterator<Item = (&String, &Endpo
         .flat_map(|all| all.networks.iter().flatten())
 }
 
+pub fn is_on(container: &Summary, network: &engine_types::network::Inspect) -> bool {
+    networks_of(container)
+        .any(|(name, endpoint)| *name == network.name || endpoint.network_id == network.id)
+}
+
 /// Returns the parameter of a listing.
 pub fn filter(key: &str, values: &[&str]) -> String {
     let filters = serde_json::json!({ key: values }).to_string();
     format!("filters={}", percent::encode(&filters))
 }
 
+/// Turns the error about a missing object into `None`.
+pub fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind == engine_types::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Reads the containers of a dockerd that does not answer yet. Its open files show where they are.
+pub fn stored_containers(process: &str) -> io::Result<Vec<Container>> {
+    let descriptors = std::fs::read_dir(format!("/proc/{process}/fd"))?.flatten();
+    let mut files = descriptors.filter_map(|entry| std::fs::read_link(entry.path()).ok());
+    let volumes = files.find(|file| file.ends_with("volumes/metadata.db"));
+    let root = volumes.as_ref().and_then(|file| file.parent()?.parent());
+    let root = root.ok_or_else(|| io::Error::other("cannot find Docker's data root"))?;
+    let mut containers = Vec::new();
+    for entry in std::fs::read_dir(root.join("containers"))? {
+        // Docker does not start a container whose file is missing or damaged.
+        match std::fs::read(entry?.path().join("config.v2.json"))
+            .map(|text| serde_json::from_slice(&text))
+        {
+            Ok(Ok(container)) => containers.push(container),
+            Ok(Err(error)) if error.is_data() => return Err(error.into()),
+            Ok(Err(_)) => {}
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(containers)
+}
+
 impl Docker {
     pub fn new(socket: &Path) -> Self {
         Self {
             socket: socket.into(),
-            is_answering: AtomicBool::new(false),
         }
     }
 
@@ -124,25 +110,23 @@ impl Docker {
             .map_err(|error| Error::system(format!("cannot read Docker's {path}: {error}")))
     }
 
-    pub async fn post(&self, path: &str, body: Value) -> Result<()> {
-        self.request("POST", path, body.to_string()).await.map(drop)
+    pub async fn post(&self, path: &str, body: Option<Value>) -> Result<()> {
+        let body = body.map(|body| body.to_string()).unwrap_or_default();
+        self.request("POST", path, body).await.map(drop)
     }
 
     pub async fn remove_network(&self, id: &str) -> Result<()> {
-        self.request("DELETE", &format!("/networks/{id}"), String::new())
-            .await
-            .map(drop)
+        let path = format!("/networks/{id}");
+        optional(self.request("DELETE", &path, String::new()).await).map(drop)
     }
 
     /// Waits while the container starts.
-    pub async fn inspect(&self, container: &str) -> Result<Inspected> {
-        if !container
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
-        {
-            return Err(Error::not_found(format!("No such container: {container}")));
+    pub async fn inspect(&self, container: &str) -> Result<Option<Container>> {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+        if !container.bytes().all(is_plain) {
+            return Ok(None);
         }
-        self.get(&format!("/containers/{container}/json")).await
+        optional(self.get(&format!("/containers/{container}/json")).await)
     }
 
     /// Returns once dockerd has started. The rest of the response's head comes first, and then one event in each line.

@@ -1,25 +1,22 @@
-//! The driver's state: which network and sandbox each of Docker's ids stands for.
+//! Feeds the machine, and runs its jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use disk::Survives;
-use disk::json::Record;
-use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result};
-use ipnet::IpNet;
 use plugin_server::ObjectDir;
-use policy::Labels;
-use serde::{Deserialize, Serialize};
-use tokio::sync::RwLock;
+use serde_json::Value;
+use tokio::sync::oneshot;
+use tracing::warn;
 
 use crate::docker::Docker;
-
-/// The name of both drivers, and of their address space.
-pub const NAME: &str = "pontoon-mesh";
+use crate::images::Images;
+use crate::jobs::Jobs;
+use crate::machine::{Call, Command, Input, Job, Machine, MeshNews, Ticket};
+use crate::records::Endpoint;
 
 pub struct Config {
     pub data_root: PathBuf,
@@ -29,179 +26,139 @@ pub struct Config {
     pub find_dockerd: fn() -> Option<String>,
 }
 
-/// A network of Docker's that leads to one of the mesh.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Binding {
-    pub id: String,
-    pub network: String,
-    /// Only the hosts that ask for the network have it, and each of them keeps it from being removed.
-    pub is_on_demand: bool,
-    pub has_ipv6: bool,
-    pub created: SystemTime,
-}
-
-impl Record for Binding {
-    const FORMAT: u32 = 1;
-}
-
-/// An endpoint of Docker's.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Endpoint {
-    pub id: String,
-    pub binding: Binding,
-    pub addresses: Vec<IpAddr>,
-    pub settings: EndpointSettings,
-    /// The file of its container's namespace, from `Join` on.
-    pub netns: Option<PathBuf>,
-}
-
-impl Record for Endpoint {
-    const FORMAT: u32 = 1;
-}
-
-impl Endpoint {
-    pub fn sandbox(&self) -> Option<String> {
-        self.netns.as_deref().map(sandbox_of)
-    }
-}
-
-/// Returns what stands for a container's id in the controller. Docker tells a plugin only the namespace.
-pub(crate) fn sandbox_of(netns: &Path) -> String {
-    netns
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into()
-}
-
-/// An address that the mesh holds between Docker's `RequestAddress` and `Join`.
-pub(crate) struct Reservation {
-    pub network: String,
-    pub address: IpAddr,
-    pub holder: String,
-    pub since: Instant,
-}
-
+#[derive(Clone)]
 pub struct Driver {
-    pub(crate) config: Config,
-    pub(crate) networks: cnm::Controller,
-    pub(crate) mesh: mesh::Mesh,
-    pub(crate) docker: Docker,
-    pub(crate) bindings: Records<Binding>,
-    pub(crate) endpoints: Records<Endpoint>,
-    /// Locked while an address passes from one holder to the next.
-    pub(crate) reservations: tokio::sync::Mutex<Vec<Reservation>>,
-    /// The mesh's network that each subnet was last requested for. `CreateNetwork` has only the subnet.
-    pub(crate) requested: Mutex<BTreeMap<IpNet, String>>,
-    /// The mesh's networks that this host has created for a network that Docker does not have yet.
-    pub(crate) unbound: Mutex<BTreeSet<String>>,
-    /// When Docker was asked for each sandbox's description. An older answer must not replace it.
-    pub(crate) described: tokio::sync::Mutex<BTreeMap<String, Instant>>,
-    /// By the image's id.
-    pub(crate) image_labels: Mutex<BTreeMap<String, Labels>>,
-    /// Plugin calls share it. Whoever removes endpoints without such a call has it alone.
-    pub(crate) calls: RwLock<()>,
-    /// Locked while Docker's networks are brought up to date.
-    pub(crate) settling: tokio::sync::Mutex<Settling>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) jobs: Arc<Jobs>,
+    state: Arc<Mutex<State>>,
 }
 
-#[derive(Default)]
-pub(crate) struct Settling {
-    /// The errors of the last attempt to update Docker's networks.
-    pub problems: Vec<String>,
-    pub has_left: bool,
+struct State {
+    machine: Machine,
+    callers: BTreeMap<Ticket, oneshot::Sender<Result<Value>>>,
 }
 
 impl Driver {
-    pub(crate) fn open(
+    /// Restores the sandboxes of running containers.
+    pub(crate) async fn open(
         config: Config,
         networks: cnm::Controller,
         mesh: mesh::Mesh,
     ) -> Result<Self> {
-        Ok(Self {
+        let bindings =
+            ObjectDir::open(config.data_root.join("docker-networks"), Survives::PowerCut)?;
+        let endpoints =
+            ObjectDir::open(config.exec_root.join("docker-endpoints"), Survives::Crash)?;
+        let stored: Vec<Endpoint> = endpoints.all()?;
+        let running = stored
+            .iter()
+            .filter(|one| one.netns.as_ref().is_some_and(|netns| netns.exists()));
+        networks
+            .restore(&Vec::from_iter(running.filter_map(Endpoint::sandbox)))
+            .await?;
+        // The host gets its former addresses before anybody else can.
+        networks.restore_host().await;
+        let start = (Instant::now(), SystemTime::now());
+        let state = State {
+            machine: Machine::new(start, bindings.all()?, stored, networks.borrowed()),
+            callers: BTreeMap::new(),
+        };
+        let docker = Docker::new(&config.docker_socket);
+        let jobs = Jobs {
             networks,
             mesh,
-            docker: Docker::new(&config.docker_socket),
-            bindings: Records::open(
-                config.data_root.join("docker-networks"),
-                Survives::PowerCut,
-                |binding: &Binding| &binding.id,
-            )?,
-            endpoints: Records::open(
-                config.exec_root.join("docker-endpoints"),
-                Survives::Crash,
-                |endpoint: &Endpoint| &endpoint.id,
-            )?,
-            reservations: Default::default(),
-            requested: Mutex::default(),
-            unbound: Mutex::default(),
-            described: Default::default(),
-            image_labels: Mutex::default(),
-            calls: RwLock::default(),
-            settling: Default::default(),
-            config,
-        })
-    }
-
-    pub(crate) fn binding(&self, id: &str) -> Result<Binding> {
-        self.bindings.get(id).ok_or_else(|| {
-            Error::not_found(format!(
-                "network {id:.12} leads to no network of the mesh: remove it with docker network rm"
-            ))
-        })
-    }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Records by id, in memory and in a file each.
-pub(crate) struct Records<T> {
-    files: ObjectDir<T>,
-    all: Mutex<BTreeMap<String, T>>,
-    id: fn(&T) -> &String,
-}
-
-impl<T: Record + Clone> Records<T> {
-    fn open(dir: PathBuf, survives: Survives, id: fn(&T) -> &String) -> Result<Self> {
-        let files = ObjectDir::open(dir, survives)?;
-        let all = files
-            .all()?
-            .into_iter()
-            .map(|record| (id(&record).clone(), record));
+            images: Images::new(&config.data_root, docker.clone()),
+            docker,
+            bindings: bindings.into(),
+            endpoints: endpoints.into(),
+            find_dockerd: config.find_dockerd,
+        };
         Ok(Self {
-            all: Mutex::new(all.collect()),
-            files,
-            id,
+            config: config.into(),
+            jobs: jobs.into(),
+            state: Arc::new(state.into()),
         })
     }
 
-    pub fn get(&self, id: &str) -> Option<T> {
-        lock(&self.all).get(id).cloned()
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn those(&self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
-        lock(&self.all)
-            .values()
-            .filter(|record| is_wanted(record))
-            .cloned()
-            .collect()
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
+        read(&self.state().machine)
     }
 
-    pub fn any(&self, is_wanted: impl Fn(&T) -> bool) -> bool {
-        lock(&self.all).values().any(is_wanted)
+    pub(crate) async fn feed(&self, input: Input) {
+        self.change(|state, now| state.machine.handle_input(now, input))
+            .await;
     }
 
-    pub fn put(&self, record: T) -> Result<()> {
-        let id = (self.id)(&record).clone();
-        self.files.write(&id, &record)?;
-        lock(&self.all).insert(id, record);
-        Ok(())
+    pub(crate) async fn ask(&self, call: Call) -> Result<Value> {
+        let (caller, answer) = oneshot::channel();
+        self.change(|state, now| {
+            let ticket = state.machine.new_ticket();
+            state.callers.insert(ticket, caller);
+            state.machine.handle_input(now, Input::Call(ticket, call));
+        })
+        .await;
+        answer.await.map_err(Error::system)?
     }
 
-    pub fn remove(&self, id: &str) -> Result<()> {
-        let former = lock(&self.all).remove(id);
-        former.map_or(Ok(()), |_| self.files.remove(id))
+    /// Tells the machine the time, and which namespaces have gone without a call.
+    pub(crate) async fn tick(&self) {
+        let mut gone: BTreeSet<PathBuf> = self.read(|machine| {
+            machine
+                .endpoints()
+                .filter_map(|one| one.netns.clone())
+                .collect()
+        });
+        gone.retain(|netns| matches!(netns.try_exists(), Ok(false)));
+        self.change(|state, now| {
+            state.machine.handle_input(now, Input::Ended(gone));
+            state.machine.handle_timeout(now);
+        })
+        .await;
+    }
+
+    /// The machine hears of the mesh's present networks before each change.
+    async fn change(&self, change: impl FnOnce(&mut State, Instant)) {
+        let mesh = &self.jobs.mesh;
+        let networks = mesh.control_plane().list().await.unwrap_or_default();
+        let mut state = self.state();
+        let bound = state.machine.bindings().map(|binding| &binding.network);
+        let news = MeshNews {
+            is_member: mesh.is_member(),
+            networks,
+            removed: bound.filter(|id| mesh.is_removed(id)).cloned().collect(),
+        };
+        let now = Instant::now();
+        state.machine.handle_input(now, Input::Mesh(news));
+        change(&mut state, now);
+        while let Some(command) = state.machine.poll_command() {
+            match command {
+                Command::Answer(ticket, answer) => {
+                    let _ = state
+                        .callers
+                        .remove(&ticket)
+                        .map(|caller| caller.send(answer));
+                }
+                Command::Run(ticket, job) => self.spawn(ticket, job),
+            }
+        }
+    }
+
+    fn spawn(&self, ticket: Ticket, job: Job) {
+        let (driver, jobs) = (self.clone(), self.jobs.clone());
+        // `doctor` shows why anchors are missing, and they are tried again and again.
+        let is_logged = !matches!(job, Job::SetAnchors(_));
+        // In a task of its own, so that the machine also hears of a panic.
+        let running = boxed::spawn(async move { jobs.run(job).await });
+        boxed::spawn(async move {
+            let outcome = running.await.map_err(Error::system).flatten();
+            if let (Err(error), true) = (&outcome, is_logged) {
+                warn!(%error, "a step for Docker has failed");
+            }
+            driver.feed(Input::Done(ticket, outcome)).await;
+        });
     }
 }

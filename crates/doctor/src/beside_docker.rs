@@ -17,21 +17,30 @@ struct Info {
 #[serde(rename_all = "PascalCase")]
 struct BesideDocker {
     problems: Vec<String>,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+fn cause_and_advice(text: &str) -> (&str, &str) {
+    let text = text.trim_start_matches("WARNING: ");
+    text.split_once(". ")
+        .unwrap_or((text, "see journalctl -u pontoon-mesh"))
 }
 
 /// Returns false, and checks nothing, if the daemon has an engine.
 pub async fn check(report: &mut Report, host: &str) -> bool {
     let info: Info = get(host, "/info").await.unwrap_or_default();
-    let Some(BesideDocker { problems }) = info.beside_docker else {
+    let Some(BesideDocker { problems, warnings }) = info.beside_docker else {
         return false;
     };
     kernel::check(report);
     for text in problems {
-        let text = text.trim_start_matches("WARNING: ");
-        let (cause, advice) = text
-            .split_once(". ")
-            .unwrap_or((text, "see journalctl -u pontoon-mesh"));
+        let (cause, advice) = cause_and_advice(&text);
         report.problem("docker", cause, advice);
+    }
+    for text in warnings {
+        let (cause, advice) = cause_and_advice(&text);
+        report.warning("names", cause, advice);
     }
     report.otherwise_ok("docker", "it answers, and has the mesh's networks");
     true

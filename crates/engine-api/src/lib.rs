@@ -46,7 +46,7 @@ mod whole_swarm;
 mod without_engine;
 
 pub use backend::Backend;
-pub use metrics::serve_metrics;
+pub use metrics::{serve_metrics, serve_network_metrics};
 pub use remote::ManagerListener;
 pub use serve::{Scope, serve};
 pub use system::SystemInfo;

@@ -29,15 +29,31 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves `/metrics` until the daemon ends. There is no authentication, as in Docker.
 pub async fn serve_metrics(listener: TcpListener, backend: Backend) {
-    let page = async |State(backend): State<Backend>| {
-        (
-            [(header::CONTENT_TYPE, Page::CONTENT_TYPE)],
-            page(&backend).await,
-        )
-            .into_response()
-    };
+    let page = async |State(backend): State<Backend>| respond(page(&backend).await);
     let routes = Router::new().route("/metrics", get(page));
     http_endpoint::serve(listener, CONNECTIONS, TIMEOUT, routes.with_state(backend)).await;
+}
+
+/// Serves the part of that page which a host without an engine has.
+pub async fn serve_network_metrics(listener: TcpListener, controller: cnm::Controller) {
+    let page = async |State(controller): State<cnm::Controller>| {
+        let (mut page, metrics) = (Page::default(), controller.metrics().await);
+        flows(&mut page, &metrics);
+        networks(&mut page, metrics);
+        respond(page.text)
+    };
+    let routes = Router::new().route("/metrics", get(page));
+    http_endpoint::serve(
+        listener,
+        CONNECTIONS,
+        TIMEOUT,
+        routes.with_state(controller),
+    )
+    .await;
+}
+
+fn respond(text: String) -> axum::response::Response {
+    ([(header::CONTENT_TYPE, Page::CONTENT_TYPE)], text).into_response()
 }
 
 async fn page(backend: &Backend) -> String {

@@ -66,11 +66,9 @@ async fn run_to_end(request: Request, next: Next) -> Reply {
 }
 
 async fn info(State(host): State<WithoutEngine>) -> Reply {
-    let mut problems = host.driver.problems().await;
-    problems.extend(host.networks.waiting());
-    ok(
-        &json!({"Warnings": host.networks.overlap_warnings(), "BesideDocker": {"Problems": problems}}),
-    )
+    let mut findings = host.driver.findings().await;
+    findings.problems.extend(host.networks.waiting());
+    ok(&json!({"Warnings": host.networks.overlap_warnings(), "BesideDocker": findings}))
 }
 
 async fn list(State(host): State<WithoutEngine>) -> Reply {

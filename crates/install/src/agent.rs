@@ -138,6 +138,7 @@ impl Agent {
             }
             Request::AdmitToMesh => return Ok(json!(host::admission::admit(progress).await?)),
             Request::StartContainer(name) => host::admission::start(&name).await?,
+            Request::CheckLeaving => beside_docker::check_removal(false).await?,
             Request::LeaveMesh { force } => {
                 self.lock()?;
                 beside_docker::remove(force, progress).await?;

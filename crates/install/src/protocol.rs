@@ -34,6 +34,8 @@ pub enum Request {
     AdmitToMesh,
     /// Starts one of them.
     StartContainer(String),
+    /// Fails if the host could leave its mesh only by force.
+    CheckLeaving,
     /// Removes the service.
     LeaveMesh {
         force: bool,

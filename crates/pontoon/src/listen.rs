@@ -94,6 +94,15 @@ pub async fn listen_apart(
     Ok(apart)
 }
 
+pub async fn metrics(address: Option<&str>) -> Result<Option<TcpListener>> {
+    let Some(address) = address else {
+        return Ok(None);
+    };
+    let listener = TcpListener::bind(address).await;
+    let listener = listener.with_context(|| format!("cannot serve metrics at {address}"))?;
+    Ok(Some(listener))
+}
+
 pub fn unix_sockets(listeners: &[Listener]) -> Result<Vec<Arc<net::UnixListener>>> {
     let mut sockets = Vec::new();
     for listener in listeners {

@@ -14,17 +14,18 @@ const IPV6: u16 = 0x86dd;
 const ICMPV6: u8 = 58;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// The link is in the calling thread's network namespace.
-pub fn announce(link: &str, addresses: &[IpAddr]) -> io::Result<()> {
+/// The link is in the calling thread's network namespace. The addresses are its own, unless there is another `owner`.
+pub fn announce_for(link: &str, owner: Option<Mac>, addresses: &[IpAddr]) -> io::Result<()> {
     let answer = Socket::open(Protocol::Route)?.request(link::get(link));
     let answer = answer.map_err(|nack| nack.errno)?;
     let mac = answer.and_then(|(_, body)| link::parse(&body)?.mac);
     let mac = mac.ok_or(io::ErrorKind::NotFound)?;
+    let owner = owner.unwrap_or(mac);
     let socket = packet_socket()?;
     addresses.iter().try_for_each(|address| {
         let (to, ether_type, packet) = match address {
-            IpAddr::V4(ip) => ([0xff; 6], ARP, arp_request(mac, *ip)),
-            IpAddr::V6(ip) => ([0x33, 0x33, 0, 0, 0, 1], IPV6, advertisement(mac, *ip)),
+            IpAddr::V4(ip) => ([0xff; 6], ARP, arp_request(owner, *ip)),
+            IpAddr::V6(ip) => ([0x33, 0x33, 0, 0, 0, 1], IPV6, advertisement(owner, *ip)),
         };
         let frame = [&to[..], &mac.0, &ether_type.to_be_bytes(), &packet].concat();
         send(&socket, link, ether_type, &frame)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-use crate::announcement::announce;
+use crate::announcement::announce_for;
 use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
@@ -121,7 +121,8 @@ impl KernelNetwork for NetState {
         Self::netns_path(self, ns)
     }
     async fn announce(&self, ns: &Ns, link: String, addresses: Vec<IpAddr>) -> Result<(), Error> {
-        let sent = self.run_in(ns, move || announce(&link, &addresses)).await?;
+        let send = move || announce_for(&link, None, &addresses);
+        let sent = self.run_in(ns, send).await?;
         sent.map_err(|error| Error::new("cannot announce an address", error))
     }
     async fn run_job(&self, ns: &Ns, job: Box<dyn FnOnce() + Send>) -> Result<(), Error> {

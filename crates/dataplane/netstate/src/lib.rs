@@ -106,6 +106,7 @@ mod unmanaged_route;
 mod wireguard;
 mod xfrm;
 
+pub use announcement::announce_for;
 pub use bpf::{
     NOTE_LINK_MARK, NameGrant, RECEIVE_AGAIN_MARK, ResolvedAddresses, SPOOFED_MAC_MARK,
     TUN_OFFLOAD_MARK, attach_tun_offload,

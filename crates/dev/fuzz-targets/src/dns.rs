@@ -22,6 +22,7 @@ fn view(ndots_set: bool) -> View {
         networks: vec![NetworkView {
             zone: Zone::new("net", [listing]).into(),
             links: BTreeMap::from([("db".to_owned(), "web".to_owned())]),
+            ..NetworkView::default()
         }],
         ndots_set,
         ..View::default()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use engine_types::network;
+use beside_docker::Departure;
 use engine_types::system::Info;
 use subprocess::systemctl::{self, property};
 
@@ -23,11 +23,29 @@ const HOSTS: &str = "/etc/pontoon-mesh/hosts";
 const BROUGHT_PROGRAM: &str = "/etc/pontoon-mesh/brought-program";
 const SOCKET: &str = "pontoon-mesh.socket";
 const SERVICE: &str = "pontoon-mesh.service";
+/// These two answer Docker while the service is away.
+const ABSENT_SOCKET: &str = "pontoon-mesh-absent.socket";
+const ABSENT_SERVICE: &str = "pontoon-mesh-absent@.service";
+const PLUGIN_SOCKET: &str = "/run/docker/plugins/pontoon-mesh.sock";
+const DOCKER_SOCKET: &str = "/run/docker.sock";
 const DOCKER: &str = "unix:///run/docker.sock";
 const OLDEST_DOCKER: u32 = 28;
 
 fn unit_path(unit: &str) -> PathBuf {
     Path::new("/etc/systemd/system").join(unit)
+}
+
+fn units_for_absence() -> [File; 2] {
+    [
+        File::text(
+            unit_path(ABSENT_SOCKET),
+            include_str!("../../../../packaging/host/pontoon-mesh-absent.socket"),
+        ),
+        File::text(
+            unit_path(ABSENT_SERVICE),
+            include_str!("../../../../packaging/host/pontoon-mesh-absent@.service"),
+        ),
+    ]
 }
 
 pub fn is_installed() -> bool {
@@ -98,6 +116,8 @@ pub(crate) fn install(membership: &Membership, report: fn(String)) -> Result<()>
         ),
         files::program(PREFIX)?,
     ];
+    wanted.extend(units_for_absence());
+    let had_absent_socket = unit_path(ABSENT_SOCKET).exists();
     if !Path::new(PROGRAM).exists() {
         wanted.push(File::text(BROUGHT_PROGRAM, ""));
     }
@@ -109,53 +129,104 @@ pub(crate) fn install(membership: &Membership, report: fn(String)) -> Result<()>
     let mut journal = Journal::new(report);
     let started = journal.apply(&[Step::Write(wanted)]).and_then(|()| {
         report(format!("enable and start {SERVICE}"));
-        systemctl::run(&["enable", SOCKET, SERVICE])?;
+        systemctl::run(&["enable", ABSENT_SOCKET, SOCKET, SERVICE])?;
         restart()
     });
+    let mut go_back = || {
+        // Up to 0.5.0, the other socket unit listens for Docker.
+        if !had_absent_socket {
+            systemctl::run(&["stop", SOCKET, SERVICE])?;
+            systemctl::run(&["disable", "--now", ABSENT_SOCKET])?;
+        }
+        journal.undo()?;
+        restart()
+    };
     if let Err(error) = &started
         && was_installed
-        && journal.undo().and_then(|()| restart()).is_ok()
+        && go_back().is_ok()
     {
         bail!("{error:#}\nThe former program runs again");
     }
     started
 }
 
-/// Docker's networks go first: without their driver, dockerd would wait for it at each start.
-pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
+/// Fails if the host cannot leave. It does not need the service.
+pub(crate) async fn check_removal(force: bool) -> Result<()> {
     ensure!(
         is_installed(),
         "pontoon mesh add has installed nothing here"
     );
-    if systemctl::run(&["start", SERVICE]).is_ok() {
-        report("take the mesh's networks away from Docker, and leave the mesh".into());
-        let warning = ApiCall::new("POST", &format!("/pontoon/leave?force={force}"))
-            .send("unix:///run/pontoon.sock")
-            .await?;
-        if let Some(warning) = warning.as_str() {
-            report(format!("warning: {warning}"));
-        }
-    } else {
-        let networks: Vec<network::Inspect> = get(DOCKER, "/networks").await?;
-        let has_ours = networks
-            .iter()
-            .any(|network| network.driver == "pontoon-mesh");
-        ensure!(
-            !has_ours,
-            "{SERVICE} does not start, and Docker needs it to remove the mesh's networks: see journalctl -u pontoon-mesh"
-        );
+    Departure::check(Path::new(DOCKER_SOCKET), force).await?;
+    Ok(())
+}
+
+/// Has the service take its networks away from Docker and tell the other hosts. Returns its warning.
+async fn ask_to_leave(force: bool) -> Result<Option<String>> {
+    run("timeout", &["30", "systemctl", "start", SERVICE])?;
+    let call = ApiCall::new("POST", &format!("/pontoon/leave?force={force}"));
+    let warning = call.send("unix:///run/pontoon.sock").await?;
+    Ok(warning.as_str().map(Into::into))
+}
+
+/// Docker removes a network only if something answers for its driver.
+async fn leave_without_service(force: bool, report: fn(String)) -> Result<Vec<String>> {
+    let mut missing = Vec::from(units_for_absence());
+    missing.retain(|file| !file.is_in_place());
+    if !missing.is_empty() {
+        Journal::new(report).apply(&[Step::Write(missing)])?;
     }
-    report(format!("stop {SERVICE}, and remove its links and rules"));
+    stop()?;
+    disk::remove_file(Path::new(PLUGIN_SOCKET), disk::Survives::Crash)?;
+    systemctl::run(&["restart", ABSENT_SOCKET])?;
+    let departure = Departure::check(Path::new(DOCKER_SOCKET), force).await?;
+    let mut warnings = departure.apply(Path::new(DATA_ROOT)).await?;
+    warnings.push(
+        "the other hosts have not heard that this one has left: run pontoon mesh rm on one of them"
+            .into(),
+    );
+    Ok(warnings)
+}
+
+fn stop() -> Result<()> {
     if unit_path(SERVICE).exists() {
-        systemctl::run(&["disable", SOCKET, SERVICE])?;
         // A stop would leave the side processes running.
         let _ = systemctl::run(&["kill", "--signal=KILL", SERVICE]);
         systemctl::run(&["stop", SOCKET, SERVICE])?;
-        let _ = systemctl::run(&["reset-failed", SOCKET, SERVICE]);
     }
+    Ok(())
+}
+
+/// Docker's networks go first: without their driver, dockerd would wait for it at each start.
+pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
+    check_removal(force).await?;
+    report("take the mesh's networks away from Docker, and leave the mesh".into());
+    let warnings = match ask_to_leave(force).await {
+        Ok(warning) => Vec::from_iter(warning),
+        Err(error) => {
+            report(format!("go on without {SERVICE}: {error:#}"));
+            let left = leave_without_service(force, report).await;
+            if left.is_err() {
+                let _ = systemctl::run(&["start", "--no-block", SERVICE]);
+            }
+            left?
+        }
+    };
+    for warning in warnings {
+        report(format!("warning: {warning}"));
+    }
+    report(format!("stop {SERVICE}, and remove its links and rules"));
+    stop()?;
+    for unit in [SOCKET, SERVICE, ABSENT_SOCKET] {
+        if unit_path(unit).exists() {
+            systemctl::run(&["disable", "--now", unit])?;
+            let _ = systemctl::run(&["reset-failed", unit]);
+        }
+    }
+    disk::remove_file(Path::new(PLUGIN_SOCKET), disk::Survives::Crash)?;
     run(OWN_PROGRAM, &["network", "clear", "--exec-root", EXEC_ROOT])?;
     run("umount", &["--lazy", &format!("{EXEC_ROOT}/netns")])?;
-    let mut files = vec![unit_path(SOCKET), unit_path(SERVICE)];
+    let units = [SOCKET, SERVICE, ABSENT_SOCKET, ABSENT_SERVICE];
+    let mut files = Vec::from(units.map(unit_path));
     files.extend(Path::new(BROUGHT_PROGRAM).exists().then(|| PROGRAM.into()));
     Journal::new(report).apply(&[Step::Remove(files)])?;
     steps::remove_folders(&[DATA_ROOT, EXEC_ROOT, SETTINGS])

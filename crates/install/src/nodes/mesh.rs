@@ -261,9 +261,8 @@ pub async fn leave_mesh(hosts: &[String], force: bool, access: &Access) -> Resul
         // A host that has to stay may need the others as relays.
         if remotes.len() > 1 && !force {
             for remote in &mut remotes {
-                let check = ApiCall::new("POST", "/pontoon/leave?dry-run=true");
                 remote
-                    .ask(Request::Api(check))
+                    .ask(Request::CheckLeaving)
                     .await
                     .context(format!("no host was changed: {}", remote.name))?;
             }

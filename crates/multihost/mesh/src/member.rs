@@ -301,6 +301,15 @@ impl Member {
         }
     }
 
+    /// Adds the addresses of one container to those of another.
+    pub fn pass(&mut self, network: &str, from: &str, to: &str) {
+        if let Some(containers) = self.in_use.get_mut(network)
+            && let Some(addresses) = containers.remove(from)
+        {
+            containers.entry(to.into()).or_default().extend(addresses);
+        }
+    }
+
     /// Passes on addresses that no container of this host uses: the one that is wanted, or half of the largest free span.
     /// Returns whether there were any.
     pub fn give(&mut self, wanted: &Wanted, to: HostId) -> bool {

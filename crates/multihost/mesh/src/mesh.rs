@@ -197,6 +197,20 @@ impl Mesh {
         ))
     }
 
+    /// Passes the addresses that one name has attached to another. Nobody else can take them in between.
+    pub async fn pass_addresses(
+        &self,
+        network: &str,
+        from: &str,
+        to: &str,
+    ) -> engine_types::Result<()> {
+        if let Ok(running) = self.running() {
+            let passed = running.node.change(|own| own.pass(network, from, to)).await;
+            passed.map_err(|error| Error::system(format!("{error:#}")))?;
+        }
+        self.plane.detach(network, from).await
+    }
+
     /// Whether a user has removed the network. One that this host has not heard of does not count.
     pub fn is_removed(&self, network: &str) -> bool {
         let is_removed = |running: Running| {

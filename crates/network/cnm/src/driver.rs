@@ -135,6 +135,11 @@ pub trait PublishesPorts {
 pub trait SpansHosts {
     fn tunnel_devices(&self, network: &Network) -> Vec<(Ns, String)>;
 
+    /// The bridge on which this host's endpoints reach an address of the network.
+    fn bridge_to(&self, _network: &Network, _address: IpAddr) -> Option<(Ns, String)> {
+        None
+    }
+
     /// The TUN devices through which the network's packets pass, if it is encrypted.
     fn encrypting_devices(&self, network: &Network) -> Option<EncryptingDevices>;
 

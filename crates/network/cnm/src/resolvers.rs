@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dns::{Stats, Upstream};
+use dns::{DockersNames, Stats, Upstream};
 use serde::{Deserialize, Serialize};
 
 pub use crate::name_policy::NamePolicy;
@@ -40,6 +40,9 @@ pub struct Resolver {
     pub ports: Option<Ports>,
     /// In search order: the network's id, and the sandbox's [links](dns::NetworkView::links) there.
     pub networks: Vec<(String, BTreeMap<String, String>)>,
+    /// By the id of the network that they come before.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dockers_names: BTreeMap<String, DockersNames>,
     pub upstreams: Vec<Upstream>,
     pub ndots_set: bool,
     /// Docker's resolver has the same address. The process then redirects the queries itself, so that they go there again when it dies.

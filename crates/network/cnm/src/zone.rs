@@ -42,10 +42,14 @@ impl Zone {
 
     /// Whether an endpoint or a service has this name, which is in lower case.
     pub(crate) fn has_name(&self, name: &str) -> bool {
+        let fallback = dns::fallback_name(name);
+        self.names()
+            .any(|(other, _)| other == name || other == fallback)
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = (String, IpAddr)> {
         let listings = self.endpoints.values().map(Named::listing);
-        listings
-            .flat_map(|listing| listing.names)
-            .any(|(other, _)| other == name)
+        listings.flat_map(|listing| listing.names)
     }
 
     /// Returns what has to be removed from a former zone, and what has to be added.

@@ -17,6 +17,14 @@ pub fn local_name(container: &str) -> String {
     format!("/{container}")
 }
 
+/// Returns the entry in a zone for an alias that counts only while no container has the alias itself.
+pub fn fallback_name(alias: &str) -> String {
+    format!("~{alias}")
+}
+
+/// Lower-case names on Docker's own networks, with their addresses. Docker answers for a name that has none here.
+pub type DockersNames = BTreeMap<String, Vec<IpAddr>>;
+
 /// Everything that one sandbox can resolve.
 #[derive(Clone, Debug, Default)]
 pub struct View {
@@ -41,6 +49,8 @@ pub struct NetworkView {
     pub zone: SharedZone,
     /// The sandbox's links (`--link`): lower-case name by lower-case alias.
     pub links: BTreeMap<String, String>,
+    /// They come before the names of this network and of later ones.
+    pub dockers_names: DockersNames,
 }
 
 impl View {
@@ -50,16 +60,8 @@ impl View {
     /// `a.b.c` is looked up as a name, then as `a.b` in network `c`, then as `a` in network `b.c`, each time first among the
     /// links. The first match counts, even if it has no address of the wanted family.
     pub fn lookup(&self, name: &str) -> Option<Vec<IpAddr>> {
+        let whole = name;
         let name = name.strip_suffix(SUFFIX).unwrap_or(name);
-        if self.is_before_docker
-            && let Some(addresses) = self.search(&local_name(name))
-        {
-            return Some(addresses);
-        }
-        self.search(name)
-    }
-
-    fn search(&self, name: &str) -> Option<Vec<IpAddr>> {
         let dots = name.rmatch_indices('.');
         let qualified = dots.map(|(dot, _)| (&name[..dot], Some(&name[dot + 1..])));
         for (host, network) in std::iter::once((name, None)).chain(qualified) {
@@ -71,9 +73,14 @@ impl View {
                         None if !links => host,
                         _ => continue,
                     };
+                    if host == whole
+                        && let Some(addresses) = network_view.dockers_names.get(host)
+                    {
+                        return (!addresses.is_empty()).then(|| addresses.clone());
+                    }
                     let zone = network_view.zone.read();
                     if is_in(&zone)
-                        && let Some(addresses) = zone.addresses(name)
+                        && let Some(addresses) = self.addresses(&zone, name)
                     {
                         return Some(addresses);
                     }
@@ -81,6 +88,16 @@ impl View {
             }
         }
         None
+    }
+
+    fn addresses(&self, zone: &Zone, name: &str) -> Option<Vec<IpAddr>> {
+        if self.is_before_docker
+            && let Some(addresses) = zone.addresses(&local_name(name))
+        {
+            return Some(addresses);
+        }
+        zone.addresses(name)
+            .or_else(|| zone.addresses(&fallback_name(name)))
     }
 
     /// Returns `<primary name>.<network>` for an address.

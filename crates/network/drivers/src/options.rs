@@ -3,7 +3,7 @@
 use cnm::model::Network;
 use cnm::model::option::ENCRYPTED;
 pub use cnm::model::option::{
-    ANNOUNCEMENT_INTERVAL, ANNOUNCEMENTS, ENABLE_IPV4, ENABLE_IPV6, MTU, MULTICAST,
+    ANNOUNCEMENT_INTERVAL, ANNOUNCEMENTS, ENABLE_IPV4, ENABLE_IPV6, MTU, MULTICAST, PREFER_HEALTHY,
 };
 use engine_types::{Error, Result};
 

@@ -72,6 +72,8 @@ pub async fn serve(
             boxed::spawn(connection(stream, server.clone(), permit));
         }
     }
+    // dockerd repeats a call whose connection is refused, but not one that has waited in the queue.
+    drop(listener);
     server.finish().await;
     Ok(())
 }

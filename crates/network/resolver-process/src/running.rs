@@ -168,6 +168,7 @@ impl Running {
             Some(NetworkView {
                 zone: self.zones.get(id)?.clone(),
                 links: links.clone(),
+                dockers_names: settings.dockers_names.get(id).cloned().unwrap_or_default(),
             })
         });
         // Servers that are asked from within the sandbox have a cache of their own. It is kept as long as the sandbox is on the

@@ -25,7 +25,6 @@ use clap::ArgMatches;
 use engine_api::{Backend, SystemInfo};
 use sd_notify::NotifyState;
 use stand_in::StandIn;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tracing::{info, warn};
 
@@ -138,13 +137,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let mut listeners = listen::listen_all(&settings.hosts, &settings.group, exec_root).await?;
     let endpoints =
         listen::listen_apart(&settings.swarm_endpoints, &settings.group, &mut listeners).await?;
-    let metrics = match &settings.metrics_address {
-        Some(address) => {
-            let listener = TcpListener::bind(address).await;
-            Some(listener.with_context(|| format!("cannot serve metrics at {address}"))?)
-        }
-        None => None,
-    };
+    let metrics = listen::metrics(settings.metrics_address.as_deref()).await?;
 
     let (ref settings, awaited_lease) = tokio::select! {
         applied = subnet_lease::apply(settings.clone()) => applied?,

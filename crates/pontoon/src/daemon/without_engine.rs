@@ -2,15 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use beside_docker::{Config, Driver};
 use clap::{Arg, ArgMatches, Command, value_parser};
+use disk::Survives;
 use engine_api::WithoutEngine;
 use install::host::beside_docker::{DATA_ROOT, EXEC_ROOT};
 use sd_notify::NotifyState;
 use stand_in::StandIn;
 use tokio::net::UnixListener;
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::network_setup::Setup;
@@ -23,8 +26,9 @@ use crate::listen::{self, Listener};
 use crate::settings::{Settings, flags};
 use crate::{logging, systemd};
 
+const DOCKER_WAITS: Duration = Duration::from_secs(5);
 /// The flags of `pontoon daemon` that mean the same here.
-const SHARED: [&str; 9] = [
+const SHARED: [&str; 10] = [
     "away-grace",
     "exclude-subnet",
     "fast-path",
@@ -33,6 +37,7 @@ const SHARED: [&str; 9] = [
     "manager-access",
     "mesh",
     "mesh-password-file",
+    "metrics-addr",
     "tunnel-exclude-interface",
 ];
 
@@ -92,6 +97,8 @@ async fn serve(settings: &Settings, matches: &ArgMatches) -> Result<()> {
             .unwrap_or_default()
     };
     let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
+    systemd::start_watchdog();
+    let slow_start = boxed::spawn(let_docker_start());
     crate::data_root::await_mounts(data_root, exec_root).await?;
     let mut signals = Signals::register()?;
     ensure!(
@@ -109,7 +116,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches) -> Result<()> {
         activated = listen::from_systemd()?;
     }
     let api = listen(&path("socket"), &settings.group, &mut activated).await?;
-    let plugin = listen(&path("plugin-socket"), "root", &mut activated).await?;
+    let metrics = listen::metrics(settings.metrics_address.as_deref()).await?;
 
     let mut setup = Setup::new(settings, None);
     setup.is_beside_docker = true;
@@ -139,11 +146,18 @@ async fn serve(settings: &Settings, matches: &ArgMatches) -> Result<()> {
         data_root: data_root.clone(),
         exec_root: exec_root.clone(),
         docker_socket: path("docker-socket"),
-        find_dockerd: || find_program("dockerd").ok().flatten(),
+        find_dockerd,
     };
     let driver = Driver::start(config, networks.clone(), mesh.clone())
         .await
         .context("cannot restore the containers' endpoints")?;
+    let plugin = listen_for_docker(&path("plugin-socket"), &mut activated).await?;
+    if let Some(listener) = metrics {
+        boxed::spawn(engine_api::serve_network_metrics(
+            listener,
+            networks.clone(),
+        ));
+    }
     stand_in.start_following(networks.clone());
     boxed::spawn(networks.clone().keep_host_exposed());
     boxed::spawn(
@@ -156,7 +170,8 @@ async fn serve(settings: &Settings, matches: &ArgMatches) -> Result<()> {
     );
 
     sidecar::return_free_memory();
-    systemd::start_watchdog();
+    slow_start.abort();
+    systemd::notify(NotifyState::Status(""));
     systemd::notify(NotifyState::Ready);
     info!(version = VERSION, "the driver is ready");
     plugin_server::serve(plugin, driver, signals.stop()).await?;
@@ -166,6 +181,32 @@ async fn serve(settings: &Settings, matches: &ArgMatches) -> Result<()> {
     }
     stand_in.update(&networks).await;
     Ok(())
+}
+
+fn find_dockerd() -> Option<String> {
+    find_program("dockerd").ok().flatten()
+}
+
+/// systemd starts Docker only once this service is ready. A slow start, as with a missing disk, must not keep Docker down.
+async fn let_docker_start() {
+    sleep(DOCKER_WAITS).await;
+    while find_dockerd().is_some() {
+        sleep(Duration::from_secs(1)).await;
+    }
+    systemd::notify(NotifyState::Status("still starting"));
+    systemd::notify(NotifyState::Ready);
+}
+
+/// While this service is away, Docker's path is a link to the socket of `pontoon-mesh-absent`. It is replaced in one step.
+async fn listen_for_docker(path: &Path, activated: &mut Vec<Listener>) -> Result<UnixListener> {
+    if !path.is_symlink() {
+        return listen(path, "root", activated).await;
+    }
+    let new = path.with_extension("new");
+    let listener = listen(&new, "root", activated).await?;
+    disk::rename(&new, path, Survives::Crash)
+        .with_context(|| format!("cannot replace {}", path.display()))?;
+    Ok(listener)
 }
 
 async fn listen(path: &Path, group: &str, activated: &mut Vec<Listener>) -> Result<UnixListener> {

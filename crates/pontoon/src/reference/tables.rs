@@ -5,6 +5,8 @@
 pub const OPTIONS: &[[&str; 4]] = &[
     ["pontoon.multicast", "option of an overlay network (`-o`)", "`false`, `true`; in a mesh the default is `true`",
      "Broadcast and multicast packets reach the containers on all hosts, and [addresses can float](services.md#multicast-and-floating-addresses)."],
+    ["pontoon.prefer-healthy", "option of an overlay network (`-o`)", "`false`, `true`",
+     "An alias or the name of a Compose service [leaves out containers that are starting or unhealthy](beside-docker.md#deploy-without-losing-a-request), unless all are."],
     ["pontoon.ip", "`driver-opt` of a service's network", "any free address; an address, or a range `FIRST-LAST`",
      "[Fixed IPv4 addresses](services.md#fixed-addresses): the task in slot n gets the n-th one."],
     ["pontoon.ip6", "`driver-opt` of a service's network", "as for `pontoon.ip`",
@@ -51,6 +53,8 @@ pub const OPTIONS: &[[&str; 4]] = &[
      "The driver that a client of the swarm's endpoint has asked for."],
     ["pontoon.mesh.on-demand", "label of a mesh's network, set by Pontoon", "none; `true`",
         "The network was [created through Docker](beside-docker.md#let-compose-create-the-network), so only the hosts that ask for it have it."],
+    ["pontoon.reserves", "option of a network of Docker's, set by Pontoon", "none; the id of a mesh's network",
+     "The network only [keeps Docker from giving that subnet to a bridge](beside-docker.md#names-and-addresses)."],
     ["pontoon.relay", "label of a node", "`true` for managers and nodes that are not behind NAT; `false`",
      "Whether the node [relays other nodes' packets](anywhere.md#paths). Behind NAT, `true` needs forwarded ports."],
     ["pontoon.public-addr", "label of a manager", "none; an IP address",

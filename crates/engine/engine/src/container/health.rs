@@ -106,6 +106,7 @@ async fn run(engine: &Engine, container: &Arc<Container>, check: &HealthConfig, 
         });
         if let Some(status) = changed {
             engine.inner.save_soon(container);
+            engine.set_ready(container, status == "healthy").await;
             engine
                 .inner
                 .event(container, &format!("health_status: {status}"), &[]);

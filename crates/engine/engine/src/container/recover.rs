@@ -89,6 +89,9 @@ impl Engine {
             if let Err(error) = inner.networks.set_labels(&container.id, labels).await {
                 tracing::debug!(id = container.id, %error, "failed to tell the networks of the container's labels");
             }
+            if let Some(health) = container.with(|record| record.state.health.clone()) {
+                self.set_ready(container, health.status == "healthy").await;
+            }
             self.announce_names(container).await;
             self.tend_log(container).await;
             self.watch_exit(container);

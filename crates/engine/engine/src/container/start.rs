@@ -219,6 +219,9 @@ impl Engine {
             handle: pidfd(pid)?,
             outputs: Mutex::default(),
         };
+        if container.with(|record| health::initial(&record.config).is_some()) {
+            self.set_ready(container, false).await;
+        }
         // The process may look up its own name at once.
         self.announce_names(container).await;
         self.serve_waiting_clients(container, &process)?;

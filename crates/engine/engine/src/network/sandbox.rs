@@ -201,6 +201,21 @@ fn with_links(request: &ConnectRequest, record: &Record) -> ConnectRequest {
 }
 
 impl Engine {
+    /// Tells the networks whether the container's health check passes. A task has no names until it does.
+    pub(crate) async fn set_ready(&self, container: &Container, is_ready: bool) {
+        if container.with(|record| record.managed) {
+            return;
+        }
+        let (networks, id) = (self.inner.networks.clone(), container.id.clone());
+        // The container's exit ends its health checks, which must not interrupt this change.
+        let changed = boxed::spawn(async move {
+            if let Err(error) = networks.set_ready(&id, is_ready).await {
+                tracing::debug!(id, %error, "failed to tell the networks of the container's health");
+            }
+        });
+        let _ = changed.await;
+    }
+
     /// Makes the container's names resolvable. For tasks, the swarm does that.
     pub(crate) async fn announce_names(&self, container: &Container) {
         if container.with(|record| record.managed) {
@@ -218,6 +233,7 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
     let exposed = record.config.exposed_ports.iter().flat_map(PortSet::names);
     let ports = record.published_ports();
     Ok(SandboxSpec {
+        is_unready: false,
         container_id: id.to_owned(),
         container_name: record.name.clone(),
         mode: match record.network_mode() {

@@ -1,6 +1,7 @@
 //! The sandboxes of a host whose containers are Docker's.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use engine_types::{Error, Result};
 use netstate::{HostInterface, Route, Row};
@@ -9,10 +10,11 @@ use policy::Labels;
 use super::Controller;
 use super::connect::ConnectRequest;
 use super::transition::{TransitionScope, transition};
-use crate::model::{ANCHOR_SANDBOX, Endpoint, Knowledge, Role, Sandbox, SandboxSpec};
+use crate::model::{ANCHOR_SANDBOX, Endpoint, Knowledge, Role, Sandbox, SandboxSpec, SearchOrder};
 use crate::state::State;
 
 /// A running container's names, labels and other networks, as Docker reports them.
+#[derive(Clone, Debug, PartialEq)]
 pub struct Description {
     pub name: String,
     /// `None` if they are known already.
@@ -20,6 +22,9 @@ pub struct Description {
     /// DNS names by the network's id.
     pub names: BTreeMap<String, Vec<String>>,
     pub known: Knowledge,
+    /// `None` keeps the present one.
+    pub search_order: Option<SearchOrder>,
+    pub is_unready: bool,
 }
 
 /// An endpoint's interface, which waits in the host's namespace until Docker takes it.
@@ -105,6 +110,17 @@ impl Controller {
         known.collect()
     }
 
+    /// Lists the lower-case names on a network with their addresses, on all hosts.
+    pub fn names_on(&self, network: &str) -> Vec<(String, IpAddr)> {
+        let zone = self
+            .0
+            .state()
+            .networks
+            .get(network)
+            .map(|entry| entry.zone.clone());
+        Vec::from_iter(zone.unwrap_or_default().names())
+    }
+
     /// Applies a container's policy, and publishes its names.
     pub async fn describe(&self, container: &str, mut description: Description) -> Result<()> {
         let context = &self.0;
@@ -117,8 +133,17 @@ impl Controller {
             sandbox.spec.labels = labels;
         }
         let interfaces = self.interfaces_of(&former).await?;
-        if let Role::Borrowed { known, .. } = &mut sandbox.spec.role {
+        sandbox.spec.is_unready = description.is_unready;
+        if let Role::Borrowed {
+            known,
+            search_order,
+            ..
+        } = &mut sandbox.spec.role
+        {
             *known = description.known;
+            if let Some(order) = description.search_order {
+                *search_order = order;
+            }
         }
         for endpoint in &mut sandbox.endpoints {
             if let Some(name) = find_interface(&interfaces, endpoint) {

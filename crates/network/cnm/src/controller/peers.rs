@@ -15,6 +15,7 @@ use super::names::{update_names, update_names_soon};
 use super::policy_filter::keep_filters;
 use crate::context::Context;
 use crate::desired::peer_rows;
+use crate::sandbox::announce::announce_peers;
 use crate::service::ingress::end_connections_to;
 use crate::store::{IDENTITIES, NAMES, PEERS};
 
@@ -69,6 +70,7 @@ impl Controller {
         let changed = Vec::from_iter(changed.into_iter().flatten());
         store(context, PEERS, network, &peers);
         apply_peers(context, network, &changed).await;
+        announce_peers(context, network, &changed).await;
         let addresses = changed.iter().map(IpNet::addr);
         let was_refusing = context
             .state()

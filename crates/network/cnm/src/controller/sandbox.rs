@@ -90,6 +90,14 @@ impl Controller {
         amend(&self.0, container_id, |sandbox| sandbox.active = true).await
     }
 
+    /// See [`SandboxSpec::is_unready`].
+    pub async fn set_ready(&self, container_id: &str, is_ready: bool) -> Result<()> {
+        amend(&self.0, container_id, |sandbox| {
+            sandbox.spec.is_unready = !is_ready
+        })
+        .await
+    }
+
     /// Withdraws the container's names on all hosts. Its connections continue.
     pub async fn deactivate(&self, container_id: &str) -> Result<()> {
         amend(&self.0, container_id, |sandbox| sandbox.active = false).await

@@ -18,6 +18,11 @@ pub fn endpoint_mac(address: Option<IpAddr>, id: &str) -> Mac {
     Mac([0x02, 0x42, a, b, c, d])
 }
 
+/// Whether a MAC address has the form of those from [`endpoint_mac`].
+pub fn follows_from_address(mac: Mac) -> bool {
+    mac.0.starts_with(&[0x02, 0x42])
+}
+
 /// Shortens an address to 32 bits that are unique in a swarm's network. Of an IPv6 address it keeps the last bits, which
 /// differ because the managers allocate addresses in sequence.
 pub fn short_address(address: IpAddr) -> u32 {

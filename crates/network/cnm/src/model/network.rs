@@ -18,6 +18,8 @@ pub mod option {
     pub const MTU: &str = "com.docker.network.driver.mtu";
     /// Pontoon's own: broadcasts and multicasts reach the containers on all hosts.
     pub const MULTICAST: &str = "pontoon.multicast";
+    /// Pontoon's own: an alias leaves out containers that are starting or unhealthy, unless all are.
+    pub const PREFER_HEALTHY: &str = "pontoon.prefer-healthy";
 }
 
 /// How far a network reaches, as `docker network ls` shows it.

@@ -20,12 +20,20 @@ pub enum Role {
     #[default]
     Own,
     /// A container of Docker's, which has created the namespace, and looks after its interfaces, routes, files and ports.
-    Borrowed { netns: PathBuf, known: Knowledge },
+    Borrowed {
+        netns: PathBuf,
+        known: Knowledge,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        search_order: SearchOrder,
+    },
     /// It keeps a network in the kernel and in gossip, so that the first container finds all names at once.
     Anchor,
     /// The host itself.
     Host,
 }
+
+/// The ids of a borrowed sandbox's networks, each with the names on those of Docker's own that come before it.
+pub type SearchOrder = Vec<(String, dns::DockersNames)>;
 
 /// How much Docker has told about a container. It accepts no connection that the rest might forbid.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,7 +50,7 @@ pub enum Knowledge {
         #[serde(default)]
         published: Vec<String>,
     },
-    /// Its policy cannot be enforced, and it has started already. It is cut off.
+    /// It is cut off, because its policy cannot be enforced, or because it may be a container with such a policy.
     Refused,
 }
 

@@ -91,6 +91,9 @@ pub struct SandboxSpec {
     /// For the ingress sandbox: whether the port relay leads IPv6 clients to it, if the ingress network has only IPv4.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_ipv6_clients: bool,
+    /// Its health check has not passed yet, or fails. See [`super::option::PREFER_HEALTHY`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unready: bool,
     #[serde(default, skip_serializing_if = "Role::is_own")]
     pub role: Role,
 }

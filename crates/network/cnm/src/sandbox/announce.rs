@@ -3,10 +3,11 @@
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use netstate::Ns;
 
 use crate::context::Context;
-use crate::model::{Announcements, Network};
+use crate::model::{Announcements, Network, follows_from_address};
 
 /// RFC 863
 const DISCARD: u16 = 9;
@@ -45,6 +46,37 @@ pub(crate) fn announce_endpoint(context: &Arc<Context>, container: &str, network
             tokio::time::sleep(interval).await;
         }
     });
+}
+
+/// Tells this host's containers of peers whose MAC address does not follow from their IP address. The caches of these
+/// containers may have that of the former owner, and a peer's own announcements reach other hosts only with multicast.
+pub(crate) async fn announce_peers(context: &Context, network: &str, destinations: &[IpNet]) {
+    for destination in destinations {
+        let address = destination.addr();
+        let find = || {
+            let state = context.state();
+            let mac = state.peer_for(network, *destination)?.mac;
+            let is_local = || {
+                state
+                    .endpoints_on(network)
+                    .any(|(_, own)| own.has(&address))
+            };
+            if follows_from_address(mac) || is_local() {
+                return None;
+            }
+            let network = state.network(network).ok()?;
+            let hosts = state.driver(network).ok()?.hosts()?;
+            Some((mac, hosts.bridge_to(network, address)?))
+        };
+        let Some((mac, (ns, bridge))) = find() else {
+            continue;
+        };
+        let send = move || netstate::announce_for(&bridge, Some(mac), &[address]);
+        let sent = context.run_in(&ns, send).await;
+        if !matches!(sent, Ok(Ok(()))) {
+            tracing::debug!(%address, ?sent, "cannot announce a peer's address");
+        }
+    }
 }
 
 /// Makes the container send a packet from its address `own` to another one of the subnet. Bridges and neighbours learn from

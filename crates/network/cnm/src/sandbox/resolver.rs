@@ -181,6 +181,7 @@ pub(crate) async fn follow_host_resolv_conf(context: Weak<Context>) {
 }
 
 /// The zones and servers that a sandbox's resolver uses. Shared networks come first, then [`State::rank`] decides.
+/// A borrowed sandbox has Docker's order.
 fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resolver> {
     let conf = resolv_conf(state, sandbox, &context.resolvers.overrides).ok()?;
     let endpoints = sandbox.endpoints.iter().filter_map(|endpoint| {
@@ -189,9 +190,17 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
         (state.has_names(network) && !network.ingress).then_some((endpoint, entry))
     });
     let mut endpoints: Vec<_> = endpoints.collect();
+    let dockers_order = match &sandbox.spec.role {
+        Role::Borrowed { search_order, .. } => search_order.as_slice(),
+        _ => &[],
+    };
     endpoints.sort_by_key(|(endpoint, entry)| {
+        let earlier = dockers_order
+            .iter()
+            .take_while(|(network, _)| *network != endpoint.network);
         let is_local = entry.network.scope == Scope::Local;
-        (is_local, state.rank(&entry.network, endpoint))
+        let rank = state.rank(&entry.network, endpoint);
+        (earlier.count(), is_local, rank)
     });
     let networks = endpoints.into_iter().map(|(endpoint, _)| {
         let links = parse_links(endpoint.settings.links.as_deref());
@@ -235,6 +244,7 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
         is_before_docker: role.is_borrowed(),
         ports: None,
         networks: networks.collect(),
+        dockers_names: dockers_order.iter().cloned().collect(),
         upstreams: match role {
             Role::Own => upstreams.collect(),
             Role::Borrowed { .. } => vec![dockers],

@@ -9,6 +9,7 @@ use peers::{LocalEndpoint, LocalEndpoints, NameRecord};
 
 use super::State;
 use super::service_tracker::ServiceKey;
+use crate::model::option::PREFER_HEALTHY;
 use crate::model::{Endpoint, GATEWAY_BRIDGE, Network, Role, Sandbox, SandboxSpec, Scope};
 use crate::zone::Named;
 
@@ -56,9 +57,17 @@ impl State {
         let can_answer =
             |ip: &IpAddr| !on_ingress || self.gateway_of(sandbox, ip.is_ipv6()).is_some();
         let mut addresses = endpoint.ips().filter(|ip| ip.is_ipv4() || can_answer(ip));
+        let prefers_healthy = |network: &Network| {
+            let value = network.option(PREFER_HEALTHY);
+            matches!(value, Some("1" | "t" | "T" | "true" | "TRUE" | "True"))
+        };
+        let mut aliases = others.to_vec();
+        if sandbox.spec.is_unready && self.network(&endpoint.network).is_ok_and(prefers_healthy) {
+            aliases = Vec::from_iter(others.iter().map(|alias| dns::fallback_name(alias)));
+        }
         Some(NameRecord {
             name: name.clone(),
-            task_aliases: others.to_vec(),
+            task_aliases: aliases,
             address: Some(addresses.next()?),
             address_v6: addresses.next(),
             direct: endpoint.virtual_ips().next().is_some()

@@ -579,6 +579,7 @@ impl World {
                 )
                 .into(),
                 links: links.clone(),
+                ..dns::NetworkView::default()
             });
         let view = dns::View {
             networks: networks.collect(),

@@ -28,6 +28,7 @@ fn zone(network: &str, names: &[(&str, &str)]) -> NetworkView {
     NetworkView {
         zone: Zone::new(network, listings).into(),
         links: BTreeMap::new(),
+        dockers_names: BTreeMap::new(),
     }
 }
 
@@ -334,4 +335,43 @@ proptest! {
         let ptr = ask(&message(&format!("{a}.{b}.{c}.{d}.in-addr.arpa."), RecordType::PTR), &view).unwrap();
         prop_assert_eq!(ptr.answers[0].data.to_string(), format!("{name}.{network}."));
     }
+}
+
+fn list(text: &str) -> Vec<IpAddr> {
+    Vec::from_iter(ips(text))
+}
+
+#[test]
+fn dockers_names_come_before_those_of_later_networks() {
+    let first = zone("first", &[("cache", "10.1.0.2")]);
+    let mut shop = zone("shop", &[("db", "10.2.0.2"), ("web", "10.2.0.3 10.2.0.4")]);
+    for (name, addresses) in [("db", ""), ("cache", ""), ("web", "10.2.0.3")] {
+        shop.dockers_names.insert(name.into(), list(addresses));
+    }
+    let view = View {
+        networks: vec![first, shop],
+        is_before_docker: true,
+        ..View::default()
+    };
+    for (name, expected) in [
+        ("db", None),
+        ("db.shop", Some("10.2.0.2")),
+        ("db.pontoon.internal", Some("10.2.0.2")),
+        ("cache", Some("10.1.0.2")),
+        ("web", Some("10.2.0.3")),
+    ] {
+        assert_eq!(view.lookup(name), expected.map(list), "{name}");
+    }
+}
+
+#[test]
+fn a_fallback_counts_only_while_no_container_has_the_name() {
+    let (web, db) = (dns::fallback_name("web"), dns::fallback_name("db"));
+    let names = [("web", "10.1.0.2"), (&web, "10.1.0.3"), (&db, "10.1.0.4")];
+    let view = View {
+        networks: vec![zone("net", &names)],
+        ..View::default()
+    };
+    assert_eq!(view.lookup("web"), Some(list("10.1.0.2")));
+    assert_eq!(view.lookup("db.net"), Some(list("10.1.0.4")));
 }

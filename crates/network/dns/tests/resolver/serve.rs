@@ -148,6 +148,7 @@ fn sandbox(upstreams: Vec<Upstream>) -> Sandbox {
         networks: vec![NetworkView {
             zone: zone.clone(),
             links: BTreeMap::new(),
+            dockers_names: BTreeMap::new(),
         }],
         upstreams,
         ..View::default()

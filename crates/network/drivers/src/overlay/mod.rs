@@ -61,6 +61,7 @@ impl Driver for Overlay {
     fn validate(&self, network: &Network, _others: &[&Network]) -> Result<()> {
         mtu::validate(network)?;
         options::boolean(network, options::MULTICAST, false)?;
+        options::boolean(network, options::PREFER_HEALTHY, false)?;
         let missing = match network.scope {
             // There is nobody to hand out keys.
             Scope::Global => Some("a swarm"),
@@ -109,6 +110,11 @@ impl SpansHosts for Overlay {
     fn tunnel_devices(&self, network: &Network) -> Vec<(Ns, String)> {
         let tunnels = segments::all(network).map(|s| (segments::namespace(network), s.vxlan()));
         tunnels.collect()
+    }
+
+    fn bridge_to(&self, network: &Network, address: IpAddr) -> Option<(Ns, String)> {
+        let segment = segments::of_address(network, address)?;
+        Some((segments::namespace(network), segment.bridge()))
     }
 
     fn encrypting_devices(&self, network: &Network) -> Option<EncryptingDevices> {

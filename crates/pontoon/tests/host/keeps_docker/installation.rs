@@ -2,7 +2,8 @@
 
 use lab::Router;
 
-use super::{answer, assert_clean, assert_refused, boot, lab, server};
+use super::{answer, assert_clean, assert_refused, boot, clients, lab, server};
+use crate::common::background::Background;
 use crate::common::container::import_servers;
 use crate::common::markdown::{self, Part};
 use crate::common::{Shell as _, eventually_eq, wait_until};
@@ -31,6 +32,10 @@ fn assert_same(before: &[String], machine: &Machine) {
 
 #[lab::test(full, busy)]
 fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
+    if let Some(reason) = lab::missing_client("cli", "traefik") {
+        lab::skip(&reason);
+        return;
+    }
     let Some(mut lab) = lab(2) else { return };
     lab.network()
         .put_behind(Router::Symmetric, &["h2"])
@@ -39,6 +44,13 @@ fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
     let machines = boot([&h2, &h1]);
     let [home, cloud] = &machines;
     import_servers(&h2);
+    h1.ok(&format!(
+        "mkdir {0}/traefik && cd {0}/traefik && cp {1}/cli/bin/traefik . && cp --parents $(ldd traefik | grep -o '/[^ ]*') . &&
+         tar -c . | docker import -c 'ENTRYPOINT [\"/traefik\"]' -c 'ENV GODEBUG=netdns=go' - traefik:3",
+        h1.dir().display(),
+        clients().display()
+    ));
+    let mut visitor = None;
     cloud.ok("apt-get install -qqy systemd-resolved && systemctl start dbus systemd-resolved");
     home.ok("ssh 198.18.1.11 true");
     let before = machines.each_ref().map(|machine| {
@@ -54,6 +66,19 @@ fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
         let Part::Command(command) = part else {
             continue;
         };
+        if command.text.contains("/drain") && visitor.is_none() {
+            let visits = "sh -c 'for i in $(seq 9000); do curl -sf -m 5 -H Host:www.example.com 198.18.1.11 || echo FAILED; sleep 0.02; done'";
+            visitor = Some(Background::start(&lab.outside(), visits));
+        }
+        if let Some(visitor) = visitor.take_if(|_| !command.text.contains("web.yml")) {
+            let visits = visitor.output();
+            let answers = std::collections::BTreeSet::from_iter(visits.lines());
+            // The old container of `home` and both new ones have answered.
+            assert!(
+                answers.len() >= 3 && !answers.contains("FAILED"),
+                "{answers:?}"
+            );
+        }
         wait_until(60, &command.text, || {
             let line = format!("exec 2>&1; cd /root; {}", command.text);
             let output = match &*command.host {

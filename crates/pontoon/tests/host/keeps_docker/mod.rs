@@ -1,6 +1,7 @@
 //! Hosts that keep Docker's daemon, under systemd, and use the networks of a mesh.
 
 mod failures;
+mod harm;
 mod installation;
 mod networks;
 mod returning_hosts;

@@ -1,7 +1,10 @@
 //! Random commands and faults under steady traffic, with an audit after each round. `SEED` repeats them.
+//!
+//! After each command, a container that is not on the mesh has to work, and Docker has to start another one.
 
 use std::time::{Duration, Instant};
 
+use super::harm::BROKEN_STATES;
 use super::{address, assert_clean, lab, mesh, on_all, pings, server};
 use crate::common::random::Random;
 use crate::common::{lasting_faults, wait_until};
@@ -14,8 +17,17 @@ const SMALL: usize = 11;
 /// Begins the line with the container's id and the network of a connect that has left no endpoint.
 const FAILED_CONNECT: &str = "failed-connect:";
 /// Each fault has whether it may lose packets.
-const FAULTS: [(&str, bool); 6] = [
+const FAULTS: [(&str, bool); 9] = [
     ("true", false),
+    (
+        "docker network prune -f; docker network create local",
+        false,
+    ),
+    ("pontoon mesh add localhost", false),
+    (
+        "systemctl set-property --runtime pontoon-mesh TasksMax=1; sleep 3; systemctl set-property --runtime pontoon-mesh TasksMax=infinity",
+        true,
+    ),
     ("systemctl restart pontoon-mesh", false),
     ("systemctl kill --kill-who=main -s KILL pontoon-mesh", false),
     ("systemctl kill -s KILL pontoon-mesh", true),
@@ -26,11 +38,33 @@ const FAULTS: [(&str, bool); 6] = [
     ),
 ];
 
+/// Begins a line of output that tells of harm to Docker.
+const HARM: &str = "harm:";
+/// The invariant. The container `bystander` is on the network `own`, with a published port.
+const CHECK: &str = "check() { set +x
+    test \"$(timeout 40 docker run --rm --network own busybox nc -w9 bystander 80)\" = bystander || echo harm: its name, after \"$1\"
+    test \"$(timeout 10 docker exec bystander nc -w9 $(docker network inspect -f '{{(index .IPAM.Config 0).Gateway}}' own) 8080)\" = bystander || echo harm: its port, after \"$1\"
+    set -x; }";
+
+/// Returns a fault's script, and whether it may lose packets.
+fn fault(random: &mut Random) -> (String, bool) {
+    if random.one_in(2) {
+        let (fault, is_lossy) = random.pick(&FAULTS);
+        return (fault.into(), is_lossy);
+    }
+    let (state, cause, end) = random.pick(&BROKEN_STATES);
+    let restart = random.pick(&["true", "systemctl restart docker"]);
+    let script = format!(
+        "({cause}); wait; {restart}; check '{state}'; {end}; systemctl restart pontoon-mesh"
+    );
+    (script, restart != "true")
+}
+
 fn command(random: &mut Random, host: &str) -> String {
     let name = format!("{host}-{}", random.below(3));
     let network = random.pick(&NETWORKS);
     let alias = format!("on-{network}");
-    match random.below(10) {
+    match random.below(11) {
         0..3 => server(
             &name,
             &format!(
@@ -46,6 +80,11 @@ fn command(random: &mut Random, host: &str) -> String {
         5 => format!("docker network disconnect {network} {name}"),
         6 => format!("docker rename {name} {host}-{}", random.below(3)),
         7 => format!("pontoon network {} net", random.pick(&["expose", "hide"])),
+        // Watchtower copies a container with its MAC address.
+        8 => format!(
+            "mac=$(docker inspect -f '{{{{.NetworkSettings.Networks.{network}.MacAddress}}}}' {name}) && docker rm -f {name} && {}",
+            server(&name, &format!("--network name={network},alias={alias},mac-address=$mac"))
+        ),
         _ => format!(
             "docker {} {name}",
             random.pick(&["stop", "restart", "rm -f", "rm -f"])
@@ -66,7 +105,11 @@ fn play(duration: Duration) {
     };
     for machine in machines {
         let host = &machine.host.name;
-        machine.ok("docker network create local");
+        machine.ok("docker network create local && docker network create own");
+        machine.ok(&server(
+            "bystander",
+            "--network own --restart always -p 8080:80",
+        ));
         machine.ok(&server(
             &format!("steady-{host}"),
             "--network net --restart always",
@@ -88,13 +131,14 @@ fn play(duration: Duration) {
         let scripts = machines.map(|machine| {
             let commands = [(); 6]
                 .map(|()| command(&mut random, &machine.host.name))
+                .map(|command| format!("{command}; check 'a command'"))
                 .join("; ");
-            let (fault, is_lossy) = random.pick(&FAULTS);
+            let (fault, is_lossy) = fault(&mut random);
             may_lose |= is_lossy;
             (
                 machine,
                 format!(
-                    "systemctl reset-failed; set -x; ({commands}) & sleep 0.{}; {fault}; wait",
+                    "{CHECK}; systemctl reset-failed; set -x; ({commands}) & sleep 0.{}; {fault}; wait; check 'the round'",
                     random.below(10)
                 ),
             )
@@ -103,6 +147,7 @@ fn play(duration: Duration) {
         for (machine, output) in machines.iter().zip(outputs) {
             println!("--- {}\n{}", machine.host.name, output.stderr);
             for line in output.stdout.lines() {
+                assert!(!line.starts_with(HARM), "{line}");
                 if let Some(connect) = line.strip_prefix(FAILED_CONNECT)
                     && let Some((id, network)) = connect.split_once(' ')
                 {

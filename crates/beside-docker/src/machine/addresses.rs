@@ -1,0 +1,96 @@
+//! Docker asks for an address before it says for which container. Until then the mesh holds it under a name of its own.
+//!
+//! Only `Join` makes an address an endpoint's. So a reservation that a restart has lost can fail a start, but no address is used twice.
+
+use std::net::IpAddr;
+
+use engine_types::{Error, Result};
+use ipnet::IpNet;
+use plugin_client::wire::ipam::AddressRequest;
+use serde_json::json;
+
+use super::messages::{Job, Outcome, Ticket};
+use super::state::{Machine, NEXT_STEP, Reservation};
+use crate::records::{Endpoint, NAME};
+
+pub fn pool_id(network: &str, subnet: IpNet) -> String {
+    format!("{network} {subnet}")
+}
+
+pub fn parse_pool_id(id: &str) -> Option<(String, IpNet)> {
+    let (network, subnet) = id.split_once(' ')?;
+    Some((network.into(), subnet.parse().ok()?))
+}
+
+impl Reservation {
+    pub fn is_for(&self, endpoint: &Endpoint) -> bool {
+        self.network == endpoint.binding.network && endpoint.addresses.contains(&self.address)
+    }
+}
+
+impl Machine {
+    pub(super) fn request_address(&mut self, call: Ticket, request: &AddressRequest) -> Result<()> {
+        let pool = parse_pool_id(&request.pool);
+        let (network, subnet) = pool.ok_or_else(|| Error::invalid("unknown pool"))?;
+        let answer = move |ip: IpAddr| json!({"Address": format!("{ip}/{}", subnet.prefix_len())});
+        // `CreateNetwork` checks a chosen gateway, and `Join` a container's address.
+        if let Ok(chosen) = request.address.parse() {
+            self.answer(call, Ok(answer(chosen)));
+            return Ok(());
+        }
+        if self.bindings().all(|binding| binding.network != network) {
+            return Err(Error::invalid(format!(
+                "the IPAM driver {NAME} serves only networks with the driver {NAME}: create the network again"
+            )));
+        }
+        let holder = format!("reservation-{call}");
+        let job = Job::Allocate {
+            network: network.clone(),
+            holder: holder.clone(),
+        };
+        self.run(job, move |machine, outcome| {
+            let given = match outcome {
+                Ok(Outcome::Addresses(given)) => given,
+                Ok(_) => Vec::new(),
+                Err(error) => {
+                    let error = machine.blame_self(error);
+                    return machine.answer(call, Err(error));
+                }
+            };
+            let mut addresses = given.iter().map(IpNet::addr);
+            let Some(address) = addresses.find(|ip| ip.is_ipv6() == subnet.addr().is_ipv6()) else {
+                machine.release(network, holder);
+                let error = Error::system(format!("the mesh has no address in {subnet}"));
+                return machine.answer(call, Err(error));
+            };
+            machine.reservations.push(Reservation {
+                network,
+                address,
+                holder,
+                since: machine.now,
+            });
+            machine.answer(call, Ok(answer(address)));
+        });
+        Ok(())
+    }
+
+    /// Returns the names under which the mesh holds an endpoint's addresses, and forgets them.
+    pub(super) fn take_holders(&mut self, endpoint: &Endpoint) -> Vec<String> {
+        let its = self
+            .reservations
+            .extract_if(.., |held| held.is_for(endpoint));
+        its.map(|held| held.holder).collect()
+    }
+
+    pub(super) fn release_unclaimed(&mut self) {
+        let now = self.now;
+        let is_old = |held: &mut Reservation| now > held.since + NEXT_STEP;
+        for held in Vec::from_iter(self.reservations.extract_if(.., is_old)) {
+            self.release(held.network, held.holder);
+        }
+    }
+
+    fn release(&mut self, network: String, holder: String) {
+        self.run(Job::Release { network, holder }, |_, _| {});
+    }
+}
