@@ -178,7 +178,7 @@ impl Driver {
             .as_str()
             .is_some_and(|state| state != "inactive")
         {
-            problems.push("Docker is in a swarm, whose gossip needs the same port 7946 as the mesh's, so the networks of only one of them reach other hosts. Run docker swarm leave, or pontoon mesh leave and then restart Docker".into());
+            problems.push("Docker is in a swarm, whose gossip needs the same port 7946 as the mesh's, so the networks of only one of them reach other hosts. Run docker swarm leave, or else pontoon mesh leave, and then restart Docker".into());
         }
         for container in docker.get::<Vec<Summary>>("/containers/json").await? {
             let mut is_on_mesh = false;

@@ -11,10 +11,6 @@ use crate::local::Local;
 use crate::node::Node;
 use crate::records::Records;
 
-pub const REMOVED: &str = "it has been removed";
-pub const COPY: &str = "it is a copy of another host, or was restored from a snapshot";
-pub const OTHER_MACHINE: &str = "it is a copy of another host, whose machine wrote its data";
-
 #[derive(Clone)]
 pub struct Absence {
     pub reason: &'static str,

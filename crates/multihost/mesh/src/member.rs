@@ -10,12 +10,16 @@ use cnm::model::{ANCHOR_SANDBOX, HOST_SANDBOX};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::absence::{COPY, REMOVED};
 use crate::address::HostId;
 use crate::check::check;
 use crate::offsets::Layout;
 use crate::records::{Host, Network, Records};
 use crate::ring::Ring;
+
+/// Reasons why a host has lost its identity.
+pub const REMOVED: &str = "it has been removed";
+pub const COPY: &str = "it is a copy of another host, or was restored from a snapshot";
+pub const OTHER_MACHINE: &str = "it is a copy of another host, whose machine wrote its data";
 
 /// A span with fewer addresses may consist of ones that users have chosen.
 const SHORT_SPAN: u64 = 16;

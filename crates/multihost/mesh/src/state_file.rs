@@ -7,10 +7,9 @@ use anyhow::{Context as _, Result};
 use disk::{Survives, json};
 use serde::{Deserialize, Serialize};
 
-use crate::absence::{COPY, OTHER_MACHINE, REMOVED};
 use crate::address::HostId;
 use crate::machine::Machine;
-use crate::member::{Member, Standing};
+use crate::member::{COPY, Member, OTHER_MACHINE, REMOVED, Standing};
 use crate::records::Records;
 use crate::secret::HostKey;
 

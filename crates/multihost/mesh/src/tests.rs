@@ -4,10 +4,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
-use crate::absence::COPY;
 use crate::address::HostId;
 use crate::known::Known;
 use crate::machine::Machine;
+use crate::member::COPY;
 use crate::member::{Member, Standing, Wanted};
 use crate::records::Records;
 use crate::state_file::{self, Identity};

@@ -27,7 +27,8 @@ pub fn folder() -> PathBuf {
 pub fn prepare_firewall_backend(host: &Host) -> Option<String> {
     let backend = std::env::var("PONTOON_E2E_FIREWALL_BACKEND").ok()?;
     if backend == "nftables" {
-        // With this backend, dockerd leaves that to the user.
+        // With this backend, dockerd leaves forwarding to the user. That includes the policy which an earlier dockerd has set.
+        host.ok("iptables -P FORWARD ACCEPT");
         host.ok("sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.forwarding=1");
     }
     Some(backend)

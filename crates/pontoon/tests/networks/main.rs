@@ -18,6 +18,7 @@ mod firewall;
 mod flannel;
 mod flannel_engine;
 mod floating_addresses;
+mod healthy_names;
 mod kernel_features;
 mod kubernetes;
 mod links;

@@ -164,7 +164,8 @@ fn a_project_keeps_its_own_names_and_subnets() {
 
     m1.ok(&format!("docker swarm init --advertise-addr {}", h1.addr));
     assert_refused(&m1, "pontoon doctor", "Docker is in a swarm");
-    m1.ok("docker swarm leave --force && pontoon doctor");
+    // Docker forgets the names on its own networks when it leaves a swarm.
+    m1.ok("docker swarm leave --force && pontoon doctor && systemctl reset-failed && systemctl restart docker");
     assert_clean(lab, &[&m1, &m2]);
 }
 
