@@ -120,7 +120,7 @@ promise-test:
 
 upgrade-test:
 	@scripts/setup full
-	scripts/with-release '$(or $(FROM),$(LAST_RELEASE))' 'rolling_upgrade|nodes_by_ssh'
+	scripts/with-release '$(or $(FROM),$(LAST_RELEASE))' 'rolling_upgrade|nodes_by_ssh|keeps_docker::upgrade'
 
 fixtures:
 	@scripts/setup full

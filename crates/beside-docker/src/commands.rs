@@ -68,10 +68,9 @@ impl Containers for Driver {
             .steps
             .iter()
             .position(|step| step.name == "name");
-        if let (Some(clash), Some(at)) = (
-            clashes.find(|clash| clash.name.eq_ignore_ascii_case(to)),
-            at,
-        ) {
+        if let Some(clash) = clashes.find(|clash| clash.name.eq_ignore_ascii_case(to))
+            && let Some(at) = at
+        {
             let step = Step {
                 name: "name".into(),
                 state: StepState::Skipped,
@@ -219,10 +218,10 @@ impl Driver {
         if is_dry_run {
             return Ok(None);
         }
-        self.feed(Input::Leaving(true)).await;
+        self.feed(Input::Leaving(true));
         let taken = self.take_networks_away(force).await;
         if taken.is_err() {
-            self.feed(Input::Leaving(false)).await;
+            self.feed(Input::Leaving(false));
         }
         let mut warnings = taken?;
         warnings.extend(

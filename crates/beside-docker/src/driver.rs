@@ -88,9 +88,8 @@ impl Driver {
         read(&self.state().machine)
     }
 
-    pub(crate) async fn feed(&self, input: Input) {
-        self.change(|state, now| state.machine.handle_input(now, input))
-            .await;
+    pub(crate) fn feed(&self, input: Input) {
+        self.change(|state, now| state.machine.handle_input(now, input));
     }
 
     pub(crate) async fn ask(&self, call: Call) -> Result<Value> {
@@ -99,13 +98,12 @@ impl Driver {
             let ticket = state.machine.new_ticket();
             state.callers.insert(ticket, caller);
             state.machine.handle_input(now, Input::Call(ticket, call));
-        })
-        .await;
+        });
         answer.await.map_err(Error::system)?
     }
 
     /// Tells the machine the time, and which namespaces have gone without a call.
-    pub(crate) async fn tick(&self) {
+    pub(crate) fn tick(&self) {
         let mut gone: BTreeSet<PathBuf> = self.read(|machine| {
             machine
                 .endpoints()
@@ -116,19 +114,18 @@ impl Driver {
         self.change(|state, now| {
             state.machine.handle_input(now, Input::Ended(gone));
             state.machine.handle_timeout(now);
-        })
-        .await;
+        });
     }
 
     /// The machine hears of the mesh's present networks before each change.
-    async fn change(&self, change: impl FnOnce(&mut State, Instant)) {
+    fn change(&self, change: impl FnOnce(&mut State, Instant)) {
         let mesh = &self.jobs.mesh;
-        let networks = mesh.control_plane().list().await.unwrap_or_default();
         let mut state = self.state();
+        let networks = mesh.networks();
         let bound = state.machine.bindings().map(|binding| &binding.network);
         let news = MeshNews {
-            is_member: mesh.is_member(),
-            networks,
+            is_member: networks.is_some(),
+            networks: networks.unwrap_or_default(),
             removed: bound.filter(|id| mesh.is_removed(id)).cloned().collect(),
         };
         let now = Instant::now();
@@ -155,10 +152,10 @@ impl Driver {
         let running = boxed::spawn(async move { jobs.run(job).await });
         boxed::spawn(async move {
             let outcome = running.await.map_err(Error::system).flatten();
-            if let (Err(error), true) = (&outcome, is_logged) {
+            if is_logged && let Err(error) = &outcome {
                 warn!(%error, "a step for Docker has failed");
             }
-            driver.feed(Input::Done(ticket, outcome)).await;
+            driver.feed(Input::Done(ticket, outcome));
         });
     }
 }

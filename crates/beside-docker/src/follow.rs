@@ -16,7 +16,8 @@ const TICK: Duration = Duration::from_secs(1);
 const LOOK_FOR_DOCKERD: Duration = Duration::from_millis(500);
 /// A dockerd that still runs this long after its events have ended is not stopping.
 const STOPPING: Duration = Duration::from_secs(30);
-const ACTIONS: [&str; 5] = [
+const ACTIONS: [&str; 6] = [
+    "create",
     "connect",
     "disconnect",
     "rename",
@@ -50,7 +51,8 @@ fn parse_event(line: &str) -> Option<Event> {
             container: attributes.remove("container")?,
             network: id,
         },
-        ("container", "rename") => Event::Changed(id),
+        // The labels of a new container's image are read while the image exists.
+        ("container", "create" | "rename") => Event::Changed(id),
         (_, action) => Event::Health {
             container: id,
             status: action.strip_prefix("health_status: ")?.into(),
@@ -66,7 +68,7 @@ impl Driver {
         mesh: mesh::Mesh,
     ) -> Result<Arc<Self>> {
         let driver = Self::open(config, networks, mesh.clone()).await?;
-        driver.tick().await;
+        driver.tick();
         boxed::spawn(driver.clone().keep_time());
         boxed::spawn(driver.clone().follow_dockerd());
         let driver = Arc::new(driver);
@@ -77,7 +79,7 @@ impl Driver {
     async fn keep_time(self) {
         loop {
             sleep(TICK).await;
-            self.tick().await;
+            self.tick();
         }
     }
 
@@ -104,13 +106,13 @@ impl Driver {
     async fn follow_events(&self) -> std::io::Result<()> {
         let mut lines = self.jobs.docker.events(&ACTIONS).await?;
         info!("Docker answers");
-        self.feed(Input::DockerAnswers(true)).await;
+        self.feed(Input::DockerAnswers(true));
         while let Ok(Some(line)) = lines.next_line().await {
             if let Some(event) = parse_event(&line) {
-                self.feed(Input::Event(event)).await;
+                self.feed(Input::Event(event));
             }
         }
-        self.feed(Input::DockerAnswers(false)).await;
+        self.feed(Input::DockerAnswers(false));
         info!("Docker's events have ended");
         Ok(())
     }

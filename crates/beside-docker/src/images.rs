@@ -46,7 +46,9 @@ impl Images {
             return Ok(Some(Labels::new()));
         }
         let path = self.path(&container.image)?;
-        if let Ok(Some(Image { labels })) = json::load(&path) {
+        let file = path.clone();
+        let stored = tokio::task::spawn_blocking(move || json::load(&file)).await;
+        if let Ok(Ok(Some(Image { labels }))) = stored {
             return Ok(Some(labels));
         }
         let request = format!("/images/{}/json", container.image);

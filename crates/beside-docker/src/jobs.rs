@@ -292,6 +292,13 @@ impl Jobs {
         let networks =
             networks_of(summary).map(|(name, endpoint)| (name.clone(), endpoint.clone()));
         container.network_settings.networks = networks.collect();
+        // Docker notes a network's id only once the container has joined.
+        let joining = container
+            .network_settings
+            .networks
+            .entry(network.name)
+            .or_default();
+        joining.network_id = network.id;
         container.image_labels = self.images.labels(&container).await?;
         Ok(Some(container))
     }

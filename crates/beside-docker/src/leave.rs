@@ -42,6 +42,10 @@ impl Departure {
         Ok(departure)
     }
 
+    pub fn containers(&self) -> &[Summary] {
+        &self.users
+    }
+
     fn ours(&self) -> impl Iterator<Item = &Inspect> {
         self.networks
             .iter()

@@ -19,6 +19,8 @@ pub struct LocalNames<'a> {
     mesh: BTreeMap<&'a str, &'a Inspect>,
     /// By the network's name.
     networks: BTreeMap<&'a str, Holders<'a>>,
+    /// How many gateways each of them has, as far as running containers show that.
+    gateways: BTreeMap<&'a str, usize>,
 }
 
 /// A name that leads to different containers on two networks of one container.
@@ -46,10 +48,14 @@ impl<'a> LocalNames<'a> {
         mesh: BTreeMap<&'a str, &'a Inspect>,
     ) -> Self {
         let mut networks = BTreeMap::<_, Holders>::new();
+        let mut counts = BTreeMap::new();
         for container in containers {
             for (network, endpoint) in &container.network_settings.networks {
                 if mesh.contains_key(endpoint.network_id.as_str()) {
                     continue;
+                }
+                if addresses(endpoint).next().is_some() {
+                    counts.insert(network.as_str(), gateways(endpoint).count());
                 }
                 let holders = networks.entry(network.as_str()).or_default();
                 for name in container.names(endpoint) {
@@ -62,7 +68,11 @@ impl<'a> LocalNames<'a> {
                 }
             }
         }
-        Self { mesh, networks }
+        Self {
+            mesh,
+            networks,
+            gateways: counts,
+        }
     }
 
     /// Lists a container's networks in Docker's order. One of the mesh counts as a bridge, which would have gateways.
@@ -71,8 +81,10 @@ impl<'a> LocalNames<'a> {
         all.sort_by_key(|(name, endpoint)| {
             let gateways = match self.mesh.get(endpoint.network_id.as_str()) {
                 Some(network) if network.internal => 0,
-                Some(_) => addresses(endpoint).count(),
-                None => gateways(endpoint).count(),
+                Some(network) => {
+                    usize::from(network.enable_ipv4) + usize::from(network.enable_ipv6)
+                }
+                None => self.gateways.get(name.as_str()).copied().unwrap_or(1),
             };
             (Reverse(endpoint.gw_priority), Reverse(gateways), *name)
         });
@@ -105,7 +117,7 @@ impl<'a> LocalNames<'a> {
     }
 
     /// Collects the names on `networks`, which come before the mesh's network that Docker calls `mesh`.
-    pub fn before<'n>(
+    fn before<'n>(
         &self,
         mesh: &str,
         networks: impl Iterator<Item = &'n String>,
@@ -138,11 +150,10 @@ impl<'a> LocalNames<'a> {
         let mut clashes = Vec::<Clash>::new();
         for (mesh_rank, (mesh, endpoint)) in ranked.iter().enumerate() {
             let id = endpoint.network_id.as_str();
-            let names = self
-                .mesh
-                .get(id)
-                .and_then(|network| on_mesh.get(&network.id));
-            for (name, address) in names.into_iter().flatten() {
+            let Some(network) = self.mesh.get(id) else {
+                continue;
+            };
+            for (name, address) in on_mesh.get(&network.id).into_iter().flatten() {
                 let local = ranked.iter().enumerate().find_map(|(rank, (local, _))| {
                     let holders = self.networks.get(local.as_str())?.get(name)?;
                     Some((rank, local, holders))
@@ -160,8 +171,7 @@ impl<'a> LocalNames<'a> {
                 clashes.push(Clash {
                     name: name.clone(),
                     text: format!(
-                        "the name {name} leads to different containers on the networks {local} and {mesh}, and {} gets those on {winner}. Rename one, or use {name}.{local} and {name}.{mesh}",
-                        container.name()
+                        "the name {name} leads to different containers on the networks {local} and {mesh}, and {} gets those on {winner}. Rename one, or use {name}.{local} and {name}.{}", container.name(), network.name
                     ),
                 });
             }
@@ -200,6 +210,7 @@ mod tests {
     fn with_names<T>(containers: &[&Container], read: impl Fn(LocalNames) -> T) -> T {
         let shop = Inspect {
             id: "shop-id".into(),
+            enable_ipv4: true,
             ..Inspect::default()
         };
         read(LocalNames::new(

@@ -136,7 +136,10 @@ impl Agent {
                 self.is_pending = self.is_new_in_mesh;
                 beside_docker::install(&membership, progress)?;
             }
-            Request::AdmitToMesh => return Ok(json!(host::admission::admit(progress).await?)),
+            Request::CheckAdmission => return Ok(json!(host::admission::check().await?)),
+            Request::AdmitToMesh(containers) => {
+                host::admission::admit(&containers, progress).await?
+            }
             Request::StartContainer(name) => host::admission::start(&name).await?,
             Request::CheckLeaving => beside_docker::check_removal(false).await?,
             Request::LeaveMesh { force } => {

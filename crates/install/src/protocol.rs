@@ -30,8 +30,10 @@ pub enum Request {
     CheckDocker,
     /// Installs or upgrades the service for that.
     JoinMesh(Membership),
-    /// Lets the host back in, if it stays out of its mesh. Answered by the containers that are to start then.
-    AdmitToMesh,
+    /// Answered by a [`Returning`], if the host stays out of its mesh.
+    CheckAdmission,
+    /// Stops these containers, and lets the host back in.
+    AdmitToMesh(Vec<String>),
     /// Starts one of them.
     StartContainer(String),
     /// Fails if the host could leave its mesh only by force.
@@ -53,6 +55,18 @@ pub enum Request {
         format: String,
         length: u64,
     },
+}
+
+/// A host that was removed from its mesh, cloned or restored.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Returning {
+    pub reason: String,
+    /// Its former id, if the mesh still lists that.
+    pub listed_id: Option<String>,
+    /// The names of its containers on the mesh's networks.
+    pub containers: Vec<String>,
+    /// Those that run, or would but for the host's absence.
+    pub to_start: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]

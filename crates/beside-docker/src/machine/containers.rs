@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use cnm::Description;
 use cnm::model::Knowledge;
@@ -13,6 +14,9 @@ use crate::container::{Container, addresses, gateways};
 use crate::labels::own_labels;
 use crate::names::{Clash, LocalNames};
 use crate::records::NAME;
+
+/// How often a container is asked for before the names of the others go on without it.
+const ATTEMPTS: u8 = 4;
 
 impl Machine {
     pub(super) fn handle_event(&mut self, event: Event) {
@@ -55,8 +59,9 @@ impl Machine {
             return;
         }
         ids.extend(self.docker.containers.keys().cloned());
-        let unread = self.docker.unread.get_or_insert_with(|| ids.clone());
-        ids.extend(unread.iter().cloned());
+        let all = || ids.iter().map(|id| (id.clone(), 0)).collect();
+        let unread = self.docker.unread.get_or_insert_with(all);
+        ids.extend(unread.keys().cloned());
         self.docker.may_start.extend(ids.iter().cloned());
         ids.into_iter().for_each(|id| self.inspect(id));
     }
@@ -75,8 +80,13 @@ impl Machine {
 
     fn note_inspected(&mut self, id: String, read: Result<Outcome>) {
         let has_changed = self.docker.inspecting.remove(&id) == Some(true);
-        if let (Some(unread), Ok(_)) = (&mut self.docker.unread, &read) {
-            unread.remove(&id);
+        if let Some(unread) = &mut self.docker.unread
+            && let Some(attempts) = unread.get_mut(&id)
+        {
+            *attempts += 1;
+            if read.is_ok() || *attempts == ATTEMPTS {
+                unread.remove(&id);
+            }
         }
         schedule(&mut self.describe_at, self.now);
         let may_start = !has_changed && self.docker.may_start.remove(&id);
@@ -166,7 +176,7 @@ impl Machine {
             let has_labels = !matches!(sandbox.known, Knowledge::Nothing | Knowledge::Refused);
             let description = self.describe(container, has_labels, &names);
             if sandbox.described.as_ref() != Some(&description) {
-                if let (false, Err(error)) = (has_labels, own_labels(container)) {
+                if !has_labels && let Err(error) = own_labels(container) {
                     tracing::warn!(container = container.name(), %error, "a container is cut off");
                 }
                 changed.insert(id, description);
@@ -176,7 +186,7 @@ impl Machine {
             let job = Job::Describe(id.clone(), description.clone().into());
             self.run_alone(vec![id.clone()], job, move |machine, applied| {
                 let wait = if applied.is_ok() {
-                    Default::default()
+                    Duration::ZERO
                 } else {
                     RETRY
                 };

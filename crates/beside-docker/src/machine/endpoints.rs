@@ -200,9 +200,8 @@ impl Machine {
         let Some(joining) = self.joining(id) else {
             return;
         };
-        for call in std::mem::take(&mut joining.calls) {
-            self.answer(call, result.clone());
-        }
+        let calls = std::mem::take(&mut joining.calls);
+        self.answer_all(calls, &result);
         let goal = match result {
             Ok(answer) => Goal::Joined(Some(answer)),
             Err(_) => Goal::Created(self.now),
@@ -216,9 +215,7 @@ impl Machine {
         match self.endpoints.get_mut(id).map(|slot| &mut slot.goal) {
             Some(Goal::Delete(earlier)) => earlier.append(&mut calls),
             Some(goal) => *goal = Goal::Delete(calls),
-            None => calls
-                .into_iter()
-                .for_each(|call| self.answer(call, Ok(Value::Null))),
+            None => self.answer_all(calls, &Ok(Value::Null)),
         }
     }
 
@@ -268,10 +265,7 @@ impl Machine {
                     && let Some(slot) = machine.endpoints.remove(&id)
                     && let Goal::Delete(calls) = slot.goal
                 {
-                    let answer = left.map(|_| Value::Null);
-                    calls
-                        .into_iter()
-                        .for_each(|call| machine.answer(call, answer.clone()));
+                    machine.answer_all(calls, &left.map(|_| Value::Null));
                 }
             },
         );
@@ -315,9 +309,10 @@ impl Machine {
         let in_the_way = Vec::from_iter(in_the_way.map(|slot| slot.record.id.clone()));
         let sandbox = sandbox_of(&netns);
         if !in_the_way.is_empty() || self.busy.contains(&sandbox) {
-            return in_the_way
-                .iter()
-                .for_each(|id| self.delete_endpoint(None, id));
+            for id in in_the_way {
+                self.delete_endpoint(None, &id);
+            }
+            return;
         }
         if self.sandboxes.contains_key(&sandbox) {
             return self.connect(record, netns, None);
@@ -419,32 +414,28 @@ impl Machine {
             return;
         };
         let binding = &record.binding;
-        // Docker notes the network's id at a container's first start.
-        let may_join = |one: &&Container| {
-            one.endpoint_on(&binding.id)
-                .or(one.endpoint_on(""))
-                .is_some()
-        };
-        let candidates = match &container {
-            Some(container) => vec![container],
-            None => Vec::from_iter(stored.into_iter().flatten().filter(may_join)),
-        };
-        let known = if container.is_some() {
-            Knowledge::Labels
-        } else if stored.is_none() || candidates.iter().any(|one| limits_outgoing(one)) {
-            Knowledge::Refused
-        } else {
-            Knowledge::Nothing
-        };
-        // The order of its networks is not known before it has joined all of them, so Docker's own come first.
         let names = match stored {
             Some(stored) => self.local_names(stored),
             None => self.local_names(self.docker.containers.values()),
         };
-        let others = candidates
-            .iter()
-            .flat_map(|one| one.network_settings.networks.keys());
-        let search_order = vec![(binding.network.clone(), names.before(&binding.id, others))];
+        let (known, search_order) = match (&container, stored) {
+            (Some(container), _) => (Knowledge::Labels, names.search_order(container)),
+            (None, None) => (Knowledge::Refused, Vec::new()),
+            (None, Some(stored)) => {
+                let is_on = |one: &Container, network| one.endpoint_on(network).is_some();
+                let candidates = stored.iter().filter(|one| is_on(one, &binding.id));
+                let orders = candidates.flat_map(|one| names.search_order(one));
+                let earlier = orders.flat_map(|(_, names)| names.into_keys());
+                let earlier = earlier.map(|name| (name, Vec::new())).collect();
+                // Docker notes a network's id only when the container first starts there.
+                let may_join = |one: &&Container| is_on(one, &binding.id) || is_on(one, "");
+                let mut known = Knowledge::Nothing;
+                if stored.iter().filter(may_join).any(limits_outgoing) {
+                    known = Knowledge::Refused;
+                }
+                (known, vec![(binding.network.clone(), earlier)])
+            }
+        };
         let spec = SandboxSpec {
             container_id: sandbox_of(netns),
             container_name: container
@@ -479,10 +470,9 @@ impl Machine {
             known,
             described: None,
         };
-        self.sandboxes
-            .entry(sandbox.clone())
-            .or_insert(new)
-            .described = None;
+        let entry = self.sandboxes.entry(sandbox.clone()).or_insert(new);
+        // The new endpoint has no names yet.
+        entry.described = None;
         let job = Connect {
             holders: self.take_holders(&record),
             endpoint: record,

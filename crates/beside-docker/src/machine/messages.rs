@@ -47,7 +47,7 @@ pub enum Call {
 /// A dockerd that stops also sends `Disconnected` and `Health`, so these must not lead to a request.
 pub enum Event {
     NetworkRemoved,
-    /// A container has joined a network, or has a new name.
+    /// A container is new, has joined a network, or has a new name.
     Changed(String),
     Disconnected {
         container: String,

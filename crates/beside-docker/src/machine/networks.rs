@@ -94,7 +94,9 @@ impl Machine {
                 .map(|network| network.id.clone());
             match (created, found) {
                 (Err(error), Err(_)) => return machine.answer(call, Err(error)),
-                (Ok(_), Ok(id)) => drop(machine.networks.unbound.insert(id)),
+                (Ok(_), Ok(id)) => {
+                    machine.networks.unbound.insert(id);
+                }
                 // Another host has been faster.
                 _ => {}
             }
@@ -152,7 +154,7 @@ impl Machine {
         let is_ours = pools.all(|data| data.address_space == NAME);
         let first = wanted.pools.first();
         let id = first.and_then(|pool| self.networks.requested.get(&pool.subnet));
-        let (Some(id), true) = (id, is_ours) else {
+        let Some(id) = id.filter(|_| is_ours) else {
             return Err(Error::invalid(format!(
                 "this driver needs --ipam-driver {NAME} --ipam-opt {OPTION}=NAME. Or run pontoon network create NAME"
             )));
@@ -218,14 +220,10 @@ impl Machine {
     pub(super) fn unbind(&mut self, call: Option<Ticket>, id: String) {
         // The id becomes the name of a file, so it has to be a known one.
         if self.networks.bindings.remove(&id).is_none() {
-            return call
-                .into_iter()
-                .for_each(|call| self.answer(call, Ok(Value::Null)));
+            return self.answer_all(call, &Ok(Value::Null));
         }
         self.run(Job::RemoveBinding(id), move |machine, removed| {
-            if let Some(call) = call {
-                machine.answer(call, removed.map(|_| Value::Null));
-            }
+            machine.answer_all(call, &removed.map(|_| Value::Null));
         });
     }
 

@@ -256,7 +256,7 @@ impl World {
                     networks: self.docker.networks.values().cloned().collect(),
                     endpoints: self.docker.endpoints.keys().cloned().collect(),
                     containers: self.docker.containers.keys().cloned().collect(),
-                    pools: Vec::new(),
+                    pools: vec!["10.0.0.0/8".parse().unwrap()],
                 }));
             }
             _ => return Err(Error::not_found("the mesh has no such network")),
@@ -378,6 +378,18 @@ impl Sim {
     async fn create_network(&self, mut network: Value) -> Result<()> {
         let id = self.with(World::id);
         network["Id"] = json!(id);
+        if network["Options"].is_object() {
+            let request = json!({"NetworkID": id, "Options": {"com.docker.network.generic": network["Options"]}});
+            self.call(|| Call::CreateNetwork(from_value(request.clone()).unwrap()))
+                .await?;
+            self.with(|world| {
+                world
+                    .docker
+                    .networks
+                    .insert(id, from_value(network).unwrap())
+            });
+            return Ok(());
+        }
         let options = json!({"Options": network["IPAM"]["Options"]});
         let pool = self
             .call(|| Call::RequestPool(from_value(options.clone()).unwrap()))
@@ -684,6 +696,11 @@ impl Sim {
                 world.mesh.removed.insert(old.id);
                 world.add_mesh_network("shop");
             }),
+            23 if name == "app" => {
+                self.with(|world| world.mesh.is_member = false);
+                sleep(Duration::from_secs(5)).await;
+                self.with(|world| world.mesh.is_member = true);
+            }
             _ => sleep(Duration::from_secs(70)).await,
         }
         self.pause().await;
@@ -696,7 +713,22 @@ impl Sim {
         assert_eq!(BTreeSet::from_iter(host.links.values()), endpoints);
         assert_eq!(BTreeSet::from_iter(host.records.keys()), endpoints);
         assert!(host.held.keys().eq(host.links.keys()), "{:?}", host.held);
-        assert!(machine.networks.bindings.keys().eq(docker.networks.keys()));
+        let (reserving, bound): (Vec<_>, Vec<_>) = docker
+            .networks
+            .values()
+            .partition(|own| own.options.is_some());
+        assert!(
+            machine
+                .networks
+                .bindings
+                .keys()
+                .eq(bound.iter().map(|own| &own.id))
+        );
+        let reserved = reserving
+            .iter()
+            .flat_map(|own| own.options.iter().flat_map(BTreeMap::values));
+        let live = world.mesh.networks.iter().map(|network| &network.id);
+        assert_eq!(BTreeSet::from_iter(reserved), live.collect());
         assert!(
             host.bindings
                 .keys()
@@ -706,7 +738,8 @@ impl Sim {
         assert!(machine.sandboxes.keys().eq(host.sandboxes.keys()));
         for network in &world.mesh.networks {
             // A network that the mesh has removed may still have that name.
-            let is_named = |problem: &String| problem.contains(&network.name);
+            let is_named =
+                |problem: &String| problem.contains(&format!("network {}:", network.name));
             assert!(host.anchors.contains(&network.id) || machine.problems().iter().any(is_named));
         }
         for (name, sandbox) in &docker.sandboxes {

@@ -113,8 +113,8 @@ pub struct Dockerd {
     pub is_answering: bool,
     /// The containers with endpoints, by id.
     pub containers: BTreeMap<String, Container>,
-    /// The containers that have not been read since dockerd began to answer. `None` until it has listed them.
-    pub unread: Option<BTreeSet<String>>,
+    /// The containers that have not been read since dockerd began to answer, each with its failed attempts. `None` until it has listed them.
+    pub unread: Option<BTreeMap<String, u8>>,
     /// The containers that are being read, each with whether it has changed since the request.
     pub inspecting: BTreeMap<String, bool>,
     /// The containers to start if this driver has kept them from it.
@@ -128,6 +128,8 @@ pub struct Surveys {
     pub all_at: Option<Instant>,
     /// The last wait before a survey after a failure.
     pub backoff: Duration,
+    /// When that wait ended.
+    pub retried_at: Option<Instant>,
     /// Calls of `Settle` that wait for the next survey.
     pub waiting: Vec<Ticket>,
     pub running: Option<Round>,
@@ -146,7 +148,7 @@ pub struct Round {
 
 impl Dockerd {
     pub fn has_read_all(&self) -> bool {
-        self.is_answering && self.unread.as_ref().is_some_and(BTreeSet::is_empty)
+        self.is_answering && self.unread.as_ref().is_some_and(BTreeMap::is_empty)
     }
 }
 
@@ -244,6 +246,16 @@ impl Machine {
         }
     }
 
+    pub(super) fn answer_all(
+        &mut self,
+        calls: impl IntoIterator<Item = Ticket>,
+        answer: &Result<Value>,
+    ) {
+        for call in calls {
+            self.answer(call, answer.clone());
+        }
+    }
+
     pub(super) fn run(
         &mut self,
         job: Job,
@@ -271,8 +283,16 @@ impl Machine {
     pub(super) fn survey_after_failure(&mut self) {
         let surveys = &mut self.surveys;
         if surveys.all_at.is_none() {
+            // A failure that comes long after the last attempt has another cause.
+            if surveys
+                .retried_at
+                .is_none_or(|at| self.now > at + NEXT_STEP)
+            {
+                surveys.backoff = Duration::ZERO;
+            }
             surveys.backoff = (surveys.backoff * 2).clamp(RETRY, SLOWEST_RETRY);
             surveys.all_at = Some(self.now + surveys.backoff);
+            surveys.retried_at = surveys.all_at;
         }
     }
 

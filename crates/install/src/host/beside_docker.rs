@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use beside_docker::Departure;
@@ -27,8 +28,9 @@ const SERVICE: &str = "pontoon-mesh.service";
 const ABSENT_SOCKET: &str = "pontoon-mesh-absent.socket";
 const ABSENT_SERVICE: &str = "pontoon-mesh-absent@.service";
 const PLUGIN_SOCKET: &str = "/run/docker/plugins/pontoon-mesh.sock";
-const DOCKER_SOCKET: &str = "/run/docker.sock";
-const DOCKER: &str = "unix:///run/docker.sock";
+pub(super) const DOCKER_SOCKET: &str = "/run/docker.sock";
+pub(super) const DOCKER: &str = "unix:///run/docker.sock";
+pub(super) const API: &str = "unix:///run/pontoon.sock";
 const OLDEST_DOCKER: u32 = 28;
 
 fn unit_path(unit: &str) -> PathBuf {
@@ -134,9 +136,9 @@ pub(crate) fn install(membership: &Membership, report: fn(String)) -> Result<()>
     });
     let mut go_back = || {
         // Up to 0.5.0, the other socket unit listens for Docker.
-        if !had_absent_socket {
-            systemctl::run(&["stop", SOCKET, SERVICE])?;
-            systemctl::run(&["disable", "--now", ABSENT_SOCKET])?;
+        if !had_absent_socket && unit_path(ABSENT_SOCKET).exists() {
+            let _ = systemctl::run(&["stop", SOCKET, SERVICE]);
+            let _ = systemctl::run(&["disable", "--now", ABSENT_SOCKET]);
         }
         journal.undo()?;
         restart()
@@ -160,12 +162,13 @@ pub(crate) async fn check_removal(force: bool) -> Result<()> {
     Ok(())
 }
 
-/// Has the service take its networks away from Docker and tell the other hosts. Returns its warning.
-async fn ask_to_leave(force: bool) -> Result<Option<String>> {
-    run("timeout", &["30", "systemctl", "start", SERVICE])?;
-    let call = ApiCall::new("POST", &format!("/pontoon/leave?force={force}"));
-    let warning = call.send("unix:///run/pontoon.sock").await?;
-    Ok(warning.as_str().map(Into::into))
+/// Starts the service if necessary. The time is enough for systemd to replace a frozen one.
+async fn is_service_answering() -> bool {
+    let limit = Duration::from_secs(25);
+    run("timeout", &["30", "systemctl", "start", SERVICE]).is_ok()
+        && api_client::ask(API, "GET", "/pontoon/mesh", limit)
+            .await
+            .is_ok()
 }
 
 /// Docker removes a network only if something answers for its driver.
@@ -200,16 +203,16 @@ fn stop() -> Result<()> {
 pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
     check_removal(force).await?;
     report("take the mesh's networks away from Docker, and leave the mesh".into());
-    let warnings = match ask_to_leave(force).await {
-        Ok(warning) => Vec::from_iter(warning),
-        Err(error) => {
-            report(format!("go on without {SERVICE}: {error:#}"));
-            let left = leave_without_service(force, report).await;
-            if left.is_err() {
-                let _ = systemctl::run(&["start", "--no-block", SERVICE]);
-            }
-            left?
+    let warnings = if is_service_answering().await {
+        let call = ApiCall::new("POST", &format!("/pontoon/leave?force={force}"));
+        Vec::from_iter(call.send(API).await?.as_str().map(String::from))
+    } else {
+        report(format!("go on without {SERVICE}, which does not answer"));
+        let left = leave_without_service(force, report).await;
+        if left.is_err() {
+            let _ = systemctl::run(&["start", "--no-block", SERVICE]);
         }
+        left?
     };
     for warning in warnings {
         report(format!("warning: {warning}"));

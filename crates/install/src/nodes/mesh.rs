@@ -14,7 +14,7 @@ use super::context::typed_address;
 use super::manager::{retry, wait};
 use super::remote::{Access, Remote, THIS_HOST};
 use super::terminal::{check_interrupt, report};
-use crate::protocol::{ApiCall, Membership, Port, Probe, Request};
+use crate::protocol::{ApiCall, Membership, Port, Probe, Request, Returning};
 
 /// The hosts' connections, VXLAN and gossip. They pass a host's firewall a second time, when they leave the tunnel.
 const IN_TUNNEL: [Port; 4] = [
@@ -31,6 +31,8 @@ pub struct MeshAdd {
     pub via: Vec<String>,
     pub password: Option<String>,
     pub timeout: Duration,
+    /// Hosts that stay out of the mesh may come back with their containers.
+    pub readmit: bool,
 }
 
 async fn connect(host: &str, access: &Access) -> Result<Remote> {
@@ -59,16 +61,6 @@ async fn own_entry(remote: &mut Remote) -> Result<MeshHost> {
             remote.name
         )
     })
-}
-
-/// Lets those hosts back in that were removed, cloned or restored. Notes their containers, each with the position of its host.
-async fn admit(remotes: &mut [Remote], to_start: &mut Vec<(usize, String)>) -> Result<()> {
-    for (index, remote) in remotes.iter_mut().enumerate() {
-        let admitted = remote.ask(Request::AdmitToMesh).await;
-        let containers: Vec<String> = from_value(admitted.context(remote.name.clone())?)?;
-        to_start.extend(containers.into_iter().map(|name| (index, name)));
-    }
-    Ok(())
 }
 
 impl MeshAdd {
@@ -113,11 +105,14 @@ impl MeshAdd {
                 .context(remote.name.clone())?;
         }
         let mut to_start = Vec::new();
-        admit(remotes, &mut to_start).await?;
         report("pontoon", "wait until the hosts reach each other");
+        let mut admitted = Ok(());
         let reached = wait(self.timeout, async || {
             // A host may learn only now that it is out.
-            admit(remotes, &mut to_start).await?;
+            admitted = self.admit(remotes, &mut to_start).await;
+            if admitted.is_err() {
+                return Ok(());
+            }
             self.check_paths(remotes).await
         });
         let reached = reached.await.with_context(|| {
@@ -138,6 +133,7 @@ impl MeshAdd {
             };
             report(&remote.name, &text);
         }
+        admitted?;
         reached?;
         if has_new && remotes.len() > 1 {
             check_firewalls(remotes).await?;
@@ -150,6 +146,56 @@ impl MeshAdd {
             "pontoon",
             "the mesh is ready. Next, on any of its hosts: pontoon network create NAME",
         );
+        Ok(())
+    }
+
+    /// Lets those hosts back in that were removed, cloned or restored. Notes their containers, each with the position of its host.
+    async fn admit(
+        &self,
+        remotes: &mut [Remote],
+        to_start: &mut Vec<(usize, String)>,
+    ) -> Result<()> {
+        for (index, remote) in remotes.iter_mut().enumerate() {
+            let name = remote.name.clone();
+            let checked = remote
+                .ask(Request::CheckAdmission)
+                .await
+                .context(name.clone())?;
+            let Some(host) = from_value::<Option<Returning>>(checked)? else {
+                continue;
+            };
+            let (reason, containers) = (host.reason, host.containers.join(", "));
+            // The same command upgrades hosts, so naming one does not show that its data is wanted.
+            ensure!(
+                self.readmit || containers.is_empty(),
+                "{name} stays out of the mesh, because {reason}. These containers may have outdated data: {containers}. Remove them, or let them in with --readmit"
+            );
+            report(
+                &name,
+                &format!("it was out of the mesh, because {reason}, and joins as a new host"),
+            );
+            if !containers.is_empty() {
+                report(
+                    &name,
+                    &format!(
+                        "these containers are let back in, with the data that they have: {containers}"
+                    ),
+                );
+            }
+            to_start.extend(host.to_start.iter().map(|one| (index, one.clone())));
+            remote
+                .ask(Request::AdmitToMesh(host.to_start))
+                .await
+                .context(name.clone())?;
+            if let Some(id) = host.listed_id {
+                report(
+                    &name,
+                    &format!(
+                        "the mesh still lists its former id. Unless that is the original of a clone, run: pontoon mesh rm {id}"
+                    ),
+                );
+            }
+        }
         Ok(())
     }
 

@@ -35,7 +35,7 @@ impl Absence {
         let Some(restarting) = self.restarting(local) else {
             return format!(
                 "this host stays out of the mesh, because {reason}, and its containers' data may be outdated. \
-                 Remove those that must not come back, then run pontoon mesh add with this host"
+                 Remove those that must not come back, then run pontoon mesh add --readmit with this host"
             );
         };
         let mut text = format!(

@@ -108,6 +108,16 @@ impl MeshControlPlane {
     }
 }
 
+pub fn networks_of(node: &Node) -> Vec<Inspect> {
+    let records = node.records();
+    let networks = records.live_networks().map(|(id, record)| {
+        let mut shown = record.network.inspect(Scope::Global);
+        shown.name = records.network_name(id);
+        shown
+    });
+    networks.collect()
+}
+
 fn failed(error: anyhow::Error) -> Error {
     Error::system(format!("{error:#}"))
 }
@@ -133,16 +143,10 @@ impl ControlPlane for MeshControlPlane {
     }
 
     async fn list(&self) -> Result<Vec<Inspect>> {
-        let Some(node) = self.current() else {
-            return Ok(Vec::new());
-        };
-        let records = node.records();
-        let networks = records.live_networks().map(|(id, record)| {
-            let mut shown = record.network.inspect(Scope::Global);
-            shown.name = records.network_name(id);
-            shown
-        });
-        Ok(networks.collect())
+        Ok(self
+            .current()
+            .map(|node| networks_of(&node))
+            .unwrap_or_default())
     }
 
     async fn create(&self, name: &str, options: CreateOptions) -> Result<String> {

@@ -46,6 +46,8 @@ pub struct Member {
     /// This host is asking all others whether it may take over the addresses of removed hosts.
     taking_over: bool,
     standing: Standing,
+    /// The last version of its record that this host had told others before its start.
+    told_before: Option<u64>,
 }
 
 /// Addresses that a host would like to have from their owner.
@@ -75,6 +77,7 @@ impl Member {
             in_use: BTreeMap::new(),
             taking_over: false,
             standing: Standing::Genuine,
+            told_before: None,
         }
     }
 
@@ -148,9 +151,15 @@ impl Member {
     /// Learns what another host knows. `spare` is a random number, in case another host has the same one as this host.
     pub fn merge(&mut self, news: Records, spare: u16) {
         let own = self.records.hosts.get(&self.id).cloned();
+        if let Standing::Unchecked { told } = self.standing {
+            self.told_before = Some(told);
+        }
+        let is_untold = |known: &Host| self.told_before.is_some_and(|told| known.version > told);
         let is_copy = |(own, known): (&Host, &Host)| match self.standing {
             // This host has not written that version, or its disk has forgotten it.
-            Standing::Unchecked { told } => known.version > told,
+            Standing::Unchecked { .. } => is_untold(known),
+            // The hosts that it has met first may have been away.
+            _ if known.started < own.started && is_untold(known) => true,
             // Of two hosts that have both been accepted, the one that was started last gives way.
             _ => known.version > own.version && known.started <= own.started,
         };

@@ -21,7 +21,7 @@ use crate::absence::Absence;
 use crate::address::address;
 use crate::answers::Question;
 use crate::connections::consult;
-use crate::control_plane::{Attached, MeshControlPlane};
+use crate::control_plane::{Attached, MeshControlPlane, networks_of};
 use crate::local::{Containers, Local};
 use crate::machine::Machine;
 use crate::password;
@@ -172,6 +172,11 @@ impl Mesh {
         self.running().is_ok()
     }
 
+    /// Returns `None` while this host is not in the mesh.
+    pub fn networks(&self) -> Option<Vec<engine_types::network::Inspect>> {
+        Some(networks_of(&self.running().ok()?.node))
+    }
+
     /// Says why this host is out of the mesh, if it has lost its identity.
     pub fn absence(&self) -> Option<MeshAbsence> {
         let absence = self.absence.borrow().clone()?;
@@ -226,9 +231,13 @@ impl Mesh {
 
     /// Ends this host's part in the mesh. Fails if there are other hosts, and none has heard of that.
     pub async fn leave(&self) -> engine_types::Result<()> {
-        // Its former id may be another host's.
-        if self.absence().is_some() {
-            return Ok(());
+        if let Some(absence) = self.absence() {
+            let Some(id) = absence.listed_id else {
+                return Ok(());
+            };
+            return Err(Error::conflict(format!(
+                "the mesh still lists its former id. Unless that is the original of a clone, run: pontoon mesh rm {id}"
+            )));
         }
         let Running {
             node, data_path, ..

@@ -91,9 +91,10 @@ fn snapshot_is_noticed_after_it_has_met_a_host_that_was_away() {
     let (mut host, mut witness) = two_hosts();
     let mut away = start(HostId(9), witness.records(), 1);
     let snapshot = disk(&host);
-    (0..2).for_each(|_| host.advance());
+    host = boot(&disk(&host), 2);
     meet(&mut host, &mut witness);
-    let mut restored = boot(&snapshot, 2);
+    meet(&mut host, &mut witness);
+    let mut restored = boot(&snapshot, 3);
     meet(&mut restored, &mut away);
     assert_eq!(restored.lost_identity(), None);
     meet(&mut restored, &mut witness);

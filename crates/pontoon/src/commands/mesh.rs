@@ -56,13 +56,13 @@ fn add_command() -> Command {
              Installs this program as the service pontoon-mesh, and waits until the hosts reach each other. It restarts neither \
              dockerd nor a container. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
              To add a host to a mesh, name one of its hosts too. Those that have the service already are upgraded to this program.\n\n\
-             A host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. The command \
-             then lists its containers on the mesh's networks, and starts them again with new addresses. First remove those whose \
-             data is outdated.",
+             A host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. If it has \
+             containers on the mesh's networks, first remove those whose data is outdated, and add --readmit.",
         )
         .arg(hosts_arg().required(true).help("Hosts, as ssh names them; localhost for this one"))
         .arg(Arg::new("via").long("via").value_name("ADDRESS").action(ArgAction::Append).help("Name or address at which the others reach a host of the mesh [default: the addresses that ssh uses]"))
         .arg(Arg::new("password-file").long("password-file").value_name("FILE").value_parser(value_parser!(PathBuf)).help("File with the password of a mesh that exists [default: that of a named host, or a new one]"))
+        .arg(Arg::new("readmit").long("readmit").action(ArgAction::SetTrue).help("Let the containers of a removed, cloned or restored host back in, and restart them with new addresses"))
         .args(ssh_args())
         .arg(timeout_arg())
 }
@@ -99,6 +99,7 @@ async fn add(matches: &ArgMatches) -> Result<()> {
     let add = MeshAdd {
         hosts: strings(matches, "hosts"),
         via: strings(matches, "via"),
+        readmit: matches.get_flag("readmit"),
         password: matches.get_one("password-file").map(read).transpose()?,
         timeout: Duration::from_secs(matches.get_one("timeout").copied().unwrap_or_default()),
     };

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::{address, answer, assert_clean, assert_refused, lab, mesh, server};
 use crate::common::{Shell as _, connect, eventually_eq};
 
+const PID: &str = "systemctl show -P MainPID pontoon-mesh";
 const RESTART: &str = "systemctl restart --no-block pontoon-mesh";
 /// Each state has a name, the command that causes it, and the one that ends it.
 pub const BROKEN_STATES: [(&str, &str, &str); 6] = [
@@ -58,6 +59,7 @@ fn docker_starts_in_each_broken_state_and_the_meshs_containers_follow() {
     h1.ok("docker stop stopped manual");
     for (number, (state, cause, end)) in BROKEN_STATES.into_iter().chain([FULL_DISK]).enumerate() {
         println!("--- {state}");
+        let before = m1.ok(PID);
         m1.sh(cause);
         if number == 0 {
             m1.reboot();
@@ -73,6 +75,13 @@ fn docker_starts_in_each_broken_state_and_the_meshs_containers_follow() {
         eventually_eq(10, "plain".to_owned(), || {
             connect(&lab.outside(), &format!("{} 8080", h1.addr))
         });
+        // The frozen program has been replaced by now.
+        assert_ne!(m1.ok(PID), before, "{state}");
+        if state == FULL_DISK.0 {
+            m1.ok("! echo >/var/lib/pontoon-mesh/more");
+        } else if end != "true" {
+            assert_eq!(h1.ok("docker ps --format {{.Names}}"), "plain", "{state}");
+        }
         m1.ok(end);
         eventually_eq(60, "member\nplain".to_owned(), || {
             h1.ok("docker ps --format {{.Names}} | sort")
@@ -96,7 +105,7 @@ fn a_host_leaves_in_each_broken_state() {
     h1.ok("docker network create local");
     h1.ok(&server("neighbour", "--network local"));
     h1.ok(&server("db", "--network local -l pontoon.allow.from=none"));
-    for (state, cause, _) in BROKEN_STATES {
+    for (state, cause, _) in BROKEN_STATES.into_iter().chain([FULL_DISK]) {
         println!("--- {state}");
         m1.ok(&format!("pontoon network ls | grep net || {{ pontoon mesh add {} && pontoon network create net; }}", h1.addr));
         h1.ok("docker network connect net db");
@@ -106,6 +115,9 @@ fn a_host_leaves_in_each_broken_state() {
         m1.ok("pontoon mesh leave --force 2>&1 | tee /dev/stderr | grep 'lost their networks of the mesh: db'");
         assert_eq!(answer(&h1, "neighbour", "db 80"), "db", "{state}");
         assert_eq!(answer(&h1, "db", "neighbour 80"), "neighbour", "{state}");
+        if state == FULL_DISK.0 {
+            m1.ok("umount /var/lib/pontoon-mesh && rm -r /var/lib/pontoon-mesh");
+        }
         let left = "docker network ls | grep pontoon; find /etc /run /var/lib /usr/local -xdev -name '*pontoon*'; pgrep -l pontoon; true";
         assert_eq!(m1.ok(left), "", "{state}");
     }

@@ -110,7 +110,7 @@ fn an_old_docker_or_a_closed_firewall_is_named_and_no_host_stays_changed() {
     m1.ok(&server("old", ""));
     let before = state(&m1);
     let add = format!("pontoon mesh add --timeout 20s {} localhost", h2.addr);
-    let swap = "cd / && mv old-dockerd x && mv usr/sbin/dockerd old-dockerd && mv x usr/sbin/dockerd && systemctl reset-failed && systemctl restart docker";
+    let swap = "cd / && mv old-dockerd x && mv usr/sbin/dockerd old-dockerd && mv x usr/sbin/dockerd && sed -i 's/^DOCKER_OPTS/#OFF/;t;s/^#OFF/DOCKER_OPTS/' etc/default/docker && systemctl reset-failed && systemctl restart docker";
     m2.ok(swap);
     assert_refused(&m1, &add, "needs 28 or later");
     m2.ok(swap);

@@ -6,6 +6,7 @@ mod installation;
 mod networks;
 mod returning_hosts;
 mod soak;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 
