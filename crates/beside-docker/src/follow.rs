@@ -45,7 +45,7 @@ fn parse_event(line: &str) -> Option<Event> {
     let message: Message = serde_json::from_str(line).ok()?;
     let Actor { id, mut attributes } = message.actor;
     Some(match (message.r#type.as_str(), message.action.as_str()) {
-        ("network", "destroy") => Event::NetworkRemoved,
+        ("network", "create" | "destroy") => Event::NetworksChanged,
         ("network", "connect") => Event::Changed(attributes.remove("container")?),
         ("network", "disconnect") => Event::Disconnected {
             container: attributes.remove("container")?,

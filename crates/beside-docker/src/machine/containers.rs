@@ -21,7 +21,7 @@ const ATTEMPTS: u8 = 4;
 impl Machine {
     pub(super) fn handle_event(&mut self, event: Event) {
         match event {
-            Event::NetworkRemoved => schedule(&mut self.surveys.networks_at, self.now),
+            Event::NetworksChanged => schedule(&mut self.surveys.networks_at, self.now),
             Event::Changed(container) => self.inspect(container),
             Event::Disconnected { container, network } => self.amend(container, |known| {
                 let networks = &mut known.network_settings.networks;

@@ -46,7 +46,7 @@ pub enum Call {
 
 /// A dockerd that stops also sends `Disconnected` and `Health`, so these must not lead to a request.
 pub enum Event {
-    NetworkRemoved,
+    NetworksChanged,
     /// A container is new, has joined a network, or has a new name.
     Changed(String),
     Disconnected {

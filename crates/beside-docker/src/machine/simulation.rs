@@ -386,7 +386,8 @@ impl Sim {
                 world
                     .docker
                     .networks
-                    .insert(id, from_value(network).unwrap())
+                    .insert(id, from_value(network).unwrap());
+                world.emit(Event::NetworksChanged);
             });
             return Ok(());
         }
@@ -404,6 +405,7 @@ impl Sim {
             let networks = &mut world.docker.networks;
             if networks.values().all(|other| other.name != network.name) {
                 networks.insert(id, network);
+                world.emit(Event::NetworksChanged);
                 return Ok(());
             }
             Err(Error::conflict("the name is in use"))
@@ -421,7 +423,7 @@ impl Sim {
             Ok(())
         })?;
         let _ = self.call(|| Call::DeleteNetwork(id.into())).await;
-        self.with(|world| world.emit(Event::NetworkRemoved));
+        self.with(|world| world.emit(Event::NetworksChanged));
         Ok(())
     }
 
@@ -717,12 +719,18 @@ impl Sim {
             .networks
             .values()
             .partition(|own| own.options.is_some());
+        for own in bound {
+            // Without a record, the driver leaves a removed network to the user.
+            let is_removed = world
+                .mesh
+                .removed
+                .contains(&own.ipam.options.as_ref().unwrap()["mesh"]);
+            assert!(is_removed || machine.networks.bindings.contains_key(&own.id));
+        }
         assert!(
             machine
-                .networks
-                .bindings
-                .keys()
-                .eq(bound.iter().map(|own| &own.id))
+                .bindings()
+                .all(|own| docker.networks.contains_key(&own.id))
         );
         let reserved = reserving
             .iter()

@@ -75,7 +75,7 @@ impl Machine {
         });
     }
 
-    /// If the job fails, the round has this problem.
+    /// If the job fails, the round has this problem, and another one follows.
     fn run_in_round(
         &mut self,
         job: Job,
@@ -86,6 +86,7 @@ impl Machine {
         self.run(job, move |machine, outcome| {
             if let Err(error) = &outcome {
                 machine.round().problems.push(format!("{problem}: {error}"));
+                schedule(&mut machine.surveys.networks_at, machine.now + NEXT_STEP);
             }
             then(machine, outcome);
             machine.round().open_jobs -= 1;
@@ -145,12 +146,13 @@ impl Machine {
                 Job::RemoveNetwork(own.id.clone()),
                 problem,
                 |machine, removed| {
-                    // Another network may get its name now, so users wait for the next round.
-                    if removed.is_ok() {
-                        let calls = std::mem::take(&mut machine.round().calls);
-                        machine.surveys.waiting.extend(calls);
-                        schedule(&mut machine.surveys.networks_at, machine.now);
+                    if removed.is_err() {
+                        return;
                     }
+                    // Another network may get its name now, so users wait for the next round.
+                    let calls = std::mem::take(&mut machine.round().calls);
+                    machine.surveys.waiting.extend(calls);
+                    schedule(&mut machine.surveys.networks_at, machine.now);
                 },
             );
         }
@@ -195,11 +197,7 @@ impl Machine {
             "EnableIPv4": network.enable_ipv4,
             "EnableIPv6": network.enable_ipv6,
         });
-        self.run_in_round(Job::CreateNetwork(request), problem, |machine, created| {
-            if created.is_err() {
-                schedule(&mut machine.surveys.networks_at, machine.now + NEXT_STEP);
-            }
-        });
+        self.run_in_round(Job::CreateNetwork(request), problem, |_, _| {});
     }
 
     /// Docker's own IPAM driver does not know the subnets of other drivers, and would give them to its next bridge.

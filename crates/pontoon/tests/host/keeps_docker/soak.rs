@@ -95,15 +95,14 @@ fn command(random: &mut Random, host: &str) -> String {
 fn play(duration: Duration) {
     let Some(mut lab) = lab(2) else { return };
     let [h1, h2] = lab.hosts();
-    let [m1, m2] = mesh([&h1, &h2]);
-    let machines = [&m1, &m2];
+    let [m1, mut m2] = mesh([&h1, &h2]);
     m1.ok(r#"echo '{"live-restore": true}' >/etc/docker/daemon.json && systemctl restart docker"#);
     m2.ok("pontoon network create small --subnet 172.31.0.0/28");
     let mut scope = audit::Scope {
         names: NETWORKS.map(|network| format!("on-{network}")).into(),
         ..Default::default()
     };
-    for machine in machines {
+    for machine in [&m1, &m2] {
         let host = &machine.host.name;
         machine.ok("docker network create local && docker network create own");
         machine.ok(&server(
@@ -121,6 +120,19 @@ fn play(duration: Duration) {
     let mut random = Random::seeded();
     let begin = Instant::now();
     while begin.elapsed() < duration {
+        if random.one_in(5) {
+            let (state, cause, end) = random.pick(&BROKEN_STATES);
+            println!("h2 boots with {state}");
+            m2.sh(cause);
+            m2.reboot();
+            m2.use_socket("/run/docker.sock");
+            assert_eq!(m2.ok(&format!("{CHECK}; check 'a boot'")), "");
+            m2.ok(end);
+            wait_until(90, "its container on the mesh runs", || {
+                m2.sh("docker exec steady-h2 true").status == 0
+            });
+        }
+        let machines = [&m1, &m2];
         let monitor = pings(&m1, "steady-h1", &address(&h2, "steady-h2"));
         let is_parted = random.one_in(6);
         if is_parted {
@@ -162,6 +174,7 @@ fn play(duration: Duration) {
             assert_eq!(monitor.lost(), Vec::<String>::new());
         }
     }
+    let machines = [&m1, &m2];
     // A restart forgets leaked leases, so the last commands have none.
     let last = machines.map(|machine| {
         (
