@@ -61,6 +61,7 @@ pub struct Health {
 #[serde(default, rename_all = "PascalCase")]
 pub struct HostConfig {
     pub restart_policy: RestartPolicy,
+    pub network_mode: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

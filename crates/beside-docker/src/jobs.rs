@@ -348,7 +348,11 @@ impl Jobs {
             .await?
         {
             let runs = ["running", "paused"].contains(&container.state.as_str());
-            if runs || ours.iter().any(|network| is_on(&container, network)) {
+            let mode = &container.host_config.network_mode;
+            if runs
+                || mode.starts_with("container:")
+                || ours.iter().any(|network| is_on(&container, network))
+            {
                 survey.containers.insert(container.id);
             }
         }

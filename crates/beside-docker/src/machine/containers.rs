@@ -109,16 +109,35 @@ impl Machine {
 
     /// Docker gives up on a container whose start has failed, even with a restart policy.
     fn start_if_kept(&mut self, container: &Container) {
-        let was_kept = container.state.error.contains(NAME) && container.has_restart_policy();
         let can_start = self.mesh.is_member && self.docker.is_answering && !self.surveys.is_leaving;
-        if !was_kept || !can_start {
+        if !can_start || !container.has_restart_policy() {
             return;
         }
-        match container.state.status.as_str() {
-            "exited" => self.run(Job::Start(container.id.clone()), |_, _| {}),
+        let state = &container.state;
+        let mut was_kept = state.error.contains(NAME);
+        // It shares the namespace of another container, which this driver may have held up.
+        if state.error.contains("cannot join network")
+            && let Some(owner) = container
+                .host_config
+                .network_mode
+                .strip_prefix("container:")
+        {
+            if self.docker.inspecting.contains_key(owner) {
+                return self.survey_after_failure();
+            }
+            let owner = self.docker.containers.get(owner);
+            was_kept = owner.is_some_and(|owner| self.sandbox_of(owner).is_some());
+        }
+        if was_kept && state.status == "exited" {
+            self.run(Job::Start(container.id.clone()), |machine, started| {
+                // Containers that share its namespace can follow now.
+                if started.is_ok() {
+                    machine.survey_after_failure();
+                }
+            });
+        } else if was_kept && state.status == "restarting" {
             // Docker is about to give up.
-            "restarting" => self.survey_after_failure(),
-            _ => {}
+            self.survey_after_failure();
         }
     }
 

@@ -27,6 +27,7 @@ impl Machine {
             Input::DockerAnswers(is_answering) => {
                 self.docker.is_answering = is_answering;
                 self.docker.unread = None;
+
                 self.survey_all();
             }
             Input::Event(event) => self.handle_event(event),

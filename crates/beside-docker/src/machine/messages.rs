@@ -138,7 +138,7 @@ pub struct Survey {
     pub networks: Vec<Inspect>,
     /// The ids of the endpoints on our networks.
     pub endpoints: BTreeSet<String>,
-    /// The ids of the containers that run, or are on our networks.
+    /// The ids of the containers that run, are on our networks, or share the namespace of another.
     pub containers: BTreeSet<String>,
     /// Docker takes the subnets of its own networks from these.
     pub pools: Vec<IpNet>,

@@ -119,6 +119,7 @@ pub struct Dockerd {
     pub inspecting: BTreeMap<String, bool>,
     /// The containers to start if this driver has kept them from it.
     pub may_start: BTreeSet<String>,
+
     pub pools: Vec<IpNet>,
 }
 

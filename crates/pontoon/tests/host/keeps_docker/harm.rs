@@ -57,6 +57,7 @@ fn docker_starts_in_each_broken_state_and_the_meshs_containers_follow() {
     h1.ok(&server("stopped", "--restart unless-stopped --network net"));
     h1.ok(&server("manual", "--network net"));
     h1.ok("docker stop stopped manual");
+    h1.ok("docker run -d --stop-signal KILL --name sidecar --restart always --network container:member busybox sleep 1d");
     for (number, (state, cause, end)) in BROKEN_STATES.into_iter().chain([FULL_DISK]).enumerate() {
         println!("--- {state}");
         let before = m1.ok(PID);
@@ -83,7 +84,7 @@ fn docker_starts_in_each_broken_state_and_the_meshs_containers_follow() {
             assert_eq!(h1.ok("docker ps --format {{.Names}}"), "plain", "{state}");
         }
         m1.ok(end);
-        eventually_eq(60, "member\nplain".to_owned(), || {
+        eventually_eq(60, "member\nplain\nsidecar".to_owned(), || {
             h1.ok("docker ps --format {{.Names}} | sort")
         });
     }

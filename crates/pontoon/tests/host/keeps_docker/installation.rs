@@ -45,7 +45,7 @@ fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
     let [home, cloud] = &machines;
     import_servers(&h2);
     h1.ok(&format!(
-        "mkdir {0}/traefik && cd {0}/traefik && cp {1}/cli/bin/traefik . &&
+        "mkdir {0}/traefik && cd {0}/traefik && cp {1}/cli/bin/traefik . && cp --parents /lib*/ld-linux* . &&
          tar -c . | docker import -c 'ENTRYPOINT [\"/traefik\"]' - traefik:3",
         h1.dir().display(),
         clients().display()
