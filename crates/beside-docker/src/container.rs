@@ -105,7 +105,8 @@ impl Container {
     }
 
     pub fn is_unready(&self) -> bool {
-        ["starting", "unhealthy"].contains(&self.state.health.status.as_str())
+        self.state.status == "paused"
+            || ["starting", "unhealthy"].contains(&self.state.health.status.as_str())
     }
 
     pub fn has_restart_policy(&self) -> bool {

@@ -59,6 +59,26 @@ pub fn optional<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
+fn parse_stored(text: &[u8]) -> serde_json::Result<Container> {
+    let mut stored: Value = serde_json::from_slice(text)?;
+    let networks = stored
+        .pointer_mut("/NetworkSettings/Networks")
+        .and_then(Value::as_object_mut);
+    for endpoint in networks
+        .into_iter()
+        .flat_map(|all| all.values_mut())
+        .filter_map(Value::as_object_mut)
+    {
+        // Only this one is the user's choice.
+        let desired = endpoint.remove("DesiredMacAddress").unwrap_or_default();
+        endpoint.insert(
+            "MacAddress".into(),
+            desired.as_str().unwrap_or_default().into(),
+        );
+    }
+    serde_json::from_value(stored)
+}
+
 /// Reads the containers of a dockerd that does not answer yet. Its open files show where they are.
 pub fn stored_containers(process: &str) -> io::Result<Vec<Container>> {
     let descriptors = std::fs::read_dir(format!("/proc/{process}/fd"))?.flatten();
@@ -69,9 +89,7 @@ pub fn stored_containers(process: &str) -> io::Result<Vec<Container>> {
     let mut containers = Vec::new();
     for entry in std::fs::read_dir(root.join("containers"))? {
         // Docker does not start a container whose file is missing or damaged.
-        match std::fs::read(entry?.path().join("config.v2.json"))
-            .map(|text| serde_json::from_slice(&text))
-        {
+        match std::fs::read(entry?.path().join("config.v2.json")).map(|text| parse_stored(&text)) {
             Ok(Ok(container)) => containers.push(container),
             Ok(Err(error)) if error.is_data() => return Err(error.into()),
             Ok(Err(_)) => {}

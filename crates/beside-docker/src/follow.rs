@@ -16,7 +16,9 @@ const TICK: Duration = Duration::from_secs(1);
 const LOOK_FOR_DOCKERD: Duration = Duration::from_millis(500);
 /// A dockerd that still runs this long after its events have ended is not stopping.
 const STOPPING: Duration = Duration::from_secs(30);
-const ACTIONS: [&str; 6] = [
+const ACTIONS: [&str; 8] = [
+    "pause",
+    "unpause",
     "create",
     "connect",
     "disconnect",
@@ -52,7 +54,11 @@ fn parse_event(line: &str) -> Option<Event> {
             network: id,
         },
         // The labels of a new container's image are read while the image exists.
-        ("container", "create" | "rename") => Event::Changed(id),
+        ("container", "create" | "rename" | "unpause") => Event::Changed(id),
+        ("container", "pause") => Event::Health {
+            container: id,
+            status: "unhealthy".into(),
+        },
         (_, action) => Event::Health {
             container: id,
             status: action.strip_prefix("health_status: ")?.into(),

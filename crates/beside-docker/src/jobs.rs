@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cnm::model::GATEWAY_BRIDGE;
 use cnm::{ConnectRequest, Handover};
+use encodings::percent;
 use engine_types::container::Summary;
 use engine_types::network::Inspect;
 use engine_types::system::AddressPool;
@@ -104,8 +105,13 @@ impl Jobs {
             }
             Job::RemoveBinding(id) => blocking(move || bindings.remove(&id)).await?,
             Job::SaveEndpoint(endpoint) => self.save(*endpoint).await?,
-            Job::Allocate { network, holder } => {
-                let (_, given) = plane.attach(&network, &holder, Vec::new()).await?;
+            Job::Allocate {
+                network,
+                holder,
+                chosen,
+            } => {
+                let chosen = Vec::from_iter(chosen.map(|ip| ip.to_string()));
+                let (_, given) = plane.attach(&network, &holder, chosen).await?;
                 return Ok(Outcome::Addresses(given));
             }
             Job::Release { network, holder } => plane.detach(&network, &holder).await?,
@@ -174,6 +180,27 @@ impl Jobs {
                 self.docker.post("/networks/create", Some(request)).await?
             }
             Job::RemoveNetwork(id) => self.docker.remove_network(&id).await?,
+            Job::GiveBack {
+                container,
+                network,
+                settings,
+            } => {
+                info!(
+                    container,
+                    network, "connecting a container to a network that it has lost"
+                );
+                let config = json!({
+                    "IPAMConfig": settings.ipam_config,
+                    "Links": settings.links,
+                    "Aliases": settings.aliases,
+                    "MacAddress": settings.mac_address,
+                    "DriverOpts": settings.driver_opts,
+                    "GwPriority": settings.gw_priority,
+                });
+                let request = json!({"Container": container, "EndpointConfig": config});
+                let path = format!("/networks/{}/connect", percent::encode(&network));
+                self.docker.post(&path, Some(request)).await?;
+            }
             Job::Start(id) => {
                 info!(
                     container = id,

@@ -74,6 +74,15 @@ impl Departure {
                 self.names()
             ));
         }
+        let guarded = self
+            .users
+            .iter()
+            .filter(|user| user.labels.iter().any(policy::has_policy));
+        for name in guarded.map(name_of) {
+            warnings.push(format!(
+                "nothing enforces the policy of {name} any more, so its ports are open"
+            ));
+        }
         let mut all = self.networks.iter();
         let bridge =
             all.find(|network| network.name == GATEWAY_BRIDGE && is_younger(network, data_root));

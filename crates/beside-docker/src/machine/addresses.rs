@@ -1,5 +1,6 @@
 //! Docker asks for an address before it says for which container. Until then the mesh holds it under a name of its own.
 //!
+//! A chosen address is refused here too, because Docker 29 takes a network from a container whose `Join` fails.
 //! Only `Join` makes an address an endpoint's. So a reservation that a restart has lost can fail a start, but no address is used twice.
 
 use std::net::IpAddr;
@@ -33,12 +34,22 @@ impl Machine {
         let pool = parse_pool_id(&request.pool);
         let (network, subnet) = pool.ok_or_else(|| Error::invalid("unknown pool"))?;
         let answer = move |ip: IpAddr| json!({"Address": format!("{ip}/{}", subnet.prefix_len())});
-        // `CreateNetwork` checks a chosen gateway, and `Join` a container's address.
-        if let Ok(chosen) = request.address.parse() {
+        let chosen = request.address.parse::<IpAddr>().ok();
+        let is_bound = self.bindings().any(|binding| binding.network == network);
+        // `CreateNetwork` checks the addresses that a network asks for.
+        if let Some(chosen) = chosen
+            && (!is_bound || request.options.contains_key("RequestAddressType"))
+        {
             self.answer(call, Ok(answer(chosen)));
             return Ok(());
         }
-        if self.bindings().all(|binding| binding.network != network) {
+        if let Some(chosen) = chosen
+            && self.reserve_again(&network, chosen)
+        {
+            self.answer(call, Ok(answer(chosen)));
+            return Ok(());
+        }
+        if !is_bound {
             return Err(Error::invalid(format!(
                 "the IPAM driver {NAME} serves only networks with the driver {NAME}: create the network again"
             )));
@@ -47,6 +58,7 @@ impl Machine {
         let job = Job::Allocate {
             network: network.clone(),
             holder: holder.clone(),
+            chosen,
         };
         self.run(job, move |machine, outcome| {
             let given = match outcome {
@@ -66,12 +78,33 @@ impl Machine {
             machine.reservations.push(Reservation {
                 network,
                 address,
+                is_chosen: chosen.is_some(),
+                held: given.iter().map(IpNet::addr).collect(),
                 holder,
                 since: machine.now,
             });
             machine.answer(call, Ok(answer(address)));
         });
         Ok(())
+    }
+
+    /// A chosen address may still be held for a start that has failed, or beside the same container's other address.
+    fn reserve_again(&mut self, network: &str, address: IpAddr) -> bool {
+        let has_it =
+            |other: &&mut Reservation| other.network == network && other.held.contains(&address);
+        let Some(other) = self.reservations.iter_mut().find(has_it) else {
+            return false;
+        };
+        other.since = self.now;
+        if other.address != address {
+            let own = Reservation {
+                address,
+                is_chosen: true,
+                ..other.clone()
+            };
+            self.reservations.push(own);
+        }
+        true
     }
 
     /// Returns the names under which the mesh holds an endpoint's addresses, and forgets them.

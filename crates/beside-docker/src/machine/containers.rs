@@ -1,4 +1,4 @@
-//! Follows Docker's containers, gives their sandboxes names and policies, and starts those that this driver has kept from starting.
+//! Follows Docker's containers, and gives their sandboxes names and policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +13,6 @@ use super::state::{Machine, RETRY, schedule};
 use crate::container::{Container, addresses, gateways};
 use crate::labels::own_labels;
 use crate::names::{Clash, LocalNames};
-use crate::records::NAME;
 
 /// How often a container is asked for before the names of the others go on without it.
 const ATTEMPTS: u8 = 4;
@@ -59,6 +58,7 @@ impl Machine {
             return;
         }
         ids.extend(self.docker.containers.keys().cloned());
+        ids.extend(self.docker.before_failure.keys().cloned());
         let all = || ids.iter().map(|id| (id.clone(), 0)).collect();
         let unread = self.docker.unread.get_or_insert_with(all);
         ids.extend(unread.keys().cloned());
@@ -67,7 +67,7 @@ impl Machine {
     }
 
     /// Each container has a job of its own, because Docker does not answer for one that hangs.
-    fn inspect(&mut self, id: String) {
+    pub(super) fn inspect(&mut self, id: String) {
         if let Some(has_changed) = self.docker.inspecting.get_mut(&id) {
             *has_changed = true;
         } else if self.docker.is_answering {
@@ -93,10 +93,17 @@ impl Machine {
         match read {
             Ok(read) => {
                 self.docker.containers.remove(&id);
-                if let Some(container) = read.containers().pop() {
-                    if may_start {
-                        self.start_if_kept(&container);
+                let found = read.containers().pop();
+                if !has_changed {
+                    let before = self.docker.before_failure.remove(&id);
+                    if let Some(container) = &found
+                        && !self.give_back(container, before)
+                        && may_start
+                    {
+                        self.start_if_kept(container);
                     }
+                }
+                if let Some(container) = found {
                     self.remember(container);
                 }
             }
@@ -104,39 +111,8 @@ impl Machine {
         }
         if has_changed {
             self.inspect(id);
-        }
-    }
-
-    /// Docker gives up on a container whose start has failed, even with a restart policy.
-    fn start_if_kept(&mut self, container: &Container) {
-        let can_start = self.mesh.is_member && self.docker.is_answering && !self.surveys.is_leaving;
-        if !can_start || !container.has_restart_policy() {
-            return;
-        }
-        let state = &container.state;
-        let mut was_kept = state.error.contains(NAME);
-        // It shares the namespace of another container, which this driver may have held up.
-        if state.error.contains("cannot join network")
-            && let Some(owner) = container
-                .host_config
-                .network_mode
-                .strip_prefix("container:")
+        } else if self.docker.awaited_owners.remove(&id) && self.docker.containers.contains_key(&id)
         {
-            if self.docker.inspecting.contains_key(owner) {
-                return self.survey_after_failure();
-            }
-            let owner = self.docker.containers.get(owner);
-            was_kept = owner.is_some_and(|owner| self.sandbox_of(owner).is_some());
-        }
-        if was_kept && state.status == "exited" {
-            self.run(Job::Start(container.id.clone()), |machine, started| {
-                // Containers that share its namespace can follow now.
-                if started.is_ok() {
-                    machine.survey_after_failure();
-                }
-            });
-        } else if was_kept && state.status == "restarting" {
-            // Docker is about to give up.
             self.survey_after_failure();
         }
     }

@@ -100,6 +100,18 @@ impl Machine {
         };
         let mac = assigned.mac.unwrap_or_else(|| self.new_mac(&record));
         record.settings.mac_address = mac.to_string();
+        let has_it = |slot: &Slot| {
+            let other = &slot.record;
+            matches!(slot.goal, Goal::Joined(_))
+                && other.binding.network == binding.network
+                && other.settings.mac_address == record.settings.mac_address
+                && other.addresses != record.addresses
+        };
+        if self.endpoints.values().any(has_it) {
+            return Err(Error::conflict(format!(
+                "another container on this network has the MAC address {mac}: leave it out, or choose another"
+            )));
+        }
         Ok(record)
     }
 
@@ -111,7 +123,12 @@ impl Machine {
                 .any(|other| other.settings.mac_address == mac.to_string())
         };
         let derived = endpoint_mac(endpoint.addresses.first().copied(), &endpoint.id);
-        if !self.reservations.iter().any(|held| held.is_for(endpoint)) && !is_taken(derived) {
+        if self
+            .reservations
+            .iter()
+            .all(|held| held.is_chosen || !held.is_for(endpoint))
+            && !is_taken(derived)
+        {
             return derived;
         }
         let [a, b, c, d, e, ..] = fnv::hash64(endpoint.id.bytes()).to_le_bytes();
@@ -171,13 +188,6 @@ impl Machine {
                     ));
                 }
                 former.push(other.id.clone());
-            } else if other.settings.mac_address == own.settings.mac_address
-                && other.addresses != own.addresses
-            {
-                return Err(Error::conflict(format!(
-                    "another container on this network has the MAC address {}: leave it out, or choose another",
-                    own.settings.mac_address
-                )));
             }
         }
         Ok(former)
@@ -194,6 +204,20 @@ impl Machine {
             Goal::Join(joining) => Some(joining),
             _ => None,
         }
+    }
+
+    /// Docker 29 takes a network from a container whose `Join` fails, and starts it without that network the next time.
+    /// So its settings are read before Docker gets the answer.
+    fn fail_join(&mut self, id: &str, error: Error) {
+        let Some(joining) = self.joining(id) else {
+            return;
+        };
+        joining.step = Step::Failing;
+        let id = id.to_owned();
+        self.run(Job::ReadFiles, move |machine, read| {
+            machine.end_join(&id, Err(error.clone()));
+            machine.watch_for_loss(read.map(Outcome::containers).unwrap_or_default(), &error);
+        });
     }
 
     fn end_join(&mut self, id: &str, result: Result<Value>) {
@@ -286,10 +310,10 @@ impl Machine {
     }
 
     fn advance_join(&mut self, record: Endpoint) {
-        let Some(netns) = self
+        let joining = self
             .joining(&record.id)
-            .map(|joining| joining.netns.clone())
-        else {
+            .filter(|joining| !matches!(joining.step, Step::Failing));
+        let Some(netns) = joining.map(|joining| joining.netns.clone()) else {
             return;
         };
         // An endpoint that Docker has left may still have the address, or the place in the sandbox.
@@ -340,7 +364,7 @@ impl Machine {
                 let spec = SandboxSpec::clone(spec);
                 self.connect(record, netns, Some(spec));
             }
-            Step::AskingDocker | Step::NeedsFiles(_) | Step::ReadingFiles(_) => {}
+            _ => {}
         }
     }
 
@@ -356,7 +380,7 @@ impl Machine {
             }
             Err(error) => {
                 let error = self.blame_self(Error::system(error));
-                self.end_join(id, Err(error));
+                self.fail_join(id, error);
             }
         }
     }
@@ -391,7 +415,7 @@ impl Machine {
                         // Without the names on its other networks, it might reach a stranger's database.
                         (Err(error), Some(_)) => {
                             let error = machine.blame_self(Error::system(error));
-                            machine.end_join(&id, Err(error));
+                            machine.fail_join(&id, error);
                         }
                         _ => machine.prepare(&id, container, stored.as_deref().ok()),
                     }
@@ -404,7 +428,7 @@ impl Machine {
     fn prepare(&mut self, id: &str, container: Option<Container>, stored: Option<&[Container]>) {
         let labels = match container.as_ref().map(own_labels).transpose() {
             Ok(labels) => labels,
-            Err(error) => return self.end_join(id, Err(error)),
+            Err(error) => return self.fail_join(id, error),
         };
         let Some((record, netns)) = self
             .endpoints
@@ -482,16 +506,16 @@ impl Machine {
             vec![id.clone(), sandbox],
             Job::Connect(job.into()),
             move |machine, joined| {
-                let result = match joined {
-                    Ok(Outcome::Joined(answer)) => Ok(answer),
-                    Ok(_) => Ok(Value::Null),
+                schedule(&mut machine.describe_at, machine.now);
+                match joined {
+                    Ok(Outcome::Joined(answer)) => machine.end_join(&id, Ok(answer)),
+                    Ok(_) => machine.end_join(&id, Ok(Value::Null)),
                     Err(error) => {
                         machine.note_disconnected(&id);
-                        Err(machine.blame_self(error))
+                        let error = machine.blame_self(error);
+                        machine.fail_join(&id, error);
                     }
-                };
-                schedule(&mut machine.describe_at, machine.now);
-                machine.end_join(&id, result);
+                }
             },
         );
     }

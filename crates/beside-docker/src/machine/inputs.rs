@@ -78,6 +78,10 @@ impl Machine {
         }
         schedule(&mut self.surveys.networks_at, self.now);
         schedule(&mut self.describe_at, self.now);
+        let former = &mut self.networks.former;
+        former.retain(|_, id| {
+            !news.is_member || news.networks.iter().any(|network| network.id == *id)
+        });
         self.mesh = news;
     }
 

@@ -1,12 +1,13 @@
 //! What goes into the machine, and what comes out.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cnm::Description;
 use cnm::model::SandboxSpec;
 use engine_types::Result;
-use engine_types::network::{CreateOptions, Inspect};
+use engine_types::network::{CreateOptions, EndpointSettings, Inspect};
 use ipnet::IpNet;
 use plugin_client::wire::ipam::{AddressRequest, RequestPool};
 use plugin_client::wire::network::{CreateEndpoint, CreateNetwork, Join};
@@ -81,6 +82,7 @@ pub enum Job {
     Allocate {
         network: String,
         holder: String,
+        chosen: Option<IpAddr>,
     },
     Release {
         network: String,
@@ -114,6 +116,12 @@ pub enum Job {
     CreateNetwork(Value),
     RemoveNetwork(String),
     Start(String),
+    /// Connects a stopped container to the network of this name again.
+    GiveBack {
+        container: String,
+        network: String,
+        settings: Box<EndpointSettings>,
+    },
 }
 
 pub struct Connect {

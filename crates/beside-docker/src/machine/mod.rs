@@ -4,6 +4,7 @@
 //! code of its own. Jobs run side by side, except those of one endpoint or sandbox.
 
 mod addresses;
+mod amends;
 mod containers;
 mod endpoints;
 mod inputs;

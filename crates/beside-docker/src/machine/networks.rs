@@ -205,7 +205,7 @@ impl Machine {
             // Without a call, Docker has the network already, and the next start of the service binds it again.
             let Some(call) = call else { return };
             if let Err(error) = saved {
-                machine.networks.bindings.remove(&id);
+                machine.unbind(None, id);
                 return machine.answer(call, Err(error));
             }
             machine.networks.unbound.remove(&network);
@@ -219,8 +219,12 @@ impl Machine {
     /// The mesh keeps its network.
     pub(super) fn unbind(&mut self, call: Option<Ticket>, id: String) {
         // The id becomes the name of a file, so it has to be a known one.
-        if self.networks.bindings.remove(&id).is_none() {
+        let Some(binding) = self.networks.bindings.remove(&id) else {
             return self.answer_all(call, &Ok(Value::Null));
+        };
+        if !binding.is_on_demand && !self.mesh.removed.contains(&binding.network) {
+            self.networks.former.insert(id.clone(), binding.network);
+            self.survey_after_failure();
         }
         self.run(Job::RemoveBinding(id), move |machine, removed| {
             machine.answer_all(call, &removed.map(|_| Value::Null));

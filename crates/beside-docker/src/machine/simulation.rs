@@ -223,7 +223,12 @@ impl World {
                 drop(host.records.insert(endpoint.id.clone(), *endpoint))
             }
             (Job::SetAnchors(networks), _) => host.anchors = networks,
-            (Job::Allocate { network, holder }, _) => {
+            (
+                Job::Allocate {
+                    network, holder, ..
+                },
+                _,
+            ) => {
                 let mut all = (2..=250).map(|last| IpAddr::from([10, 0, 0, last]));
                 let free = all
                     .find(|ip| host.held.values().all(|held| held != ip))
@@ -250,6 +255,41 @@ impl World {
             (Job::Inspect(id), _) => {
                 let found = self.docker.containers.get(&id).cloned();
                 return Ok(Outcome::Containers(Vec::from_iter(found)));
+            }
+            (
+                Job::GiveBack {
+                    container, network, ..
+                },
+                _,
+            ) => {
+                let own = self
+                    .docker
+                    .networks
+                    .values()
+                    .find(|own| own.name == network);
+                let network_id = own
+                    .ok_or_else(|| Error::not_found("no such network"))?
+                    .id
+                    .clone();
+                let networks = &mut self
+                    .docker
+                    .containers
+                    .get_mut(&container)
+                    .unwrap()
+                    .network_settings
+                    .networks;
+                if networks
+                    .get(&network)
+                    .is_none_or(|own| own.endpoint_id.is_empty())
+                {
+                    networks.insert(
+                        network,
+                        EndpointSettings {
+                            network_id,
+                            ..EndpointSettings::default()
+                        },
+                    );
+                }
             }
             (Job::Survey { .. }, _) => {
                 return Ok(Outcome::Survey(Survey {

@@ -49,6 +49,8 @@ pub struct Machine {
 #[derive(Default)]
 pub struct Networks {
     pub bindings: BTreeMap<String, Binding>,
+    /// The mesh's network behind each of Docker's that was removed, and is created again with another id.
+    pub former: BTreeMap<String, String>,
     /// The mesh's network that each subnet was last requested for. `CreateNetwork` has only the subnet.
     pub requested: BTreeMap<IpNet, String>,
     /// The mesh's networks that this host has created for a network that Docker does not have yet.
@@ -63,9 +65,13 @@ pub struct Networks {
 }
 
 /// An address that the mesh holds between Docker's `RequestAddress` and `Join`.
+#[derive(Clone)]
 pub struct Reservation {
     pub network: String,
     pub address: IpAddr,
+    pub is_chosen: bool,
+    /// The holder also has an address of the other family, if the network has both.
+    pub held: Vec<IpAddr>,
     pub holder: String,
     pub since: Instant,
 }
@@ -99,6 +105,7 @@ pub enum Step {
     NeedsFiles(Option<Container>),
     ReadingFiles(Option<Container>),
     Ready(Box<SandboxSpec>),
+    Failing,
 }
 
 pub struct Sandbox {
@@ -119,7 +126,11 @@ pub struct Dockerd {
     pub inspecting: BTreeMap<String, bool>,
     /// The containers to start if this driver has kept them from it.
     pub may_start: BTreeSet<String>,
+    /// Containers that are being read, and whose namespace another one has failed to join.
+    pub awaited_owners: BTreeSet<String>,
 
+    /// Stopped containers as they were before a `Join` failed, each with the errors of such calls.
+    pub before_failure: BTreeMap<String, (Container, Vec<String>)>,
     pub pools: Vec<IpNet>,
 }
 

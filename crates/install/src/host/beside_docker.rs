@@ -19,6 +19,7 @@ pub const DATA_ROOT: &str = "/var/lib/pontoon-mesh";
 pub const EXEC_ROOT: &str = "/run/pontoon-mesh";
 const SETTINGS: &str = "/etc/pontoon-mesh";
 const PASSWORD: &str = "/etc/pontoon-mesh/password";
+const FLAGS: &str = "/etc/pontoon-mesh/flags";
 const HOSTS: &str = "/etc/pontoon-mesh/hosts";
 /// Without this file, the program was there before the service, and stays after it.
 const BROUGHT_PROGRAM: &str = "/etc/pontoon-mesh/brought-program";
@@ -31,6 +32,8 @@ const PLUGIN_SOCKET: &str = "/run/docker/plugins/pontoon-mesh.sock";
 pub(super) const DOCKER_SOCKET: &str = "/run/docker.sock";
 pub(super) const DOCKER: &str = "unix:///run/docker.sock";
 pub(super) const API: &str = "unix:///run/pontoon.sock";
+const UNHEARD: &str =
+    "the other hosts have not heard that this one has left: run pontoon mesh rm on one of them";
 const OLDEST_DOCKER: u32 = 28;
 
 fn unit_path(unit: &str) -> PathBuf {
@@ -158,8 +161,16 @@ pub(crate) async fn check_removal(force: bool) -> Result<()> {
         is_installed(),
         "pontoon mesh add has installed nothing here"
     );
-    Departure::check(Path::new(DOCKER_SOCKET), force).await?;
+    if has_docker() {
+        Departure::check(Path::new(DOCKER_SOCKET), force).await?;
+    }
     Ok(())
+}
+
+/// This is false once Docker's package has been removed.
+fn has_docker() -> bool {
+    property("docker.service", "LoadState") == "loaded"
+        || std::os::unix::net::UnixStream::connect(DOCKER_SOCKET).is_ok()
 }
 
 /// Starts the service if necessary. The time is enough for systemd to replace a frozen one.
@@ -183,10 +194,7 @@ async fn leave_without_service(force: bool, report: fn(String)) -> Result<Vec<St
     systemctl::run(&["restart", ABSENT_SOCKET])?;
     let departure = Departure::check(Path::new(DOCKER_SOCKET), force).await?;
     let mut warnings = departure.apply(Path::new(DATA_ROOT)).await?;
-    warnings.push(
-        "the other hosts have not heard that this one has left: run pontoon mesh rm on one of them"
-            .into(),
-    );
+    warnings.push(UNHEARD.into());
     Ok(warnings)
 }
 
@@ -203,7 +211,10 @@ fn stop() -> Result<()> {
 pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
     check_removal(force).await?;
     report("take the mesh's networks away from Docker, and leave the mesh".into());
-    let warnings = if is_service_answering().await {
+    let warnings = if !has_docker() {
+        let data = "Docker is not installed. If its data is still there, remove the mesh's networks from it: Docker would wait for their driver";
+        vec![data.into(), UNHEARD.into()]
+    } else if is_service_answering().await {
         let call = ApiCall::new("POST", &format!("/pontoon/leave?force={force}"));
         Vec::from_iter(call.send(API).await?.as_str().map(String::from))
     } else {
@@ -231,6 +242,13 @@ pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
     let units = [SOCKET, SERVICE, ABSENT_SOCKET, ABSENT_SERVICE];
     let mut files = Vec::from(units.map(unit_path));
     files.extend(Path::new(BROUGHT_PROGRAM).exists().then(|| PROGRAM.into()));
+    files.extend([PASSWORD, HOSTS, FLAGS, BROUGHT_PROGRAM, SETTINGS].map(PathBuf::from));
     Journal::new(report).apply(&[Step::Remove(files)])?;
-    steps::remove_folders(&[DATA_ROOT, EXEC_ROOT, SETTINGS])
+    if Path::new(SETTINGS).exists() {
+        report(format!(
+            "warning: {SETTINGS} stays, because it has files of yours"
+        ));
+    }
+    let removed = steps::remove_folders(&[DATA_ROOT, EXEC_ROOT]);
+    removed.context("the host has left the mesh, but a folder stays: unmount what is mounted in it, and remove it")
 }

@@ -122,6 +122,18 @@ fn a_host_leaves_in_each_broken_state() {
         let left = "docker network ls | grep pontoon; find /etc /run /var/lib /usr/local -xdev -name '*pontoon*'; pgrep -l pontoon; true";
         assert_eq!(m1.ok(left), "", "{state}");
     }
+    m1.ok(&format!(
+        "pontoon mesh add {} && touch /etc/pontoon-mesh/notes",
+        h1.addr
+    ));
+    m1.ok("systemctl mask --now docker.socket docker && pontoon mesh leave");
+    assert_eq!(
+        m1.ok("find /etc /var/lib -path '*pontoon*' -type f"),
+        "/etc/pontoon-mesh/notes"
+    );
+    m1.ok(
+        "systemctl unmask docker.socket docker && systemctl reset-failed && systemctl start docker",
+    );
     assert_clean(lab, &[&m1]);
 }
 
@@ -163,6 +175,21 @@ fn a_project_keeps_its_own_names_and_subnets() {
     m1.ok("systemctl start pontoon-mesh; docker rm -f eager blog-db");
     eventually_eq(10, "stranger".to_owned(), || answer(&h1, "blog", "db 80"));
 
+    m2.ok("pontoon network create picky --opt pontoon.prefer-healthy=true");
+    for name in ["one", "two"] {
+        h2.ok(&server(name, "--network name=picky,alias=web"));
+    }
+    h1.ok("docker network connect picky blog");
+    for (command, count) in [("pause", "1"), ("unpause", "2")] {
+        h2.ok(&format!("docker {command} one"));
+        eventually_eq(10, count.to_owned(), || {
+            h1.sh("docker exec blog nslookup -type=a web 127.0.0.11 | grep -c '^Name'")
+                .stdout
+                .trim()
+                .to_owned()
+        });
+    }
+
     let subnet = "docker network inspect -f '{{(index .IPAM.Config 0).Subnet}}' next";
     let next = format!(
         "docker network create next >/dev/null && {subnet} && docker network rm next >/dev/null"
@@ -175,6 +202,10 @@ fn a_project_keeps_its_own_names_and_subnets() {
     m2.ok("pontoon network rm fixed");
     eventually_eq(10, contested, || h1.ok(&next));
 
+    // With nftables, Docker 29 forms no swarm.
+    if h1.ok("docker info").contains("Firewall Backend: nftables") {
+        return assert_clean(lab, &[&m1, &m2]);
+    }
     m1.ok(&format!("docker swarm init --advertise-addr {}", h1.addr));
     assert_refused(&m1, "pontoon doctor", "Docker is in a swarm");
     // Docker forgets the names on its own networks when it leaves a swarm.
@@ -242,5 +273,48 @@ fn no_label_opens_anything_at_a_boot_or_without_its_image() {
     // It does not start, or it is cut off.
     m1.ok("sleep 3; docker exec sink test ! -e /log");
     h1.ok("docker rm -f limited");
+    assert_clean(lab, &[&m1]);
+}
+
+#[lab::test(full, busy)]
+fn a_container_keeps_its_network_after_a_refusal_and_after_a_prune() {
+    let Some(lab) = lab(1) else { return };
+    let [h1] = lab.hosts();
+    let [m1] = mesh([&h1]);
+    m1.ok("pontoon network create fixed --subnet 10.77.0.0/24 --ip-range 10.77.0.0/25");
+    h1.ok(&server("first", "--network fixed --ip 10.77.0.200"));
+    let aliases = |name: &str| {
+        format!(
+            "docker inspect -f '{{{{range .NetworkSettings.Networks}}}}{{{{.Aliases}}}}{{{{end}}}}' {name}"
+        )
+    };
+    for (name, option, reason) in [
+        ("twin", "--ip 10.77.0.200", "in use"),
+        ("limited", "-l pontoon.allow.to=none", "cannot be enforced"),
+    ] {
+        assert_refused(
+            &m1,
+            &server(
+                name,
+                &format!("--network fixed --network-alias kept {option}"),
+            ),
+            reason,
+        );
+        eventually_eq(10, "[kept]".to_owned(), || h1.ok(&aliases(name)));
+        assert_refused(&m1, &format!("docker start {name}"), reason);
+    }
+    h1.ok("docker rm -f first limited && docker start twin");
+
+    h1.ok(&server(
+        "member",
+        "--restart always --network net --network-alias kept",
+    ));
+    let (_, cause, end) = BROKEN_STATES[0];
+    m1.sh(cause);
+    m1.ok("systemctl restart docker && docker network prune -f | grep -x net");
+    m1.ok(end);
+    eventually_eq(120, "member".to_owned(), || {
+        answer(&h1, "member", "kept 80")
+    });
     assert_clean(lab, &[&m1]);
 }
