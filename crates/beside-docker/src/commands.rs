@@ -240,8 +240,11 @@ impl Driver {
         self.ask(Call::Settle).await?;
         let departure = Departure::check(&self.config.docker_socket, force).await?;
         let warnings = departure.apply(&self.config.data_root).await?;
-        for exposure in self.jobs.networks.exposures()? {
-            self.jobs.networks.hide(&exposure.network_id).await?;
+        // A full disk or a damaged record must not keep the host here. Its links are removed with the service.
+        for exposure in self.jobs.networks.exposures().unwrap_or_default() {
+            if let Err(error) = self.jobs.networks.hide(&exposure.network_id).await {
+                tracing::warn!(%error, "cannot take the host off a network");
+            }
         }
         Ok(warnings)
     }

@@ -9,7 +9,7 @@ use cnm::model::GATEWAY_BRIDGE;
 use cnm::{ConnectRequest, Handover};
 use encodings::percent;
 use engine_types::container::Summary;
-use engine_types::network::Inspect;
+use engine_types::network::{EndpointSettings, Inspect};
 use engine_types::system::AddressPool;
 use engine_types::{Error, Result};
 use plugin_client::wire::network::{CONNECTED, InterfaceName, Joined, NEXT_HOP, StaticRoute};
@@ -158,18 +158,7 @@ impl Jobs {
                 };
                 return Ok(Outcome::Containers(Vec::from_iter(found)));
             }
-            Job::ReadFiles => {
-                let find_dockerd = self.find_dockerd;
-                let read = move || {
-                    let process =
-                        find_dockerd().ok_or_else(|| Error::system("cannot find dockerd"))?;
-                    let stored = stored_containers(&process);
-                    stored.map_err(|error| {
-                        Error::system(format!("cannot read Docker's containers: {error}"))
-                    })
-                };
-                return blocking(read).await.map(Outcome::Containers);
-            }
+            Job::ReadFiles => return self.read_files().await.map(Outcome::Containers),
             Job::Inspect(id) => {
                 return Ok(Outcome::Containers(Vec::from_iter(
                     self.inspect(&id).await?,
@@ -184,23 +173,7 @@ impl Jobs {
                 container,
                 network,
                 settings,
-            } => {
-                info!(
-                    container,
-                    network, "connecting a container to a network that it has lost"
-                );
-                let config = json!({
-                    "IPAMConfig": settings.ipam_config,
-                    "Links": settings.links,
-                    "Aliases": settings.aliases,
-                    "MacAddress": settings.mac_address,
-                    "DriverOpts": settings.driver_opts,
-                    "GwPriority": settings.gw_priority,
-                });
-                let request = json!({"Container": container, "EndpointConfig": config});
-                let path = format!("/networks/{}/connect", percent::encode(&network));
-                self.docker.post(&path, Some(request)).await?;
-            }
+            } => self.give_back(&container, &network, *settings).await?,
             Job::Start(id) => {
                 info!(
                     container = id,
@@ -212,6 +185,46 @@ impl Jobs {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    async fn read_files(&self) -> Result<Vec<Container>> {
+        let find_dockerd = self.find_dockerd;
+        let read = move || {
+            let process = find_dockerd().ok_or_else(|| Error::system("cannot find dockerd"))?;
+            let stored = stored_containers(&process);
+            stored
+                .map_err(|error| Error::system(format!("cannot read Docker's containers: {error}")))
+        };
+        blocking(read).await
+    }
+
+    async fn give_back(
+        &self,
+        container: &str,
+        network: &str,
+        settings: EndpointSettings,
+    ) -> Result<()> {
+        info!(
+            container,
+            network, "connecting a container to a network that it has lost"
+        );
+        // Only its file has the MAC address that the user has chosen.
+        let stored = self.read_files().await.unwrap_or_default();
+        let own = stored.iter().find(|own| own.id == container);
+        let settings = own
+            .and_then(|own| own.network_settings.networks.get(network))
+            .unwrap_or(&settings);
+        let config = json!({
+            "IPAMConfig": settings.ipam_config,
+            "Links": settings.links,
+            "Aliases": settings.aliases,
+            "MacAddress": settings.mac_address,
+            "DriverOpts": settings.driver_opts,
+            "GwPriority": settings.gw_priority,
+        });
+        let request = json!({"Container": container, "EndpointConfig": config});
+        let path = format!("/networks/{}/connect", percent::encode(network));
+        self.docker.post(&path, Some(request)).await
     }
 
     async fn save(&self, endpoint: Endpoint) -> Result<()> {

@@ -44,7 +44,7 @@ impl Machine {
             return Ok(());
         }
         if let Some(chosen) = chosen
-            && self.reserve_again(&network, chosen)
+            && (self.reserve_again(&network, chosen) || self.may_be_left(&network, chosen))
         {
             self.answer(call, Ok(answer(chosen)));
             return Ok(());
@@ -86,6 +86,15 @@ impl Machine {
             machine.answer(call, Ok(answer(address)));
         });
         Ok(())
+    }
+
+    /// Whether the address is that of an endpoint which may be gone. `Join` then decides.
+    fn may_be_left(&self, network: &str, address: IpAddr) -> bool {
+        self.endpoints.values().any(|slot| {
+            slot.record.binding.network == network
+                && slot.record.addresses.contains(&address)
+                && self.may_be_gone(slot)
+        })
     }
 
     /// A chosen address may still be held for a start that has failed, or beside the same container's other address.

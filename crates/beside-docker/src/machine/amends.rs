@@ -1,16 +1,29 @@
 //! Gives containers back what they have lost through this driver: a start, or a network.
 
-use engine_types::Error;
 use engine_types::network::EndpointSettings;
+use engine_types::{Error, ErrorKind};
 
-use super::messages::Job;
+use super::messages::{Job, Outcome};
 use super::state::Machine;
 use crate::container::Container;
 use crate::records::NAME;
 
 impl Machine {
+    /// Docker 29 takes a network from a container whose `Join` fails, and starts it without that network the next time.
+    /// So its settings are read before Docker gets the answer.
+    pub(super) fn refuse_join(
+        &mut self,
+        error: Error,
+        answer: impl FnOnce(&mut Self, Error) + Send + 'static,
+    ) {
+        self.run(Job::ReadFiles, move |machine, read| {
+            answer(machine, error.clone());
+            machine.watch_for_loss(read.map(Outcome::containers).unwrap_or_default(), &error);
+        });
+    }
+
     /// The container whose `Join` has failed is one of the `stored` ones that have no endpoints yet.
-    pub(super) fn watch_for_loss(&mut self, stored: Vec<Container>, error: &Error) {
+    fn watch_for_loss(&mut self, stored: Vec<Container>, error: &Error) {
         for container in stored {
             let runs =
                 self.docker.has_read_all() && self.docker.containers.contains_key(&container.id);
@@ -34,6 +47,16 @@ impl Machine {
         container: &Container,
         before: Option<(Container, Vec<String>)>,
     ) -> bool {
+        // Docker is about to give up a restart.
+        if container.state.status == "restarting"
+            && let Some(before) = before
+        {
+            self.docker
+                .before_failure
+                .insert(container.id.clone(), before);
+            self.survey_after_failure();
+            return true;
+        }
         if !["created", "exited"].contains(&container.state.status.as_str())
             || self.surveys.is_leaving
         {
@@ -41,7 +64,7 @@ impl Machine {
         }
         let present = &container.network_settings.networks;
         let mut lost = Vec::new();
-        if let Some((before, errors)) = before
+        if let Some((before, errors)) = before.clone()
             && errors
                 .iter()
                 .any(|error| container.state.error.contains(error))
@@ -67,7 +90,15 @@ impl Machine {
                 network,
                 settings: settings.into(),
             };
-            self.run(job, |_, _| {});
+            let (id, before) = (container.id.clone(), before.clone());
+            self.run(job, move |machine, given| {
+                if let Some(before) = before
+                    && given.is_err_and(|error| error.kind != ErrorKind::NotFound)
+                {
+                    machine.docker.before_failure.insert(id, before);
+                    machine.survey_after_failure();
+                }
+            });
         }
         if lacks_one {
             self.survey_after_failure();

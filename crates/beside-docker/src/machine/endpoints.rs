@@ -1,6 +1,7 @@
 //! Connects Docker's containers to the mesh's networks. Each call can be repeated, as Docker does after a broken connection.
 
 use std::path::PathBuf;
+use std::time::Instant;
 
 use cnm::model::{Knowledge, Role, SandboxSpec, endpoint_mac};
 use encodings::fnv;
@@ -102,7 +103,7 @@ impl Machine {
         record.settings.mac_address = mac.to_string();
         let has_it = |slot: &Slot| {
             let other = &slot.record;
-            matches!(slot.goal, Goal::Joined(_))
+            !self.may_be_gone(slot)
                 && other.binding.network == binding.network
                 && other.settings.mac_address == record.settings.mac_address
                 && other.addresses != record.addresses
@@ -206,18 +207,43 @@ impl Machine {
         }
     }
 
-    /// Docker 29 takes a network from a container whose `Join` fails, and starts it without that network the next time.
-    /// So its settings are read before Docker gets the answer.
     fn fail_join(&mut self, id: &str, error: Error) {
         let Some(joining) = self.joining(id) else {
             return;
         };
         joining.step = Step::Failing;
         let id = id.to_owned();
-        self.run(Job::ReadFiles, move |machine, read| {
-            machine.end_join(&id, Err(error.clone()));
-            machine.watch_for_loss(read.map(Outcome::containers).unwrap_or_default(), &error);
+        self.refuse_join(error, move |machine, error| {
+            machine.end_join(&id, Err(error))
         });
+    }
+
+    /// Gives up the joins whose calls have their deadline before `limit`.
+    pub(super) fn fail_late_joins(&mut self, limit: Instant) {
+        let mut late = Vec::new();
+        for (id, slot) in &self.endpoints {
+            if let Goal::Join(joining) = &slot.goal
+                && !matches!(joining.step, Step::Failing)
+                && let Some((at, Err(error))) =
+                    joining.calls.last().and_then(|call| self.calls.get(call))
+                && *at < limit
+            {
+                late.push((id.clone(), error.clone()));
+            }
+        }
+        for (id, error) in late {
+            self.survey_after_failure();
+            self.fail_join(&id, error);
+        }
+    }
+
+    /// Whether Docker has removed the endpoint, or may have done so while this service was away.
+    pub(super) fn may_be_gone(&self, slot: &Slot) -> bool {
+        match slot.goal {
+            Goal::Delete(_) => true,
+            Goal::Joined(None) => self.docker.unread.is_none(),
+            _ => false,
+        }
     }
 
     fn end_join(&mut self, id: &str, result: Result<Value>) {

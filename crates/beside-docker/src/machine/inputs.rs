@@ -14,6 +14,9 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// How long it waits for work that can go on without it.
 const COURTESY: Duration = Duration::from_secs(10);
 
+/// A `Join` is given up this long before its deadline, because its refusal takes a job.
+const TO_REFUSE: Duration = Duration::from_secs(5);
+
 impl Machine {
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         self.now = self.now.max(now);
@@ -48,6 +51,7 @@ impl Machine {
     /// Call this every second.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = self.now.max(now);
+        self.fail_late_joins(now + TO_REFUSE);
         let late = self.calls.iter().filter(|(_, (at, _))| *at <= now);
         let late = Vec::from_iter(late.map(|(call, (_, answer))| (*call, answer.clone())));
         for (call, answer) in late {
@@ -109,7 +113,13 @@ impl Machine {
             Call::CreateNetwork(request) => self.create_network(ticket, &request)?,
             Call::DeleteNetwork(id) => self.unbind(Some(ticket), id),
             Call::CreateEndpoint(request) => self.create_endpoint(ticket, request)?,
-            Call::Join(request) => self.join(ticket, &request)?,
+            Call::Join(request) => {
+                if let Err(error) = self.join(ticket, &request) {
+                    self.refuse_join(error, move |machine, error| {
+                        machine.answer(ticket, Err(error))
+                    });
+                }
+            }
             Call::DeleteEndpoint(id) => self.delete_endpoint(Some(ticket), &id),
             Call::Settle => {
                 self.surveys.waiting.push(ticket);
