@@ -11,7 +11,7 @@ use plugin_server::{Answer, Plugin, answer_with, read};
 use serde_json::json;
 
 use crate::driver::Driver;
-use crate::machine::{Call, Machine};
+use crate::machine::Call;
 use crate::records::NAME;
 
 /// How long an exit waits for changes of sandboxes. Docker's next calls wait for the exit.
@@ -69,7 +69,7 @@ impl Plugin for Driver {
 
     async fn finish(&self) {
         let idle = async {
-            while !self.read(Machine::is_idle) {
+            while !self.close_if_idle() {
                 tokio::time::sleep(FINISH / 1000).await;
             }
         };

@@ -36,6 +36,8 @@ pub struct Driver {
 struct State {
     machine: Machine,
     callers: BTreeMap<Ticket, oneshot::Sender<Result<Value>>>,
+    /// The service exits, which would end a new job halfway.
+    is_closed: bool,
 }
 
 impl Driver {
@@ -62,6 +64,7 @@ impl Driver {
         let state = State {
             machine: Machine::new(start, bindings.all()?, stored, networks.borrowed()),
             callers: BTreeMap::new(),
+            is_closed: false,
         };
         let docker = Docker::new(&config.docker_socket);
         let jobs = Jobs {
@@ -102,6 +105,13 @@ impl Driver {
         answer.await.map_err(Error::system)?
     }
 
+    /// Starts no more jobs, if the machine is idle. Returns whether it is.
+    pub(crate) fn close_if_idle(&self) -> bool {
+        let mut state = self.state();
+        state.is_closed = state.machine.is_idle();
+        state.is_closed
+    }
+
     /// Tells the machine the time, and which namespaces have gone without a call.
     pub(crate) fn tick(&self) {
         let mut gone: BTreeSet<PathBuf> = self.read(|machine| {
@@ -139,6 +149,7 @@ impl Driver {
                         .remove(&ticket)
                         .map(|caller| caller.send(answer));
                 }
+                Command::Run(..) if state.is_closed => {}
                 Command::Run(ticket, job) => self.spawn(ticket, job),
             }
         }

@@ -244,7 +244,7 @@ impl Machine {
 
     /// Whether no call is open, and no change of a sandbox would end halfway at an exit.
     pub fn is_idle(&self) -> bool {
-        self.calls.is_empty() && self.busy.is_empty()
+        self.calls.is_empty() && self.busy.is_empty() && !self.networks.is_anchoring
     }
 
     pub(super) fn wall_clock(&self) -> SystemTime {
