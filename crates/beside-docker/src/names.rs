@@ -92,12 +92,15 @@ impl<'a> LocalNames<'a> {
     }
 
     pub fn search_order(&self, container: &Container) -> SearchOrder {
+        let ranked = self.ranked(container);
+        let ids = ranked.iter().map(|(_, own)| own.network_id.as_str());
+        let on_mesh = Vec::from_iter(ids.filter(|id| self.mesh.contains_key(id)));
         let mut order = SearchOrder::new();
         let mut earlier = Vec::new();
-        for (name, endpoint) in self.ranked(container) {
+        for (name, endpoint) in ranked {
             match self.mesh.get(endpoint.network_id.as_str()) {
                 Some(network) => {
-                    let names = self.before(&endpoint.network_id, earlier.drain(..));
+                    let names = self.before(&on_mesh[order.len()..], earlier.drain(..));
                     order.push((network.id.clone(), names));
                 }
                 None => earlier.push(name),
@@ -116,26 +119,32 @@ impl<'a> LocalNames<'a> {
         order
     }
 
-    /// Collects the names on `networks`, which come before the mesh's network that Docker calls `mesh`.
+    /// Collects the names on `networks`. `later` has Docker's ids of the mesh's networks that follow them.
     fn before<'n>(
         &self,
-        mesh: &str,
+        later: &[&str],
         networks: impl Iterator<Item = &'n String>,
     ) -> BTreeMap<String, Vec<IpAddr>> {
         let mut names = BTreeMap::new();
         let all = networks.filter_map(|network| self.networks.get(network.as_str()));
         for (name, holders) in all.flatten() {
-            if names.contains_key(name) || is_own_name_on(mesh, name, holders) {
+            let next_has_it = later
+                .first()
+                .is_some_and(|next| is_own_name_on(next, name, holders));
+            if names.contains_key(name) || next_has_it {
                 continue;
             }
             // Only on the mesh can a policy tell who connects.
-            let has_policy = |one: &&Container| policy::has_policy(&one.config.labels);
-            let is_on_mesh = |one: &&Container| one.endpoint_on(mesh).is_some();
-            let mut addresses = Vec::new();
-            if holders.iter().any(has_policy) && holders.iter().all(is_on_mesh) {
-                addresses = addresses_on(mesh, holders);
-            }
-            names.insert(name.clone(), addresses);
+            let has_policy = holders
+                .iter()
+                .any(|one| policy::has_policy(&one.config.labels));
+            let is_reached_on = |network: &&&str| {
+                let has_all = holders.iter().all(|one| one.endpoint_on(network).is_some());
+                (has_policy && has_all) || is_own_name_on(network, name, holders)
+            };
+            let network = later.iter().find(is_reached_on);
+            let addresses = network.map(|network| addresses_on(network, holders));
+            names.insert(name.clone(), addresses.unwrap_or_default());
         }
         names
     }
@@ -215,7 +224,7 @@ mod tests {
         };
         read(LocalNames::new(
             containers.iter().copied(),
-            [("shop", &shop)].into(),
+            [("shop", &shop), ("net", &shop)].into(),
         ))
     }
 
@@ -255,6 +264,19 @@ mod tests {
             .labels
             .insert(policy::FROM.into(), "service app".into());
         assert_eq!(answer(&app, &db), Some(vec![[10, 1, 0, 2].into()]));
+    }
+
+    #[test]
+    fn a_neighbour_is_also_reached_on_a_later_network_of_the_mesh() {
+        let app = container("app", &["blog=10.0.0.3", "net=10.2.0.3", "shop=10.1.0.3"]);
+        let mut db = container("db", &["blog=10.0.0.2", "shop=10.1.0.2"]);
+        let on_shop = Some(vec![[10, 1, 0, 2].into()]);
+        assert_eq!(answer(&app, &db), on_shop);
+        db = container("own-db", &["blog=10.0.0.2,db", "shop=10.1.0.2,db"]);
+        db.config
+            .labels
+            .insert(policy::FROM.into(), "service app".into());
+        assert_eq!(answer(&app, &db), on_shop);
     }
 
     #[test]
