@@ -25,7 +25,7 @@ use crate::records::NAME;
 /// `pontoon doctor` takes a service that needs two seconds for a missing one.
 const DOCTORS_PATIENCE: Duration = Duration::from_millis(1700);
 
-/// What is wrong between Docker and the mesh. In each text, advice follows the first full stop.
+/// Problems and warnings about Docker and the mesh. In each text, advice follows the first full stop.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Findings {
@@ -158,7 +158,8 @@ impl Driver {
 
     async fn find_problems(&self) -> Result<Vec<String>> {
         self.check_docker()?;
-        let (docker, networks) = (&self.jobs.docker, &self.jobs.networks);
+        let docker = &self.jobs.docker;
+        let networks = &self.jobs.networks;
         let mut problems = self.read(|machine| machine.problems().to_vec());
         let is_closed = |known| matches!(known, Knowledge::Nothing | Knowledge::Refused);
         if networks.borrowed().into_values().any(is_closed) {

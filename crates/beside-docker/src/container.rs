@@ -1,4 +1,4 @@
-//! What Docker tells no plugin about a container: its name, labels, aliases, health and other networks.
+//! A container's name, labels, aliases, health and other networks, which Docker's plugin calls leave out.
 
 use std::collections::BTreeMap;
 

@@ -156,7 +156,8 @@ impl Driver {
     }
 
     fn spawn(&self, ticket: Ticket, job: Job) {
-        let (driver, jobs) = (self.clone(), self.jobs.clone());
+        let driver = self.clone();
+        let jobs = self.jobs.clone();
         // `doctor` shows why anchors are missing, and they are tried again and again.
         let is_logged = !matches!(job, Job::SetAnchors(_));
         // In a task of its own, so that the machine also hears of a panic.

@@ -55,7 +55,8 @@ impl Images {
         let Some(image) = optional(self.docker.get::<Container>(&request).await)? else {
             return Ok(None);
         };
-        let (images, labels) = (self.clone(), image.config.labels.clone());
+        let images = self.clone();
+        let labels = image.config.labels.clone();
         boxed::spawn(async move {
             if let Err(error) = images.add(path, Image { labels }).await {
                 warn!(%error, "cannot store the labels of an image");

@@ -241,7 +241,8 @@ impl Jobs {
         }: Connect,
     ) -> Result<Handover> {
         let netns = endpoint.netns.as_deref().unwrap_or(Path::new(""));
-        let (sandbox, network) = (sandbox_of(netns), &endpoint.binding.network);
+        let sandbox = sandbox_of(netns);
+        let network = &endpoint.binding.network;
         for holder in holders {
             self.mesh.pass_addresses(network, &holder, &sandbox).await?;
         }

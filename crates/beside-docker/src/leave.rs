@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::docker::{Docker, is_on, name_of};
 use crate::records::NAME;
 
-/// What Docker has of the mesh.
+/// Docker's networks, and the containers on those of the mesh.
 pub struct Departure {
     docker: Docker,
     networks: Vec<Inspect>,

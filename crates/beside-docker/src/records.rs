@@ -1,4 +1,4 @@
-//! What the driver stores: which network and sandbox each of Docker's ids stands for.
+//! The driver's stored records, which map Docker's ids to the mesh's networks and sandboxes.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -90,7 +90,8 @@ impl Machine {
                 network,
                 settings: settings.into(),
             };
-            let (id, before) = (container.id.clone(), before.clone());
+            let id = container.id.clone();
+            let before = before.clone();
             self.run(job, move |machine, given| {
                 if let Some(before) = before
                     && given.is_err_and(|error| error.kind != ErrorKind::NotFound)

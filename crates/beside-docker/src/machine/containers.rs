@@ -215,7 +215,8 @@ impl Machine {
             };
             description.labels = Some(labels);
         }
-        let (mut subnets, mut own_gateways) = (Vec::new(), Vec::new());
+        let mut subnets = Vec::new();
+        let mut own_gateways = Vec::new();
         for endpoint in container.endpoints() {
             if let Some(binding) = self.networks.bindings.get(&endpoint.network_id) {
                 let network = binding.network.clone();

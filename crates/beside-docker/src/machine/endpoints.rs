@@ -303,7 +303,8 @@ impl Machine {
     }
 
     fn disconnect(&mut self, record: Endpoint, is_kept: bool) {
-        let (id, sandbox) = (record.id.clone(), record.sandbox());
+        let id = record.id.clone();
+        let sandbox = record.sandbox();
         let ids = Vec::from_iter([id.clone()].into_iter().chain(sandbox));
         let endpoint = record.into();
         self.run_alone(
@@ -507,7 +508,8 @@ impl Machine {
     }
 
     fn connect(&mut self, mut record: Endpoint, netns: PathBuf, spec: Option<SandboxSpec>) {
-        let (id, sandbox) = (record.id.clone(), sandbox_of(&netns));
+        let id = record.id.clone();
+        let sandbox = sandbox_of(&netns);
         record.netns = Some(netns);
         if let Some(slot) = self.endpoints.get_mut(&id) {
             slot.record = record.clone();

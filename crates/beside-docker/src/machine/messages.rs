@@ -1,4 +1,4 @@
-//! What goes into the machine, and what comes out.
+//! The machine's inputs, answers and jobs.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

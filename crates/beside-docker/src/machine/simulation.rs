@@ -26,7 +26,7 @@ const NETWORKS: [&str; 2] = ["net", "shop"];
 /// `always` has a restart policy, `limited` has `pontoon.allow.to`, and `app` is also on the network `local`.
 const CONTAINERS: [&str; 4] = ["always", "app", "limited", "plain"];
 
-/// What the jobs change.
+/// The host's files, addresses and links, which the jobs change.
 #[derive(Default)]
 struct Host {
     bindings: BTreeMap<String, Binding>,

@@ -109,7 +109,7 @@ pub enum Step {
 }
 
 pub struct Sandbox {
-    /// What was known when it was created or restored.
+    /// The knowledge of its container when the sandbox was created or restored.
     pub known: Knowledge,
     pub described: Option<Description>,
 }
@@ -145,7 +145,7 @@ pub struct Surveys {
     /// Calls of `Settle` that wait for the next survey.
     pub waiting: Vec<Ticket>,
     pub running: Option<Round>,
-    /// What Docker has refused after the last survey.
+    /// The errors of the last attempt to update Docker's networks.
     pub problems: Vec<String>,
     pub is_leaving: bool,
 }

@@ -38,7 +38,8 @@ impl Machine {
                 self.answer(call, Ok(json!(round.problems)));
             }
         }
-        let (surveys, now) = (&mut self.surveys, self.now);
+        let surveys = &mut self.surveys;
+        let now = self.now;
         if surveys.running.is_some() || !self.docker.is_answering {
             return;
         }

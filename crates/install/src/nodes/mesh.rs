@@ -164,7 +164,8 @@ impl MeshAdd {
             let Some(host) = from_value::<Option<Returning>>(checked)? else {
                 continue;
             };
-            let (reason, containers) = (host.reason, host.containers.join(", "));
+            let reason = host.reason;
+            let containers = host.containers.join(", ");
             // The same command upgrades hosts, so naming one does not show that its data is wanted.
             ensure!(
                 self.readmit || containers.is_empty(),
