@@ -116,18 +116,18 @@ impl Container {
 
 /// Lists an endpoint's addresses with the lengths of their subnets.
 pub fn addresses(endpoint: &EndpointSettings) -> impl Iterator<Item = IpNet> + use<> {
-    let ipv4 = format!("{}/{}", endpoint.ip_address, endpoint.ip_prefix_len);
-    let ipv6 = format!(
-        "{}/{}",
-        endpoint.global_ipv6_address, endpoint.global_ipv6_prefix_len
+    let ipv4 = (endpoint.ip_address.get(), endpoint.ip_prefix_len);
+    let ipv6 = (
+        endpoint.global_ipv6_address.get(),
+        endpoint.global_ipv6_prefix_len,
     );
     [ipv4, ipv6]
         .into_iter()
-        .filter_map(|text| text.parse().ok())
+        .filter_map(|(ip, length)| IpNet::new(ip?, length.try_into().ok()?).ok())
 }
 
 pub fn gateways(endpoint: &EndpointSettings) -> impl Iterator<Item = std::net::IpAddr> {
     [&endpoint.gateway, &endpoint.ipv6_gateway]
         .into_iter()
-        .filter_map(|text| text.parse().ok())
+        .filter_map(|gateway| gateway.get())
 }

@@ -399,11 +399,11 @@ impl Jobs {
         }
         let info: Info = self.docker.get("/info").await?;
         let set = info.default_address_pools.unwrap_or_default();
-        let mut bases = Vec::from_iter(set.iter().map(|pool| pool.base.as_str()));
+        let mut bases = Vec::from_iter(set.iter().map(|pool| pool.base.clone()));
         if bases.is_empty() {
-            bases = DEFAULT_POOLS.into();
+            bases = DEFAULT_POOLS.map(Into::into).into();
         }
-        survey.pools = bases.iter().filter_map(|base| base.parse().ok()).collect();
+        survey.pools = bases.iter().filter_map(|base| base.get()).collect();
         Ok(survey)
     }
 }

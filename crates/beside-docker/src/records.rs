@@ -69,5 +69,5 @@ pub(crate) fn subnets(network: &Inspect) -> impl Iterator<Item = (IpNet, &IPAMCo
         .config
         .iter()
         .flatten()
-        .filter_map(|config| Some((config.subnet.parse().ok()?, config)))
+        .filter_map(|config| Some((config.subnet.get()?, config)))
 }

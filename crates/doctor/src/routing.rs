@@ -66,7 +66,6 @@ async fn subnets(host: &str) -> Result<Vec<Subnet>> {
         "/networks?filters={}",
         percent::encode(r#"{"driver":["bridge"]}"#)
     );
-    let cidr = |text: &str| text.parse::<IpNet>().ok();
     let addresses = if_addrs::get_if_addrs()?;
     let mut subnets = Vec::new();
     for listed in get::<Vec<Inspect>>(host, &path).await? {
@@ -83,7 +82,7 @@ async fn subnets(host: &str) -> Result<Vec<Subnet>> {
         let bridge = options.get("com.docker.network.bridge.name");
         let bridge = bridge.map_or(format!("br-{id:.12}"), String::clone);
         let pools = network.ipam.config.iter().flatten();
-        for range in pools.filter_map(|pool| cidr(&pool.subnet)) {
+        for range in pools.filter_map(|pool| pool.subnet.get()) {
             let mut own = addresses.iter().filter(|address| address.name == bridge);
             let Some(gateway) = own.find(|address| range.contains(&address.ip())) else {
                 continue;
@@ -91,7 +90,7 @@ async fn subnets(host: &str) -> Result<Vec<Subnet>> {
             let endpoints = network.containers.iter().flatten();
             let containers = endpoints
                 .flat_map(|(_, endpoint)| [&endpoint.ipv4_address, &endpoint.ipv6_address])
-                .filter_map(|address| Some(cidr(address)?.addr()))
+                .filter_map(|address| Some(address.get()?.addr()))
                 .filter(|address| range.contains(address));
             subnets.push(Subnet {
                 network: network.name.clone(),

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use engine::offline::parse_link;
-use engine_types::container::{ContainerJSONBase, InspectResponse, PortBinding, State, Summary};
+use engine_types::container::{ContainerJSONBase, InspectResponse, State, Summary};
 use engine_types::system::Info;
-use engine_types::{Empty, from_reply, image, network, volume};
+use engine_types::{Empty, PortMap, from_reply, image, network, volume};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -158,7 +158,7 @@ fn started_at(container: &InspectResponse) -> Option<Timestamp> {
 
 fn network(row: network::Inspect) -> Network {
     let pools = row.ipam.config.into_iter().flatten();
-    let subnets = pools.filter_map(|pool| pool.subnet.parse::<ipnet::IpNet>().ok());
+    let subnets = pools.filter_map(|pool| pool.subnet.get());
     Network {
         id: row.id,
         name: row.name,
@@ -207,7 +207,7 @@ fn container(found: &InspectResponse, all: &[InspectResponse]) -> Container {
         depends_on: dependencies(found, all),
         auto_remove: host.auto_remove,
         has_interfaces: !network.attached_interfaces.is_empty(),
-        ports: ports(network.base.ports.unwrap_or_default()),
+        ports: ports(&network.base.ports.unwrap_or_default()),
         ..Container::default()
     };
     let is_young =
@@ -231,8 +231,8 @@ fn container(found: &InspectResponse, all: &[InspectResponse]) -> Container {
     container.mounts.retain(|path, _| !tmpfs.contains_key(path));
     for (name, settings) in network.networks.unwrap_or_default() {
         let endpoint = Endpoint {
-            ipv4: settings.ip_address,
-            ipv6: settings.global_ipv6_address,
+            ipv4: settings.ip_address.to_string(),
+            ipv6: settings.global_ipv6_address.to_string(),
         };
         let fixed = settings.ipam_config.unwrap_or_default();
         container.has_fixed_address |=
@@ -256,16 +256,16 @@ fn container(found: &InspectResponse, all: &[InspectResponse]) -> Container {
 
 /// Leaves out the IPv6 twin of a port on all addresses: Docker's versions differ in whether they
 /// show it, and in its number.
-fn ports(published: BTreeMap<String, Option<Vec<PortBinding>>>) -> BTreeSet<Port> {
+fn ports(published: &PortMap) -> BTreeSet<Port> {
     let mut ports = BTreeSet::new();
-    for (target, bindings) in published {
+    for (target, bindings) in published.iter() {
         let bindings = bindings.unwrap_or_default();
         let is_on_all = bindings.iter().any(|binding| binding.host_ip == "0.0.0.0");
         for binding in bindings {
             if !is_on_all || binding.host_ip != "::" {
                 ports.insert(Port {
                     target: target.clone(),
-                    host_ip: binding.host_ip,
+                    host_ip: binding.host_ip.to_string(),
                     host_port: binding.host_port,
                 });
             }

@@ -46,7 +46,7 @@ impl Machine {
         let answer = |record: &Endpoint| {
             let mut created = CreatedEndpoint::default();
             if needs_mac {
-                created.interface.mac = record.settings.mac_address.clone();
+                created.interface.mac = record.settings.mac_address.to_string();
             }
             json!(created)
         };
@@ -76,9 +76,8 @@ impl Machine {
                 request.network
             ))
         })?;
-        let interface = request.interface;
         let assigned = plugin_client::parse_assigned(CreatedEndpoint {
-            interface: interface.clone(),
+            interface: request.interface,
         })
         .map_err(Error::invalid)?;
         let name = request.options.get(IFNAME).and_then(|name| name.as_str());
@@ -90,8 +89,8 @@ impl Machine {
             addresses: addresses.map(|address| address.addr()).collect(),
             settings: EndpointSettings {
                 ipam_config: Some(EndpointIPAMConfig {
-                    ipv4_address: interface.address,
-                    ipv6_address: interface.address_ipv6,
+                    ipv4_address: assigned.ipv4.map(|ip| ip.addr()).into(),
+                    ipv6_address: assigned.ipv6.map(|ip| ip.addr()).into(),
                     link_local_ips: None,
                 }),
                 driver_opts: name.map(|name| [(IFNAME.into(), name.into())].into()),
@@ -100,7 +99,7 @@ impl Machine {
             netns: None,
         };
         let mac = assigned.mac.unwrap_or_else(|| self.new_mac(&record));
-        record.settings.mac_address = mac.to_string();
+        record.settings.mac_address = mac.into();
         let has_it = |slot: &Slot| {
             let other = &slot.record;
             !self.may_be_gone(slot)
@@ -121,7 +120,7 @@ impl Machine {
     fn new_mac(&self, endpoint: &Endpoint) -> Mac {
         let is_taken = |mac: Mac| {
             self.endpoints()
-                .any(|other| other.settings.mac_address == mac.to_string())
+                .any(|other| other.settings.mac_address.get() == Some(mac))
         };
         let derived = endpoint_mac(endpoint.addresses.first().copied(), &endpoint.id);
         if self

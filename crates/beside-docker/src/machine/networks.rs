@@ -50,8 +50,8 @@ fn check_options(network: &Inspect, wanted: &BTreeMap<String, String>) -> Result
 
 fn on_demand(request: &RequestPool) -> CreateOptions {
     let config = IPAMConfig {
-        subnet: request.pool.clone(),
-        ip_range: request.sub_pool.clone(),
+        subnet: request.pool.as_str().into(),
+        ip_range: request.sub_pool.as_str().into(),
         ..IPAMConfig::default()
     };
     CreateOptions {
@@ -112,7 +112,7 @@ impl Machine {
         let fits = |(subnet, config): &(IpNet, &IPAMConfig)| {
             subnet.addr().is_ipv6() == request.v6
                 && (request.pool.is_empty() || request.pool.parse() == Ok(*subnet))
-                && (request.sub_pool.is_empty() || request.sub_pool == config.ip_range)
+                && (request.sub_pool.is_empty() || config.ip_range == request.sub_pool.as_str())
         };
         let setting = if request.v6 {
             "IPv6"
@@ -169,7 +169,7 @@ impl Machine {
         }
         for pool in &wanted.pools {
             if !pool.aux.is_empty()
-                || subnets(&network).all(|(_, config)| config.gateway.parse().ok() != pool.gateway)
+                || subnets(&network).all(|(_, config)| config.gateway.get() != pool.gateway)
             {
                 return Err(Error::invalid(
                     "the mesh chooses the gateway, and Docker cannot reserve addresses in it: use a range instead",

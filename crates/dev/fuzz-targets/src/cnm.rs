@@ -19,8 +19,9 @@ pub fn ports(data: &[u8]) {
         text,
         serde_json::to_string(&one_by_one).expect("it serializes")
     );
+    let verbatim = engine_types::to_json_verbatim(&ports).expect("it serializes");
     assert_eq!(
-        serde_json::from_str::<PortMap>(&text).expect("it parses"),
+        serde_json::from_slice::<PortMap>(&verbatim).expect("it parses"),
         ports
     );
     let Ok(all) = cnm::ports::published(&ports) else {

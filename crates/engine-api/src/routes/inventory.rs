@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use engine::Engine;
 use engine_types::volume::{CreateRequest, Volume};
-use engine_types::{Error, ErrorKind, Filters, PortMap, Result};
+use engine_types::{Error, ErrorKind, Filters, Result};
 use placement::Usage;
 use placement::inventory::{Container, Image, Inventory, Labels, Question};
 use placement::read_back::MOVABLE;
@@ -181,7 +181,7 @@ async fn add_containers(engine: &Engine, question: &Question, found: &mut Invent
             .network_settings
             .and_then(|settings| settings.base.ports);
         if matches!(row.state.as_str(), "running" | "paused") {
-            host.port_bindings = published.map(PortMap::from_iter);
+            host.port_bindings = published;
         }
         let counts = !matches!(row.state.as_str(), "exited" | "dead" | "removing")
             && !labels.contains_key("com.docker.swarm.task.id");

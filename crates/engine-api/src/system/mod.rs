@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use engine_types::Time;
+use engine_types::address::Prefix;
 use engine_types::swarm::GenericResource;
 use engine_types::system::{
     AddressPool, FirewallInfo, IndexInfo, Info, PluginsInfo, RegistryConfig, Runtime, Version,
@@ -173,7 +174,7 @@ impl SystemInfo {
         let mirrors = &self.settings.registry_mirrors;
         let (cidrs, names): (Vec<String>, Vec<String>) = (self.settings.insecure_registries.iter())
             .cloned()
-            .partition(|registry| registry.contains('/'));
+            .partition(|registry| Prefix::from(registry.as_str()).is_valid());
         let index = |name: String, mirrors: &[String], official| IndexInfo {
             name,
             mirrors: mirrors.to_vec(),
@@ -183,7 +184,7 @@ impl SystemInfo {
         let hub = index("docker.io".into(), mirrors, true);
         let insecure = names.into_iter().map(|name| index(name, &[], false));
         let mut insecure_registry_cidrs = vec!["::1/128".into(), "127.0.0.0/8".into()];
-        insecure_registry_cidrs.extend(cidrs);
+        insecure_registry_cidrs.extend(cidrs.iter().map(|cidr| Prefix::from(cidr.as_str())));
         RegistryConfig {
             insecure_registry_cidrs,
             index_configs: insecure
@@ -269,7 +270,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let system = SystemInfo::gather(Settings {
             data_root: dir.path().into(),
-            insecure_registries: vec!["10.0.0.0/8".into(), "reg:5000".into()],
+            insecure_registries: vec!["10.0.0.0/8".into(), "reg:5000".into(), "reg/path".into()],
             ..Default::default()
         })
         .unwrap();

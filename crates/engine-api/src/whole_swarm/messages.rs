@@ -71,7 +71,9 @@ pub fn filters_parameter(filters: &Filters) -> String {
 }
 
 pub fn post_json(body: &impl Serialize) -> Result<Request> {
-    let mut request = Request::new(Body::from(serde_json::to_vec(body).map_err(Error::system)?));
+    let mut request = Request::new(Body::from(
+        engine_types::to_json_verbatim(body).map_err(Error::system)?,
+    ));
     *request.method_mut() = Method::POST;
     let json = HeaderValue::from_static("application/json");
     request.headers_mut().insert(header::CONTENT_TYPE, json);

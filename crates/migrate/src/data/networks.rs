@@ -95,10 +95,14 @@ fn convert(docker: &docker::Network) -> Result<Network> {
     let is_chosen = |r: &&Subnet| address(&r.pool).is_some_and(|ip| !ip.is_unspecified());
     let requested = docker.requested.iter().filter(is_chosen);
     let requested = requested.map(|r| IPAMConfig {
-        subnet: r.pool.clone(),
-        ip_range: r.sub_pool.clone(),
-        gateway: r.gateway.clone(),
-        auxiliary_addresses: r.aux_addresses.clone(),
+        subnet: r.pool.as_str().into(),
+        ip_range: r.sub_pool.as_str().into(),
+        gateway: r.gateway.as_str().into(),
+        auxiliary_addresses: r.aux_addresses.as_ref().map(|aux| {
+            let aux = aux.iter();
+            aux.map(|(name, ip)| (name.clone(), ip.as_str().into()))
+                .collect()
+        }),
     });
     Ok(Network {
         id: docker.id.clone(),

@@ -52,7 +52,7 @@ pub fn convert(docker: &docker::Container) -> Result<Record> {
             aliases: given.aliases,
             driver_opts: given.driver_opts,
             gw_priority: given.gw_priority,
-            mac_address: endpoint.desired_mac_address.clone(),
+            mac_address: endpoint.desired_mac_address.as_str().into(),
             ..EndpointSettings::default()
         };
         // Before version 25, Docker added this one.
@@ -120,11 +120,8 @@ pub fn adapt(record: &mut Record, shown: &Container, moving: &Inventory) -> Resu
     record.former_ports = former_ports(&record.published_ports(), shown);
     for (name, request) in &mut record.networks {
         if let Some(endpoint) = shown.networks.get(name) {
-            request.settings.ip_address.clone_from(&endpoint.ipv4);
-            request
-                .settings
-                .global_ipv6_address
-                .clone_from(&endpoint.ipv6);
+            request.settings.ip_address = endpoint.ipv4.as_str().into();
+            request.settings.global_ipv6_address = endpoint.ipv6.as_str().into();
         }
     }
     Ok(())
@@ -152,7 +149,7 @@ fn former_ports(requested: &PortMap, shown: &Container) -> Option<PortMap> {
         {
             let chosen = shown.ports.iter().find(|port| {
                 let fits = port.target == target
-                    && (binding.host_ip.is_empty() || binding.host_ip == port.host_ip);
+                    && (binding.host_ip.is_empty() || binding.host_ip == port.host_ip.as_str());
                 fits && !exact.contains(&port.host_port) && !taken.contains(port)
             });
             if let Some(port) = chosen {

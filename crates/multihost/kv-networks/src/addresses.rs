@@ -183,9 +183,9 @@ impl Reservations {
 
 /// The addresses of a subnet that containers may get, as far as the network's settings say.
 fn free_addresses(subnet: IpNet, config: &IPAMConfig) -> Addresses {
-    let mut addresses = Addresses::new(subnet, config.ip_range.parse().ok());
+    let mut addresses = Addresses::new(subnet, config.ip_range.get());
     let reserved = config.auxiliary_addresses.iter().flat_map(BTreeMap::values);
-    for address in reserved.filter_map(|text| text.parse::<IpAddr>().ok()) {
+    for address in reserved.filter_map(|ip| ip.get()) {
         let _ = addresses.claim(address);
     }
     addresses
@@ -198,7 +198,7 @@ fn with_prefix(address: IpAddr, subnet: &Subnet) -> Result<IpNet> {
 /// Draws an address of the range for containers. IPv6 addresses differ in the last two bytes, which are also in their MAC
 /// addresses.
 fn random_address(subnet: IpNet, config: &IPAMConfig) -> IpAddr {
-    let range: IpNet = config.ip_range.parse().unwrap_or(subnet);
+    let range = config.ip_range.get().unwrap_or(subnet);
     match range {
         IpNet::V4(range) => {
             let host = rand::random::<u32>() & u32::from(range.hostmask());

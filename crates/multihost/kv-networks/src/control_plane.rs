@@ -167,7 +167,7 @@ impl ControlPlane for StoreControlPlane {
         let on_it = hosts.filter(|(_, host)| holders.iter().any(|holder| holder.host == host.id));
         let peers = on_it.map(|(name, host)| PeerInfo {
             name,
-            ip: host.address.to_string(),
+            ip: host.address.into(),
         });
         peers.collect()
     }

@@ -271,7 +271,7 @@ impl ControlPlane for MeshControlPlane {
         };
         let peers = peers.into_iter().map(|peer| PeerInfo {
             name: name(peer.addr).unwrap_or(peer.name),
-            ip: peer.addr.to_string(),
+            ip: peer.addr.into(),
         });
         peers.collect()
     }
@@ -282,7 +282,7 @@ async fn name_if_it_needs(node: &Node, peer: PeerInfo, network: &str) -> Option<
     let records = node.records();
     let found = records
         .members()
-        .find(|(_, host)| address(host.number).to_string() == peer.ip);
+        .find(|(_, host)| peer.ip.get() == Some(address(host.number).into()));
     let Some((host, _)) = found else {
         return Some(peer.name);
     };

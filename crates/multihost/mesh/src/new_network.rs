@@ -65,7 +65,7 @@ mod tests {
 
     fn create(subnets: &[&str], ipv6: bool, records: &Records) -> Result<SharedNetwork> {
         let config = |subnet: &&str| IPAMConfig {
-            subnet: (*subnet).to_owned(),
+            subnet: (*subnet).into(),
             ..IPAMConfig::default()
         };
         let options = CreateOptions {

@@ -19,13 +19,15 @@ pub struct Layout {
 impl Layout {
     pub fn new(network: &SharedNetwork, subnet: &Subnet) -> Self {
         let net = subnet.subnet.trunc();
-        let text = net.to_string();
-        let config = network.ipam.iter().find(|config| config.subnet == text);
-        let range = config.and_then(|config| config.ip_range.parse::<IpNet>().ok());
+        let config = network
+            .ipam
+            .iter()
+            .find(|config| config.subnet.get() == Some(net));
+        let range = config.and_then(|config| config.ip_range.get());
         let range = range.unwrap_or(net).trunc();
         let auxiliary = config.and_then(|config| config.auxiliary_addresses.as_ref());
         let auxiliary = auxiliary.into_iter().flatten();
-        let auxiliary = auxiliary.filter_map(|(_, address)| address.parse().ok());
+        let auxiliary = auxiliary.filter_map(|(_, address)| address.get());
         let broadcast = match net {
             IpNet::V4(net) if net.prefix_len() < 31 => Some(net.broadcast().into()),
             _ => None,

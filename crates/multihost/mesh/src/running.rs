@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
-use ipnet::IpNet;
+
 use netstate::NetState;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -159,9 +159,7 @@ async fn add_containers(member: &mut Member, networks: &cnm::Controller) {
         let containers: BTreeMap<_, _> = found.containers.unwrap_or_default();
         for (container, endpoint) in containers {
             let addresses = [endpoint.ipv4_address, endpoint.ipv6_address];
-            let addresses = addresses
-                .iter()
-                .filter_map(|text| text.parse::<IpNet>().ok());
+            let addresses = addresses.iter().filter_map(|address| address.get());
             let addresses: Vec<IpAddr> = addresses.map(|address| address.addr()).collect();
             member.add_container(&network, container, addresses);
         }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use engine_types::address::Addr;
 use engine_types::network::{EndpointIPAMConfig, EndpointSettings};
 use engine_types::{Error, Result};
 use ipnet::IpNet;
@@ -18,6 +19,10 @@ pub(crate) fn faults(
     let mut faults: Vec<String> = interface_options::sysctl_fault(settings)
         .into_iter()
         .collect();
+    // The networks `host` and `none` ignore it.
+    if settings.mac_address.is_invalid() && !matches!(name, "host" | "none") {
+        faults.push(format!("invalid MAC address: {}", settings.mac_address));
+    }
     let Some(config) = &settings.ipam_config else {
         return faults;
     };
@@ -57,29 +62,27 @@ pub(crate) fn with_addresses(addresses: impl IntoIterator<Item = IpNet>) -> Endp
     let mut config = EndpointIPAMConfig::default();
     for address in addresses {
         match address.addr() {
-            IpAddr::V4(ip) => config.ipv4_address = ip.to_string(),
-            IpAddr::V6(ip) => config.ipv6_address = ip.to_string(),
+            ip @ IpAddr::V4(_) => config.ipv4_address = ip.into(),
+            ip @ IpAddr::V6(_) => config.ipv6_address = ip.into(),
         }
     }
     config
 }
 
-/// Reads the addresses that the settings ask for. Prefix lengths are ignored, because the subnet determines them.
+/// Reads the addresses that the settings ask for.
 pub(crate) fn static_addresses(config: &EndpointIPAMConfig) -> Result<Vec<IpAddr>> {
     let mut link_local = config.link_local_ips.iter().flatten();
-    if let Some(bad) = link_local.find(|text| text.parse::<IpAddr>().is_err()) {
+    if let Some(bad) = link_local.find(|ip| !ip.is_valid()) {
         return Err(Error::invalid(format!(
             "invalid link-local IP address: {bad}"
         )));
     }
-    let read = |text: &str, family: &str, fits: fn(&IpAddr) -> bool| match text {
-        "" => Ok(None),
-        _ => {
-            let bare = text.split_once('/').map_or(text, |(ip, _)| ip);
-            let parsed = bare.parse::<IpAddr>().ok().filter(fits);
-            let bad = || Error::invalid(format!("invalid {family} address: {text}"));
-            parsed.map(Some).ok_or_else(bad)
-        }
+    let read = |address: &Addr, family: &str, fits: fn(&IpAddr) -> bool| match address {
+        Addr::Empty => Ok(None),
+        Addr::Valid(ip) if fits(ip) => Ok(Some(*ip)),
+        _ => Err(Error::invalid(format!(
+            "invalid {family} address: {address}"
+        ))),
     };
     let v4 = read(&config.ipv4_address, "IPv4", IpAddr::is_ipv4)?;
     let v6 = read(&config.ipv6_address, "IPv6", IpAddr::is_ipv6)?;

@@ -203,7 +203,7 @@ fn connect_task(task: u8, ports: &[u16]) -> ConnectRequest {
     request.preallocated = true;
     request.settings = EndpointSettings {
         ipam_config: Some(EndpointIPAMConfig {
-            ipv4_address: format!("{}/16", task_ip(task)),
+            ipv4_address: task_ip(task).to_string().as_str().into(),
             ..EndpointIPAMConfig::default()
         }),
         ..EndpointSettings::default()

@@ -181,12 +181,11 @@ fn create(matches: &ArgMatches) -> Result<()> {
     let mut ranges = all::<IpNet>(matches, "ip-range");
     let config = Vec::from_iter(all::<IpNet>(matches, "subnet").iter().map(|subnet| {
         IPAMConfig {
-            subnet: subnet.to_string(),
+            subnet: (*subnet).into(),
             ip_range: ranges
                 .extract_if(.., |range| subnet.contains(&*range))
                 .next()
-                .map(|range| range.to_string())
-                .unwrap_or_default(),
+                .into(),
             ..IPAMConfig::default()
         }
     }));
@@ -277,7 +276,7 @@ fn list(matches: &ArgMatches) -> Result<()> {
             .config
             .into_iter()
             .flatten()
-            .map(|config| config.subnet)
+            .map(|config| config.subnet.to_string())
             .collect(),
         id: network.id,
         name: network.name,

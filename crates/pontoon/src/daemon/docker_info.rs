@@ -11,7 +11,7 @@ use crate::settings::proxies::mask_credentials;
 
 pub fn shown_settings(settings: &Settings) -> system::Settings {
     let pools = settings.address_pools.iter().map(|pool| AddressPool {
-        base: pool.base.to_string(),
+        base: pool.base.into(),
         size: pool.size,
     });
     system::Settings {

@@ -3,6 +3,7 @@
 use lab::Host;
 use serde_json::Value;
 
+use crate::common::engine_lab::EngineLab;
 use crate::common::{Shell as _, TestLab, skip_on_docker};
 
 /// Sends a request such as `GET /info`, and returns the answer.
@@ -118,5 +119,33 @@ fn a_container_without_a_config_is_refused() {
     for body in ["{}", r#"{"HostConfig": {}}"#] {
         assert_refused(&h1, "POST /containers/create", body, reason);
     }
+    lab.assert_clean();
+}
+
+#[lab::test(quick, swarm_endpoint)]
+fn a_mistyped_host_address_does_not_publish_a_port_everywhere() {
+    if skip_on_docker("Docker 20.10 ignores such an address") {
+        return;
+    }
+    let (lab, host) = EngineLab::start();
+    let body = |address: &str| {
+        let ports = format!(r#"{{"80":[{{"HostIp":"{address}","HostPort":"8080"}}]}}"#);
+        format!(
+            r#"{{"Image":"busybox","Cmd":["httpd","-f"],"HostConfig":{{"PortBindings":{ports}}}}}"#
+        )
+    };
+    let create = "POST /containers/create?name=web";
+    assert_refused(
+        &host,
+        create,
+        &body("localhost"),
+        "invalid IP address in port binding: localhost",
+    );
+    call(&host, create, &body("[127.0.0.1]"));
+    host.ok("docker start web");
+    assert_eq!(host.ok("docker port web"), "80/tcp -> 127.0.0.1:8080");
+    host.ok("curl -s -m 5 --retry 10 --retry-all-errors --retry-delay 1 127.0.0.1:8080");
+    assert_ne!(host.sh("curl -s -m 5 127.0.0.2:8080").status, 0);
+    host.ok("docker rm -f web");
     lab.assert_clean();
 }

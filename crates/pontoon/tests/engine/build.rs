@@ -203,3 +203,22 @@ fn a_link_at_dev_leads_no_step_into_the_host() {
     );
     assert_eq!(host.ok(&format!("ls -A {outside}")), "");
 }
+
+#[lab::test(full)]
+fn an_exposed_range_is_stored_as_single_ports() {
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    let dockerfile = "FROM busybox\nEXPOSE 8000-8002\nCMD [\"httpd\", \"-f\", \"-p\", \"8002\"]\n";
+    let folder = context(&host, "range", &[("Dockerfile", dockerfile)]);
+    host.ok(&format!("docker build -q -t range {folder} 2>/dev/null"));
+    // Other engines pull this file.
+    let stored = host.ok("docker save range | grep -aom 1 '\"ExposedPorts\":{[^A-Z]*}}'");
+    assert_eq!(
+        stored,
+        r#""ExposedPorts":{"8000/tcp":{},"8001/tcp":{},"8002/tcp":{}}"#
+    );
+    host.ok("docker run -d --name range -P range");
+    host.ok("curl -s -m 5 --retry 10 --retry-all-errors --retry-delay 1 $(docker port range 8002 | head -n 1)");
+    host.ok("docker rm -f range");
+    lab.assert_clean();
+}

@@ -9,6 +9,9 @@
 //! | slice, map | | `null` if unset |
 //! | `omitempty` | | left out if empty |
 //!
+//! Addresses, prefixes, MAC addresses ([`address`]) and the names of ports ([`ports`]) have types where Docker 29 has them. Answers
+//! show them in their normal form, and never an invalid one.
+//!
 //! The crate also has what several crates need in order to read requests and fail as Docker does:
 //! [`Error`], ids and look-up by name ([`id`]), image references ([`mod@reference`]), [`Filters`], and
 //! Go's rules for JSON ([`from_json`]). It does no I/O: what a request does is up to `engine`, `cnm`
@@ -16,6 +19,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod address;
 pub mod container;
 mod error;
 mod filters;
@@ -33,6 +37,7 @@ pub mod system;
 pub mod traffic;
 pub mod volume;
 
+pub use address::to_json_verbatim;
 pub use error::{Error, ErrorKind, Result};
 pub use filters::Filters;
 pub use go::{

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address::{Addr, HardwareAddr, Prefix};
 use crate::request::embeds;
 use crate::*;
 
@@ -11,7 +12,7 @@ use crate::*;
 #[serde(default)]
 pub struct Address {
     #[serde(rename = "Addr", deserialize_with = "crate::null_default")]
-    pub addr: String,
+    pub addr: Addr,
     #[serde(rename = "PrefixLen", deserialize_with = "crate::null_default")]
     pub prefix_len: i64,
 }
@@ -98,18 +99,18 @@ pub struct DisconnectOptions {
 pub struct EndpointIPAMConfig {
     #[serde(
         rename = "IPv4Address",
-        deserialize_with = "crate::null_default",
+        deserialize_with = "address::without_prefix",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub ipv4_address: String,
+    pub ipv4_address: Addr,
     #[serde(
         rename = "IPv6Address",
-        deserialize_with = "crate::null_default",
+        deserialize_with = "address::without_prefix",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub ipv6_address: String,
+    pub ipv6_address: Addr,
     #[serde(rename = "LinkLocalIPs", skip_serializing_if = "crate::no_items")]
-    pub link_local_ips: Option<Vec<String>>,
+    pub link_local_ips: Option<Vec<Addr>>,
 }
 
 /// A container in [`Inspect::containers`]. Addresses have a prefix length.
@@ -121,11 +122,11 @@ pub struct EndpointResource {
     #[serde(rename = "EndpointID", deserialize_with = "crate::null_default")]
     pub endpoint_id: String,
     #[serde(rename = "MacAddress", deserialize_with = "crate::null_default")]
-    pub mac_address: String,
+    pub mac_address: HardwareAddr,
     #[serde(rename = "IPv4Address", deserialize_with = "crate::null_default")]
-    pub ipv4_address: String,
+    pub ipv4_address: Prefix,
     #[serde(rename = "IPv6Address", deserialize_with = "crate::null_default")]
-    pub ipv6_address: String,
+    pub ipv6_address: Prefix,
 }
 
 /// A container's endpoint in a network: what the user requested (`ipam_config`, `links`, `aliases`, `driver_opts`, `gw_priority`), and
@@ -140,7 +141,7 @@ pub struct EndpointSettings {
     #[serde(rename = "Aliases")]
     pub aliases: Option<Vec<String>>,
     #[serde(rename = "MacAddress", deserialize_with = "crate::null_default")]
-    pub mac_address: String,
+    pub mac_address: HardwareAddr,
     #[serde(rename = "DriverOpts")]
     pub driver_opts: Option<BTreeMap<String, String>>,
     #[serde(rename = "GwPriority", deserialize_with = "crate::null_default")]
@@ -150,15 +151,15 @@ pub struct EndpointSettings {
     #[serde(rename = "EndpointID", deserialize_with = "crate::null_default")]
     pub endpoint_id: String,
     #[serde(rename = "Gateway", deserialize_with = "crate::null_default")]
-    pub gateway: String,
+    pub gateway: Addr,
     #[serde(rename = "IPAddress", deserialize_with = "crate::null_default")]
-    pub ip_address: String,
+    pub ip_address: Addr,
     #[serde(rename = "IPPrefixLen", deserialize_with = "crate::null_default")]
     pub ip_prefix_len: i64,
     #[serde(rename = "IPv6Gateway", deserialize_with = "crate::null_default")]
-    pub ipv6_gateway: String,
+    pub ipv6_gateway: Addr,
     #[serde(rename = "GlobalIPv6Address", deserialize_with = "crate::null_default")]
-    pub global_ipv6_address: String,
+    pub global_ipv6_address: Addr,
     #[serde(
         rename = "GlobalIPv6PrefixLen",
         deserialize_with = "crate::null_default"
@@ -176,21 +177,21 @@ pub struct IPAMConfig {
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub subnet: String,
+    pub subnet: Prefix,
     #[serde(
         rename = "IPRange",
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub ip_range: String,
+    pub ip_range: Prefix,
     #[serde(
         rename = "Gateway",
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub gateway: String,
+    pub gateway: Addr,
     #[serde(rename = "AuxiliaryAddresses", skip_serializing_if = "crate::no_items")]
-    pub auxiliary_addresses: Option<BTreeMap<String, String>>,
+    pub auxiliary_addresses: Option<BTreeMap<String, Addr>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -259,7 +260,7 @@ pub struct PeerInfo {
     #[serde(rename = "Name", deserialize_with = "crate::null_default")]
     pub name: String,
     #[serde(rename = "IP", deserialize_with = "crate::null_default")]
-    pub ip: String,
+    pub ip: Addr,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -284,7 +285,7 @@ pub struct SubnetStatus {
 #[serde(default)]
 pub struct ServiceInfo {
     #[serde(rename = "VIP", deserialize_with = "crate::null_default")]
-    pub vip: String,
+    pub vip: Addr,
     #[serde(rename = "Ports")]
     pub ports: Option<Vec<String>>,
     #[serde(rename = "LocalLBIndex", deserialize_with = "crate::null_default")]
@@ -301,7 +302,7 @@ pub struct Task {
     #[serde(rename = "EndpointID", deserialize_with = "crate::null_default")]
     pub endpoint_id: String,
     #[serde(rename = "EndpointIP", deserialize_with = "crate::null_default")]
-    pub endpoint_ip: String,
+    pub endpoint_ip: Addr,
     #[serde(rename = "Info")]
     pub info: Option<BTreeMap<String, String>>,
 }

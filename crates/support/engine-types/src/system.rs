@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::address::Prefix;
 use crate::*;
 
 /// The body of a reply with an error status.
@@ -201,7 +202,7 @@ pub struct PluginsInfo {
 #[serde(default, rename_all = "PascalCase")]
 pub struct RegistryConfig {
     #[serde(rename = "InsecureRegistryCIDRs", deserialize_with = "null_default")]
-    pub insecure_registry_cidrs: Vec<String>,
+    pub insecure_registry_cidrs: Vec<Prefix>,
     #[serde(deserialize_with = "null_default")]
     pub index_configs: BTreeMap<String, IndexInfo>,
     pub mirrors: Option<Vec<String>>,
@@ -235,7 +236,7 @@ pub struct Commit {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AddressPool {
-    pub base: String,
+    pub base: Prefix,
     pub size: u8,
 }
 

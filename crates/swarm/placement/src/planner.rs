@@ -199,10 +199,10 @@ impl Usage {
                 let Some(first @ 1..) = binding.exact() else {
                     continue;
                 };
-                let address = binding.host_ip.parse::<IpAddr>().ok();
+                let address = binding.host_ip.get();
                 ports.push(HostPorts {
                     address: address.filter(|address| !address.is_unspecified()),
-                    protocol: range.rest.trim_start_matches('/').to_ascii_lowercase(),
+                    protocol: range.rest.trim_start_matches('/').to_owned(),
                     numbers: first..=first.saturating_add(range.count.saturating_sub(1)),
                 });
             }

@@ -158,7 +158,7 @@ impl ControlPlane for SwarmControlPlane {
             .into_iter()
             .map(|p| network::PeerInfo {
                 name: p.name,
-                ip: p.addr.to_string(),
+                ip: p.addr.into(),
             })
             .collect()
     }

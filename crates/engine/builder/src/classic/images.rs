@@ -4,8 +4,8 @@ use std::fs::File;
 
 use engine::toolkit::syntax::{Reference, canonical};
 use engine::toolkit::{Doing, blocking};
-use engine_types::Result;
 use engine_types::container::HealthConfig;
+use engine_types::{PortSet, Result, from_reply};
 use serde_json::{Value, json};
 
 use super::Build;
@@ -104,18 +104,26 @@ impl Build {
         let mut file =
             blocking(move || images.add_layers_from(&folder.path().join("image"))).await?;
         let mut parsed: Value = serde_json::from_str(&file).doing("read the built image")?;
+        let built = parsed.clone();
         if let Some(Value::Object(config)) = parsed.get_mut("config") {
             match config.get_mut("Healthcheck") {
                 Some(Value::Object(check)) if health.start_interval != 0 => {
                     check.insert("StartInterval".into(), health.start_interval.into());
-                    file = parsed.to_string();
                 }
                 None if health.test.is_some() => {
                     config.insert("Healthcheck".into(), json!(health));
-                    file = parsed.to_string();
                 }
                 _ => {}
             }
+            // buildah stores `EXPOSE 8000-8002` as it is written, and Docker 29 cannot pull such an image.
+            if let Some(ports) = config.get_mut("ExposedPorts") {
+                let read: Option<PortSet> =
+                    from_reply(ports).doing("read the built image's ports")?;
+                *ports = json!(read);
+            }
+        }
+        if parsed != built {
+            file = parsed.to_string();
         }
         let id = self.images.add(file, &self.tags).await?;
         let mut tagged = String::new();

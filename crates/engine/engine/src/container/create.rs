@@ -11,7 +11,7 @@ use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result, Time, id};
 
 use crate::container::image_defaults::merge;
-use crate::container::validate::{check_network, check_settings, set_defaults};
+use crate::container::validate::{check_addresses, check_network, check_settings, set_defaults};
 use crate::database::Write;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
@@ -90,6 +90,7 @@ impl Engine {
         };
         // The ports that the image exposes conflict with no network mode.
         check_network(&record)?;
+        check_addresses(&record)?;
         let own_labels = record.own_labels();
         merge(&mut record.config, &file.config.unwrap_or_default());
         let labels = record.config.labels.iter().flat_map(BTreeMap::keys);

@@ -162,7 +162,7 @@ impl Engine {
             })
             && selected_ports.is_none_or(|selected| {
                 let published = self.inner.networks.ports(&container.id);
-                selected.matches(&ports::rows(published, record))
+                selected.matches(&ports::rows(&published, record))
             })
     }
 }
@@ -192,7 +192,7 @@ impl Inner {
                 status: health.map_or("none", |health| &health.status).to_owned(),
                 failing_streak: health.map_or(0, |health| health.failing_streak),
             }),
-            ports: Some(ports::rows(self.networks.ports(&container.id), record)),
+            ports: Some(ports::rows(&self.networks.ports(&container.id), record)),
             labels: Some(record.config.labels.clone().unwrap_or_default()),
             state: record.state.status().to_owned(),
             status: status_text(&record.state, now),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine_types::container::{Port, PortBinding};
-use engine_types::{Error, Filters, PortSet, Result};
+use engine_types::{Error, Filters, PortMap, PortSet, Result};
 
 use crate::model::record::Record;
 
@@ -65,12 +65,9 @@ fn all(filters: &Filters, key: &str) -> Result<BTreeSet<(String, u16)>> {
 }
 
 /// The ports column of `docker ps`: published ports and, while the container runs, other exposed ones.
-pub(crate) fn rows(
-    published: BTreeMap<String, Option<Vec<PortBinding>>>,
-    record: &Record,
-) -> Vec<Port> {
+pub(crate) fn rows(published: &PortMap, record: &Record) -> Vec<Port> {
     let mut rows = Vec::new();
-    let mut ports = published;
+    let mut ports = BTreeMap::from_iter(published.iter());
     if record.state.running {
         for port in record.config.exposed_ports.iter().flat_map(PortSet::names) {
             ports.entry(port).or_insert(None);
@@ -79,7 +76,7 @@ pub(crate) fn rows(
     for (port, bindings) in ports {
         let (number, protocol) = port.split_once('/').unwrap_or((&port, "tcp"));
         let row = |binding: Option<&PortBinding>| Port {
-            ip: binding.map_or_else(String::new, |b| b.host_ip.clone()),
+            ip: binding.and_then(|b| b.host_ip.get()).into(),
             private_port: number.parse().unwrap_or(0),
             public_port: binding.and_then(|b| b.host_port.parse().ok()).unwrap_or(0),
             r#type: protocol.to_owned(),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use engine_types::container::{HealthConfig, HostConfig};
-use engine_types::{Error, Result};
+use engine_types::{Error, PortMap, PortSet, Result};
 
 use crate::config::Defaults;
 use crate::model::record::{NetworkMode, Record};
@@ -141,6 +141,41 @@ fn check_modes(host: &HostConfig) -> Result<()> {
     Ok(())
 }
 
+/// Refuses the invalid addresses and ports with which the container could never start. Others are ignored, as in Docker 28.
+pub(crate) fn check_addresses(record: &Record) -> Result<()> {
+    let host = &record.host_config;
+    let config = &record.config;
+    if let Some(server) = host.dns.iter().flatten().find(|server| !server.is_valid()) {
+        return Err(Error::invalid(format!("bad nameserver address {server}")));
+    }
+    let mut invalid_ports = config.exposed_ports.iter().flat_map(PortSet::invalid_names);
+    if host.publish_all_ports
+        && let Some(port) = invalid_ports.next()
+    {
+        return Err(Error::invalid(format!(
+            "invalid port specification: {port:?}"
+        )));
+    }
+    if !matches!(record.network_mode(), NetworkMode::Network(_)) {
+        return Ok(());
+    }
+    if config.mac_address.is_invalid() {
+        return Err(Error::invalid(format!(
+            "invalid MAC address: {}",
+            config.mac_address
+        )));
+    }
+    let ports = host.port_bindings.iter().flat_map(PortMap::ranges);
+    let mut bindings = ports.flat_map(|range| range.value.iter().flatten());
+    match bindings.find(|binding| binding.host_ip.is_invalid()) {
+        Some(binding) => Err(Error::invalid(format!(
+            "invalid IP address in port binding: {}",
+            binding.host_ip
+        ))),
+        None => Ok(()),
+    }
+}
+
 pub(crate) fn check_network(record: &Record) -> Result<()> {
     let host = &record.host_config;
     let config = &record.config;
@@ -155,7 +190,7 @@ pub(crate) fn check_network(record: &Record) -> Result<()> {
                 "container type network can't be used with links. This would result in undefined behavior",
             );
         }
-        if set(&host.dns) {
+        if host.dns.as_ref().is_some_and(|dns| !dns.is_empty()) {
             return conflict("dns and the network mode");
         }
         if set(&host.extra_hosts) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use engine_types::container::{Config, HealthConfig};
-use engine_types::{Empty, Error, Result};
+use engine_types::{Empty, Error, PortSet, Result};
 
 use super::variables::{self, EXPANSION_LIMIT, Variables};
 use crate::duration;
@@ -60,17 +60,15 @@ fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Resul
             config.labels.get_or_insert_default().extend(labels);
         }
         "EXPOSE" => {
-            for port in words.whole(rest)?.to_lowercase().split_whitespace() {
-                let port = if port.contains('/') {
-                    port.to_owned()
-                } else {
-                    format!("{port}/tcp")
-                };
-                config
-                    .exposed_ports
-                    .get_or_insert_default()
-                    .insert(&port, Empty {});
+            let text = words.whole(rest)?;
+            let ports = PortSet::from_iter(text.split_whitespace().map(|port| (port, Empty {})));
+            if let Some(port) = ports.invalid_names().next() {
+                return Err(Error::invalid(format!("invalid containerPort: {port}")));
             }
+            config
+                .exposed_ports
+                .get_or_insert_default()
+                .extend(ports.iter());
         }
         "VOLUME" => {
             let paths = match command_list(rest) {

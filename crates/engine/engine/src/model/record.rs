@@ -117,7 +117,7 @@ impl Record {
             exposed: record.config.exposed_ports.take(),
             bindings: record.host_config.port_bindings.take(),
         };
-        serde_json::to_vec(&(record, ports))
+        engine_types::to_json_verbatim(&(record, ports))
     }
 
     /// Adds to an encoded record the fields that a newer version has put into the `stored` one.
@@ -202,10 +202,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn invalid_addresses_of_older_records_stay_stored_and_are_not_shown() {
+        let older = serde_json::json!([
+            {"host_config": {"Dns": ["pihole"]}},
+            {"exposed": [["8000-8001/tcp", 1, {}], ["http", 1, {}]], "bindings": [["80", 1, [{"HostIp": "localhost"}]]]},
+        ]);
+        let read = Record::decode(older.to_string().as_bytes()).unwrap();
+        let read = Record::decode(&read.encode().unwrap()).unwrap();
+        // A blank would let the container start, with its port on all addresses.
+        let published = cnm::ports::published(&read.published_ports()).unwrap();
+        assert_eq!(published[0].host_ip, "localhost");
+        let host = serde_json::json!(read.host_config);
+        assert_eq!(read.host_config.dns.unwrap(), ["pihole"]);
+        assert_eq!(host["Dns"].to_string(), r#"[""]"#);
+        assert_eq!(host["PortBindings"]["80/tcp"][0]["HostIp"], "");
+        let exposed = serde_json::json!(read.config.exposed_ports).to_string();
+        assert_eq!(exposed, r#"{"8000/tcp":{},"8001/tcp":{}}"#);
+    }
+
+    #[test]
     fn port_ranges_are_stored_short_and_older_records_are_read() {
         let port = |p: u16| {
             let binding = PortBinding {
-                host_ip: String::new(),
+                host_ip: "".into(),
                 host_port: p.to_string(),
             };
             (format!("{p}/tcp"), Some(vec![binding]))

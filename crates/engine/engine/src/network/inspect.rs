@@ -50,7 +50,9 @@ impl Inner {
         let mut ports = self.networks.ports(&container.id);
         if sandbox.is_some() {
             for port in record.config.exposed_ports.iter().flat_map(PortSet::names) {
-                ports.entry(port).or_insert(None);
+                if ports.get(&port).is_none() {
+                    ports.insert(&port, None);
+                }
             }
         }
         // The legacy top-level fields describe the endpoint on the default bridge.

@@ -90,7 +90,7 @@ impl Inner {
             env.extend(variables(
                 &format!("/{}/{alias}", record.name),
                 &alias,
-                &bridge.ip_address,
+                &bridge.ip_address.to_string(),
                 &cnm::ports::exposed(exposed),
                 config.env.as_deref().unwrap_or_default(),
             ));

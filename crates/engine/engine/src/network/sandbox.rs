@@ -244,7 +244,7 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
         hostname: record.config.hostname.clone(),
         domainname: record.config.domainname.clone(),
         dir,
-        dns: list(&host.dns),
+        dns: host.dns.iter().flatten().map(ToString::to_string).collect(),
         dns_options: list(&host.dns_options),
         dns_search: list(&host.dns_search),
         extra_hosts: list(&host.extra_hosts),

@@ -95,7 +95,7 @@ fn errors_when_a_network_namespace_cannot_be_joined() {
 
 fn at(address: &str) -> EndpointSettings {
     let wanted = EndpointIPAMConfig {
-        ipv4_address: address.to_owned(),
+        ipv4_address: address.into(),
         ..EndpointIPAMConfig::default()
     };
     EndpointSettings {

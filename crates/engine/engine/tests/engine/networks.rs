@@ -33,7 +33,7 @@ fn networks_are_connected_at_the_start_and_disconnected_later() {
             "{output}"
         );
         let (output, _) = world.exec(&id, &["cat", "/etc/hosts"]).await;
-        assert!(output.contains(&bridge.ip_address), "{output}");
+        assert!(output.contains(&bridge.ip_address.to_string()), "{output}");
         let connect = ConnectOptions {
             container: id.clone(),
             endpoint_config: None,

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use engine_types::container::PortBinding;
+use engine_types::PortMap;
 use engine_types::network::{EndpointSettings, Inspect, SubnetStatus};
 use engine_types::{Filters, Result};
 
@@ -65,7 +65,7 @@ impl Controller {
     }
 
     /// A container's host ports by container port (`80/tcp`).
-    pub fn ports(&self, container_id: &str) -> BTreeMap<String, Option<Vec<PortBinding>>> {
+    pub fn ports(&self, container_id: &str) -> PortMap {
         sandbox::inspect::ports(&self.0.state(), container_id)
     }
 

@@ -98,12 +98,6 @@ impl Endpoint {
         Some(self.mac).filter(|mac| *mac != Mac([0; 6]))
     }
 
-    /// Empty for an unknown MAC address.
-    pub(crate) fn mac_text(&self) -> String {
-        let mac = self.known_mac().map(|mac| mac.to_string());
-        mac.unwrap_or_default()
-    }
-
     /// Addresses of the service that the endpoint's task belongs to.
     pub fn virtual_ips(&self) -> impl Iterator<Item = IpAddr> {
         self.service.iter().flat_map(ServiceBinding::virtual_ips)

@@ -1,7 +1,5 @@
 //! Options of a container's interface: its name, sysctls and link-local addresses.
 
-use std::net::IpAddr;
-
 use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result};
 use ipnet::IpNet;
@@ -51,9 +49,9 @@ pub(crate) fn sysctl_fault(settings: &EndpointSettings) -> Option<String> {
 
 pub(crate) fn link_local_addresses(settings: &EndpointSettings) -> impl Iterator<Item = IpNet> {
     let config = settings.ipam_config.iter();
-    let texts = config.flat_map(|c| c.link_local_ips.iter().flatten());
-    texts.filter_map(|text| {
-        let ip: IpAddr = text.parse().ok()?;
+    let addresses = config.flat_map(|c| c.link_local_ips.iter().flatten());
+    addresses.filter_map(|address| {
+        let ip = address.get()?;
         IpNet::new(ip, if ip.is_ipv4() { 16 } else { 64 }).ok()
     })
 }

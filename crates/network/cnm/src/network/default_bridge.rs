@@ -56,7 +56,10 @@ pub fn check_config(config: &Config) -> Result<()> {
             config.mtu
         )));
     }
-    let has_subnet = subnets.iter().flatten().any(|c| !c.subnet.contains(':'));
+    let has_subnet = subnets
+        .iter()
+        .flatten()
+        .any(|c| c.subnet.is_of_family(false));
     let mut pools = match &config.default_address_pools[..] {
         [] => ipam::Pools::local(),
         configured => ipam::Pools::new(configured.to_vec()),
@@ -210,11 +213,11 @@ fn subnet(family: &Family, existing: &[IpNet]) -> Result<Option<IPAMConfig>> {
             family.fixed.0
         )));
     }
-    let aux = gateway.map(|g| (family.aux.to_string(), g.to_string()));
+    let aux = gateway.map(|g| (family.aux.to_string(), g.into()));
     Ok(Some(IPAMConfig {
-        subnet: subnet.to_string(),
-        ip_range: range.map(|r| r.to_string()).unwrap_or_default(),
-        gateway: bridge.map(|b| b.addr().to_string()).unwrap_or_default(),
+        subnet: subnet.into(),
+        ip_range: range.into(),
+        gateway: bridge.map(|b| b.addr()).into(),
         auxiliary_addresses: aux.map(|aux| [aux].into()),
     }))
 }
@@ -237,7 +240,8 @@ mod tests {
             Ok(made) => {
                 let configs = made.ipam.unwrap().config.unwrap_or_default().into_iter();
                 let one = |c: IPAMConfig| {
-                    let aux: Vec<_> = c.auxiliary_addresses.into_iter().flatten().collect();
+                    let aux = c.auxiliary_addresses.into_iter().flatten();
+                    let aux = Vec::from_iter(aux.map(|(name, ip)| (name, ip.to_string())));
                     format!("{} {} {} {aux:?}", c.subnet, c.ip_range, c.gateway)
                 };
                 configs.map(one).collect::<Vec<_>>().join("; ")

@@ -8,11 +8,11 @@ use engine_types::network::{
 };
 use engine_types::{ErrorKind, Result, Time, reference};
 use ipam::vxlan;
-use ipnet::IpNet;
+
 use peers::NameRecord;
 
 use crate::context::Context;
-use crate::model::{Endpoint, Network, Pool, Sandbox, Scope};
+use crate::model::{Endpoint, Network, Sandbox, Scope};
 use crate::state::{State, unresolved};
 
 /// Finds a network of this host or of a control plane, in any scope or in one. Full ids and names take precedence over
@@ -124,12 +124,12 @@ fn ipam_configs(network: &Network) -> Option<Vec<IPAMConfig>> {
     let given = network.ipam.config.as_deref().unwrap_or_default();
     let mut shown = Vec::new();
     for v6 in [false, true] {
-        let of_family = |c: &&IPAMConfig| c.subnet.contains(':') == v6 && !c.subnet.is_empty();
+        let of_family = |c: &&IPAMConfig| c.subnet.is_of_family(v6);
         let written = given.iter().filter(of_family).cloned().map(|mut config| {
             if config.gateway.is_empty() {
                 let mut pools = network.pools.iter();
-                let pool = pools.find(|p| p.subnet.to_string() == config.subnet);
-                config.gateway = pool.map(gateway_text).unwrap_or_default();
+                let pool = pools.find(|p| Some(p.subnet) == config.subnet.get());
+                config.gateway = pool.and_then(|pool| pool.gateway).into();
             }
             config
         });
@@ -139,17 +139,13 @@ fn ipam_configs(network: &Network) -> Option<Vec<IPAMConfig>> {
             let pools = network.pools.iter();
             let pools = pools.filter(|p| p.subnet.addr().is_ipv6() == v6);
             shown.extend(pools.map(|pool| IPAMConfig {
-                subnet: pool.subnet.to_string(),
-                gateway: gateway_text(pool),
+                subnet: pool.subnet.into(),
+                gateway: pool.gateway.into(),
                 ..IPAMConfig::default()
             }));
         }
     }
     Some(shown).filter(|s| !s.is_empty())
-}
-
-fn gateway_text(pool: &Pool) -> String {
-    pool.gateway.map(|g| g.to_string()).unwrap_or_default()
 }
 
 /// Counts the addresses of each subnet: `used`, those of its settings, and those of the endpoints on all hosts.
@@ -173,21 +169,18 @@ pub(crate) fn address_use(
         }
     }
     let status = |config: &IPAMConfig| {
-        let subnet: IpNet = config.subnet.parse().ok()?;
+        let subnet = config.subnet.get()?;
         // The settings may have a subnet of a disabled family.
         if known.is_some_and(|known| known.pool_of(&subnet.addr()).is_none()) {
             return None;
         }
-        let mut space = ipam::Addresses::new(subnet, config.ip_range.parse().ok());
+        let mut space = ipam::Addresses::new(subnet, config.ip_range.get());
         let fixed = config
             .auxiliary_addresses
             .iter()
             .flat_map(BTreeMap::values)
             .chain([&config.gateway]);
-        for address in fixed
-            .filter_map(|text| text.parse().ok())
-            .chain(used.iter().copied())
-        {
+        for address in fixed.filter_map(|ip| ip.get()).chain(used.iter().copied()) {
             // It may be of another subnet, or be known twice.
             let _ = space.claim(address);
         }
@@ -219,7 +212,6 @@ pub(crate) fn containers(state: &State, network: &str) -> BTreeMap<String, Endpo
 }
 
 fn resource(sandbox: &Sandbox, endpoint: &Endpoint) -> EndpointResource {
-    let text = |a: Option<IpNet>| a.map(|a| a.to_string()).unwrap_or_default();
     EndpointResource {
         name: match endpoint.is_gateway {
             true if sandbox.is_ingress() => format!("gateway_{}", sandbox.spec.container_id),
@@ -227,9 +219,9 @@ fn resource(sandbox: &Sandbox, endpoint: &Endpoint) -> EndpointResource {
             false => sandbox.spec.name().into(),
         },
         endpoint_id: endpoint.id.clone(),
-        mac_address: endpoint.mac_text(),
-        ipv4_address: text(endpoint.ipv4),
-        ipv6_address: text(endpoint.ipv6),
+        mac_address: endpoint.known_mac().into(),
+        ipv4_address: endpoint.ipv4.into(),
+        ipv6_address: endpoint.ipv6.into(),
     }
 }
 
@@ -245,13 +237,12 @@ pub(crate) fn services(state: &State, network: &str) -> BTreeMap<String, Service
     }
     let mut add = |endpoint: &str, record: &NameRecord, host: String| {
         let service = services.entry(record.service.name.clone()).or_default();
-        let virtual_ip = record.service.virtual_ips().next();
-        service.vip = virtual_ip.map(|ip| ip.to_string()).unwrap_or_default();
+        service.vip = record.service.virtual_ips().next().into();
         service.ports.get_or_insert_default();
         service.tasks.get_or_insert_default().push(Task {
             name: record.name.clone(),
             endpoint_id: endpoint.to_owned(),
-            endpoint_ip: record.address.map(|a| a.to_string()).unwrap_or_default(),
+            endpoint_ip: record.address.into(),
             info: Some([("Host IP".to_owned(), host)].into()),
         });
     };

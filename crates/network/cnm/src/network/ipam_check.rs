@@ -1,7 +1,6 @@
 //! Checks a network's IPAM settings, with the errors of moby's api/types/network/ipam.go.
 
-use std::net::IpAddr;
-
+use engine_types::address::{Addr, Prefix};
 use engine_types::network::{IPAM, IPAMConfig};
 use engine_types::{Error, Result};
 use ipnet::IpNet;
@@ -18,7 +17,7 @@ pub(crate) fn check(ipam: Option<&IPAM>, ipv6: bool) -> Result<()> {
 }
 
 fn faults(config: &IPAMConfig, ipv6: bool) -> Vec<String> {
-    let Ok(subnet) = config.subnet.parse::<IpNet>() else {
+    let Some(subnet) = config.subnet.get() else {
         return vec![format!(
             "invalid subnet {}: invalid CIDR block notation",
             config.subnet
@@ -56,8 +55,8 @@ fn family(subnet: &IpNet) -> &'static str {
     }
 }
 
-fn range_faults(text: &str, subnet: &IpNet) -> Vec<String> {
-    let Ok(range) = text.parse::<IpNet>() else {
+fn range_faults(range: &Prefix, subnet: &IpNet) -> Vec<String> {
+    let Some(range) = range.get() else {
         return vec!["invalid CIDR block notation".into()];
     };
     if family(&range) != family(subnet) {
@@ -79,11 +78,11 @@ fn range_faults(text: &str, subnet: &IpNet) -> Vec<String> {
     found
 }
 
-fn address_fault(text: &str, subnet: &IpNet) -> Option<String> {
-    if text.is_empty() {
+fn address_fault(address: &Addr, subnet: &IpNet) -> Option<String> {
+    if address.is_empty() {
         return None;
     }
-    let Ok(address) = text.parse::<IpAddr>() else {
+    let Some(address) = address.get() else {
         return Some("invalid address".into());
     };
     if address.is_ipv6() != subnet.addr().is_ipv6() {

@@ -27,12 +27,26 @@ impl SharedNetwork {
         }
         let ipam = options.ipam.unwrap_or_default();
         let configs = ipam.config.unwrap_or_default();
-        let subnets = configs.iter().map(|config| SubnetRequest {
-            subnet: &config.subnet,
-            range: &config.ip_range,
-            gateway: &config.gateway,
-            reserved: config.auxiliary_addresses.as_ref(),
-        });
+        // The planner takes text, as a swarm's managers store it.
+        let texts = Vec::from_iter(configs.iter().map(|config| {
+            let reserved = config.auxiliary_addresses.iter().flatten();
+            let reserved =
+                BTreeMap::from_iter(reserved.map(|(name, ip)| (name.clone(), ip.to_string())));
+            (
+                config.subnet.to_string(),
+                config.ip_range.to_string(),
+                config.gateway.to_string(),
+                reserved,
+            )
+        }));
+        let subnets = texts
+            .iter()
+            .map(|(subnet, range, gateway, reserved)| SubnetRequest {
+                subnet,
+                range,
+                gateway,
+                reserved: Some(reserved),
+            });
         let request = Request {
             ipam_driver: &ipam.driver,
             ipv4: options.enable_ipv4.unwrap_or(true),
@@ -80,8 +94,8 @@ impl SharedNetwork {
 /// Completes the user's settings for a subnet, if there are any.
 fn ipam_config(subnet: &Subnet, given: Option<&IPAMConfig>) -> IPAMConfig {
     IPAMConfig {
-        subnet: subnet.subnet.trunc().to_string(),
-        gateway: subnet.gateway.map(|g| g.to_string()).unwrap_or_default(),
+        subnet: subnet.subnet.trunc().into(),
+        gateway: subnet.gateway.into(),
         ..given.cloned().unwrap_or_default()
     }
 }
@@ -99,7 +113,7 @@ pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bo
     });
     let pools: Vec<Pool> = pools.collect();
     let config = |subnet: &Subnet| {
-        let is_given = |config: &&IPAMConfig| config.subnet.parse() == Ok(subnet.subnet);
+        let is_given = |config: &&IPAMConfig| config.subnet.get() == Some(subnet.subnet);
         ipam_config(subnet, shared.ipam.iter().find(is_given))
     };
     let mut options = shared.options;

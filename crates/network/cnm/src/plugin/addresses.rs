@@ -28,7 +28,7 @@ pub(crate) async fn request_addresses(
         Some(config) => static_addresses(config)?,
         None => Vec::new(),
     };
-    let mac = match (ipam.requires_mac(), Mac::parse(&settings.mac_address)) {
+    let mac = match (ipam.requires_mac(), settings.mac_address.get()) {
         (false, _) => None,
         (true, Some(mac)) => Some(mac),
         (true, None) => Some(random_mac()?),

@@ -56,7 +56,7 @@ pub(crate) async fn request_pools(
         (false, network.enable_ipv4, skip_gateway.0),
         (true, network.enable_ipv6, skip_gateway.1),
     ] {
-        let of_family = |c: &&IPAMConfig| !c.subnet.is_empty() && c.subnet.contains(':') == v6;
+        let of_family = |c: &&IPAMConfig| c.subnet.is_of_family(v6);
         let mut wanted: Vec<_> = configs.iter().filter(of_family).cloned().collect();
         if wanted.is_empty() {
             wanted.push(IPAMConfig::default());
@@ -77,8 +77,8 @@ async fn request_pool(
 ) -> Result<()> {
     let request = PoolRequest {
         network,
-        subnet: &config.subnet,
-        range: &config.ip_range,
+        subnet: &config.subnet.to_string(),
+        range: &config.ip_range.to_string(),
         v6,
     };
     let given = ipam.request_pool(request).await?;
@@ -86,7 +86,7 @@ async fn request_pool(
     let fault = fault(network, &subnet, v6);
     network.pools.push(Pool {
         subnet,
-        range: config.ip_range.parse().ok(),
+        range: config.ip_range.get(),
         gateway: None,
         aux: Default::default(),
         vni: None,
@@ -110,7 +110,7 @@ async fn request_pool(
         wanted,
         purpose,
     };
-    let chosen = config.gateway.parse().ok();
+    let chosen = config.gateway.get();
     let gateway = match given.gateway.filter(|_| chosen.is_none()) {
         Some(gateway) => Some(check(gateway)?),
         None if chosen.is_none() && skip_gateway => None,
@@ -123,13 +123,13 @@ async fn request_pool(
         }
     };
     let mut aux = Vec::new();
-    for (name, text) in config.auxiliary_addresses.iter().flatten() {
+    for (name, wanted) in config.auxiliary_addresses.iter().flatten() {
         let failed = |e: Error| {
             e.context(format!(
-                "failed to allocate secondary ip address ({name}:{text})"
+                "failed to allocate secondary ip address ({name}:{wanted})"
             ))
         };
-        let request = request(text.parse().ok(), Purpose::Reserved);
+        let request = request(wanted.get(), Purpose::Reserved);
         let address = ipam.request_address(request).await.map_err(failed)?;
         aux.push((name.clone(), check(address.addr())?));
     }

@@ -27,7 +27,7 @@ pub fn published(ports: &PortMap) -> Result<Vec<Publish>> {
                 protocol: protocol.into(),
                 target,
                 count,
-                host_ip: binding.host_ip.clone(),
+                host_ip: binding.host_ip.to_string(),
                 host,
             };
             // Ports without a fixed host port are allocated one by one.
@@ -151,7 +151,7 @@ mod tests {
         for (port, host_ip, host_port) in entries {
             let mut bindings = ports.get(port).flatten().unwrap_or_default();
             bindings.push(PortBinding {
-                host_ip: host_ip.to_string(),
+                host_ip: (*host_ip).into(),
                 host_port: host_port.to_string(),
             });
             ports.insert(port, Some(bindings));

@@ -111,7 +111,7 @@ pub(crate) fn new_endpoint(
         &endpoint.settings.ip_address,
         &endpoint.settings.global_ipv6_address,
     ];
-    let former: Vec<_> = former.iter().filter_map(|text| text.parse().ok()).collect();
+    let former: Vec<_> = former.iter().filter_map(|ip| ip.get()).collect();
     let fits = given.is_none() && wanted.iter().all(|address| former.contains(address));
     let former = (fits && !former.is_empty()).then(|| state.allocate(&network.id, &former));
     let allocated = match former {
@@ -145,11 +145,11 @@ fn choose_mac(
     if let Some(mac) = given.and_then(|given| given.mac) {
         return Ok(mac);
     }
-    let text = &endpoint.settings.mac_address;
-    if !text.is_empty() {
+    let chosen = &endpoint.settings.mac_address;
+    if !chosen.is_empty() {
         let is_unicast = |mac: &Mac| mac.0[0] & 1 == 0;
-        let bad = || Error::invalid(format!("invalid MAC address: {text}"));
-        return Mac::parse(text).filter(is_unicast).ok_or_else(bad);
+        let bad = || Error::invalid(format!("invalid MAC address: {chosen}"));
+        return chosen.get().filter(is_unicast).ok_or_else(bad);
     }
     if state.has_driver_plugin(network) {
         // The plugin's interface has its own.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use engine_types::PortMap;
 use engine_types::container::PortBinding;
 use engine_types::network::EndpointSettings;
 use ipnet::IpNet;
@@ -29,7 +30,7 @@ pub(crate) fn endpoints(state: &State, container: &str) -> BTreeMap<String, Endp
 }
 
 /// The host ports by container port (`80/tcp`).
-pub(crate) fn ports(state: &State, container: &str) -> BTreeMap<String, Option<Vec<PortBinding>>> {
+pub(crate) fn ports(state: &State, container: &str) -> PortMap {
     let mut ports = BTreeMap::<_, Option<Vec<_>>>::new();
     let sandbox = state.sandboxes.get(container).into_iter();
     let mappings = sandbox.flat_map(|sandbox| {
@@ -44,12 +45,12 @@ pub(crate) fn ports(state: &State, container: &str) -> BTreeMap<String, Option<V
                 .or_default()
                 .get_or_insert_default()
                 .push(PortBinding {
-                    host_ip: mapping.host_ip.to_string(),
+                    host_ip: mapping.host_ip.into(),
                     host_port: host_port.map(|p| p.to_string()).unwrap_or_default(),
                 });
         }
     }
-    ports
+    ports.into_iter().collect()
 }
 
 /// The user's settings, completed with what was allocated.
@@ -61,14 +62,11 @@ fn settings(state: &State, network: &Network, endpoint: &Endpoint) -> EndpointSe
         }
         _ => Vec::new(),
     };
-    let gateway = |v6: bool| {
-        let hop = hops.iter().find(|hop| hop.is_ipv6() == v6);
-        hop.map(|hop| hop.to_string()).unwrap_or_default()
-    };
-    let ip = |a: Option<IpNet>| a.map(|a| a.addr().to_string()).unwrap_or_default();
+    let gateway = |v6: bool| hops.iter().copied().find(|hop| hop.is_ipv6() == v6).into();
+    let ip = |a: Option<IpNet>| a.map(|a| a.addr()).into();
     let prefix = |a: Option<IpNet>| a.map(|a| i64::from(a.prefix_len())).unwrap_or_default();
     EndpointSettings {
-        mac_address: endpoint.mac_text(),
+        mac_address: endpoint.known_mac().into(),
         network_id: endpoint.network.clone(),
         endpoint_id: endpoint.id.clone(),
         gateway: gateway(false),

@@ -17,7 +17,7 @@ impl State {
         let written = configs
             .iter()
             .flatten()
-            .filter_map(|config| config.subnet.parse::<IpNet>().ok());
+            .filter_map(|config| config.subnet.get());
         let mut avoid = avoid.to_vec();
         avoid.extend(written.filter(|subnet| !subnet.addr().is_unspecified()));
         let families = [(false, network.enable_ipv4), (true, network.enable_ipv6)];
@@ -25,7 +25,7 @@ impl State {
             let parsed = configs
                 .iter_mut()
                 .flatten()
-                .filter_map(|config| Some((config.subnet.parse::<IpNet>().ok()?, config)));
+                .filter_map(|config| Some((config.subnet.get()?, config)));
             let mut found = false;
             for (subnet, config) in parsed.filter(|(s, _)| s.addr().is_ipv6() == v6) {
                 found = true;
@@ -41,7 +41,7 @@ impl State {
                         .pools
                         .take_sized(v6, subnet.prefix_len(), &avoid)
                         .map_err(Error::invalid)?;
-                    config.subnet = pool.subnet.to_string();
+                    config.subnet = pool.subnet.into();
                 } else if network.pool_of(&subnet.addr()).is_some() {
                     return Err(Error::forbidden(ipam::Error::Overlap));
                 } else {
@@ -140,10 +140,10 @@ fn chosen_pool(config: &IPAMConfig, subnet: IpNet) -> Pool {
     let aux = config.auxiliary_addresses.iter().flatten();
     Pool {
         subnet,
-        range: config.ip_range.parse().ok(),
-        gateway: config.gateway.parse().ok(),
+        range: config.ip_range.get(),
+        gateway: config.gateway.get(),
         aux: aux
-            .filter_map(|(name, ip)| Some((name.clone(), ip.parse().ok()?)))
+            .filter_map(|(name, ip)| Some((name.clone(), ip.get()?)))
             .collect(),
         vni: None,
         chosen: true,

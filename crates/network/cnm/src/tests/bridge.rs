@@ -33,7 +33,7 @@ async fn a_port_range_is_stored_as_one_mapping() {
         (Some((12_000, 17_999)), 17_999)
     );
     assert!(serde_json::to_vec(&record).unwrap().len() < 4000);
-    assert_eq!(c.ports(&id).len(), 6000);
+    assert_eq!(c.ports(&id).names().count(), 6000);
     // The error names the port in the middle that is in use.
     let mut late = world.spec("b");
     late.ports = crate::ports::published(&bindings(17_990..18_010)).unwrap();

@@ -560,7 +560,7 @@ impl World {
 
     pub fn ip(&self, container: &str, network: &str) -> String {
         let endpoints = self.controller.endpoints(container);
-        endpoints[network].ip_address.clone()
+        endpoints[network].ip_address.to_string()
     }
 
     /// The addresses that a container's resolver returns.

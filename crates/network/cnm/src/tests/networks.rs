@@ -296,7 +296,7 @@ async fn containers_resolve_each_other_and_have_their_files() {
     assert_eq!(
         (
             endpoints[&b].name.as_str(),
-            endpoints[&b].ipv4_address.as_str()
+            endpoints[&b].ipv4_address.to_string().as_str()
         ),
         ("beta", "10.4.0.3/24")
     );
@@ -490,7 +490,7 @@ async fn published_ports_are_reserved_and_released() {
     let publish = |name: &str, host_port: &str| {
         let mut spec = world.spec(name);
         let binding = PortBinding {
-            host_ip: String::new(),
+            host_ip: "".into(),
             host_port: host_port.into(),
         };
         spec.ports = crate::ports::published(&[("80/tcp", Some(vec![binding]))].into()).unwrap();
@@ -502,7 +502,9 @@ async fn published_ports_are_reserved_and_released() {
         c.connect(&id, to("bridge")).await.map(|_| id)
     };
     let a = run(publish("a", "")).await.unwrap();
-    let port = c.ports(&a)["80/tcp"].as_ref().unwrap()[0].host_port.clone();
+    let port = c.ports(&a).get("80/tcp").flatten().unwrap()[0]
+        .host_port
+        .clone();
     assert!(world.kernel.has(&format!("publish 127.0.0.1:{port} to")));
     // Another container cannot have the port.
     assert!(std::net::TcpListener::bind(format!("127.0.0.1:{port}")).is_err());
@@ -571,7 +573,7 @@ async fn two_hundred_containers_connect_at_once() {
             let id = spec.container_id.clone();
             c.sandbox_create(spec).await?;
             c.connect(&id, to("n")).await?;
-            Ok::<_, Error>(c.endpoints(&id)["n"].ip_address.clone())
+            Ok::<_, Error>(c.endpoints(&id)["n"].ip_address.to_string())
         });
     }
     let mut addresses = BTreeSet::new();

@@ -529,8 +529,8 @@ async fn overlays_can_have_only_ipv6() {
     let shown = &c.endpoints(&a)["net-o"];
     assert_eq!(
         (
-            shown.ip_address.as_str(),
-            shown.global_ipv6_address.as_str()
+            shown.ip_address.to_string().as_str(),
+            shown.global_ipv6_address.to_string().as_str()
         ),
         ("", "fd61::5")
     );

@@ -143,7 +143,7 @@ impl Node {
     pub fn ip(&self, container: &str, network: &str) -> String {
         self.controller.endpoints(container)[network]
             .ip_address
-            .clone()
+            .to_string()
     }
 
     /// Returns a command line that runs `command` inside a container.

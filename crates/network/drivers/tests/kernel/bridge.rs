@@ -64,7 +64,7 @@ fn containers_reach_and_resolve_only_those_on_their_networks() {
         c.create("dual", dual).await.unwrap();
         let g = node.run("g", &[to("dual")], &[]).await;
         let h = node.run("h", &[to("dual")], &[]).await;
-        let ipv6 = c.endpoints(&h)["dual"].global_ipv6_address.clone();
+        let ipv6 = c.endpoints(&h)["dual"].global_ipv6_address.to_string();
         let ping = node.inside(&g, &format!("busybox ping -6 -c 1 -W 1 {ipv6}"));
         wait_until("IPv6 between containers", || try_run(&ping).0).await;
         let (found, text) = nslookup(&g, "h");

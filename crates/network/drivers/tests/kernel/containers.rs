@@ -26,7 +26,7 @@ fn failed_changes_leave_nothing_on_the_host() {
         // The address and the port can be used again.
         c.connect(&a, to("n")).await.unwrap();
         assert_eq!(node.ip(&a, "n"), "10.1.0.2");
-        assert_eq!(c.ports(&a).len(), 1);
+        assert_eq!(c.ports(&a).names().count(), 1);
     });
 }
 

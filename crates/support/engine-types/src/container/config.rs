@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::HostConfig;
+use crate::address::HardwareAddr;
 use crate::request::embeds;
 use crate::{Empty, PortSet, StrSlice, network};
 
@@ -66,7 +67,7 @@ pub struct Config {
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub mac_address: String,
+    pub mac_address: HardwareAddr,
     #[serde(rename = "OnBuild")]
     pub on_build: Option<Vec<String>>,
     #[serde(rename = "Labels")]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Mount;
+use crate::address::Nameserver;
 use crate::request::embeds;
 use crate::{PortMap, StrSlice};
 
@@ -40,7 +41,7 @@ pub struct HostConfig {
     #[serde(rename = "CgroupnsMode", deserialize_with = "crate::null_default")]
     pub cgroupns_mode: String,
     #[serde(rename = "Dns")]
-    pub dns: Option<Vec<String>>,
+    pub dns: Option<Vec<Nameserver>>,
     #[serde(rename = "DnsOptions")]
     pub dns_options: Option<Vec<String>>,
     #[serde(rename = "DnsSearch")]

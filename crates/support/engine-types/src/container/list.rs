@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Descriptor, MountPoint, NetworkSettingsSummary};
+use crate::address::Addr;
 
 /// A row of `GET /containers/json`. `created` is in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -87,7 +88,7 @@ pub struct Port {
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub ip: String,
+    pub ip: Addr,
     #[serde(rename = "PrivatePort", deserialize_with = "crate::null_default")]
     pub private_port: u16,
     #[serde(

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::PortBinding;
-use crate::network;
+use crate::address::{Addr, HardwareAddr};
+
 use crate::pontoon::AttachedInterface;
+use crate::{PortMap, network};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,14 +33,14 @@ pub struct NetworkSettingsBase {
     #[serde(rename = "SandboxKey", deserialize_with = "crate::null_default")]
     pub sandbox_key: String,
     #[serde(rename = "Ports")]
-    pub ports: Option<BTreeMap<String, Option<Vec<PortBinding>>>>,
+    pub ports: Option<PortMap>,
     #[serde(rename = "HairpinMode", deserialize_with = "crate::null_default")]
     pub hairpin_mode: bool,
     #[serde(
         rename = "LinkLocalIPv6Address",
         deserialize_with = "crate::null_default"
     )]
-    pub link_local_ipv6_address: String,
+    pub link_local_ipv6_address: Addr,
     #[serde(
         rename = "LinkLocalIPv6PrefixLen",
         deserialize_with = "crate::null_default"
@@ -58,22 +59,22 @@ pub struct DefaultNetworkSettings {
     #[serde(rename = "EndpointID", deserialize_with = "crate::null_default")]
     pub endpoint_id: String,
     #[serde(rename = "Gateway", deserialize_with = "crate::null_default")]
-    pub gateway: String,
+    pub gateway: Addr,
     #[serde(rename = "GlobalIPv6Address", deserialize_with = "crate::null_default")]
-    pub global_ipv6_address: String,
+    pub global_ipv6_address: Addr,
     #[serde(
         rename = "GlobalIPv6PrefixLen",
         deserialize_with = "crate::null_default"
     )]
     pub global_ipv6_prefix_len: i64,
     #[serde(rename = "IPAddress", deserialize_with = "crate::null_default")]
-    pub ip_address: String,
+    pub ip_address: Addr,
     #[serde(rename = "IPPrefixLen", deserialize_with = "crate::null_default")]
     pub ip_prefix_len: i64,
     #[serde(rename = "IPv6Gateway", deserialize_with = "crate::null_default")]
-    pub ipv6_gateway: String,
+    pub ipv6_gateway: Addr,
     #[serde(rename = "MacAddress", deserialize_with = "crate::null_default")]
-    pub mac_address: String,
+    pub mac_address: HardwareAddr,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

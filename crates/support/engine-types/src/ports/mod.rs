@@ -8,6 +8,10 @@
 //!   "20001/tcp": [{"HostPort": "20001"}]    ─►    20000/tcp, 3 ports, first value [{"HostPort": "20000"}]
 //!   "20002/tcp": [{"HostPort": "20002"}]
 //! ```
+//!
+//! Names are brought into the one form that Docker 29's clients read: `80`, `080/tcp` and `80/TCP` are `80/tcp`, and the exposed
+//! range `8000-8002/tcp` is three ports. Other names are invalid. They are kept for [`Ports::ranges`] and for storage, and answers
+//! leave them out.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,6 +21,7 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Empty;
+use crate::address::{self, Addr};
 
 pub mod as_ranges;
 
@@ -29,8 +34,8 @@ pub type PortSet = Ports<Empty>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortBinding {
-    #[serde(rename = "HostIp", deserialize_with = "crate::null_default")]
-    pub host_ip: String,
+    #[serde(rename = "HostIp", deserialize_with = "address::without_brackets")]
+    pub host_ip: Addr,
     #[serde(rename = "HostPort", deserialize_with = "crate::null_default")]
     pub host_port: String,
 }
@@ -50,11 +55,21 @@ fn parse_canonical(text: &str) -> Option<u16> {
 
 /// A value from which those of the following ports in a range can be computed.
 pub trait PortValue: Clone + Default + PartialEq {
+    /// Whether a name may stand for a range of ports, as in `8000-8002/tcp`.
+    const HAS_RANGE_NAMES: bool;
+
     /// Returns the value of the port that is `offset` ports further in the range.
     fn at_offset(&self, offset: u16) -> Option<Self>;
+
+    /// Adds the value of another name of the same port.
+    fn join(&mut self, other: Self);
 }
 
 impl PortValue for Empty {
+    const HAS_RANGE_NAMES: bool = true;
+
+    fn join(&mut self, _other: Self) {}
+
     fn at_offset(&self, _offset: u16) -> Option<Self> {
         Some(*self)
     }
@@ -62,6 +77,13 @@ impl PortValue for Empty {
 
 /// Host ports count up with the container's ports.
 impl PortValue for Option<Vec<PortBinding>> {
+    const HAS_RANGE_NAMES: bool = false;
+
+    fn join(&mut self, other: Self) {
+        self.get_or_insert_default()
+            .extend(other.unwrap_or_default());
+    }
+
     fn at_offset(&self, offset: u16) -> Option<Self> {
         let shifted = |binding: &PortBinding| {
             let host_port = match binding.exact() {
@@ -88,7 +110,7 @@ impl PortValue for Option<Vec<PortBinding>> {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ports<V>(BTreeMap<Key, Entry<V>>);
 
-/// The first port of a range: the text behind the number, and the number. A name that does not begin with a number is all text.
+/// The first port of a range: its protocol as in `/tcp`, and its number. An invalid name is all text.
 type Key = (String, Option<u16>);
 
 #[derive(Clone, Debug, PartialEq)]
@@ -101,9 +123,9 @@ struct Entry<V> {
 /// Successive ports, the values of which follow from the first one's.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Range<'a, V> {
-    /// Number of the first port. `None` if its name does not begin with a number.
+    /// Number of the first port. `None` if its name is invalid.
     pub first: Option<u16>,
-    /// The name behind the number, such as `/tcp`.
+    /// The name behind the number, such as `/tcp`, or all of an invalid name.
     pub rest: &'a str,
     pub count: u16,
     /// Value of the first port.
@@ -117,12 +139,29 @@ impl<V> Default for Ports<V> {
 }
 
 fn key(name: &str) -> Key {
-    let digits = name.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, rest) = name.split_at(digits);
-    match parse_canonical(number) {
-        Some(number) => (rest.to_string(), Some(number)),
-        None => (name.to_string(), None),
+    let (number, rest) = split(name);
+    match number.parse() {
+        Ok(number) => (rest, Some(number)),
+        Err(_) => (name.to_string(), None),
     }
+}
+
+/// Splits a name into the text of its number, and its protocol as in `/tcp`.
+fn split(name: &str) -> (&str, String) {
+    match name.split_once('/').unwrap_or((name, "")) {
+        (number, "") => (number, "/tcp".to_owned()),
+        (number, protocol) => (number, format!("/{}", protocol.to_ascii_lowercase())),
+    }
+}
+
+/// Parses a name such as `8000-8002/tcp`. Only known protocols have ranges, which bounds the number of ports that a short text gives.
+fn parse_range(name: &str) -> Option<(String, u16, u16)> {
+    let (numbers, rest) = split(name);
+    let (first, last) = numbers.split_once('-')?;
+    let first = first.parse().ok()?;
+    let last = last.parse().ok()?;
+    let is_known = matches!(rest.as_str(), "/tcp" | "/udp" | "/sctp");
+    (is_known && first <= last).then_some((rest, first, last))
 }
 
 fn name(first: Option<u16>, rest: &str, offset: u16) -> String {
@@ -144,9 +183,23 @@ impl<V: PortValue> Ports<V> {
         })
     }
 
-    /// Iterates over single ports.
+    /// Lists the names that are no ports.
+    pub fn invalid_names(&self) -> impl Iterator<Item = &str> {
+        let invalid = self.ranges().filter(|range| range.first.is_none());
+        invalid.map(|range| range.rest)
+    }
+
+    /// Iterates over single ports, without the invalid names.
     pub fn iter(&self) -> impl Iterator<Item = (String, V)> + use<'_, V> {
-        self.0.iter().flat_map(|((rest, first), entry)| {
+        self.entries(false)
+    }
+
+    fn entries(&self, with_invalid: bool) -> impl Iterator<Item = (String, V)> + use<'_, V> {
+        let entries = self
+            .0
+            .iter()
+            .filter(move |((_, first), _)| with_invalid || first.is_some());
+        entries.flat_map(|((rest, first), entry)| {
             let at = |i| Some((name(*first, rest, i), entry.value.at_offset(i)?));
             (0..entry.count).filter_map(at)
         })
@@ -173,7 +226,32 @@ impl<V: PortValue> Ports<V> {
     }
 
     pub fn insert(&mut self, name: &str, value: V) {
-        let mut at = key(name);
+        let Some((rest, first, last)) = parse_range(name).filter(|_| V::HAS_RANGE_NAMES) else {
+            return self.insert_port(key(name), value);
+        };
+        let mut next = Some(first);
+        while let Some(port) = next.filter(|port| *port <= last) {
+            let at = (rest.clone(), Some(port));
+            // Skip known ports a range at a time, so that many overlapping names take no longer than one.
+            let known = self.find(&at);
+            let known = known.and_then(|(start, offset)| Some(self.0.get(&start)?.count - offset));
+            if known.is_none() {
+                self.insert_port(at, value.clone());
+            }
+            next = port.checked_add(known.unwrap_or(1));
+        }
+    }
+
+    /// Inserts a port as it was read. An earlier name, such as `80` for `80/tcp`, may have given it a value already.
+    fn add(&mut self, name: &str, mut value: V) {
+        if let Some(mut earlier) = self.get(name) {
+            earlier.join(value);
+            value = earlier;
+        }
+        self.insert(name, value);
+    }
+
+    fn insert_port(&mut self, mut at: Key, value: V) {
         if let Some((start, offset)) = self.find(&at) {
             self.remove_from_range(start, offset);
         }
@@ -249,7 +327,7 @@ impl<S: AsRef<str>, V: PortValue, const N: usize> From<[(S, V); N]> for Ports<V>
 /// Sorted by name, as Go does.
 impl<V: PortValue + Serialize> Serialize for Ports<V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut all: Vec<(String, V)> = self.iter().collect();
+        let mut all: Vec<(String, V)> = self.entries(address::is_verbatim()).collect();
         all.sort_by(|(a, _), (b, _)| a.cmp(b));
         serializer.collect_map(all)
     }
@@ -267,7 +345,7 @@ impl<'de, V: PortValue + Deserialize<'de>> Deserialize<'de> for Ports<V> {
                 let mut ports = Ports::default();
                 // As in Go, `null` is the zero value.
                 while let Some((name, value)) = map.next_entry::<String, Option<V>>()? {
-                    ports.insert(&name, value.unwrap_or_default());
+                    ports.add(&name, value.unwrap_or_default());
                 }
                 Ok(ports)
             }
@@ -289,7 +367,7 @@ mod tests {
 
     fn to(port: &str) -> Option<Vec<PortBinding>> {
         Some(vec![PortBinding {
-            host_ip: String::new(),
+            host_ip: Addr::Empty,
             host_port: port.into(),
         }])
     }
@@ -309,6 +387,49 @@ mod tests {
         );
     }
 
+    #[test]
+    fn names_get_their_normal_form() {
+        let names = [
+            "80",
+            "080/tcp",
+            "+81/",
+            "53/UDP",
+            "8000-8002",
+            "8002-8003/tcp",
+        ];
+        let invalid = ["", "1-2/x", "65536/tcp", "9-8/tcp", "http"];
+        let ports: PortSet = names
+            .iter()
+            .chain(&invalid)
+            .map(|name| (name, Empty {}))
+            .collect();
+        assert_eq!(
+            serde_json::to_string(&ports).unwrap(),
+            r#"{"53/udp":{},"80/tcp":{},"8000/tcp":{},"8001/tcp":{},"8002/tcp":{},"8003/tcp":{},"81/tcp":{}}"#
+        );
+        assert_eq!(Vec::from_iter(ports.invalid_names()), invalid);
+    }
+
+    #[test]
+    fn overlapping_ranges_take_no_longer_than_one() {
+        let names = (0..50_000).map(|first| (format!("{first}-65535"), Empty {}));
+        assert_eq!(PortSet::from_iter(names).names().count(), 65_536);
+    }
+
+    #[test]
+    fn two_names_of_one_port_keep_all_bindings() {
+        #[derive(Deserialize)]
+        struct Stored(#[serde(with = "as_ranges")] Option<PortMap>);
+        let sent = r#"{"80": [{"HostPort": "1"}], "80/tcp": [{"HostPort": "2"}], "81": [{"HostPort": "2"}]}"#;
+        let stored = r#"[["80", 2, [{"HostPort": "1"}]], ["80/tcp", 1, [{"HostPort": "2"}]]]"#;
+        let ports: PortMap = serde_json::from_str(sent).unwrap();
+        assert_eq!(ports.get("80/tcp").flatten().unwrap().len(), 2);
+        assert_eq!(
+            serde_json::from_str::<Stored>(stored).unwrap().0,
+            Some(ports)
+        );
+    }
+
     proptest! {
         #[test]
         fn behaves_like_a_map_and_round_trips(
@@ -317,25 +438,25 @@ mod tests {
             let mut model = BTreeMap::new();
             let mut ports = PortMap::default();
             for (port, rest, host, kind) in entries {
-                let rest = ["/tcp", ""][usize::from(rest)];
+                let rest = ["/tcp", "/udp"][usize::from(rest)];
                 let value = match kind {
                     0 => None,
                     1 => to(&(8000 + u16::from(host) + u16::from(port)).to_string()),
                     _ => to(["", "0", "80-90", "065", "65535"][usize::from(host)]),
                 };
-                let name = match port {
-                    8 => format!("x{rest}"),
-                    7 => format!("07{rest}"),
-                    _ => format!("{}{rest}", u32::from(port) + 65_530 * u32::from(host % 2)),
-                };
-                ports.insert(&name, value.clone());
-                model.insert(name, value);
+                let number = u32::from(port) + 65_530 * u32::from(host % 2);
+                let name = format!("{number}{rest}");
+                ports.insert(&format!("{}{name}", "0".repeat(kind.into())), value.clone());
+                if number <= 65_535 {
+                    model.insert(name, value);
+                }
             }
             prop_assert_eq!(&ports.iter().collect::<BTreeMap<_, _>>(), &model);
             prop_assert!(model.iter().all(|(name, value)| ports.get(name).as_ref() == Some(value)));
             let text = serde_json::to_string(&ports).unwrap();
             prop_assert_eq!(&text, &serde_json::to_string(&model).unwrap());
-            prop_assert_eq!(&serde_json::from_str::<PortMap>(&text).unwrap(), &ports);
+            let text = crate::to_json_verbatim(&ports).unwrap();
+            prop_assert_eq!(&serde_json::from_slice::<PortMap>(&text).unwrap(), &ports);
 
             #[derive(Serialize, Deserialize)]
             struct Stored(#[serde(with = "as_ranges")] Option<PortMap>);

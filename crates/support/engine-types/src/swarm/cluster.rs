@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::object::{Annotations, Driver, Meta};
 use crate::Base64;
+use crate::address::Prefix;
 use crate::request::embeds;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -56,7 +57,7 @@ pub struct ClusterInfo {
     )]
     pub root_rotation_in_progress: bool,
     #[serde(rename = "DefaultAddrPool")]
-    pub default_addr_pool: Option<Vec<String>>,
+    pub default_addr_pool: Option<Vec<Prefix>>,
     #[serde(rename = "SubnetSize", deserialize_with = "crate::null_default")]
     pub subnet_size: u32,
     #[serde(rename = "DataPathPort", deserialize_with = "crate::null_default")]
@@ -148,7 +149,7 @@ pub struct InitRequest {
     #[serde(rename = "Availability", deserialize_with = "crate::null_default")]
     pub availability: String,
     #[serde(rename = "DefaultAddrPool")]
-    pub default_addr_pool: Option<Vec<String>>,
+    pub default_addr_pool: Option<Vec<Prefix>>,
     #[serde(rename = "SubnetSize", deserialize_with = "crate::null_default")]
     pub subnet_size: u32,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address::Nameserver;
 use crate::{Base64, container};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -164,7 +165,7 @@ pub struct CredentialSpec {
 #[serde(default)]
 pub struct DNSConfig {
     #[serde(rename = "Nameservers", skip_serializing_if = "crate::no_items")]
-    pub nameservers: Option<Vec<String>>,
+    pub nameservers: Option<Vec<Nameserver>>,
     #[serde(rename = "Search", skip_serializing_if = "crate::no_items")]
     pub search: Option<Vec<String>>,
     #[serde(rename = "Options", skip_serializing_if = "crate::no_items")]

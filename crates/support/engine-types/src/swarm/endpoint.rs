@@ -1,5 +1,6 @@
 //! Endpoints of services: virtual addresses and published ports.
 
+use crate::address::Prefix;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub struct EndpointVirtualIP {
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub addr: String,
+    pub addr: Prefix,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

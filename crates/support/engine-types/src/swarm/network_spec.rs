@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::object::{Annotations, Driver, Meta};
+use crate::address::{Addr, Prefix};
 use crate::network;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -15,19 +16,19 @@ pub struct IPAMConfig {
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub subnet: String,
+    pub subnet: Prefix,
     #[serde(
         rename = "Range",
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub range: String,
+    pub range: Prefix,
     #[serde(
         rename = "Gateway",
         deserialize_with = "crate::null_default",
         skip_serializing_if = "crate::is_empty"
     )]
-    pub gateway: String,
+    pub gateway: Addr,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -60,7 +61,7 @@ pub struct NetworkAttachment {
     #[serde(rename = "Network", deserialize_with = "crate::null_default")]
     pub network: Network,
     #[serde(rename = "Addresses", skip_serializing_if = "crate::no_items")]
-    pub addresses: Option<Vec<String>>,
+    pub addresses: Option<Vec<Prefix>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

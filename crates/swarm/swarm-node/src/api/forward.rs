@@ -27,8 +27,8 @@ impl Cluster {
             .network_settings
             .and_then(|settings| settings.networks);
         for endpoint in networks.unwrap_or_default().into_values() {
-            addresses.extend(endpoint.ip_address.parse::<IpAddr>());
-            addresses.extend(endpoint.global_ipv6_address.parse::<IpAddr>());
+            addresses.extend(endpoint.ip_address.get());
+            addresses.extend(endpoint.global_ipv6_address.get());
         }
         let namespace = PathBuf::from(format!("/proc/{}/ns/net", state.pid));
         for address in addresses {

@@ -5,7 +5,7 @@ use swarm_wire::pb;
 
 use super::common::{
     annotations_json, annotations_pb, driver_json, driver_pb, duration_json, duration_pb, each,
-    meta_json, some,
+    meta_json,
 };
 
 /// The only protocol of external CAs.
@@ -41,7 +41,7 @@ pub fn cluster_info(cluster: &pb::Cluster) -> swarm::ClusterInfo {
             cert_issuer_public_key: issuer.map(|(_, key)| Base64(key)),
         },
         root_rotation_in_progress: ca.root_rotation.is_some(),
-        default_addr_pool: some(&cluster.default_address_pool),
+        default_addr_pool: each(&cluster.default_address_pool, |pool| pool.as_str().into()),
         subnet_size: cluster.subnet_size,
         data_path_port: if cluster.vxlanudp_port == 0 {
             ipam::vxlan::DEFAULT_PORT.into()

@@ -1,6 +1,7 @@
 //! Container specs of services.
 
 use ::swarm::images::{LABEL, Pin};
+use engine_types::address::Nameserver;
 use engine_types::{Error, Result, container, swarm};
 use swarm_wire::pb;
 
@@ -35,7 +36,7 @@ pub fn container_spec_json(c: &pb::ContainerSpec) -> swarm::ContainerSpec {
         healthcheck: c.healthcheck.as_ref().map(health_json),
         hosts: some(&c.hosts),
         dns_config: c.dns_config.as_ref().map(|d| swarm::DNSConfig {
-            nameservers: some(&d.nameservers),
+            nameservers: nameservers_json(&d.nameservers),
             search: some(&d.search),
             options: some(&d.options),
         }),
@@ -92,11 +93,7 @@ pub fn container_spec_pb(c: swarm::ContainerSpec, pids_limit: i64) -> Result<pb:
             .map(config_pb)
             .collect::<Result<_>>()?,
         hosts: c.hosts.unwrap_or_default(),
-        dns_config: c.dns_config.map(|d| pb::container_spec::DnsConfig {
-            nameservers: d.nameservers.unwrap_or_default(),
-            search: d.search.unwrap_or_default(),
-            options: d.options.unwrap_or_default(),
-        }),
+        dns_config: c.dns_config.map(dns_pb).transpose()?,
         healthcheck: c.healthcheck.map(health_pb),
         isolation: ISOLATION.value(&c.isolation)?,
         pids_limit,
@@ -114,6 +111,25 @@ pub fn container_spec_pb(c: swarm::ContainerSpec, pids_limit: i64) -> Result<pb:
             })
             .collect(),
         oom_score_adj: c.oom_score_adj,
+    })
+}
+
+/// Leaves out invalid servers, which Docker's and older managers accept. A blank in their place would come back with
+/// `docker service update`, and be refused.
+fn nameservers_json(texts: &[String]) -> Option<Vec<Nameserver>> {
+    let servers = texts.iter().map(|text| Nameserver::from(text.as_str()));
+    some(&Vec::from_iter(servers.filter(Nameserver::is_valid)))
+}
+
+fn dns_pb(dns: swarm::DNSConfig) -> Result<pb::container_spec::DnsConfig> {
+    let servers = dns.nameservers.unwrap_or_default();
+    if let Some(server) = servers.iter().find(|server| !server.is_valid()) {
+        return Err(Error::invalid(format!("bad nameserver address {server}")));
+    }
+    Ok(pb::container_spec::DnsConfig {
+        nameservers: servers.iter().map(Nameserver::to_string).collect(),
+        search: dns.search.unwrap_or_default(),
+        options: dns.options.unwrap_or_default(),
     })
 }
 

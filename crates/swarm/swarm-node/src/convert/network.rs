@@ -1,9 +1,9 @@
 //! Swarm networks.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use cnm::{SharedNetwork, Subnet};
+use engine_types::address::Addr;
 use engine_types::{Error, Result, network, swarm};
 use ipam::vxlan;
 use ipnet::IpNet;
@@ -37,19 +37,23 @@ fn ipam_json(ipam: Option<&pb::IpamOptions>) -> Option<swarm::IPAMOptions> {
     ipam.map(|ipam| swarm::IPAMOptions {
         driver: driver_json(ipam.driver.as_ref()).unwrap_or_default(),
         configs: each(&ipam.configs, |c| swarm::IPAMConfig {
-            subnet: c.subnet.clone(),
-            range: c.range.clone(),
-            gateway: c.gateway.clone(),
+            subnet: c.subnet.as_str().into(),
+            range: c.range.as_str().into(),
+            gateway: Addr::without_prefix(&c.gateway),
         }),
     })
 }
 
 fn config_json(config: &pb::IpamConfig) -> network::IPAMConfig {
+    let reserved = config.reserved.iter();
+    let reserved =
+        BTreeMap::from_iter(reserved.map(|(name, ip)| (name.clone(), ip.as_str().into())));
     network::IPAMConfig {
-        subnet: config.subnet.clone(),
-        ip_range: config.range.clone(),
-        gateway: config.gateway.clone(),
-        auxiliary_addresses: Some(config.reserved.clone()).filter(|r| !r.is_empty()),
+        subnet: config.subnet.as_str().into(),
+        ip_range: config.range.as_str().into(),
+        // Managers write it with or without a prefix length.
+        gateway: Addr::without_prefix(&config.gateway),
+        auxiliary_addresses: Some(reserved).filter(|r| !r.is_empty()),
     }
 }
 
@@ -106,16 +110,21 @@ pub fn network_spec_pb(name: &str, options: network::CreateOptions) -> Result<pb
         .unwrap_or_default()
         .into_iter()
         .map(|c| pb::IpamConfig {
-            family: (if c.subnet.contains(':') {
+            family: (if c.subnet.is_of_family(true) {
                 pb::ipam_config::AddressFamily::Ipv6
             } else {
                 pb::ipam_config::AddressFamily::Ipv4
             })
             .into(),
-            subnet: c.subnet,
-            range: c.ip_range,
-            gateway: c.gateway,
-            reserved: c.auxiliary_addresses.unwrap_or_default(),
+            subnet: c.subnet.to_string(),
+            range: c.ip_range.to_string(),
+            gateway: c.gateway.to_string(),
+            reserved: c
+                .auxiliary_addresses
+                .into_iter()
+                .flatten()
+                .map(|(name, ip)| (name, ip.to_string()))
+                .collect(),
         })
         .collect();
     // IPv4 subnets first: the CLI sends them in any order.
@@ -178,7 +187,7 @@ pub fn swarm_network(n: &pb::Network, vxlan_port: u32) -> Result<SharedNetwork> 
             .map_err(|_| bad(format!("invalid subnet \"{}\"", c.subnet)))?;
         subnets.push(Subnet {
             subnet,
-            gateway: gateway(&c.gateway),
+            gateway: Addr::without_prefix(&c.gateway).get(),
             vni: 0,
         });
     }
@@ -228,11 +237,6 @@ pub fn is_placeholder(network: &pb::Network) -> bool {
 fn config_from(spec: &pb::NetworkSpec) -> Option<String> {
     let pb::network_spec::ConfigFrom::Network(name) = spec.config_from.as_ref()?;
     Some(name.clone()).filter(|name| !name.is_empty())
-}
-
-/// Reads a gateway, which managers write with or without a prefix length.
-fn gateway(text: &str) -> Option<IpAddr> {
-    text.split('/').next()?.parse().ok()
 }
 
 #[cfg(test)]

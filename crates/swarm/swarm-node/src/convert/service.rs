@@ -28,7 +28,7 @@ pub fn service_json(service: &pb::Service) -> swarm::Service {
             ports: ports_json(&endpoint.ports),
             virtual_ips: each(&endpoint.virtual_ips, |v| swarm::EndpointVirtualIP {
                 network_id: v.network_id.clone(),
-                addr: v.addr.clone(),
+                addr: v.addr.as_str().into(),
             }),
         },
         update_status: service.update_status.as_ref().map(|u| swarm::UpdateStatus {

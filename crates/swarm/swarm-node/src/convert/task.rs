@@ -3,7 +3,7 @@
 use engine_types::swarm;
 use swarm_wire::pb;
 
-use super::common::{annotations_json, each, meta_json, some, time_json};
+use super::common::{annotations_json, each, meta_json, time_json};
 use super::enums::TASK_STATE;
 use super::network::network_json;
 use super::resources::generic_json;
@@ -38,12 +38,65 @@ pub fn task_json(task: &pb::Task) -> swarm::Task {
         desired_state: TASK_STATE.word(task.desired_state),
         networks_attachments: each(&task.networks, |n| swarm::NetworkAttachment {
             network: n.network.as_deref().map(network_json).unwrap_or_default(),
-            addresses: some(&n.addresses),
+            addresses: each(&n.addresses, |address| address.as_str().into()),
         }),
         generic_resources: generic_json(&task.assigned_generic_resources),
         job_iteration: task
             .job_iteration
             .map(|v| swarm::Version { index: v.index }),
         volumes: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn odd_addresses_of_other_managers_are_normalised_or_left_out() {
+        let container = pb::ContainerSpec {
+            dns_config: Some(pb::container_spec::DnsConfig {
+                nameservers: vec!["pihole".into(), "FD00:0::1".into()],
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let config = pb::IpamConfig {
+            subnet: "10.01.0.0/24".into(),
+            range: "all".into(),
+            gateway: "10.1.0.1/24".into(),
+            ..Default::default()
+        };
+        let network = pb::Network {
+            ipam: Some(pb::IpamOptions {
+                configs: vec![config],
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let task = json!(task_json(&pb::Task {
+            spec: Some(pb::TaskSpec {
+                runtime: Some(pb::task_spec::Runtime::Container(container)),
+                ..Default::default()
+            }),
+            networks: vec![pb::NetworkAttachment {
+                network: Some(swarm_wire::Shared(network.into())),
+                addresses: vec!["10.1.0".into()],
+                ..Default::default()
+            }],
+            ..Default::default()
+        }));
+        assert_eq!(
+            task["Spec"]["ContainerSpec"]["DNSConfig"]["Nameservers"],
+            json!(["fd00::1"])
+        );
+        let attachment = &task["NetworksAttachments"][0];
+        assert_eq!(attachment["Addresses"], json!([""]));
+        assert_eq!(
+            attachment["Network"]["IPAMOptions"]["Configs"],
+            json!([{"Subnet": "10.1.0.0/24", "Gateway": "10.1.0.1"}])
+        );
     }
 }

@@ -20,7 +20,8 @@ impl Cluster {
         }
         self.node.ensure_inactive()?;
         validate::data_path_port(request.data_path_port)?;
-        let pools = request.default_addr_pool.clone().unwrap_or_default();
+        let pools = request.default_addr_pool.iter().flatten();
+        let pools = Vec::from_iter(pools.map(ToString::to_string));
         validate::address_pools(&pools, request.subnet_size)?;
         let config = &self.node.config;
         let (addresses, followed) = Addresses::choose(
@@ -41,7 +42,7 @@ impl Cluster {
         let init = manager::Init {
             host_networks,
             spec,
-            default_addr_pool: pools,
+            default_addr_pool: pools.clone(),
             subnet_size: request.subnet_size,
             data_path_port: request.data_path_port,
             availability: NODE_AVAILABILITY.value(&request.availability)?,
@@ -57,7 +58,7 @@ impl Cluster {
         };
         let node_id = identity.node_id.clone();
         let state = StateFile {
-            default_address_pool: request.default_addr_pool,
+            default_address_pool: request.default_addr_pool.map(|_| pools),
             subnet_size: request.subnet_size,
             data_path_port: request.data_path_port,
             ..StateFile::default().with_addresses(&addresses, followed)

@@ -52,9 +52,12 @@ impl AttachmentTask {
             .values()
             .filter(|e| e.network_id == attachment.network.id);
         on_network.any(|endpoint| {
-            let current = [&endpoint.ip_address, &endpoint.global_ipv6_address];
-            let mut granted = attachment.addresses.iter().map(|a| a.addr().to_string());
-            granted.all(|address| current.contains(&&address))
+            let current = [
+                endpoint.ip_address.get(),
+                endpoint.global_ipv6_address.get(),
+            ];
+            let mut granted = attachment.addresses.iter();
+            granted.all(|address| current.contains(&Some(address.addr())))
         })
     }
 }

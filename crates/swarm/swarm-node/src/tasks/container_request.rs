@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use cnm::ConnectRequest;
+use engine_types::address::Addr;
 use engine_types::container::{
     Config, CreateRequest, HostConfig, LogConfig, PortBinding, Resources,
 };
@@ -68,7 +69,12 @@ pub fn create_request(
         group_add: Some(c.groups.clone()),
         init: c.init,
         readonly_rootfs: c.read_only,
-        dns: Some(dns.nameservers),
+        dns: Some(
+            dns.nameservers
+                .iter()
+                .map(|server| server.as_str().into())
+                .collect(),
+        ),
         dns_search: Some(dns.search),
         dns_options: Some(dns.options),
         extra_hosts: Some(extra_hosts(&c.hosts)?),
@@ -163,7 +169,7 @@ fn host_ports(task: &pb::Task) -> BTreeMap<String, Option<Vec<PortBinding>>> {
             .or_default()
             .get_or_insert_default()
             .push(PortBinding {
-                host_ip: String::new(),
+                host_ip: Addr::Empty,
                 host_port: port,
             });
     }
@@ -235,8 +241,8 @@ fn endpoint_settings(
             ))
         })?;
         match ip.addr() {
-            IpAddr::V4(v4) => ipam.ipv4_address = v4.to_string(),
-            IpAddr::V6(v6) => ipam.ipv6_address = v6.to_string(),
+            ip @ IpAddr::V4(_) => ipam.ipv4_address = ip.into(),
+            ip @ IpAddr::V6(_) => ipam.ipv6_address = ip.into(),
         }
     }
     Ok(EndpointSettings {
