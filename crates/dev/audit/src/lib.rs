@@ -1,7 +1,8 @@
 //! Compares what a lab's daemons say with what really runs.
 //!
 //! The claims come from the Engine API. The facts come from `/proc`, cgroups, `ip` and packets.
-//! It shares no code with the daemon, and changes nothing but the counters of those packets.
+//! Docker 29's CLI has to read every listing and every object, where that CLI is installed.
+//! The audit shares no code with the daemon, and changes nothing but the counters of those packets.
 //!
 //! It covers all hosts. One that is stopped, cut off or not ready is a fault, unless the [`Scope`] names it.
 //!
@@ -10,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 pub mod claims;
+mod clients;
 mod connections;
 mod kernel;
 mod leftovers;
@@ -21,6 +23,7 @@ mod site;
 mod summary;
 
 use anyhow::Result;
+pub use clients::unreadable_answers;
 pub use site::{Node, Scope, Site};
 
 impl Site<'_> {
@@ -47,6 +50,15 @@ impl Site<'_> {
         }
         if faults.is_empty() {
             connections::check(self, &mut faults)?;
+        }
+        if faults.is_empty() {
+            for node in self
+                .present_nodes()
+                .filter(|node| node.is_pontoon() && !node.beside_docker)
+            {
+                let is_manager = node.membership.control_available;
+                faults.extend(unreadable_answers(&node.host, is_manager)?);
+            }
         }
         for node in self.pontoon_nodes() {
             let drift: claims::Drift = claims::get(&node.host, "/pontoon/drift")?;

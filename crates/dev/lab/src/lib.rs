@@ -50,7 +50,7 @@ pub use image::busybox_tar;
 pub use lab_macros::test;
 pub use logs::keep_log;
 pub use mounts::hide_named_namespaces;
-pub use paths::ROOT;
+pub use paths::{ROOT, client};
 pub use router::Router;
 pub use run::{Output, in_netns};
 pub use skip::{missing_client, skip, skip_part};

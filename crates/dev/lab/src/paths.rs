@@ -22,6 +22,6 @@ pub(crate) fn target() -> PathBuf {
 }
 
 /// A program that `scripts/setup full` installs from conda-forge.
-pub(crate) fn client(package: &str, program: &str) -> PathBuf {
+pub fn client(package: &str, program: &str) -> PathBuf {
     target().join(format!("clients/{package}/bin/{program}"))
 }

@@ -12,5 +12,6 @@ mod mishaps;
 mod planted_faults;
 mod player;
 mod twin;
+mod typos;
 mod vocabulary;
 mod written;

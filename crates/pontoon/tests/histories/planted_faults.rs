@@ -1,5 +1,8 @@
 //! The audit finds each kind of fault that is planted behind the daemon's back.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixListener;
+
 use audit::{Scope, Site};
 use lab::Lab;
 
@@ -222,4 +225,46 @@ fn the_audit_sends_packets_under_policies_and_balancing_labels() {
     let texts = ["for h1/", "port 8011"];
     finds("$(task s1)", &drop_all("$(task s1)", "tcp"), &texts);
     lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn the_audit_finds_answers_that_cli_29_cannot_read() {
+    if let Some(reason) = lab::missing_client("cli", "docker") {
+        return lab::skip(&reason);
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [host] = lab.hosts();
+    let socket = host.dir().join("played.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).concat();
+            let (status, body) = match head {
+                _ if head.contains("/_ping") => (200, ""),
+                _ if head.contains("/containers/json") => (200, r#"[{"Id":"c1"}]"#),
+                _ if head.contains("/containers/c1/json") => {
+                    (200, r#"{"HostConfig":{"Dns":["pihole"]}}"#)
+                }
+                _ if head.contains("/networks") => {
+                    (200, r#"[{"IPAM":{"Config":[{"Subnet":"10.01.0.0/24"}]}}]"#)
+                }
+                _ => (503, "not played"),
+            };
+            let _ = write!(
+                &stream,
+                "HTTP/1.0 {status} -\r\nApi-Version: 1.52\r\n\r\n{body}"
+            );
+        }
+    });
+    let faults = audit::unreadable_answers(&host.with_socket(socket), true).unwrap();
+    assert_eq!(faults.len(), 2, "{faults:?}");
+    assert!(
+        faults[0].contains("container inspect") && faults[0].contains("pihole"),
+        "{faults:?}"
+    );
+    assert!(
+        faults[1].contains("network ls") && faults[1].contains("10.01.0.0"),
+        "{faults:?}"
+    );
 }

@@ -16,6 +16,13 @@ task() { docker ps -q -f label=com.docker.swarm.service.name=$1 | head -n 1; }
 pid() { docker inspect -f '{{if eq .State.Status "running"}}{{.State.Pid}}{{end}}' $1 | grep .; }
 crash() { p=$(pid $1) && kill -9 $p && while [ -e /proc/$p ]; do sleep 0.1; done; }
 inside() { p=$(pid $1) && shift && nsenter -t $p -n "$@"; }
+post() { curl -sS --fail-with-body --unix-socket ${DOCKER_HOST#unix://} -H 'Content-Type: application/json' -d "$2" "http://docker$1"; }
+create() { post "/containers/create?name=$1" '{"Image":"busybox","Cmd":["httpd","-f"],"StopTimeout":0,'"$2}"; }
+network() { post /networks/create '{"Name":"'$1'","Driver":"'$2'","IPAM":{"Config":['"$3]}}"; }
+service() {
+    post /services/create '{"Name":"'$1'","Mode":{"Replicated":{"Replicas":0}},
+        "TaskTemplate":{"ContainerSpec":{"Image":"busybox","DNSConfig":{"Nameservers":'"$2}}}}"
+}
 sicken() {
     docker exec $1 touch /sick &&
         while [ "$(docker inspect -f '{{.State.Health.Status}}' $1)" = healthy ]; do sleep 0.5; done

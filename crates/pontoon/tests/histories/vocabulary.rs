@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::random::Random;
+use crate::typos;
 
 pub const STEPS: usize = 24;
 const CONTAINERS: [&str; 5] = ["c1", "c2", "c3", "c4", "c5"];
@@ -44,13 +45,14 @@ pub fn history(seed: u64, hosts: usize, is_for_twin: bool) -> Vec<String> {
         let kind = if steps.len() < 3 {
             0
         } else {
-            writer.random.below(20)
+            writer.random.below(if is_for_twin { 20 } else { 22 })
         };
         let step = match kind {
             0 => writer.network(),
             1..=12 => writer.container(),
             13..=17 => writer.service(),
-            _ => writer.mishap(),
+            18 | 19 => writer.mishap(),
+            _ => writer.typo(steps.len()),
         };
         if let Some((host, mut line)) = step {
             if !is_for_twin && !line.ends_with("-daemon") && writer.random.one_in(25) {
@@ -356,6 +358,11 @@ impl Writer {
             1,
             format!("docker service update -d --no-resolve-image {change} {name}"),
         ))
+    }
+
+    fn typo(&mut self, number: usize) -> Step {
+        let (line, _) = self.random.pick(&typos::TYPOS);
+        Some((1, line.replace("NAME", &format!("typo{number}"))))
     }
 
     fn mishap(&mut self) -> Step {

@@ -2,6 +2,7 @@
 
 use crate::common::skip_on_docker;
 use crate::player::play;
+use crate::typos::TYPOS;
 
 fn passes(hosts: usize, history: &str) {
     if skip_on_docker("the audit is for Pontoon's hosts") {
@@ -100,4 +101,17 @@ fn a_pause_that_was_not_stored_is_found() {
          h1 cd /sys/fs/cgroup; own=/proc/$(pid c1)/cgroup; \
             echo FROZEN >freezer$(sed -n s/.*:freezer://p $own)/freezer.state || echo 1 >.$(cut -d: -f3 $own)/cgroup.freeze; kill-daemon
          h1 docker unpause c1");
+}
+
+#[lab::test(full)]
+fn mistyped_values_work_or_are_refused_by_name() {
+    let step = |(number, (line, refusal)): (usize, &(&str, &str))| {
+        let line = line.replace("NAME", &format!("typo{number}"));
+        match *refusal {
+            "" => format!("h1 {line}"),
+            _ => format!("h1 ! answer=$( ({line}) 2>&1) && echo \"$answer\" | grep -F '{refusal}'"),
+        }
+    };
+    let steps = Vec::from_iter(TYPOS.iter().enumerate().map(step));
+    passes(1, &steps.join("\n"));
 }

@@ -1,0 +1,67 @@
+//! Docker 29's CLI reads every listing and every object. It parses addresses and ports strictly, as Compose and Traefik do, and fails
+//! on a whole listing if one value is invalid.
+
+use anyhow::Result;
+use lab::Host;
+
+/// Kinds of objects, and the flags that list all of them.
+const OF_ENGINES: [(&str, &str); 4] = [
+    ("container", "-aq"),
+    ("network", "-q"),
+    ("image", "-aq"),
+    ("volume", "-q"),
+];
+const OF_MANAGERS: [(&str, &str); 4] = [
+    ("service", "-q"),
+    ("node", "-q"),
+    ("secret", "-q"),
+    ("config", "-q"),
+];
+
+/// Returns a sentence for each answer of a daemon that the CLI cannot read. Finds none if the CLI is not installed.
+pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> {
+    let cli = lab::client("cli", "docker");
+    let mut faults = Vec::new();
+    if !cli.exists() {
+        return Ok(faults);
+    }
+    let cli = cli.to_string_lossy();
+    let mut read = |command: &[&str], ids: &str| -> Result<String> {
+        let mut argv = vec![&*cli];
+        argv.extend(command);
+        argv.extend(ids.lines());
+        let output = host.exec(&argv)?;
+        // The daemon may refuse, and an object may be gone since it was listed.
+        let is_refusal = |line: &str| {
+            let line = line.to_lowercase();
+            let refusals = ["error response from daemon", "no such ", "not found"];
+            line.is_empty() || refusals.iter().any(|text| line.contains(text))
+        };
+        let error = output.stderr.lines().find(|line| !is_refusal(line));
+        if let Some(error) = error.filter(|_| output.status != 0) {
+            let command = command.join(" ");
+            faults.push(format!(
+                "{}: CLI 29 fails at `docker {command}`: {error}",
+                host.name
+            ));
+        }
+        Ok(output.stdout.trim().to_owned())
+    };
+    read(&["info", "--format={{.ID}}"], "")?;
+    let of_managers = OF_MANAGERS.iter().filter(|_| is_manager);
+    for &(kind, flags) in OF_ENGINES.iter().chain(of_managers) {
+        let ids = read(&[kind, "ls", flags], "")?;
+        if ids.is_empty() {
+            continue;
+        }
+        match kind {
+            "network" => read(&[kind, "inspect", "--verbose"], &ids)?,
+            _ => read(&[kind, "inspect"], &ids)?,
+        };
+        // A task's row has all that `inspect` shows.
+        if kind == "service" {
+            read(&[kind, "ps", "-q"], &ids)?;
+        }
+    }
+    Ok(faults)
+}
