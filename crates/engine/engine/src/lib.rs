@@ -88,3 +88,4 @@ pub use sockets::{hung_up, unread};
 pub use spec::seccomp::has_seccomp_filter;
 pub use streams::{Attached, StdStream};
 pub use user_namespace::in_user_namespace;
+pub use volume::secrets::SecretFile;

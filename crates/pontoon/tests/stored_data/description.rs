@@ -107,6 +107,11 @@ pub fn promise(release: &str, mut before: BTreeSet<String>, rebooted: bool) -> P
     // Which manager leads is not stored.
     let changing = [CHANGING, at_boot, &[".ManagerStatus.Leader"]].concat();
     before.retain(|line| !changing.iter().any(|part| line.contains(part)));
+    // Up to 0.5.0, a task's secret and config were its binds, and followed its first mount. That was unsafe.
+    let secrets = [".HostConfig.Binds.", ".Mounts.1.", ".Mounts.2."];
+    before.retain(|line| {
+        !line.contains("container /site.") || !secrets.iter().any(|part| line.contains(part))
+    });
     assert!(before.len() > 100, "{before:?}");
     Promise::new(release, "stored data", before)
 }
@@ -114,6 +119,10 @@ pub fn promise(release: &str, mut before: BTreeSet<String>, rebooted: bool) -> P
 /// Waits until the hosts show every promised value again.
 pub fn assert_nothing_lost(promise: &Promise, hosts: &[Host]) {
     eventually_eq(45, Vec::new(), || promise.breaks(&describe(hosts)));
+    for line in describe(hosts) {
+        let is_secret = line.contains(" container ") && line.contains("/run/secrets/");
+        assert!(!is_secret, "{line}");
+    }
     // Release 0.4.0 has shown a pinned image in a label.
     for line in &promise.lines {
         if let Some((owner, pin)) =

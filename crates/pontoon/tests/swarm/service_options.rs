@@ -109,6 +109,38 @@ fn options_reach_the_container() {
     lab.assert_clean();
 }
 
+#[lab::test(full)]
+fn secrets_and_configs_are_not_among_a_tasks_volumes() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    swarm_init(&h1);
+    h1.ok(&format!(
+        "echo one | docker secret create key - && echo two | docker config create conf - && \
+         {CREATE_SERVICE} --name db --secret key --config source=conf,target=/a:b --mount src=data,dst=/data \
+           busybox sh -c 'echo rows >/data/table; exec sleep infinity'"
+    ));
+    wait_for_replicas(20, &h1, "db", "1/1");
+    let task = task_on(&h1, "db");
+    let read = "sh -c 'cat /data/table /run/secrets/key /a:b 2>/dev/null; true'";
+    eventually_eq(10, "rows\none\ntwo".into(), || {
+        h1.ok(&format!("docker exec {task} {read}"))
+    });
+    let backup = format!("docker run --rm --network none --volumes-from {task} busybox {read}");
+    assert_eq!(h1.ok(&backup), "rows");
+    let shown = "{{range .Mounts}}{{.Destination}} {{end}}{{json .HostConfig.Binds}}";
+    let shown = h1.ok(&format!("docker inspect -f '{shown}' {task}"));
+    assert_eq!(shown, "/data null");
+    assert_eq!(h1.ok("docker ps --format '{{.Mounts}}'"), "data");
+    assert_eq!(h1.ok("docker ps -qf volume=/run/secrets/key"), "");
+
+    // The file system is read-only itself, not only its mount in the container.
+    let mount = h1.ok(&format!(
+        "docker exec {task} grep /run/secrets/key /proc/self/mountinfo"
+    ));
+    assert!(mount.contains(" - tmpfs tmpfs ro"), "{mount}");
+    lab.assert_clean();
+}
+
 /// Managers accept what only Windows has, as Docker's do. On Linux the tasks then say why they cannot run.
 #[lab::test(full)]
 fn windows_options_are_refused_by_the_task() {

@@ -27,6 +27,7 @@ use crate::runtime::programs::init_program;
 use crate::spec::{devices, resources};
 use crate::state::container::Container;
 use crate::volume::mount_points;
+use crate::volume::secrets::SecretFile;
 
 impl Engine {
     pub async fn create(
@@ -45,7 +46,7 @@ impl Engine {
             .and_then(|config| config.endpoints_config.clone())
             .unwrap_or_default();
         let image = request.config.image.clone();
-        self.create_record(name, &image, request, networks, None)
+        self.create_record(name, &image, request, networks, None, &[])
             .await
     }
 
@@ -57,9 +58,17 @@ impl Engine {
         image: &str,
         request: CreateRequest,
         networks: BTreeMap<String, ConnectRequest>,
+        secrets: &[SecretFile],
     ) -> Result<CreateResponse> {
-        self.create_record(Some(name), image, request, BTreeMap::new(), Some(networks))
-            .await
+        self.create_record(
+            Some(name),
+            image,
+            request,
+            BTreeMap::new(),
+            Some(networks),
+            secrets,
+        )
+        .await
     }
 
     async fn create_record(
@@ -69,6 +78,7 @@ impl Engine {
         request: CreateRequest,
         endpoints: BTreeMap<String, EndpointSettings>,
         managed: Option<BTreeMap<String, ConnectRequest>>,
+        secrets: &[SecretFile],
     ) -> Result<CreateResponse> {
         let begin = Instant::now();
         let inner = &self.inner;
@@ -86,6 +96,10 @@ impl Engine {
             config: request.config,
             host_config: request.host_config.unwrap_or_default(),
             managed: managed.is_some(),
+            mounts: secrets
+                .iter()
+                .map(SecretFile::mount)
+                .collect::<Result<_>>()?,
             ..Record::default()
         };
         // The ports that the image exposes conflict with no network mode.

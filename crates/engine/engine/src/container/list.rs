@@ -146,8 +146,8 @@ impl Engine {
                 (want == "true" || want == "1") == record.managed
             })
             && filters.any("volume", |want| {
-                record.mounts.iter().any(|m| {
-                    m.point.name == want || m.point.destination == want || m.point.source == want
+                mount_points::for_api(record).iter().any(|point| {
+                    point.name == want || point.destination == want || point.source == want
                 })
             })
             && filters.any("network", |want| {

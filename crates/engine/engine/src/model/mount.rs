@@ -1,7 +1,11 @@
-//! Binds, volumes, images and tmpfs of a container.
+//! Binds, volumes, images, tmpfs and secrets of a container.
 
 use engine_types::container::MountPoint;
 use serde::{Deserialize, Serialize};
+
+/// The type of a task's secrets and configs. They are mounted like binds, but no other container inherits them, and the API
+/// does not list them.
+pub(crate) const SECRET: &str = "secret";
 
 /// A mount as it was resolved when the container was created.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -10,5 +10,6 @@ pub(crate) mod mount_request;
 mod mounting;
 mod path_locks;
 mod plugins;
+pub(crate) mod secrets;
 pub(crate) mod sources;
 pub(crate) mod store;

@@ -7,7 +7,7 @@ use engine_types::volume::CreateRequest;
 use engine_types::{Error, Result};
 
 use crate::image::store::Images;
-use crate::model::mount::{ContainerMount, Submounts};
+use crate::model::mount::{ContainerMount, SECRET, Submounts};
 use crate::model::record::Record;
 use crate::volume::bind_disks::{check_source, create_source};
 use crate::volume::dockers_paths::redirect;
@@ -27,6 +27,7 @@ impl Volumes {
     }
 
     /// Resolves and checks all mounts of a container, and creates missing volumes. `inherited` are those of `--volumes-from`.
+    /// The record has only a task's secrets so far.
     pub fn resolve(
         &self,
         images: &Images,
@@ -59,6 +60,8 @@ impl Volumes {
             let target = destination(target).map_err(Error::invalid)?;
             add(tmpfs(target, options.map(str::to_owned).collect()), true)?;
         }
+        // As in Docker, a secret covers another mount at its path.
+        mounts.extend(record.mounts.iter().cloned());
         for target in record.config.volumes.iter().flatten().map(|(path, _)| path) {
             let target = destination(target).map_err(Error::invalid)?;
             if !mounts.iter().any(|m| m.point.destination == target) {
@@ -296,7 +299,7 @@ pub(crate) fn inherited(mounts: &[ContainerMount], mode: &str) -> Result<Vec<Con
     }
     Ok(mounts
         .iter()
-        .filter(|m| m.point.r#type != "tmpfs")
+        .filter(|m| m.point.r#type != "tmpfs" && m.point.r#type != SECRET)
         .cloned()
         .map(|mut m| {
             m.anonymous = false;
@@ -317,22 +320,17 @@ pub(crate) fn keep_submounts_writable(mounts: &mut [ContainerMount]) {
     }
 }
 
-/// `Mounts` in the API, which leaves out tmpfs from `--tmpfs`.
+/// `Mounts` in the API, which leaves out secrets, and tmpfs from `--tmpfs`.
 pub(crate) fn for_api(record: &Record) -> Vec<MountPoint> {
-    let host: &HostConfig = &record.host_config;
-    let by_flag = |m: &ContainerMount| {
-        m.point.r#type == "tmpfs"
-            && host
-                .tmpfs
-                .as_ref()
-                .is_some_and(|t| t.contains_key(&m.point.destination))
+    let by_flag = record.host_config.tmpfs.iter().flatten();
+    let by_flag = Vec::from_iter(by_flag.flat_map(|(target, _)| destination(target)));
+    let is_shown = |point: &&MountPoint| match point.r#type.as_str() {
+        SECRET => false,
+        "tmpfs" => !by_flag.contains(&point.destination),
+        _ => true,
     };
-    record
-        .mounts
-        .iter()
-        .filter(|m| !by_flag(m))
-        .map(|m| m.point.clone())
-        .collect()
+    let points = record.mounts.iter().map(|mount| &mount.point);
+    points.filter(is_shown).cloned().collect()
 }
 
 #[cfg(test)]

@@ -63,9 +63,9 @@ impl ContainerTask {
         };
         let templates = Templates::new(&self.task, &node);
         let spec = request::container_spec(&self.task)?;
-        let binds = self.secrets.write(spec, &templates, &self.dependencies)?;
+        let secrets = self.secrets.write(spec, &templates, &self.dependencies)?;
         let spec = templates.container(spec).map_err(Error::invalid)?;
-        let request = request::create_request(&self.task, &spec, binds)?;
+        let request = request::create_request(&self.task, &spec)?;
         let auth = spec.pull_options.as_ref();
         let auth = auth.map_or("", |options| &options.registry_auth);
         if pinned.is_none() {
@@ -79,6 +79,7 @@ impl ContainerTask {
                 image,
                 request,
                 request::connections(&self.task)?,
+                &secrets,
             )
             .await?;
         Ok(())

@@ -28,12 +28,8 @@ pub fn container_spec(task: &pb::Task) -> Result<&pb::ContainerSpec> {
     }
 }
 
-/// `c` is the task's container spec with templates expanded, `secrets` the bind mounts of its secrets and configs.
-pub fn create_request(
-    task: &pb::Task,
-    c: &pb::ContainerSpec,
-    secrets: Vec<String>,
-) -> Result<CreateRequest> {
+/// `c` is the task's container spec with templates expanded.
+pub fn create_request(task: &pb::Task, c: &pb::ContainerSpec) -> Result<CreateRequest> {
     let resources = task.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let resources = resources.cloned().unwrap_or_default();
     let limits = resources.limits.unwrap_or_default();
@@ -62,7 +58,6 @@ pub fn create_request(
         ..Default::default()
     };
     let host_config = HostConfig {
-        binds: Some(secrets),
         mounts: json.mounts,
         network_mode: node_network(task),
         port_bindings: Some(host_ports.into_iter().collect()),
@@ -354,7 +349,7 @@ mod tests {
     #[test]
     fn task_spec_becomes_a_create_request() {
         let task = task(3);
-        let request = create_request(&task, container_spec(&task).unwrap(), Vec::new()).unwrap();
+        let request = create_request(&task, container_spec(&task).unwrap()).unwrap();
         assert_eq!(request.config.hostname, "web-h1");
         assert_eq!(
             request.config.env,
@@ -412,8 +407,7 @@ mod tests {
                 .map(|c| c.network)
                 .collect();
             assert_eq!(to, connected);
-            let request =
-                create_request(&task, container_spec(&task).unwrap(), Vec::new()).unwrap();
+            let request = create_request(&task, container_spec(&task).unwrap()).unwrap();
             assert_eq!(request.host_config.unwrap().network_mode, mode);
         }
     }

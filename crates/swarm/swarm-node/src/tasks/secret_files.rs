@@ -5,8 +5,9 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use engine::SecretFile;
 use engine_types::{Error, Result};
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 use swarm::agent::Dependencies;
 use swarm::template::Context;
 use swarm_wire::pb;
@@ -49,14 +50,13 @@ impl SecretFiles {
         Self { dir }
     }
 
-    /// Writes the secrets and configs that the task refers to, and returns the bind mounts (`source:target:ro`). Leaves nothing
-    /// behind on failure.
+    /// Writes the secrets and configs that the task refers to. Leaves nothing behind on failure.
     pub fn write(
         &self,
         spec: &pb::ContainerSpec,
         templates: &Context,
         dependencies: &Arc<dyn Dependencies>,
-    ) -> Result<Vec<String>> {
+    ) -> Result<Vec<SecretFile>> {
         let items = items(spec, templates, dependencies)?;
         if items.is_empty() {
             return Ok(Vec::new());
@@ -71,30 +71,30 @@ impl SecretFiles {
             })
     }
 
-    fn write_items(&self, items: &[Item]) -> std::io::Result<Vec<String>> {
+    fn write_items(&self, items: &[Item]) -> std::io::Result<Vec<SecretFile>> {
         self.remove();
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.dir)?;
-        mount(
-            "tmpfs",
-            &self.dir,
-            "tmpfs",
-            // Not NOEXEC: containers would inherit it, and scripts are often mounted as configs.
-            MountFlags::NOSUID | MountFlags::NODEV,
-            c"mode=0700",
-        )?;
-        let mut binds = Vec::new();
+        // Containers inherit the flags, as Docker's do. Scripts are often mounted as configs, so NOEXEC would break them.
+        mount("tmpfs", &self.dir, "tmpfs", MountFlags::empty(), None)?;
+        // Until now, only the folder above has kept other users out.
+        fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o700))?;
+        let mut files = Vec::new();
         for (i, item) in items.iter().enumerate() {
             let path = self.dir.join(i.to_string());
             fs::write(&path, &item.data)?;
             chown(&path, Some(item.uid), Some(item.gid))?;
             // Set after the file is created, because the umask applies to its creation.
             fs::set_permissions(&path, fs::Permissions::from_mode(item.mode & 0o777))?;
-            binds.push(format!("{}:{}:ro", path.display(), item.target.display()));
+            files.push(SecretFile {
+                source: path,
+                target: item.target.clone(),
+            });
         }
-        Ok(binds)
+        mount_remount(&self.dir, MountFlags::RDONLY, c"")?;
+        Ok(files)
     }
 
     /// Removes the files if there are any.
