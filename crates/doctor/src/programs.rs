@@ -36,6 +36,9 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
                 report.warning(CHECK, "new containers get a crun that is old, faulty or incomplete. Before 1.28, an image may reach the host's files (CVE-2026-47766)", "upgrade crun, or install runc and make it the default runtime");
             }
         }
+        if name == runtime && version.is_ok() {
+            check_escapes(report, &program);
+        }
         if let Err(error) = version {
             let text = format!("{name} is broken: {} --version: {error}", program.display());
             let advice = format!("install {name} again: no container starts without it");
@@ -89,6 +92,21 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
         CHECK,
         format!("{runtime}, conmon, ps, buildah, git and xz are installed"),
     );
+}
+
+fn check_escapes(report: &mut Report, program: &Path) {
+    let escapes = engine::runc_escapes(program);
+    if escapes.is_empty() {
+        return;
+    }
+    let text = format!(
+        "{} is a runc with known escapes: a hostile image or container may take over the host ({})",
+        program.display(),
+        escapes.join(", ")
+    );
+    let advice = "upgrade its package. If that is not enough, put the latest runc from \
+                  https://github.com/opencontainers/runc/releases into /usr/local/sbin";
+    report.warning(CHECK, text, advice);
 }
 
 async fn ask_version(program: &Path) -> Result<String> {

@@ -1,6 +1,6 @@
 //! Runs the host's programs.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -38,6 +38,11 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<String> {
 }
 
 pub fn is_installed(program: &str) -> bool {
-    PATH.split(':')
-        .any(|dir| Path::new(dir).join(program).exists())
+    find(program).is_some()
+}
+
+/// Returns the path at which the daemon finds a program.
+pub fn find(program: &str) -> Option<PathBuf> {
+    let mut paths = PATH.split(':').map(|dir| Path::new(dir).join(program));
+    paths.find(|path| path.exists())
 }

@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub mod beside_docker;
 mod files;
 pub(crate) mod packages;
+mod runc;
 mod steps;
 mod versions;
 
@@ -93,8 +94,14 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
         steps.push(Step::PurgeFormerPackage);
     }
     let missing = packages::missing()?;
+    // The step that adds packages also renews the lists, which may then have a better runc.
+    let may_correct_runc = missing.contains(&"runc")
+        || (!runc::escapes().is_empty() && (!missing.is_empty() || runc::offer().is_some()));
     if !missing.is_empty() {
         steps.push(Step::AddPackages(missing));
+    }
+    if may_correct_runc {
+        steps.push(Step::CorrectRunc);
     }
     if run("getent", &["group", "docker"]).is_err() {
         steps.push(Step::AddGroup);

@@ -16,7 +16,7 @@ const CA_BUNDLES: [&str; 3] = [
     "/etc/ssl/ca-bundle.pem",
 ];
 
-fn has_apt() -> bool {
+pub fn has_apt() -> bool {
     is_installed("apt-get")
 }
 

@@ -9,7 +9,7 @@ use disk::Survives;
 use subprocess::systemctl::{self, property};
 
 use super::files::{File, OWN_PROGRAM};
-use super::packages;
+use super::{packages, runc};
 use crate::run::{call, run};
 
 pub const SERVICE: &str = "pontoon.service";
@@ -24,6 +24,8 @@ pub enum Step {
     AddPackages(Vec<&'static str>),
     /// A package without which the daemon still works.
     TryPackage(&'static str),
+    /// A failure is only a warning. The upgrade is not taken back.
+    CorrectRunc,
     RemovePackages(Vec<String>),
     PurgeFormerPackage,
     TakeDockersPlace,
@@ -48,6 +50,7 @@ impl Display for Step {
             Self::AddPackages(names) => write!(f, "install the packages {}", names.join(", ")),
             Self::RemovePackages(names) => write!(f, "remove the packages {}", names.join(", ")),
             Self::TryPackage(name) => write!(f, "install the package {name}"),
+            Self::CorrectRunc => write!(f, "upgrade runc if it has known escapes"),
             Self::PurgeFormerPackage => write!(
                 f,
                 "purge the removed package pontoon, but keep its data and settings"
@@ -98,6 +101,7 @@ impl Step {
                 result
             }
             Self::TryPackage(name) => Self::AddPackages(vec![name]).apply(undo),
+            Self::CorrectRunc => runc::correct(),
             Self::PurgeFormerPackage => packages::purge_former(),
             Self::TakeDockersPlace => {
                 if is_absent(DOCKERS_SOCKET) {
@@ -235,7 +239,7 @@ impl Journal {
                 step.apply(&mut self.undo)
                     .with_context(|| format!("cannot {step}")),
             ) {
-                (Step::TryPackage(_) | Step::AddUser(_), Err(error)) => {
+                (Step::TryPackage(_) | Step::CorrectRunc | Step::AddUser(_), Err(error)) => {
                     (self.report)(format!("warning: {error:#}"))
                 }
                 (_, result) => result?,

@@ -136,6 +136,11 @@ fn faults_of_the_host() {
             "",
             "Before 1.28",
         ),
+        (
+            &program("runc", "#!/bin/sh\necho runc version 1.3.2", "755"),
+            "",
+            "the host (CVE-2025-31133, CVE-2025-52565, CVE-2025-52881)\n  upgrade its package",
+        ),
         (&program("runc", "x", "644"), "", "Permission denied"),
         (
             &program("conmon", "#!/bin/sh\necho no libglib >&2; exit 127", "755"),

@@ -191,6 +191,61 @@ fn a_host_gets_docker_and_compose_from_its_sources_and_its_own_ones_win() {
     lab.assert_clean();
 }
 
+/// Offers a package in `suite` whose runc claims the upstream part of `version`, and whose changelog names `corrected`.
+fn offer_runc(machine: &Machine, suite: &str, version: &str, corrected: &str) {
+    let upstream = version.split('-').next().unwrap();
+    let architecture = machine.ok("dpkg --print-architecture");
+    let index = format!("dists/{suite}/main/binary-{architecture}");
+    let mut release = format!(r"Suite: {suite}\nComponents: main\nArchitectures: {architecture}\n");
+    if suite.ends_with("-backports") {
+        release += r"NotAutomatic: yes\nButAutomaticUpgrades: yes\n";
+    }
+    machine.host.ok(&format!(
+        r#"cd {} && mkdir {suite} && cd {suite} && mkdir -p {index} runc/DEBIAN runc/usr/sbin runc/usr/share/doc/runc &&
+        printf 'Package: runc\nVersion: {version}\nArchitecture: all\n' >runc/DEBIAN/control &&
+        printf '#!/bin/sh\n[ $1 = --version ] || exec /real-runc "$@"\necho runc version {upstream}\n' >runc/usr/sbin/runc &&
+        chmod +x runc/usr/sbin/runc && echo {corrected} | gzip >runc/usr/share/doc/runc/changelog.Debian.gz &&
+        dpkg-deb -b runc && dpkg-scanpackages . >{index}/Packages && cd dists/{suite} && list=$(ls main/*/Packages) &&
+        printf "{release}Date: $(date -Ru -d yesterday)\nSHA256:\n $(sha256sum <$list | cut -c-64) $(wc -c <$list) $list\n" >Release"#,
+        machine.root().display()
+    ));
+    machine.ok(&format!(
+        "echo 'deb [trusted=yes] file:/{suite} {suite} main' >>/etc/apt/sources.list && apt-get update -q"
+    ));
+}
+
+#[lab::test(full, busy)]
+fn a_runc_with_known_escapes_is_replaced_by_the_best_one_of_the_hosts_sources() {
+    if skip_on_docker("install is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let machine = boot_with_program(&h1);
+    let version = || machine.ok("dpkg-query -Wf '${Version}' runc");
+    let findings = || machine.sh("pontoon doctor").stdout;
+
+    // Like Debian 13's update, this one keeps its number and corrects some of the escapes.
+    machine.ok("cp $(command -v runc) /real-runc");
+    let some = "CVE-2025-31133 CVE-2025-52565";
+    offer_runc(&machine, "lab-security", "1.1.99-1", some);
+    let said = machine.ok("/pontoon install 2>&1");
+    assert!(said.contains("it still has CVE-2025-52881."), "{said}");
+    assert_eq!(version(), "1.1.99-1");
+    assert!(findings().contains("(CVE-2025-52881)"), "{}", findings());
+    assert_eq!(machine.ok("pontoon install"), "Nothing to do");
+
+    offer_runc(&machine, "lab-backports", "1.3.3-1", "");
+    machine.ok("apt-mark hold runc");
+    assert_eq!(machine.ok("pontoon install"), "Nothing to do");
+    let said = machine.ok("apt-mark unhold runc && pontoon install 2>&1");
+    assert!(!said.contains("CVE"), "{said}");
+    assert_eq!(version(), "1.3.3-1");
+    assert!(!findings().contains("CVE"), "{}", findings());
+    machine.use_socket("/run/docker.sock");
+    lab.assert_clean();
+}
+
 #[lab::test(full)]
 fn the_install_script_runs_only_an_archive_with_the_listed_checksum() {
     let lab = TestLab::without_daemons(&[1]);

@@ -13,6 +13,7 @@ pub(crate) mod failure;
 pub(crate) mod oci;
 pub(crate) mod process;
 pub(crate) mod programs;
+pub(crate) mod runc_escapes;
 pub(crate) mod signal;
 mod spawn;
 pub(crate) mod systemd;
