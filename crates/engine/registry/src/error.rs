@@ -59,6 +59,16 @@ struct Item {
     message: String,
 }
 
+/// Returns the beginning of an answer as one line that is safe for a terminal. Firewalls and CDNs give their reason as text.
+fn excerpt(body: &[u8]) -> Option<String> {
+    const LONGEST: usize = 300;
+    let text = std::str::from_utf8(body).ok()?;
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
+    let line = Vec::from_iter(words.filter(|word| !word.is_empty())).join(" ");
+    let line = String::from_iter(line.chars().take(LONGEST));
+    (!line.is_empty()).then_some(line)
+}
+
 impl Error {
     /// Whether another attempt may succeed.
     pub fn is_temporary(&self) -> bool {
@@ -71,19 +81,25 @@ impl Error {
         if status.is_server_error() {
             return Self::Temporary(unexpected);
         }
-        let body = engine_types::from_json::<Body>(body).unwrap_or_default();
-        if let Some(Item { code, message }) = body.errors.into_iter().next() {
+        let parsed = engine_types::from_json::<Body>(body).unwrap_or_default();
+        if let Some(Item { code, message }) = parsed.errors.into_iter().next() {
             return Self::Refused { code, message };
         }
+        let reason = parsed.details.or_else(|| excerpt(body));
         let (code, message) = match status.as_u16() {
             401 => ("UNAUTHORIZED", "authentication required".into()),
             403 => ("DENIED", unexpected),
             429 => ("TOOMANYREQUESTS", unexpected),
-            _ => return Self::Fatal(unexpected),
+            _ => {
+                return Self::Fatal(match reason {
+                    Some(reason) => format!("{unexpected}: {reason}"),
+                    None => unexpected,
+                });
+            }
         };
         Self::Refused {
             code: code.into(),
-            message: body.details.unwrap_or(message),
+            message: reason.unwrap_or(message),
         }
     }
 
@@ -206,6 +222,18 @@ mod tests {
                 .for_image("app", "app:x")
                 .message
                 .starts_with("pull access denied")
+        );
+        assert_eq!(
+            answer(403, "blocked by\r\n the \x1b firewall\n").to_string(),
+            "denied: blocked by the firewall"
+        );
+        assert_eq!(
+            answer(451, "not in your country").to_string(),
+            "received unexpected HTTP status: 451 Unavailable For Legal Reasons: not in your country"
+        );
+        assert_eq!(
+            answer(403, &"é".repeat(9000)).to_string(),
+            format!("denied: {}", "é".repeat(300))
         );
         assert!(answer(429, "").to_string().starts_with("toomanyrequests"));
         let limit =
