@@ -193,3 +193,61 @@ fn inspect_shows_all_fields_of_a_container() {
     assert_eq!(bridge[&id]["MacAddress"], mac);
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn inspect_shows_the_defaults_that_docker_fills_in() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let is_v2 = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let cgroupns = if is_v2 { "private" } else { "host" };
+    let security = "{{.HostConfig.SecurityOpt}}";
+    let mounts = "{{range .Mounts}}{{.Destination}}:{{.Mode}}:{{.RW}}{{end}}";
+    let mut rows = Differences::default();
+    for (options, format, expected) in [
+        ("", "{{.HostConfig.CgroupnsMode}}", cgroupns),
+        ("--privileged", "{{.HostConfig.CgroupnsMode}}", cgroupns),
+        ("", "{{json .HostConfig.SecurityOpt}}", "null"),
+        ("--privileged", security, "[label=disable]"),
+        ("--pid host", security, "[label=disable]"),
+        (
+            "--ipc host --security-opt label=disable",
+            security,
+            "[label=disable]",
+        ),
+        (
+            "--mount type=tmpfs,dst=/t,tmpfs-size=1m,ro",
+            mounts,
+            "/t::false",
+        ),
+        ("--tmpfs /t/:size=1m", mounts, ""),
+    ] {
+        let line = format!("docker inspect -f '{format}' $(docker create {options} busybox true)");
+        rows.compare(options, expected, &h1.ok(&line));
+    }
+    rows.assert_none();
+
+    h1.ok("docker network create net && docker create --name job --net net --net-alias a -h a busybox true");
+    let names = "docker inspect -f '{{.NetworkSettings.Networks.net.DNSNames}}' job";
+    assert_eq!(h1.ok(names), "[]");
+    h1.ok("docker start -a job");
+    let id = h1.ok("docker ps -aqf name=^job$");
+    assert_eq!(h1.ok(names), format!("[job a {id}]"));
+
+    h1.sh("docker run --name wrong --runtime runc busybox /missing");
+    let error = h1.ok("docker inspect -f '{{.State.Error}}' wrong");
+    assert!(error.ends_with("no such file or directory"), "{error}");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_users_dev_has_no_system_mounts_below_it() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let dev = h1.dir().join("dev").display().to_string();
+    h1.ok(&format!("mkdir {dev} && cp -a /dev/null {dev}"));
+    let mounts = h1.ok(&format!(
+        "docker run --rm -v {dev}:/dev busybox cut -d' ' -f2 /proc/mounts | grep ^/dev"
+    ));
+    assert_eq!(mounts, "/dev");
+    lab.assert_clean();
+}

@@ -22,12 +22,22 @@ pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -
     if host.log_config.r#type.is_empty() {
         host.log_config.r#type.clone_from(&own.log.r#type);
     }
-    // With cgroup version 1, a privileged container is in the host's namespace unless it asks.
-    if host.cgroupns_mode.is_empty() && (!host.privileged || cgroup::is_v2()) {
-        host.cgroupns_mode = match own.cgroupns_mode.as_str() {
-            "" if cgroup::is_v2() => "private".to_owned(),
-            mode => mode.to_owned(),
+    if host.cgroupns_mode.is_empty() {
+        let mode = match own.cgroupns_mode.as_str() {
+            "" if cgroup::is_v2() => "private",
+            "" => "host",
+            // With cgroup version 1, a privileged container is in the host's namespace unless it asks.
+            _ if host.privileged && !cgroup::is_v2() => "host",
+            mode => mode,
         };
+        host.cgroupns_mode = mode.to_owned();
+    }
+    // An SELinux label would keep such a container from the host's processes and files. Docker notes that even without SELinux.
+    let shares_host = host.privileged || host.ipc_mode == "host" || host.pid_mode == "host";
+    let mut options = host.security_opt.iter().flatten();
+    if shares_host && !options.any(|option| option.starts_with("label=")) {
+        let options = host.security_opt.get_or_insert_default();
+        options.push("label=disable".to_owned());
     }
     if host.restart_policy.name.is_empty() {
         host.restart_policy.name = "no".to_owned();

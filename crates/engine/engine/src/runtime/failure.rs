@@ -71,8 +71,10 @@ impl Failure {
         let known = SAME_REASONS
             .iter()
             .find(|(words, _)| message.contains(words));
-        let reason = known.map_or("unknown", |(_, reason)| reason);
-        let text = format!("{doing}: {message}: {reason}");
+        let text = match known {
+            Some((_, reason)) => format!("{doing}: {message}: {reason}"),
+            None => format!("{doing}: {message}"),
+        };
         let lower = text.to_ascii_lowercase();
         let has = |texts: &[&str]| texts.iter().any(|text| lower.contains(text));
         let (exit_code, error) = if has(&["executable file not found", "no such file or directory"])

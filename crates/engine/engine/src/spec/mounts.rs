@@ -20,6 +20,13 @@ pub(crate) fn list(record: &Record, facts: &Facts<'_>) -> Vec<Value> {
     let host = &record.host_config;
     let mut mounts = system(record);
     mounts.extend(ipc(record, facts));
+    // A user's `/dev` has its own `pts`, `shm` and `mqueue`.
+    if record.mounts.iter().any(|m| m.point.destination == "/dev") {
+        mounts.retain(|mount| {
+            let target = mount["destination"].as_str().unwrap_or_default();
+            !target.starts_with("/dev/")
+        });
+    }
     for file in ["resolv.conf", "hostname", "hosts"] {
         let target = format!("/etc/{file}");
         if record.mounts.iter().any(|m| m.point.destination == target) {

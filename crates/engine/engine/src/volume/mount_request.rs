@@ -186,7 +186,6 @@ pub fn tmpfs(target: String, options: Vec<String>) -> ContainerMount {
         point: MountPoint {
             r#type: "tmpfs".to_owned(),
             destination: target,
-            mode: options.join(","),
             rw,
             ..MountPoint::default()
         },
