@@ -13,7 +13,7 @@ if [ -d "$exec_root" ]; then
 	# The processes that serve containers while the daemon is away.
 	systemctl kill --signal=KILL pontoon.service 2>/dev/null || true
 	# The daemon mounts only at these places, and on the volumes that have options. Other mounts are the administrator's.
-	for place in "$data_root"/containers/*/rootfs "$data_root"/containers/*/shm \
+	for place in "$data_root"/containers/*/rootfs "$data_root"/containers/*/shm "$data_root"/plugins/*/propagated-mount \
 		"$exec_root"/mounts/*/* "$exec_root"/swarm/* "$exec_root"/netns/* "$exec_root/netns" "$exec_root/exits"; do
 		umount --lazy "$place" 2>/dev/null || true
 	done

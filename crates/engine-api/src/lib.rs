@@ -13,7 +13,7 @@
 //!
 //! This crate only does what HTTP and clients of different API versions need: parameters, status codes, stream formats, defaults of
 //! older versions. The crates below decide what a request means. Requests for what Pontoon lacks
-//! (checkpoints, managed plugins …) fail with status 501 and a message that says so.
+//! (such as checkpoints) fail with status 501 and a message that says so.
 
 #![forbid(unsafe_code)]
 

@@ -9,7 +9,14 @@ pub fn check_containers(node: &Node, faults: &mut Vec<String>) {
     let host = &node.host.name;
     let running = || node.containers.iter().filter(|container| container.runs());
     for id in names_in(&cgroup_dir("pids", &node.host.cgroup())) {
-        if is_id(&id, 64) && running().all(|container| container.id != id) {
+        let is_plugin = is_id(&id, 64)
+            && node
+                .host
+                .dir()
+                .join("exec/plugins")
+                .join(&id[..12])
+                .exists();
+        if is_id(&id, 64) && !is_plugin && running().all(|container| container.id != id) {
             faults.push(format!("{host}: no running container has the cgroup {id}"));
         }
     }

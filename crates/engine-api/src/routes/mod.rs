@@ -11,6 +11,7 @@ mod images;
 pub mod inventory;
 pub mod networking;
 mod networks;
+mod plugins;
 mod pontoon;
 mod secrets;
 mod services;
@@ -40,6 +41,7 @@ pub fn router() -> Router<Api> {
         .merge(inventory::routes())
         .merge(networking::routes())
         .merge(networks::routes())
+        .merge(plugins::routes())
         .merge(pontoon::routes())
         .merge(secrets::routes())
         .merge(services::routes())

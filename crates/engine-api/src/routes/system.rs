@@ -7,10 +7,11 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use engine_types::Error;
-use engine_types::system::DeviceInfo;
+use engine_types::system::{DeviceInfo, PluginsInfo};
 use futures_util::StreamExt;
+use plugin_client::Kind;
 
-use crate::backend::Api;
+use crate::backend::{Api, Backend};
 use crate::body;
 use crate::events::EventQuery;
 use crate::params::Params;
@@ -56,6 +57,35 @@ async fn version(State(api): State<Api>) -> Reply {
     ok(&api.backend.system.load().version_response())
 }
 
+/// Lists the drivers of this host. Returns warnings about plugins that do not work.
+fn add_plugins(backend: &Backend, info: &mut PluginsInfo) -> Vec<String> {
+    let plugins = backend.engine.plugin_clients();
+    info.network = backend.networks.driver_names();
+    info.volume = vec!["local".to_owned()];
+    for (kind, name) in plugins.known() {
+        let list = match kind {
+            Kind::Volume => &mut info.volume,
+            Kind::Network => &mut info.network,
+            Kind::Log => &mut info.log,
+            Kind::Ipam | Kind::Authorization => continue,
+        };
+        if !list.contains(&name) {
+            list.push(name);
+        }
+    }
+    let mut warnings = plugins.warnings();
+    for (name, is_asked) in backend.authorization.plugins() {
+        if is_asked {
+            info.authorization.get_or_insert_default().push(name);
+        } else {
+            warnings.push(format!(
+                "WARNING: authorization plugin {name} is disabled or removed, and checks no request"
+            ));
+        }
+    }
+    warnings
+}
+
 async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>) -> Reply {
     let backend = &api.backend;
     let mut info = backend.system.load().info();
@@ -67,8 +97,7 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     info.containers_stopped = stopped;
     info.images = images;
     info.default_runtime = backend.engine.runtime_for_new_containers().await;
-    info.plugins.network = backend.networks.driver_names();
-    info.plugins.volume = vec!["local".to_owned()];
+    let plugin_warnings = add_plugins(backend, &mut info.plugins);
     let devices = backend.engine.cdi_devices().await?.into_iter();
     let device = |id| DeviceInfo {
         source: "cdi".into(),
@@ -78,6 +107,7 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     info.swarm = backend.cluster.info().await;
     // A manager reports the overlaps on its own host, too.
     let mut warnings = BTreeSet::from_iter(backend.networks.overlap_warnings());
+    warnings.extend(plugin_warnings);
     warnings.extend(backend.networks.waiting());
     warnings.extend(backend.networks.firewall_warnings());
     warnings.extend(

@@ -3,7 +3,7 @@
 use axum::Router;
 use axum::extract::{Extension, Path, State};
 use engine_types::Error;
-use engine_types::volume::{CreateRequest, ListResponse};
+use engine_types::volume::CreateRequest;
 
 use crate::backend::Api;
 use crate::body::Json;
@@ -24,11 +24,7 @@ pub fn routes() -> Router<Api> {
 }
 
 async fn list(State(api): State<Api>, params: Params) -> Reply {
-    let volumes = api.backend.engine.volumes(&params.filters()?).await?;
-    ok(&ListResponse {
-        volumes,
-        warnings: None,
-    })
+    ok(&api.backend.engine.volumes(&params.filters()?).await?)
 }
 
 async fn create(State(api): State<Api>, Json(request): Json<CreateRequest>) -> Reply {

@@ -101,13 +101,17 @@ impl Defaults {
         host.pid_mode.is_empty() && host.init.unwrap_or(self.init)
     }
 
-    /// Adds the default log options, which belong to the default log driver alone.
+    /// Adds the default log options. Those of the cache are for all log drivers, the others for the default one alone.
     pub(crate) fn fill_log(&self, log: &mut LogConfig) {
-        if log.r#type == self.log.r#type
-            && let Some(options) = &self.log.config
-        {
-            let own = log.config.get_or_insert_default();
-            for (name, value) in options {
+        let Some(options) = &self.log.config else {
+            return;
+        };
+        if log.r#type == self.log.r#type {
+            log.config.get_or_insert_default();
+        }
+        for (name, value) in options {
+            if log.r#type == self.log.r#type || name.starts_with("cache-") {
+                let own = log.config.get_or_insert_default();
                 own.entry(name.clone()).or_insert_with(|| value.clone());
             }
         }

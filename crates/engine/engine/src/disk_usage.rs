@@ -41,7 +41,7 @@ impl Engine {
 
     /// The volumes, each with its size and the number of its users.
     pub async fn volume_usage(&self) -> Result<Value> {
-        let volumes = self.volumes(&Filters::default()).await?;
+        let volumes = self.volumes(&Filters::default()).await?.volumes;
         let mut rows = Vec::new();
         for volume in volumes {
             // Options may mount a disk or a remote file system, which is not this host's data.

@@ -18,8 +18,10 @@ use crate::events::Events;
 use crate::image::download::Downloads;
 use crate::image::store::Images;
 use crate::log::changes::Watches;
+use crate::log::forward::plugin::PluginLogs;
 use crate::metrics::Metrics;
 use crate::model::record::Record;
+use crate::plugin::host::PluginHost;
 use crate::runtime::oci::Runtimes;
 use crate::runtime::{cgroup, systemd};
 use crate::spec::cdi;
@@ -48,14 +50,14 @@ pub(crate) struct Inner {
     /// Layers that may be uploaded at once.
     pub uploads: tokio::sync::Semaphore,
     pub volumes: Arc<Volumes>,
-    pub runtimes: Runtimes,
+    pub runtimes: Arc<Runtimes>,
+    pub plugins: PluginHost,
     /// Folder for temporary files, emptied at start.
     pub tmp: PathBuf,
     pub containers: Containers,
     pub logs: Watches,
+    pub plugin_logs: PluginLogs,
     pub execs: Mutex<BTreeMap<String, Arc<Exec>>>,
-    /// Held for reading while a container's cgroup is being created: the empty parent group must not be removed then.
-    pub cgroups: tokio::sync::RwLock<()>,
     /// True after `shutdown`: the next daemon deals with exits and restarts.
     pub closing: watch::Sender<bool>,
     /// The host shuts down: no container starts any more.

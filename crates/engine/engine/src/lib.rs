@@ -26,6 +26,7 @@
 //! * **`docker pull`**: `image/pull.rs` gets the manifest. For each layer, `image/download.rs` writes
 //!   a file that `archive/unpack.rs` reads while it grows.
 //! * **`docker build`** is in the crate `builder`, which uses [`toolkit`].
+//! * **`docker plugin`**: `plugin/mod.rs` has a map.
 //! * **Logs**: conmon writes them (`log/files.rs`, `log/rotation.rs`). `log/reader.rs` serves
 //!   `docker logs`, and `log/forward/forwarder.rs` the drivers that send them elsewhere.
 
@@ -50,6 +51,7 @@ mod names;
 mod network;
 pub mod offline;
 mod other_daemon;
+mod plugin;
 mod runtime;
 mod size;
 mod sockets;
@@ -69,11 +71,12 @@ pub use container::wait::WaitCondition;
 pub use engine::Engine;
 pub use events::Events;
 pub use image::transfer::Progress;
-pub use log::config::{LOG_DRIVERS, check_log};
+pub use log::config::{LOG_DRIVERS, check_log, is_log_plugin};
 pub use log::reader::LogOptions;
 pub use metrics::{Action, BUCKETS, Histogram, Metrics};
 pub use names::random as random_name;
 pub use other_daemon::OtherDaemon;
+pub use plugin::host::PluginHost;
 pub use runtime::api_socket::{held_sockets, socket_path};
 pub use runtime::apparmor::{is_enabled as has_apparmor, parser as apparmor_parser};
 pub use runtime::cgroup::{

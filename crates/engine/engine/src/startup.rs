@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use engine_types::{Error, Result};
-use plugin_client::Plugins;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;
@@ -16,8 +15,9 @@ use crate::files::directory::{ids_in, remove_dir, set_mode};
 use crate::image::download::Downloads;
 use crate::image::store::Images;
 use crate::log::changes::Watches;
+use crate::log::forward::plugin::PluginLogs;
 use crate::metrics::Metrics;
-use crate::runtime::oci::Runtimes;
+use crate::plugin::host::PluginHost;
 use crate::runtime::{apparmor, cgroup, exit_codes};
 use crate::state::containers::Containers;
 use crate::volume::sources;
@@ -28,7 +28,7 @@ impl Engine {
     pub async fn start(
         config: Config,
         networks: cnm::Controller,
-        plugins: Arc<Plugins>,
+        plugins: PluginHost,
         events: Events,
     ) -> Result<Self> {
         // Read everything before anything is removed: what no record names is taken for the remains of a crash.
@@ -60,13 +60,19 @@ impl Engine {
             transfers.downloads,
             transfers.download_attempts,
         )?;
-        let volumes = Arc::new(Volumes::new(data_root, events.clone(), plugins));
+        let plugin_logs = PluginLogs::new(plugins.clients.clone());
+        let volumes = Arc::new(Volumes::new(
+            data_root,
+            events.clone(),
+            plugins.clients.clone(),
+        ));
         for (_, record) in &mut loaded.containers {
             volumes.relocate(&mut record.mounts);
         }
         let engine = Self {
             inner: Arc::new(Inner {
-                runtimes: Runtimes::new(&config),
+                runtimes: plugins.runtimes.clone(),
+                plugins,
                 uploads: Semaphore::new(transfers.uploads.clamp(1, Semaphore::MAX_PERMITS)),
                 config,
                 networks,
@@ -79,8 +85,8 @@ impl Engine {
                 tmp,
                 containers: Containers::default(),
                 logs: Watches::default(),
+                plugin_logs,
                 execs: Mutex::default(),
-                cgroups: tokio::sync::RwLock::new(()),
                 closing: watch::Sender::new(false),
                 host_stopping: Default::default(),
             }),

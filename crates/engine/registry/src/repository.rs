@@ -25,11 +25,35 @@ pub enum Access {
 #[derive(Clone, Debug, Default)]
 pub struct Registries {
     pub(crate) settings: Settings,
+    has_plugins: bool,
 }
 
 impl Registries {
     pub fn new(settings: Settings) -> Self {
-        Self { settings }
+        Self {
+            settings,
+            has_plugins: false,
+        }
+    }
+
+    /// Asks for tokens that also cover repositories of plugins, which Docker Hub tells from those of images.
+    pub fn for_plugins(self) -> Self {
+        Self {
+            has_plugins: true,
+            ..self
+        }
+    }
+
+    fn scopes(&self, path: &str, access: Access) -> Vec<String> {
+        let actions = match access {
+            Access::Pull => "pull",
+            Access::Push => "pull,push",
+        };
+        let mut scopes = vec![format!("repository:{path}:{actions}")];
+        if self.has_plugins {
+            scopes.push(format!("repository(plugin):{path}:{actions}"));
+        }
+        scopes
     }
 
     /// Opens a repository at its registry, not at a mirror. `name` is the full name: `docker.io/library/busybox`.
@@ -40,7 +64,7 @@ impl Registries {
         credentials: &Credentials,
     ) -> Result<Repository> {
         let (registry, path) = split(name)?;
-        let scopes = scopes(path, access);
+        let scopes = self.scopes(path, access);
         Ok(Repository {
             http: self.connect(registry, credentials, scopes).await?,
             path: path.to_owned(),
@@ -143,7 +167,10 @@ impl Source<'_> {
         };
         let (_, path) = split(self.name)?;
         // The user's password is for Docker Hub, not for its mirror.
-        let (none, scopes) = (Credentials::default(), scopes(path, Access::Pull));
+        let (none, scopes) = (
+            Credentials::default(),
+            self.registries.scopes(path, Access::Pull),
+        );
         Ok(Repository {
             http: Http::connect(&self.registries.settings, mirror, &none, scopes).await?,
             path: path.to_owned(),
@@ -162,14 +189,6 @@ impl Source<'_> {
 
 fn no_endpoint() -> Error {
     Error::Fatal("no endpoint".into())
-}
-
-fn scopes(path: &str, access: Access) -> Vec<String> {
-    let actions = match access {
-        Access::Pull => "pull",
-        Access::Push => "pull,push",
-    };
-    vec![format!("repository:{path}:{actions}")]
 }
 
 fn split(name: &str) -> Result<(&str, &str)> {

@@ -7,13 +7,18 @@ use arc_swap::ArcSwap;
 use engine_types::{Base64, Error, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::Plugins;
+use crate::{Plugins, State};
 
 /// The plugins that are asked, in this order.
 #[derive(Clone)]
 pub struct Authorization {
     plugins: Arc<Plugins>,
-    names: Arc<ArcSwap<Vec<String>>>,
+    asked: Arc<ArcSwap<Vec<Asked>>>,
+}
+
+struct Asked {
+    name: String,
+    is_managed: bool,
 }
 
 /// Which of the two questions a plugin is asked.
@@ -60,7 +65,7 @@ impl Authorization {
     pub async fn new(plugins: Arc<Plugins>, names: Vec<String>) -> Result<Self> {
         let authorization = Self {
             plugins,
-            names: Arc::default(),
+            asked: Arc::default(),
         };
         authorization.replace(names).await?;
         Ok(authorization)
@@ -73,15 +78,33 @@ impl Authorization {
             .into_iter()
             .filter(|n| seen.insert(n.clone()))
             .collect();
-        for name in &names {
-            self.plugins.authorization(name).await?;
+        let mut asked = Vec::new();
+        for name in names {
+            self.plugins.authorization(&name).await?;
+            let is_managed = self.plugins.managed(&name).is_some();
+            asked.push(Asked { name, is_managed });
         }
-        self.names.store(names.into());
+        self.asked.store(asked.into());
         Ok(())
     }
 
     pub fn is_enabled(&self) -> bool {
-        !self.names.load().is_empty()
+        !self.asked.load().is_empty()
+    }
+
+    /// The plugins' names, each with whether it is asked at the moment.
+    pub fn plugins(&self) -> Vec<(String, bool)> {
+        let asked = self.asked.load();
+        asked
+            .iter()
+            .map(|plugin| (plugin.name.clone(), !self.is_off(plugin)))
+            .collect()
+    }
+
+    /// Whether a user has disabled or removed a managed plugin, which the plugin itself had to allow.
+    fn is_off(&self, plugin: &Asked) -> bool {
+        let managed = self.plugins.managed(&plugin.name);
+        plugin.is_managed && managed.is_none_or(|managed| managed.state == State::Disabled)
     }
 
     /// Succeeds if all plugins allow it. A plugin that cannot be asked allows nothing.
@@ -90,7 +113,11 @@ impl Authorization {
             Step::Request => "AuthZPlugin.AuthZReq",
             Step::Response => "AuthZPlugin.AuthZRes",
         };
-        for name in self.names.load_full().iter() {
+        for plugin in self.asked.load_full().iter() {
+            if self.is_off(plugin) {
+                continue;
+            }
+            let name = &self.plugins.full_name(&plugin.name);
             let failed = |error: Error| error.context(format!("plugin {name} failed with error"));
             let client = self.plugins.authorization(name).await.map_err(failed)?;
             let decision = client.call::<Decision>(method, exchange).await;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -27,6 +28,8 @@ use crate::wire::{self, MIME};
 const MAX_ANSWER: usize = 1 << 20;
 /// Time limit of a call. Until then, a failed connection is retried after 1, 2, 4 … seconds, as in Docker.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A plugin that does not answer within this time is not just slow.
+const HANGING: Duration = Duration::from_secs(8);
 
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -77,6 +80,15 @@ impl CallError {
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Status { .. } | Self::Refused(_))
     }
+
+    pub fn with_refusal_as(self, kind: engine_types::ErrorKind) -> Error {
+        let is_refusal = self.is_refusal();
+        let mut error = Error::from(self);
+        if is_refusal {
+            error.kind = kind;
+        }
+        error
+    }
 }
 
 impl From<CallError> for Error {
@@ -91,7 +103,8 @@ pub struct Client {
     pub plugin: String,
     address: Address,
     tls: Option<Arc<ClientConfig>>,
-    timeout: Duration,
+    pub timeout: Duration,
+    hangs: Arc<AtomicBool>,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -108,7 +121,13 @@ impl Client {
             address: spec.address.clone(),
             tls,
             timeout,
+            hangs: Arc::default(),
         })
+    }
+
+    /// Whether the plugin has let a call wait for a long time in vain, and has answered none since.
+    pub fn hangs(&self) -> bool {
+        self.hangs.load(Ordering::Relaxed)
     }
 
     /// Like [`Client::call`], but ends at `end` at the latest.
@@ -118,11 +137,14 @@ impl Client {
         method: &'static str,
         request: &impl Serialize,
     ) -> Result<T, CallError> {
-        let end = end.min(Instant::now() + self.timeout);
+        let limit = end
+            .saturating_duration_since(Instant::now())
+            .min(self.timeout);
+        let end = Instant::now() + limit;
         let timed_out = |_| CallError::Timeout {
             plugin: self.plugin.clone(),
             method,
-            seconds: self.timeout.as_secs(),
+            seconds: (limit + Duration::from_millis(500)).as_secs(),
         };
         let mut body = serde_json::to_vec(request).map_err(|e| self.invalid_answer(method, &e))?;
         // A request without arguments has an empty body.
@@ -130,7 +152,11 @@ impl Client {
             body.clear();
         }
         let called = tokio::time::timeout_at(end.into(), self.send(end, method, body.into()));
-        let answer = called.await.map_err(timed_out)??;
+        let called = called.await;
+        if called.is_ok() || limit >= HANGING {
+            self.hangs.store(called.is_err(), Ordering::Relaxed);
+        }
+        let answer = called.map_err(timed_out)??;
         wire::parse_answer(&answer).map_err(|error| match error {
             wire::AnswerError::Refused(text) => CallError::Refused(text),
             wire::AnswerError::Invalid(why) => self.invalid_answer(method, &why),

@@ -1,4 +1,4 @@
-//! Docker's plugin protocol, as a client: calls network, IPAM, volume and authorization plugins.
+//! Docker's plugin protocol, as a client: calls network, IPAM, volume, log and authorization plugins.
 //!
 //! ```text
 //!   cnm ── remote::{Plugins, NetworkPlugin, IpamPlugin} ──► Plugins ── discovery ──► *.sock, *.spec, *.json
@@ -22,6 +22,8 @@ mod discovery;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod ipam;
+mod log;
+mod managed;
 mod network;
 pub mod options;
 mod registry;
@@ -30,6 +32,8 @@ mod volume;
 pub mod wire;
 
 pub use authorization::{Authorization, Exchange, Step};
+pub use log::{LogDriver, LogEntry, LogInfo, LogPart};
+pub use managed::{Files, Kind, Managed, State};
 pub use network::parse_assigned;
 pub use registry::{Plugins, default_dirs};
 pub use tls::TlsConfig;

@@ -1,8 +1,8 @@
 //! The plugins of this host. They are found by name and activated when they are first needed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,11 +10,17 @@ use cnm::driver::Driver;
 use cnm::model::Scope;
 use cnm::plugin::{IpamPlugin, NetworkPlugin};
 use engine_types::{Error, Result};
+use futures_util::future::join_all;
+use tokio::sync::watch;
 
+use crate::address::Address;
 use crate::client::{Client, DEFAULT_TIMEOUT};
 use crate::discovery::{PluginSpec, find, names};
 use crate::ipam::IpamDriver;
+use crate::log::LogDriver;
+use crate::managed::{Kind, Managed, State};
 use crate::network::NetworkDriver;
+use crate::tls::TlsConfig;
 use crate::volume::VolumeDriver;
 use crate::wire::Manifest;
 
@@ -32,24 +38,32 @@ pub fn default_dirs() -> Vec<PathBuf> {
 /// Time for a plugin to answer when all plugins are asked.
 const SCAN: Duration = Duration::from_secs(5);
 
-/// Plugins by name.
+/// Plugins by name. A managed plugin takes precedence over one that runs on the host.
 pub struct Plugins {
     dirs: Vec<PathBuf>,
     timeout: Duration,
-    /// One slot per plugin. It is locked during the activation, so that only callers of the same plugin wait.
-    slots: Mutex<BTreeMap<String, Slot>>,
+    /// By id.
+    managed: watch::Sender<BTreeMap<String, Managed>>,
+    changes: watch::Sender<()>,
+    active: Mutex<BTreeMap<String, ActivePlugin>>,
+    /// One lock per plugin, held during its activation, so that only callers of the same plugin wait.
+    activating: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Option<ActivePlugin>>>;
+#[derive(Clone, PartialEq)]
+enum Source {
+    Host(PluginSpec),
+    Managed(Managed),
+}
 
-/// A plugin after its activation, with the drivers that it implements.
+/// A plugin after its activation.
 #[derive(Clone)]
 struct ActivePlugin {
-    spec: PluginSpec,
+    source: Source,
+    kinds: Vec<Kind>,
+    client: Client,
     network: Option<Arc<NetworkDriver>>,
     ipam: Option<Arc<IpamDriver>>,
-    authorization: Option<Client>,
-    volumes: Option<VolumeDriver>,
 }
 
 impl Plugins {
@@ -61,97 +75,276 @@ impl Plugins {
         Self {
             dirs,
             timeout,
-            slots: Mutex::default(),
+            managed: watch::Sender::default(),
+            changes: watch::Sender::default(),
+            active: Mutex::default(),
+            activating: Mutex::default(),
         }
     }
 
-    async fn get(&self, name: &str) -> Result<ActivePlugin> {
-        let spec = find(&self.dirs, name)
-            .map_err(|why| Error::system(format!("specification of plugin {name:?}: {why}")))?;
-        let spec = spec.ok_or_else(|| Error::not_found(format!("plugin {name:?} not found")))?;
-        let slot = {
-            let mut slots = self.slots.lock().unwrap_or_else(|e| e.into_inner());
-            slots.entry(name.to_string()).or_default().clone()
+    /// Records the state of the managed plugin `id`, or with `None` that it is removed.
+    pub fn set_managed(&self, id: &str, plugin: Option<Managed>) {
+        self.managed.send_modify(|all| {
+            all.remove(id);
+            all.extend(plugin.map(|plugin| (id.to_owned(), plugin)));
+        });
+        self.changes.send_replace(());
+    }
+
+    /// Fires when a managed plugin has changed. Plugins on the host come and go without notice.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    pub fn managed(&self, name: &str) -> Option<Managed> {
+        let all = self.managed.borrow();
+        all.values().find(|plugin| plugin.is_called(name)).cloned()
+    }
+
+    /// The warnings of `docker info` about managed plugins that should run and do not.
+    pub fn warnings(&self) -> Vec<String> {
+        let all = self.managed.borrow();
+        let warnings = all.values().filter_map(|plugin| match &plugin.state {
+            State::Down(why) => Some(format!(
+                "WARNING: plugin {} is not running: {why}",
+                plugin.name
+            )),
+            _ => None,
+        });
+        warnings.collect()
+    }
+
+    /// Returns the name that listings show: `rclone:latest` for the managed plugin `rclone`. Other names stay.
+    pub fn full_name(&self, name: &str) -> String {
+        let managed = self.managed(name);
+        managed.map_or_else(|| name.to_owned(), |plugin| plugin.name)
+    }
+
+    /// The enabled managed plugins, and those of the host that have answered once and are still installed. Asks none of them.
+    pub fn known(&self) -> Vec<(Kind, String)> {
+        let mut known = BTreeSet::new();
+        for plugin in self.managed.borrow().values() {
+            if plugin.state != State::Disabled {
+                known.extend(plugin.kinds.iter().map(|kind| (*kind, plugin.name.clone())));
+            }
+        }
+        let active = lock(&self.active).clone();
+        for (name, plugin) in active {
+            if let Source::Host(spec) = plugin.source
+                && find(&self.dirs, &name) == Ok(Some(spec))
+            {
+                known.extend(plugin.kinds.iter().map(|kind| (*kind, name.clone())));
+            }
+        }
+        known.into_iter().collect()
+    }
+
+    /// Like [`Self::known`], after the host's new plugins have had a few seconds to say what they are.
+    pub async fn available(&self) -> Vec<(Kind, String)> {
+        let names = names(&self.dirs);
+        join_all(names.iter().map(|name| self.scan(name))).await;
+        self.known()
+    }
+
+    /// Activates a plugin of the host if it listens. The error says that it does not answer.
+    async fn scan(&self, name: &str) -> Option<Result<ActivePlugin>> {
+        let spec = find(&self.dirs, name).ok()??;
+        let client = Client::new(name, &spec, self.timeout).ok()?;
+        let activated = tokio::time::timeout(SCAN, async {
+            // Do not wait for a plugin that has ended and left its socket.
+            if !client.is_reachable().await {
+                return None;
+            }
+            self.activated(name, Source::Host(spec)).await.ok()
+        });
+        match activated.await {
+            Ok(plugin) => plugin.map(Ok),
+            Err(_) => Some(Err(Error::system(format!(
+                "plugin {name:?} does not answer"
+            )))),
+        }
+    }
+
+    async fn get(&self, name: &str, kind: Kind) -> Result<ActivePlugin> {
+        let plugin = match self.running(name, self.timeout).await? {
+            Some(managed) => {
+                let name = managed.name.clone();
+                self.activated(&name, Source::Managed(managed)).await?
+            }
+            None => {
+                let spec = find(&self.dirs, name).map_err(|why| {
+                    Error::system(format!("specification of plugin {name:?}: {why}"))
+                })?;
+                let spec =
+                    spec.ok_or_else(|| Error::not_found(format!("plugin {name:?} not found")))?;
+                self.activated(name, Source::Host(spec)).await?
+            }
         };
+        if !plugin.kinds.contains(&kind) {
+            return Err(not_implemented(name, kind));
+        }
+        Ok(plugin)
+    }
+
+    /// Finds a managed plugin, and waits for it while it starts.
+    async fn running(&self, name: &str, limit: Duration) -> Result<Option<Managed>> {
+        let is_awaited =
+            |plugin: &Managed| plugin.is_called(name) && plugin.state == State::Starting;
+        let mut all = self.managed.subscribe();
+        let settled = async {
+            all.wait_for(|all| !all.values().any(is_awaited))
+                .await
+                .map(drop)
+        };
+        let _ = tokio::time::timeout(limit, settled).await;
+        let Some(plugin) = self.managed(name) else {
+            return Ok(None);
+        };
+        match &plugin.state {
+            State::Running(_) => Ok(Some(plugin)),
+            State::Disabled => Err(Error::conflict(format!("plugin {name} found but disabled"))),
+            State::Starting => Err(Error::system(format!(
+                "plugin {:?} is still starting",
+                plugin.name
+            ))),
+            State::Down(why) => Err(Error::system(format!(
+                "plugin {:?} is not running: {why}",
+                plugin.name
+            ))),
+        }
+    }
+
+    async fn activated(&self, name: &str, source: Source) -> Result<ActivePlugin> {
+        let activating = lock(&self.activating)
+            .entry(name.to_owned())
+            .or_default()
+            .clone();
         let timed_out = |_| {
             Error::system(format!(
                 "plugin {name:?} is being activated and has not answered within {} seconds",
                 self.timeout.as_secs()
             ))
         };
-        let mut slot = tokio::time::timeout(self.timeout, slot.lock())
+        let _activating = tokio::time::timeout(self.timeout, activating.lock())
             .await
             .map_err(timed_out)?;
-        if let Some(active) = slot.as_ref().filter(|active| active.spec == spec) {
-            return Ok(active.clone());
+        let known = lock(&self.active).get(name).cloned();
+        if let Some(active) = known.filter(|active| active.source == source) {
+            return Ok(active);
         }
-        let active = self.activate(name, spec).await?;
-        *slot = Some(active.clone());
+        let active = self.activate(name, source).await?;
+        lock(&self.active).insert(name.to_owned(), active.clone());
         Ok(active)
     }
 
-    async fn activate(&self, name: &str, spec: PluginSpec) -> Result<ActivePlugin> {
-        let client = Client::new(name, &spec, self.timeout)
-            .map_err(|why| Error::system(format!("plugin {name:?}: {why}")))?;
-        let manifest: Manifest = client.call("Plugin.Activate", &()).await?;
-        let implements = |what: &str| manifest.implements.iter().any(|i| i == what);
-        let network = match implements("NetworkDriver") {
-            true => Some(Arc::new(NetworkDriver::start(client.clone()).await?)),
-            false => None,
+    async fn activate(&self, name: &str, source: Source) -> Result<ActivePlugin> {
+        let connect = |spec: &PluginSpec, timeout: Duration| {
+            Client::new(name, spec, timeout)
+                .map_err(|why| Error::system(format!("plugin {name:?}: {why}")))
         };
-        let authorization = implements("authz").then(|| client.clone());
-        let volumes = implements("VolumeDriver").then(|| VolumeDriver(client.clone()));
-        let ipam = match implements("IpamDriver") {
-            true => Some(Arc::new(IpamDriver::start(client).await?)),
-            false => None,
+        let (client, kinds) = match &source {
+            Source::Host(spec) => {
+                let client = connect(spec, self.timeout)?;
+                let manifest: Manifest = client.call("Plugin.Activate", &()).await?;
+                let kinds = manifest
+                    .implements
+                    .iter()
+                    .filter_map(|name| Kind::parse(name));
+                (client, kinds.collect())
+            }
+            // Its configuration says what it is. Some do not implement `Plugin.Activate`.
+            Source::Managed(plugin) => {
+                let spec = PluginSpec {
+                    address: Address::Unix(plugin.socket.clone()),
+                    tls: TlsConfig::default(),
+                };
+                let client = connect(&spec, plugin.timeout.unwrap_or(self.timeout))?;
+                (client, plugin.kinds.clone())
+            }
         };
-        tracing::info!(plugin = name, address = %spec.address, implements = ?manifest.implements, "plugin activated");
-        Ok(ActivePlugin {
-            spec,
-            network,
-            ipam,
-            authorization,
-            volumes,
-        })
+        let mut active = ActivePlugin {
+            source,
+            kinds,
+            client,
+            network: None,
+            ipam: None,
+        };
+        if active.kinds.contains(&Kind::Network) {
+            active.network = Some(Arc::new(NetworkDriver::start(active.client.clone()).await?));
+        }
+        if active.kinds.contains(&Kind::Ipam) {
+            active.ipam = Some(Arc::new(IpamDriver::start(active.client.clone()).await?));
+        }
+        tracing::info!(plugin = name, implements = ?active.kinds, "plugin activated");
+        Ok(active)
     }
 
     /// Returns the client of an authorization plugin.
     pub(crate) async fn authorization(&self, name: &str) -> Result<Client> {
-        let client = self.get(name).await?.authorization;
-        client.ok_or_else(|| not_implemented(name, "authz"))
+        Ok(self.get(name, Kind::Authorization).await?.client)
+    }
+
+    pub async fn log_driver(&self, name: &str) -> Result<LogDriver> {
+        let plugin = self.get(name, Kind::Log).await?;
+        let root = match plugin.source {
+            Source::Host(_) => "/".into(),
+            Source::Managed(managed) => managed.log_root,
+        };
+        Ok(LogDriver {
+            client: plugin.client,
+            root,
+        })
     }
 
     pub async fn volume_driver(&self, name: &str) -> Result<VolumeDriver> {
-        let driver = self.get(name).await?.volumes;
-        driver.ok_or_else(|| not_implemented(name, "VolumeDriver"))
+        self.get(name, Kind::Volume).await.map(volume_driver)
     }
 
-    /// The volume drivers of all plugins, by name. An error if a plugin does not say within a few seconds what it is.
+    /// The volume drivers of all plugins, by name. An error for a plugin that is not ready within a few seconds.
     pub async fn volume_drivers(&self) -> Vec<(String, Result<VolumeDriver>)> {
-        let found = names(&self.dirs).into_iter().map(async |name| {
-            let spec = find(&self.dirs, &name).ok()??;
-            let client = Client::new(&name, &spec, self.timeout).ok()?;
-            let activated = tokio::time::timeout(SCAN, async {
-                // Do not wait for a plugin that has ended and left its socket.
-                match client.is_reachable().await {
-                    true => self.get(&name).await.ok()?.volumes,
-                    false => None,
-                }
-            });
-            let driver = match activated.await {
-                Ok(driver) => Ok(driver?),
-                Err(_) => Err(Error::system(format!("plugin {name:?} does not answer"))),
-            };
-            Some((name, driver))
+        let on_host = names(&self.dirs).into_iter().map(async |name| {
+            let plugin = self.scan(&name).await?;
+            let is_other = plugin
+                .as_ref()
+                .is_ok_and(|plugin| !plugin.kinds.contains(&Kind::Volume));
+            (!is_other).then(|| (name, plugin.map(volume_driver)))
         });
-        let found = futures_util::future::join_all(found).await;
-        found.into_iter().flatten().collect()
+        let mut managed = Vec::from_iter(self.managed.borrow().values().cloned());
+        managed.retain(|plugin| {
+            plugin.state != State::Disabled && plugin.kinds.contains(&Kind::Volume)
+        });
+        let managed = managed.into_iter().map(async |plugin| {
+            let driver = async {
+                self.running(&plugin.name, SCAN).await?;
+                self.volume_driver(&plugin.name).await
+            };
+            let driver = driver.await;
+            Some((plugin.name, driver))
+        });
+        let (managed, on_host) = tokio::join!(join_all(managed), join_all(on_host));
+        managed.into_iter().chain(on_host).flatten().collect()
     }
 }
 
-fn not_implemented(name: &str, what: &str) -> Error {
+fn volume_driver(plugin: ActivePlugin) -> VolumeDriver {
+    let files = match plugin.source {
+        Source::Host(_) => None,
+        Source::Managed(managed) => Some(managed.files),
+    };
+    VolumeDriver {
+        client: plugin.client,
+        files,
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(|e| e.into_inner())
+}
+
+fn not_implemented(name: &str, kind: Kind) -> Error {
     Error::system(format!(
-        "plugin {name:?} does not implement the requested driver ({what})"
+        "plugin {name:?} does not implement the requested driver ({})",
+        kind.protocol()
     ))
 }
 
@@ -162,16 +355,16 @@ impl cnm::plugin::Plugins for Plugins {
     }
 
     async fn network(&self, name: &str) -> Result<Arc<dyn NetworkPlugin>> {
-        match self.get(name).await?.network {
+        match self.get(name, Kind::Network).await?.network {
             Some(driver) => Ok(driver),
-            None => Err(not_implemented(name, "NetworkDriver")),
+            None => Err(not_implemented(name, Kind::Network)),
         }
     }
 
     async fn ipam(&self, name: &str) -> Result<Arc<dyn IpamPlugin>> {
-        match self.get(name).await?.ipam {
+        match self.get(name, Kind::Ipam).await?.ipam {
             Some(driver) => Ok(driver),
-            None => Err(not_implemented(name, "IpamDriver")),
+            None => Err(not_implemented(name, Kind::Ipam)),
         }
     }
 }

@@ -1,22 +1,33 @@
 //! Volume drivers in other programs.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use engine_types::{Error, Result};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::client::Client;
+use crate::client::{CallError, Client, DEFAULT_TIMEOUT};
+use crate::managed::Files;
 use crate::wire::Empty;
 
 /// Time limit of [`VolumeDriver::list`]. All plugins are asked at once, and nobody waits long for a list.
 const LIST: Duration = Duration::from_secs(5);
+/// Time limit of [`VolumeDriver::knows`].
+const SEARCH: Duration = Duration::from_secs(10);
+/// Time limit for a managed plugin to create or mount a volume, as with Docker.
+const ATTACH: Duration = Duration::from_secs(120);
+/// Time limit of calls that hold up others, for a plugin that [hangs](Client::hangs).
+const WHILE_HANGING: Duration = Duration::from_secs(1);
 
 /// Calls the volume driver of one plugin.
 #[derive(Clone, Debug)]
-pub struct VolumeDriver(pub(crate) Client);
+pub struct VolumeDriver {
+    pub(crate) client: Client,
+    /// `None` for a plugin that runs on the host, whose paths are the host's.
+    pub(crate) files: Option<Files>,
+}
 
 /// A volume as its plugin describes it. Only the name is always there.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -44,15 +55,24 @@ struct Answer {
 }
 
 impl VolumeDriver {
+    /// Returns the client for calls that may create or attach a disk.
+    fn patient(&self) -> Client {
+        let mut client = self.client.clone();
+        if self.files.is_some() && client.timeout == DEFAULT_TIMEOUT {
+            client.timeout = ATTACH;
+        }
+        client
+    }
+
     pub async fn create(&self, name: &str, options: &BTreeMap<String, String>) -> Result<()> {
         let request = json!({"Name": name, "Opts": options});
-        let Empty {} = self.0.call("VolumeDriver.Create", &request).await?;
+        let Empty {} = self.patient().call("VolumeDriver.Create", &request).await?;
         Ok(())
     }
 
     pub async fn remove(&self, name: &str) -> Result<()> {
         let request = json!({"Name": name});
-        let Empty {} = self.0.call("VolumeDriver.Remove", &request).await?;
+        let Empty {} = self.client.call("VolumeDriver.Remove", &request).await?;
         Ok(())
     }
 
@@ -60,27 +80,83 @@ impl VolumeDriver {
     pub async fn mount(&self, name: &str, user: &str) -> Result<PathBuf> {
         let method = "VolumeDriver.Mount";
         let request = json!({"Name": name, "ID": user});
-        let Answer { mountpoint, .. } = self.0.call(method, &request).await?;
-        let path = PathBuf::from(&mountpoint);
-        match path.is_absolute() {
-            true => Ok(path),
-            false => {
-                let why = format!("mount point {mountpoint:?} is not an absolute path");
-                Err(self.0.invalid_answer(method, &why).into())
+        let Answer { mountpoint, .. } = self.patient().call(method, &request).await?;
+        let path = self.resolve(mountpoint.as_ref()).await;
+        if path.is_err() {
+            let _ = self.unmount(name, user).await;
+        }
+        path.map_err(|why| {
+            let why = format!("mount point {mountpoint:?} {why}");
+            self.client.invalid_answer(method, &why).into()
+        })
+    }
+
+    /// Finds the host's path of a mount point. A managed plugin can give out only its own files.
+    async fn resolve(&self, path: &Path) -> Result<PathBuf, String> {
+        if !path.is_absolute() {
+            return Err("is not an absolute path".into());
+        }
+        let Some(files) = &self.files else {
+            return Ok(path.to_owned());
+        };
+        let outside = "leads out of the plugin's files";
+        let (folder, rest) = files.locate(path).ok_or(outside)?;
+        let folder = folder.to_owned();
+        let path = folder.join(rest);
+        // A file system of the plugin may hang.
+        let resolved = tokio::task::spawn_blocking(move || {
+            let real = path
+                .canonicalize()
+                .map_err(|error| format!("cannot be opened: {error}"))?;
+            if !real.starts_with(disk::resolve(&folder)) {
+                return Err(outside.to_owned());
             }
+            Ok(path)
+        });
+        match tokio::time::timeout_at(self.client.deadline().into(), resolved).await {
+            Ok(Ok(path)) => path,
+            _ => Err("does not answer".into()),
         }
     }
 
     pub async fn unmount(&self, name: &str, user: &str) -> Result<()> {
         let request = json!({"Name": name, "ID": user});
-        let Empty {} = self.0.call("VolumeDriver.Unmount", &request).await?;
+        self.ask_briefly("VolumeDriver.Unmount", &request, Duration::MAX)
+            .await?;
         Ok(())
+    }
+
+    /// Asks for a volume that may belong to any driver. Its user may not be this plugin's, and so does not wait long.
+    pub async fn knows(&self, name: &str) -> bool {
+        let request = json!({"Name": name});
+        let answer = self.ask_briefly("VolumeDriver.Get", &request, SEARCH).await;
+        answer.is_ok_and(|answer| answer.volume.is_some())
+    }
+
+    async fn ask_briefly(
+        &self,
+        method: &'static str,
+        request: &impl Serialize,
+        limit: Duration,
+    ) -> Result<Answer, CallError> {
+        let limit = if self.client.hangs() {
+            WHILE_HANGING
+        } else {
+            limit
+        };
+        self.client
+            .call_until(
+                Instant::now() + limit.min(self.client.timeout),
+                method,
+                request,
+            )
+            .await
     }
 
     /// `None` if the plugin does not know the volume. Plugins report that as an error, in words of their own.
     pub async fn get(&self, name: &str) -> Result<Option<PluginVolume>> {
         let request = json!({"Name": name});
-        let answer = self.0.call("VolumeDriver.Get", &request).await;
+        let answer = self.client.call("VolumeDriver.Get", &request).await;
         let found = match answer {
             Ok(Answer { volume, .. }) => volume,
             Err(error) if error.is_refusal() => None,
@@ -90,7 +166,7 @@ impl VolumeDriver {
             return Ok(None);
         };
         if volume.mountpoint.is_empty() {
-            let answer = self.0.call("VolumeDriver.Path", &request).await;
+            let answer = self.client.call("VolumeDriver.Path", &request).await;
             volume.mountpoint = answer.map(|a: Answer| a.mountpoint).unwrap_or_default();
         }
         Ok(Some(volume))
@@ -98,7 +174,7 @@ impl VolumeDriver {
 
     /// `local`, or `global` if all hosts with this driver see the same volumes.
     pub async fn scope(&self) -> String {
-        let answer = self.0.call("VolumeDriver.Capabilities", &()).await;
+        let answer = self.client.call("VolumeDriver.Capabilities", &()).await;
         let scope = answer.map(|mut a: Answer| a.capabilities.remove("Scope"));
         match scope
             .ok()
@@ -112,8 +188,7 @@ impl VolumeDriver {
     }
 
     pub async fn list(&self) -> Result<Vec<PluginVolume>> {
-        let end = Instant::now() + LIST;
-        let answer = self.0.call_until(end, "VolumeDriver.List", &()).await;
+        let answer = self.ask_briefly("VolumeDriver.List", &(), LIST).await;
         answer.map(|a: Answer| a.volumes).map_err(Error::from)
     }
 }

@@ -7,7 +7,8 @@
 //!   instance lock   keeps a second daemon out                               instance_lock
 //!   API sockets     clients can connect, and wait until startup is done     listen
 //!   kernel          links, addresses, routes, nftables                      netstate
-//!   networks        networks, sandboxes, published ports, DNS               cnm, drivers, plugin_client, userland_proxy
+//!   plugins         managed plugins, which the next parts may need          engine, plugin_client
+//!   networks        networks, sandboxes, published ports, DNS               cnm, drivers, userland_proxy
 //!   cluster store   overlay networks without a swarm                        kv_networks, kv
 //!   mesh            shares networks with other hosts without managers       mesh, tunnel
 //!   engine          containers, images, volumes                             engine
@@ -149,6 +150,16 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     flannel::follow(exec_root, &settings.firewall, &kernel).await?;
     let events = engine::Events::new();
     let plugins = Arc::new(plugin_client::Plugins::new(settings.plugin_dirs.clone()));
+    let for_engine = engine::Config {
+        api_sockets: [
+            listen::unix_sockets(&listeners)?,
+            listen::unix_sockets(&endpoints)?,
+        ]
+        .concat(),
+        ..engine_config(settings)
+    };
+    let plugin_host = engine::PluginHost::start(&for_engine, plugins.clone()).await;
+    let plugin_host = plugin_host.context("cannot restore the plugins")?;
     let names = settings.authorization_plugins.clone();
     let authorization = plugin_client::Authorization::new(plugins.clone(), names).await;
     let authorization = authorization.context("invalid authorization plugin")?;
@@ -190,15 +201,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         Some(store) => Some(cluster_store::start(store, &system, &networks, &stand_in).await?),
         None => None,
     };
-    let config = engine::Config {
-        api_sockets: [
-            listen::unix_sockets(&listeners)?,
-            listen::unix_sockets(&endpoints)?,
-        ]
-        .concat(),
-        ..engine_config(settings)
-    };
-    let engine = engine::Engine::start(config, networks.clone(), plugins, events).await;
+    let engine = engine::Engine::start(for_engine, networks.clone(), plugin_host, events).await;
     let engine = engine.context("cannot restore the containers")?;
     stand_in.start_following(networks.clone());
     if let Some(joined) = &mesh {

@@ -97,9 +97,10 @@ fn log(options: &Options, problems: &mut Problems) -> Option<LogConfig> {
         r#type: driver.unwrap_or_else(|| default.r#type.clone()),
         config: Some(driver_options.collect()),
     };
-    // dockerd has more drivers, and takes any name for that of a plugin.
+    // dockerd has more drivers.
     let driver = log.r#type.as_str();
-    if driver != "none" && !engine::LOG_DRIVERS.contains(&driver) {
+    if driver != "none" && !engine::LOG_DRIVERS.contains(&driver) && !engine::is_log_plugin(driver)
+    {
         problems.warnings.push(format!(
             "log driver {driver} is not supported: containers' logs stay on this host, with driver {}",
             default.r#type

@@ -144,7 +144,7 @@ pub static FLAGS: &[Flag] = &[
     supported("iptables", Bool, "Manage IPv4 firewall and NAT rules (with nftables) [default: true]"),
     supported("ipv6", Bool, "Enable IPv6 on the default bridge"),
     supported("label", List, "Label of this engine: key=value").key("labels"),
-    supported("log-driver", Value, "Default log driver of containers: json-file, local, journald, syslog, gelf, fluentd or none [default: json-file]"),
+    supported("log-driver", Value, "Default log driver of containers: json-file, local, journald, syslog, gelf, fluentd, none or a plugin [default: json-file]"),
     supported("log-format", Value, "Format of the daemon's log: text or json [default: text]"),
     supported("log-level", Value, "Level of the daemon's log: debug, info, warn, error or fatal [default: info]").short('l'),
     supported("log-opt", List, "Default log driver option of containers: key=value").key("log-opts"),

@@ -92,6 +92,10 @@ fn syslog_gets_every_line_by_every_transport_also_those_it_missed() {
         expected.push(format!("local3.err {name} bad"));
         expected.push(format!("local3.info {name} good"));
     }
+    h1.ok(
+        "docker run --log-driver syslog --log-opt syslog-address=udp://127.0.0.1 --log-opt tag=open busybox printf no-newline",
+    );
+    expected.push("daemon.info open no-newline".to_owned());
     expected.sort();
     eventually_eq(10, expected.join("\n"), || syslog(&h1));
     if skip_part_on_docker() {

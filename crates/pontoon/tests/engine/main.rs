@@ -25,6 +25,8 @@ mod kernel_support;
 mod lifecycle;
 mod log_drivers;
 mod log_files;
+mod log_plugins;
+mod managed_plugins;
 mod metrics;
 mod ps_inspect;
 mod registries;

@@ -114,3 +114,69 @@ fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
     assert_eq!(h1.ok("docker info -f {{.DefaultRuntime}}"), "runc");
     lab.assert_clean();
 }
+
+/// Creates and enables rclone's volume plugin, which runs on the machine's own programs.
+const RCLONE_PLUGIN: &str = r#"set -e
+mkdir -p /plugin/rootfs/data /files && cd /plugin
+for dir in bin lib lib64; do ln -s usr/$dir rootfs/$dir; done
+cat >config.json <<END
+{"entrypoint": ["rclone", "serve", "docker", "--base-dir=/data"], "propagatedMount": "/data",
+ "interface": {"socket": "rclone.sock", "types": ["docker.volumedriver/1.0"]},
+ "linux": {"capabilities": ["CAP_SYS_ADMIN"], "devices": [{"path": "/dev/fuse"}]},
+ "mounts": [{"source": "/usr", "destination": "/usr", "type": "bind"}, {"source": "/files", "destination": "/files", "type": "bind"}]}
+END
+[ -e /dev/fuse ] || mknod /dev/fuse c 10 229"#;
+
+#[lab::test(full, busy)]
+fn a_managed_plugin_outlasts_the_daemons_unit_and_its_containers() {
+    if skip_on_docker("the units are Pontoon's") {
+        return;
+    }
+    if !Path::new("/dev/fuse").exists() {
+        return lab::skip("this kernel has no FUSE");
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let mut machine = Machine::boot(&h1);
+    let root = machine.root();
+    let root = root.display();
+    h1.ok(&format!(
+        "cp {} {root}/pontoon && cp -L $(which rclone fusermount) {root}/usr/bin",
+        binary().display()
+    ));
+    machine.ok("/pontoon install");
+    machine.use_socket("/run/docker.sock");
+    h1.import_busybox().unwrap();
+    machine.ok(RCLONE_PLUGIN);
+    h1.ok(&format!(
+        "docker plugin create rclone {root}/plugin && docker plugin enable rclone"
+    ));
+    h1.ok("docker volume create -d rclone -o remote=/files -o vfs-cache-mode=off shared");
+    h1.ok(
+        "docker run -d --name db --restart always -v shared:/v busybox \
+           sh -c 'trap \"sleep 2; echo >/v/stopped; exit\" TERM; while sleep 0.1; do :; done'",
+    );
+
+    let pid = machine.ok("pidof rclone");
+    machine.ok(&format!(
+        "grep '^0::/pontoon.slice/docker-.*[.]scope$' /proc/{pid}/cgroup"
+    ));
+    machine.ok("systemctl kill -s KILL pontoon; systemctl restart pontoon");
+    h1.ok("docker exec db sh -c 'echo >/v/restarted'");
+    assert_eq!(machine.ok("pidof rclone"), pid);
+
+    machine.reboot();
+    assert_eq!(machine.ok("ls /files"), "restarted\nstopped");
+    machine.ok("[ -e /dev/fuse ] || mknod /dev/fuse c 10 229");
+    machine.use_socket("/run/docker.sock");
+    eventually_eq(90, "restarted\nstopped\n".to_owned(), || {
+        h1.sh("docker exec db ls /v").stdout
+    });
+
+    machine.ok("/pontoon install --undo");
+    assert_eq!(
+        machine.ok("pidof rclone; grep /plugins/ /proc/mounts; ls /files"),
+        "restarted\nstopped"
+    );
+    lab.without_audit("Pontoon was removed").assert_clean();
+}

@@ -27,6 +27,7 @@ mod go;
 pub mod id;
 pub mod image;
 pub mod network;
+pub mod plugin;
 pub mod policies;
 pub mod pontoon;
 pub mod ports;

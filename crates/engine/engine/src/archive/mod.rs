@@ -2,6 +2,7 @@
 
 pub(crate) mod chunks;
 pub(crate) mod compression;
+pub(crate) mod flatten;
 mod folder_times;
 mod header;
 pub(crate) mod pack;

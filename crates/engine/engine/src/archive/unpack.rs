@@ -53,6 +53,19 @@ pub(crate) struct Options<'a> {
     pub keep_folders: bool,
 }
 
+impl Options<'_> {
+    /// Unpacks all entries as they are.
+    pub fn plain() -> Self {
+        Self {
+            prefix: Path::new(""),
+            whiteouts: false,
+            split: None,
+            owner: None,
+            keep_folders: false,
+        }
+    }
+}
+
 /// Turns an error of [`unpack`] into the API's: a bad archive is the client's fault, a full disk is not.
 pub(crate) fn failed(what: &str, error: &io::Error) -> Error {
     let text = format!("{what}: {error}");

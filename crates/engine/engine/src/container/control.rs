@@ -32,7 +32,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Stops all containers because the host shuts down. Their restart policies apply after the boot.
+    /// Stops all containers and then the plugins, because the host shuts down. Their restart policies apply after the boot.
     pub async fn stop_for_shutdown(&self) {
         self.inner.host_stopping.store(true, Ordering::SeqCst);
         let stop = async |container: Arc<Container>| {
@@ -46,6 +46,7 @@ impl Engine {
             }
         };
         join_all(self.inner.containers.all().into_iter().map(stop)).await;
+        self.inner.plugins.stop_all().await;
     }
 
     /// The container's stop signal, and the seconds until SIGKILL.

@@ -116,7 +116,11 @@ impl Engine {
         if record.host_config.runtime.is_empty() {
             record.host_config.runtime = inner.runtime_for(&record.host_config).await;
         }
+        let log_warning = self
+            .find_log_plugin(&mut record.host_config.log_config)
+            .await?;
         let mut warnings = self.check(&mut record)?;
+        warnings.extend(log_warning);
         self.check_endpoints(&endpoints)?;
         self.resolve_joined(&mut record.host_config)?;
         record.networks = match managed {
@@ -174,11 +178,17 @@ impl Engine {
         volumes
             .check_servers(binds.map(PathBuf::from).collect())
             .await?;
-        let removals = volumes.removals.read().await;
         let inherited = self.volumes_from(&record)?;
+        volumes.reserve(id, &inherited, false);
+        // Their container may have been removed with its volumes before they were reserved.
+        let donors = self.volumes_from(&record);
         let (inner, dir) = (self.inner.clone(), self.inner.data_dir(id));
+        let user = id.to_owned();
         let record = blocking(move || {
-            record.mounts = inner.volumes.resolve(&inner.images, &record, &inherited)?;
+            donors?;
+            record.mounts = inner
+                .volumes
+                .resolve(&user, &inner.images, &record, &inherited)?;
             if writable_submounts {
                 mount_points::keep_submounts_writable(&mut record.mounts);
             }
@@ -194,9 +204,13 @@ impl Engine {
             }
             Ok(record)
         });
-        let record = record.await?;
-        volumes.reserve(id, &record.mounts, false);
-        drop(removals);
+        let record = match record.await {
+            Ok(record) => record,
+            Err(error) => {
+                volumes.release(id).await;
+                return Err(error);
+            }
+        };
 
         let mounts = record.mounts.clone();
         let stored = async {
@@ -209,6 +223,8 @@ impl Engine {
         };
         let stored = stored.await;
         volumes.unmount(id, &mounts).await;
+        // Another mount may have taken the place of an inherited one.
+        volumes.release(id).await;
         if stored.is_err() {
             self.inner.remove_anonymous_volumes(&mounts).await;
         }

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_types::{ErrorKind, Result};
-use rustix::fs::{self, AtFlags, Mode, OFlags};
 
 use crate::container::user::resolve_user;
 use crate::engine::Inner;
 use crate::error::{Doing, blocking};
 use crate::files::directory::{TempFolder, remove_dir, set_mode};
+use crate::files::mount_points::{mount_points, system_folders};
 use crate::files::overlay;
-use crate::files::root::{Place, Root};
+use crate::files::root::Root;
 use crate::model::mount::ContainerMount;
 use crate::model::record::Record;
 use crate::runtime::{cgroup, exit_codes};
@@ -201,12 +201,12 @@ impl Inner {
                 tracing::warn!(id, %error, "failed to unmount the container's file systems");
             }
         };
-        tokio::join!(files, self.remove_sandbox(id));
+        tokio::join!(files, self.remove_sandbox(id), self.plugin_logs.end_run(id));
         let mounts = container.with(|record| record.mounts.clone());
         self.volumes.unmount(id, &mounts).await;
         self.volumes.announce("unmount", id, &mounts);
         // Remove the parent group with the last container, unless another one is being created in it.
-        if let Ok(_cgroups) = self.cgroups.try_write()
+        if let Ok(_cgroups) = self.runtimes.cgroups.try_write()
             && !self
                 .containers
                 .all()
@@ -216,52 +216,5 @@ impl Inner {
             let parent = &self.config.cgroup_parent;
             cgroup::remove_parent(parent, cgroup::unified(parent).as_deref());
         }
-    }
-}
-
-/// Makes real folders of the mount points of the kernel's file systems. The runtime would follow a
-/// link there, on the host.
-fn system_folders(root: &Root) -> std::io::Result<()> {
-    for folder in ["dev", "dev/pts", "dev/shm", "proc", "sys"] {
-        remove_unless_folder(&root.place(Path::new(folder), false)?)?;
-        root.make_dirs(Path::new(folder))?;
-    }
-    Ok(())
-}
-
-fn remove_unless_folder(place: &Place) -> std::io::Result<()> {
-    match fs::unlinkat(&place.dir, &place.name, AtFlags::empty()) {
-        Ok(()) | Err(rustix::io::Errno::NOENT | rustix::io::Errno::ISDIR) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Creates the files and folders that Docker's containers have, in place of the image's files and links.
-fn mount_points(root: &Path) -> std::io::Result<()> {
-    let root = Root::open(root)?;
-    system_folders(&root)?;
-    root.make_dirs(Path::new("etc"))?;
-    for file in [
-        // Programs look for this file to detect that they run in a container.
-        ".dockerenv",
-        "dev/console",
-        "etc/hostname",
-        "etc/hosts",
-        "etc/resolv.conf",
-    ] {
-        let place = root.place(Path::new(file), false)?;
-        remove_unless_folder(&place)?;
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        match fs::openat(&place.dir, &place.name, flags, Mode::from_raw_mode(0o755)) {
-            Ok(_) | Err(rustix::io::Errno::EXIST) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    // Programs read this file to list mounts.
-    let mtab = root.place(Path::new("etc/mtab"), false)?;
-    remove_unless_folder(&mtab)?;
-    match fs::symlinkat("/proc/mounts", &mtab.dir, &mtab.name) {
-        Err(rustix::io::Errno::EXIST) => Ok(()),
-        linked => Ok(linked?),
     }
 }

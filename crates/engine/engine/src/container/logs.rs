@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use engine_types::{Error, Result};
+use engine_types::container::LogConfig;
+use engine_types::{Error, ErrorKind, Result};
 use tokio::sync::mpsc;
 
-use crate::engine::{Engine, Inner};
+use crate::config::Defaults;
+use crate::engine::Engine;
 use crate::error::{Doing, lock};
-use crate::log::config::{self, limits};
+use crate::log::config::{self, is_log_plugin, limits, unknown_driver};
 use crate::log::details::Details;
 use crate::log::files::LogFiles;
-use crate::log::forward::forwarder::Forwarder;
+use crate::log::forward::forwarder::{Forwarder, Receiver};
 use crate::log::forward::journald::check_host as check_journald;
 use crate::log::options::Options;
 use crate::log::reader::{LogOptions, LogReader};
@@ -30,7 +32,57 @@ impl Engine {
             ));
         }
         let container = self.inner.containers.find(id)?;
+        if !self.has_readable_log(&container).await? {
+            return Err(Error::not_implemented(
+                "configured logging driver does not support reading",
+            ));
+        }
         self.follow_log(&container, options, false).await
+    }
+
+    /// Whether `docker logs` works. Docker reads from a plugin that supports it, so `cache-disabled` does not count then.
+    async fn has_readable_log(&self, container: &Container) -> Result<bool> {
+        if container.with(Record::keeps_readable_log) {
+            return Ok(true);
+        }
+        let driver = container.with(|record| record.host_config.log_config.r#type.clone());
+        if !is_log_plugin(&driver) {
+            return Ok(false);
+        }
+        let plugin = self.inner.plugin_logs.driver(&driver).await;
+        // The client must not take a missing plugin for a missing container.
+        let plugin = plugin.map_err(|error| Error::system(error.message))?;
+        plugin.reads_logs().await
+    }
+
+    /// Checks that the log plugin of a new container is there. If the daemon's default is not installed, the container
+    /// keeps its log in files, and the result is a warning.
+    pub(crate) async fn find_log_plugin(&self, log: &mut LogConfig) -> Result<Option<String>> {
+        let config = self.config();
+        let is_default = log.r#type.is_empty();
+        let name = if is_default {
+            &config.defaults.log.r#type
+        } else {
+            &log.r#type
+        }
+        .clone();
+        if !is_log_plugin(&name) {
+            return Ok(None);
+        }
+        let Err(error) = self.inner.plugin_logs.driver(&name).await else {
+            return Ok(None);
+        };
+        if error.kind != ErrorKind::NotFound {
+            return Err(error);
+        }
+        if !is_default {
+            return Err(Error::invalid(error.message).context(unknown_driver(&name)));
+        }
+        log.r#type = Defaults::default().log.r#type;
+        Ok(Some(format!(
+            "log plugin {name} is not installed: the container's log stays on this host, with driver {}",
+            log.r#type
+        )))
     }
 
     async fn follow_log(
@@ -39,13 +91,7 @@ impl Engine {
         options: LogOptions,
         next_run: bool,
     ) -> Result<Attached> {
-        let (tty, keeps) =
-            container.with(|record| (record.config.tty, record.keeps_readable_log()));
-        if !keeps {
-            return Err(Error::not_implemented(
-                "configured logging driver does not support reading",
-            ));
-        }
+        let tty = container.with(|record| record.config.tty);
         let (output, receive) = mpsc::channel(64);
         let path = self.inner.log_path(&container.id);
         // Watch before reading, so that no change in between is missed.
@@ -112,18 +158,32 @@ impl Engine {
     pub(crate) async fn forward_log(&self, container: &Arc<Container>) -> Result<()> {
         let record = container.record();
         let log = &record.host_config.log_config;
-        let Some(driver) = config::receiver(log)? else {
-            return Ok(());
-        };
-        if container.forwards_log.swap(true, Ordering::Relaxed) {
+        let driver = config::receiver(log)?;
+        let forwards = driver.is_some() || is_log_plugin(&log.r#type);
+        // The caller has the container's lock, or the daemon is starting.
+        if !forwards || container.forwards_log.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let inner = &self.inner;
-        let details = Details::new(&container.id, &record, Options::new(log), "{{.ID}}")?;
-        let changes = inner.logs.watch(&inner.data_dir(&container.id)).await?;
-        let files = LogFiles::new(inner.log_path(&container.id));
-        let forwarder = Forwarder::new(driver, details, files).await;
-        boxed::spawn(forwarder.run(changes, container.phase.subscribe()));
+        let (inner, id) = (self.inner.clone(), container.id.clone());
+        let changes = inner.logs.watch(&inner.data_dir(&id)).await?;
+        let receiver = match driver {
+            Some(driver) => {
+                let details = Details::new(&id, &record, Options::new(log), "{{.ID}}")?;
+                Receiver::socket(driver, details)
+            }
+            None => Receiver::Plugin(inner.plugin_logs.add(container, &inner.data_dir(&id))),
+        };
+        let files = LogFiles::new(inner.log_path(&id));
+        let forwarder = Forwarder::new(id.clone(), receiver, files).await;
+        container.forwards_log.store(true, Ordering::Relaxed);
+        let phase = container.phase.subscribe();
+        let inner = Arc::downgrade(&inner);
+        boxed::spawn(async move {
+            forwarder.run(changes, phase).await;
+            if let Some(inner) = inner.upgrade() {
+                inner.plugin_logs.remove(&id);
+            }
+        });
         Ok(())
     }
 
@@ -163,7 +223,7 @@ impl Engine {
             follow: stream,
             ..LogOptions::default()
         };
-        let mut attached = if logs && container.with(Record::keeps_readable_log) {
+        let mut attached = if logs && self.has_readable_log(&container).await? {
             // The log has past and future output without gap or overlap. The socket is needed for input only.
             let mut attached = self.follow_log(&container, options, true).await?;
             if stdin {
@@ -208,11 +268,9 @@ impl Engine {
         }
         Ok(attached)
     }
-}
 
-impl Inner {
     /// Creates the log, and tells conmon how to write it. `None` for the log driver `none`.
-    pub fn prepare_log(&self, container: &Container) -> Result<Option<Log>> {
+    pub(crate) async fn prepare_log(&self, container: &Arc<Container>) -> Result<Option<Log>> {
         let record = container.record();
         let log = &record.host_config.log_config;
         if log.r#type == "none" {
@@ -222,12 +280,19 @@ impl Inner {
         if log.r#type == "journald" {
             check_journald().map_err(failed)?;
         }
-        // The tag may be a template that cannot be executed.
-        Details::new(&container.id, &record, Options::new(log), "").map_err(failed)?;
-        let path = self.log_path(&container.id);
+        let path = self.inner.log_path(&container.id);
         LogFiles::new(path.clone())
             .prepare()
             .doing("create the log")?;
+        if is_log_plugin(&log.r#type) {
+            self.forward_log(container).await.map_err(failed)?;
+            let begun = self.inner.plugin_logs.begin_run(&container.id).await;
+            // The client must not take a missing plugin for a missing container.
+            begun.map_err(|error| failed(Error::system(error.message)))?;
+        } else {
+            // The tag may be a template that cannot be executed.
+            Details::new(&container.id, &record, Options::new(log), "").map_err(failed)?;
+        }
         let max_size = limits(log)?.map(|limits| limits.unattended_size());
         Ok(Some(Log { path, max_size }))
     }

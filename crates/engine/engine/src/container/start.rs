@@ -179,8 +179,12 @@ impl Engine {
         std::fs::write(bundle.join("config.json"), text)
             .doing("write the runtime's configuration")?;
 
-        let _cgroups = inner.cgroups.read().await;
-        let log = inner.prepare_log(container)?;
+        // Before the lock, because a plugin may take its time.
+        let log = self.prepare_log(container).await?;
+        let _cgroups = inner.runtimes.cgroups.read().await;
+        let binds = record.mounts.iter().filter(|m| m.point.r#type == "bind");
+        let sources = binds.map(|m| m.point.source.as_str());
+        let held = api_socket::hand_over(&inner.config.api_sockets, sources, &bundle)?;
         let stdin_once = record.config.stdin_once;
         let mut conmon = inner.runtimes.conmon(
             &host.runtime,
@@ -196,7 +200,7 @@ impl Engine {
                 kind: Kind::Container,
                 oom_score_adj: None,
                 in_scope,
-                held: &api_socket::hand_over(&inner.config.api_sockets, &record.mounts, &bundle)?,
+                held: &held,
             },
         )?;
         let pid = match conmon.pid().await {

@@ -3,6 +3,7 @@
 pub(crate) mod diff;
 pub(crate) mod directory;
 pub(crate) mod hard_links;
+pub(crate) mod mount_points;
 pub(crate) mod mount_tree;
 pub(crate) mod node;
 pub(crate) mod overlay;

@@ -123,6 +123,21 @@ impl Downloads {
         Ok(is_verified)
     }
 
+    /// Downloads a blob into the file `path`, and checks its digest.
+    pub async fn blob(
+        &self,
+        from: &Repository,
+        blob: &Descriptor,
+        path: &Path,
+        report: &Report,
+    ) -> Result<()> {
+        let path = path.to_owned();
+        let size = blob.size;
+        let partial = blocking(move || Partial::open(&path, size)).await?;
+        let fetched = self.fetch(from, blob, partial, watch::Sender::default(), report);
+        fetched.await.map_err(|failure| failure.error)
+    }
+
     pub fn lock_of(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut blobs = lock(&self.blobs);
         blobs.retain(|_, lock| lock.strong_count() > 0);

@@ -385,7 +385,7 @@ fn time(time: Option<&Time>) -> jiff::Timestamp {
         .unwrap_or_default()
 }
 
-pub(super) fn flag(filters: &Filters, key: &str) -> Result<Option<bool>> {
+pub(crate) fn flag(filters: &Filters, key: &str) -> Result<Option<bool>> {
     match filters.get(key) {
         [] => Ok(None),
         [value] if value == "true" || value == "1" => Ok(Some(true)),

@@ -166,9 +166,13 @@ impl Pull<'_> {
         let fetched = repository.manifest(wanted).await;
         let fetched = fetched.map_err(|error| failure(error, reference))?;
         self.say(begin).await;
-        let (config, layers) = self
-            .for_platform(repository, fetched.manifest, reference)
-            .await?;
+        let (config, layers) = for_platform(
+            repository,
+            fetched.manifest,
+            self.platform.clone(),
+            reference,
+        )
+        .await?;
         if images.find(&config.digest).is_err() {
             self.download(repository, name, &config, layers).await?;
         }
@@ -218,31 +222,6 @@ impl Pull<'_> {
         self.say(json!({"status": format!("Digest: {digest}")}))
             .await;
         Ok(is_new)
-    }
-
-    /// Configuration and layers of the image, which an index has for each platform.
-    async fn for_platform(
-        &self,
-        repository: &Repository,
-        mut manifest: Manifest,
-        reference: &Reference,
-    ) -> Result<(Descriptor, Vec<Descriptor>)> {
-        let platform = self.platform.clone().unwrap_or_else(Platform::host_at_best);
-        // The best one is the last.
-        let mut candidates = Vec::new();
-        for _ in 0..MANIFESTS {
-            match manifest {
-                Manifest::Image { config, layers } => return Ok((config, layers)),
-                Manifest::Index(all) => candidates.extend(platform.choose(all).into_iter().rev()),
-            }
-            let Some(next) = candidates.pop() else { break };
-            let fetched = repository.manifest(&next.digest).await;
-            manifest = fetched.map_err(|error| failure(error, reference))?.manifest;
-        }
-        Err(Error::not_found(format!(
-            "no matching manifest for {} in the manifest list entries",
-            self.platform.clone().unwrap_or_else(Platform::host)
-        )))
     }
 
     async fn download(
@@ -316,6 +295,31 @@ impl Pull<'_> {
         // This fails if the client has gone. Then the pull is cancelled.
         let _ = self.send.send(Ok(line)).await;
     }
+}
+
+/// Configuration and layers of the image, which an index has for each platform.
+pub(crate) async fn for_platform(
+    repository: &Repository,
+    mut manifest: Manifest,
+    wanted: Option<Platform>,
+    reference: &Reference,
+) -> Result<(Descriptor, Vec<Descriptor>)> {
+    let platform = wanted.clone().unwrap_or_else(Platform::host_at_best);
+    // The best one is the last.
+    let mut candidates = Vec::new();
+    for _ in 0..MANIFESTS {
+        match manifest {
+            Manifest::Image { config, layers } => return Ok((config, layers)),
+            Manifest::Index(all) => candidates.extend(platform.choose(all).into_iter().rev()),
+        }
+        let Some(next) = candidates.pop() else { break };
+        let fetched = repository.manifest(&next.digest).await;
+        manifest = fetched.map_err(|error| failure(error, reference))?.manifest;
+    }
+    Err(Error::not_found(format!(
+        "no matching manifest for {} in the manifest list entries",
+        wanted.unwrap_or_else(Platform::host)
+    )))
 }
 
 fn failure(error: registry::Error, reference: &Reference) -> Error {

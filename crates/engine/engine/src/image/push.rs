@@ -20,7 +20,7 @@ use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 
 const CONFIG_TYPE: &str = "application/vnd.docker.container.image.v1+json";
-const LAYER_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
+pub(crate) const LAYER_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
 const MANIFEST_TYPE: &str = "application/vnd.docker.distribution.manifest.v2+json";
 /// Attempts to upload a blob, the first one included.
 const ATTEMPTS: u32 = 5;
@@ -145,24 +145,26 @@ async fn push_image(
         Ok(())
     };
     with_retries(&Report::new(send, &image.id), upload).await?;
-    let manifest = json!({
-        "schemaVersion": 2,
-        "mediaType": MANIFEST_TYPE,
-        "config": Descriptor {
-            media_type: CONFIG_TYPE.to_owned(),
-            size: config_size,
-            digest: image.id.clone(),
-            platform: None,
-        },
-        "layers": diff_ids.iter().map(|id| &uploaded[id]).collect::<Vec<_>>(),
-    });
+    let config = Descriptor {
+        media_type: CONFIG_TYPE.to_owned(),
+        size: config_size,
+        digest: image.id.clone(),
+        platform: None,
+    };
+    let layers = diff_ids.iter().map(|id| uploaded[id].clone());
     Ok(Pushed {
         id: image.id.clone(),
-        manifest: serde_json::to_vec_pretty(&manifest).doing("write the manifest")?,
+        manifest: manifest(config, layers.collect())?,
     })
 }
 
-async fn with_retries<T, F>(report: &Report, upload: impl Fn() -> F) -> Result<T>
+pub(crate) fn manifest(config: Descriptor, layers: Vec<Descriptor>) -> Result<Vec<u8>> {
+    let manifest =
+        json!({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": layers});
+    serde_json::to_vec_pretty(&manifest).doing("write the manifest")
+}
+
+pub(crate) async fn with_retries<T, F>(report: &Report, upload: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = registry::Result<T>>,
 {

@@ -19,6 +19,9 @@ pub const LOG_DRIVERS: &[&str] = &[
     "syslog",
 ];
 
+/// Docker's other built-in drivers, whose names are not those of plugins.
+const UNSUPPORTED: &[&str] = &["awslogs", "etwlogs", "gcplogs", "logentries", "splunk"];
+
 /// Options of all drivers. Those with `cache` are for the files of drivers that send the log elsewhere.
 const GENERAL: &[&str] = &[
     "cache-compress",
@@ -36,7 +39,18 @@ const GENERAL: &[&str] = &[
 /// Options of `json-file` and `local`.
 const FILES: &[&str] = &["compress", "max-file", "max-size"];
 
-/// Checks a log configuration. The errors are Docker's.
+/// Whether a log driver's name stands for a plugin.
+pub fn is_log_plugin(driver: &str) -> bool {
+    !matches!(driver, "" | "none")
+        && !LOG_DRIVERS.contains(&driver)
+        && !UNSUPPORTED.contains(&driver)
+}
+
+pub(crate) fn unknown_driver(driver: &str) -> String {
+    format!("logger: no log driver named '{driver}' is registered")
+}
+
+/// Checks a log configuration, but not whether its plugin is there. The errors are Docker's.
 pub fn check_log(log: &LogConfig) -> Result<()> {
     let driver = log.r#type.as_str();
     if driver == "none" {
@@ -57,10 +71,12 @@ pub fn check_log(log: &LogConfig) -> Result<()> {
         parse_size(size).map_err(|error| error.context("error parsing option max-buffer-size"))?;
     }
     options.bool("cache-disabled")?;
+    if is_log_plugin(driver) {
+        // The plugin checks its own options at the container's start.
+        return limits(log).map(drop);
+    }
     if !LOG_DRIVERS.contains(&driver) {
-        return Err(Error::invalid(format!(
-            "logger: no log driver named '{driver}' is registered"
-        )));
+        return Err(Error::invalid(unknown_driver(driver)));
     }
     let own = match driver {
         "json-file" | "local" => FILES,
@@ -86,7 +102,7 @@ pub fn check_log(log: &LogConfig) -> Result<()> {
     limits(log).map(drop)
 }
 
-/// How the log is sent to a receiver. `None` for drivers that only keep it in files.
+/// How the log is sent to a receiver. `None` for plugins, and for drivers that only keep it in files.
 pub(crate) fn receiver(log: &LogConfig) -> Result<Option<Driver>> {
     drivers::find(&log.r#type, Options::new(log))
 }

@@ -23,6 +23,7 @@ pub use crate::log::line::parse as parse_log_line;
 pub use crate::model::legacy_link::parse as parse_link;
 pub use crate::model::mount::{ContainerMount, Submounts};
 pub use crate::model::record::{Record, State};
+pub use crate::plugin::store::{PluginFolder, PluginRecord};
 pub use crate::volume::mount_request::{tmpfs, tmpfs_mount};
 pub use crate::volume::store::{
     DRIVER as VOLUME_DRIVER, LABELS as VOLUME_LABELS, OPTIONS as VOLUME_OPTIONS,

@@ -14,7 +14,6 @@ use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 
 use super::bundle::conmon_of;
 use crate::error::Doing;
-use crate::model::mount::ContainerMount;
 
 /// In the bundle: the numbers of conmon's descriptors.
 const FILE: &str = "api-sockets";
@@ -24,15 +23,14 @@ pub fn socket_path(socket: &UnixListener) -> Option<PathBuf> {
     socket.local_addr().ok()?.as_pathname()?.canonicalize().ok()
 }
 
-/// Returns the sockets among the mounts for conmon to inherit, and notes their numbers.
-pub(crate) fn hand_over(
+/// Returns the sockets among the sources of bind mounts for conmon to inherit, and notes their numbers.
+pub(crate) fn hand_over<'a>(
     sockets: &[Arc<UnixListener>],
-    mounts: &[ContainerMount],
+    sources: impl Iterator<Item = &'a str>,
     bundle: &Path,
 ) -> Result<Vec<OwnedFd>> {
     let what = "keep the API's socket open";
-    let binds = mounts.iter().filter(|m| m.point.r#type == "bind");
-    let sources = binds.filter_map(|m| Path::new(&m.point.source).canonicalize().ok());
+    let sources = sources.filter_map(|source| Path::new(source).canonicalize().ok());
     let sources: Vec<PathBuf> = sources.collect();
     let (mut held, mut numbers) = (Vec::new(), String::new());
     for socket in sockets {
@@ -50,14 +48,14 @@ pub(crate) fn hand_over(
 
 /// The listening sockets of earlier daemons that running containers use. One may be there several times.
 pub fn held_sockets(exec_root: &Path) -> Vec<UnixListener> {
-    let bundles = std::fs::read_dir(exec_root.join("containers"));
+    let folders = ["containers", "plugins"].map(|name| std::fs::read_dir(exec_root.join(name)));
     let of_bundle = |bundle: PathBuf| {
         let numbers = std::fs::read_to_string(bundle.join(FILE)).ok()?;
         let conmon = conmon_of(&bundle)?;
         let take = |n: &str| pidfd_getfd(&conmon, n.parse().ok()?, PidfdGetfdFlags::empty()).ok();
         Some(numbers.lines().filter_map(take).collect::<Vec<_>>())
     };
-    let bundles = bundles.into_iter().flatten().flatten();
+    let bundles = folders.into_iter().flatten().flatten().flatten();
     let held = bundles
         .filter_map(|entry| of_bundle(entry.path()))
         .flatten();

@@ -17,7 +17,7 @@ use crate::files::directory::remove_dir;
 use crate::files::overlay;
 
 const FOLDER: &str = "exits";
-pub(super) const SPARE: &str = "spare";
+pub(crate) const SPARE: &str = "spare";
 
 /// Mounts the tmpfs unless an earlier daemon has done so. If that fails, the exit codes share the room of `/run`.
 pub(crate) fn open(exec_root: &Path) -> io::Result<()> {

@@ -28,6 +28,8 @@ pub(crate) struct Runtimes {
     pub(crate) config: ArcSwap<Config>,
     /// Folder where the runtimes keep their state.
     pub(crate) root: PathBuf,
+    /// Held for reading while a cgroup is being created: the empty parent group must not be removed then.
+    pub(crate) cgroups: tokio::sync::RwLock<()>,
     /// Cached output, by program and argument.
     answers: Mutex<BTreeMap<(Program, &'static str), String>>,
 }
@@ -56,6 +58,7 @@ impl Runtimes {
         Self {
             root: config.exec_root.join("runtime"),
             config: ArcSwap::from_pointee(config.clone()),
+            cgroups: tokio::sync::RwLock::default(),
             answers: Mutex::default(),
         }
     }

@@ -11,6 +11,17 @@ pub(super) fn redirect(source: &str, data_root: &Path) -> Result<String> {
     redirect_from(Path::new(DOCKER), source, data_root)
 }
 
+/// Like [`redirect`]. Many plugins also keep their state in Docker's folder of plugins, which this host may lack.
+pub(crate) fn redirect_for_plugin(source: &str, data_root: &Path) -> Result<String> {
+    let plugins = Path::new(DOCKER).join("plugins");
+    match Path::new(source).strip_prefix(&plugins) {
+        Ok(below) if !plugins.exists() => {
+            Ok(data_root.join("plugins").join(below).display().to_string())
+        }
+        _ => redirect(source, data_root),
+    }
+}
+
 fn redirect_from(docker: &Path, source: &str, data_root: &Path) -> Result<String> {
     let is_unused = |folder: &str| {
         let entries = std::fs::read_dir(docker.join(folder));

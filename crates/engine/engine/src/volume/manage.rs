@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use engine_types::volume::{CreateRequest, PruneReport, Volume};
+use engine_types::volume::{CreateRequest, ListResponse, PruneReport, Volume};
 use engine_types::{Error, ErrorKind, Filters, Result};
 
-use super::store::ANONYMOUS;
+use super::store::{ANONYMOUS, check};
 use crate::engine::{Engine, Inner};
-use crate::error::blocking;
+use crate::error::{blocking, wait};
 use crate::files::directory::has_entries;
 use crate::files::tree;
 use crate::filter::{labels_allowed, name_matches};
@@ -29,9 +29,9 @@ impl Inner {
 
     /// Removes a container's anonymous volumes, except those that other containers use.
     pub async fn remove_anonymous_volumes(&self, mounts: &[ContainerMount]) {
-        let _lock = self.volumes.removals.write().await;
         for mounted in mounts.iter().filter(|m| m.anonymous) {
             let name = mounted.point.name.clone();
+            let _lock = self.volumes.lock_name(&name).await;
             if !self.volume_users(&name).is_empty() {
                 continue;
             }
@@ -47,9 +47,8 @@ impl Inner {
 impl Engine {
     pub async fn volume_create(&self, request: CreateRequest) -> Result<Volume> {
         let volumes = self.inner.volumes.clone();
-        let _lock = self.inner.volumes.removals.read().await;
         blocking(move || {
-            let (name, _) = volumes.create(request)?;
+            let (name, _) = volumes.create(request, None)?;
             volumes.get(&name)
         })
         .await
@@ -88,19 +87,25 @@ impl Engine {
         .await
     }
 
-    pub async fn volumes(&self, filters: &Filters) -> Result<Vec<Volume>> {
+    /// The volumes, with a warning for each plugin whose volumes are missing.
+    pub async fn volumes(&self, filters: &Filters) -> Result<ListResponse> {
         filters.validate(&["dangling", "driver", "label", "name"])?;
         let dangling = flag(filters, "dangling")?;
         let volumes = self.inner.volumes.clone();
-        let all = blocking(move || volumes.all()).await?;
+        let (all, warnings) = blocking(move || volumes.all()).await?;
         let kept = all.into_iter().filter(|volume| {
             filters.any("name", |want| name_matches(want, &volume.name))
-                && filters.any("driver", |want| want == volume.driver)
+                && filters.any("driver", |want| {
+                    self.inner.volumes.full_name(want) == volume.driver
+                })
                 && filters.labels_match("label", &volume.labels.clone().unwrap_or_default())
                 && dangling
                     .is_none_or(|want| want == self.inner.volume_users(&volume.name).is_empty())
         });
-        Ok(kept.collect())
+        Ok(ListResponse {
+            volumes: kept.collect(),
+            warnings: Some(warnings).filter(|warnings| !warnings.is_empty()),
+        })
     }
 
     pub async fn volume(&self, name: &str) -> Result<Volume> {
@@ -108,11 +113,20 @@ impl Engine {
         blocking(move || volumes.get(&name)).await
     }
 
+    /// Whether this host has created or used the volume. Asks no plugin.
+    pub fn has_volume_record(&self, name: &str) -> Result<bool> {
+        Ok(check(name).is_ok() && self.inner.volumes.driver(name)?.is_some())
+    }
+
     /// With `force`, it is no error if the volume is missing. A volume in use is never removed.
     pub async fn volume_remove(&self, name: &str, force: bool) -> Result<()> {
-        let _lock = self.inner.volumes.removals.write().await;
+        let _lock = self.inner.volumes.lock_name(name).await;
+        // Its plugin may be gone, or may have forgotten it.
+        let is_recorded = self.has_volume_record(name)?;
         match self.volume(name).await {
-            Err(error) if force && error.kind == ErrorKind::NotFound => return Ok(()),
+            Err(error) if force && error.kind == ErrorKind::NotFound && !is_recorded => {
+                return Ok(());
+            }
             Err(error) if !force => return Err(error),
             _ => {}
         };
@@ -132,14 +146,19 @@ impl Engine {
         filters.validate(&["all", "label", "label!"])?;
         self.check_data_root()?;
         let all = flag(filters, "all")?.unwrap_or(false);
-        let _lock = self.inner.volumes.removals.write().await;
         let (inner, filters) = (self.inner.clone(), filters.clone());
         let report = blocking(move || {
             let mut report = PruneReport::default();
             for volume in inner.volumes.all_local()? {
+                let _lock = wait(inner.volumes.lock_name(&volume.name));
+                // It may have been replaced since it was listed.
+                let Ok(volume) = inner.volumes.get_local(&volume.name) else {
+                    continue;
+                };
                 let labels = volume.labels.unwrap_or_default();
                 // Those with a file system of their own take no space here. Docker leaves them alone, too.
                 let wanted = volume.options.is_none()
+                    && inner.volumes.exists(&volume.name)
                     && (all || labels.contains_key(ANONYMOUS))
                     && filters.labels_match("label", &labels)
                     && labels_allowed(&filters, &labels)

@@ -2,7 +2,7 @@
 
 mod bind_disks;
 pub(crate) mod device;
-mod dockers_paths;
+pub(crate) mod dockers_paths;
 pub(crate) mod fill;
 mod manage;
 pub(crate) mod mount_points;

@@ -26,10 +26,11 @@ impl Volumes {
         }
     }
 
-    /// Resolves and checks all mounts of a container, and creates missing volumes. `inherited` are those of `--volumes-from`.
+    /// Resolves and checks all mounts of a container, and creates and reserves its volumes. `inherited` are those of `--volumes-from`.
     /// The record has only a task's secrets so far.
     pub fn resolve(
         &self,
+        user: &str,
         images: &Images,
         record: &Record,
         inherited: &[ContainerMount],
@@ -50,10 +51,10 @@ impl Volumes {
             Ok(())
         };
         for bind in host.binds.iter().flatten() {
-            add(self.bind(bind, &host.volume_driver)?, true)?;
+            add(self.bind(user, bind, &host.volume_driver)?, true)?;
         }
         for mount in host.mounts.iter().flatten() {
-            add(self.resolve_one(images, mount)?, true)?;
+            add(self.resolve_one(user, images, mount)?, true)?;
         }
         for (target, options) in host.tmpfs.iter().flatten() {
             let options = options.split(',').filter(|o| !o.is_empty());
@@ -69,7 +70,7 @@ impl Volumes {
                     driver: host.volume_driver.clone(),
                     ..CreateRequest::default()
                 };
-                mounts.push(self.volume(request, &target, true, "")?);
+                mounts.push(self.volume(user, request, &target, true, "")?);
             }
         }
         mark_bind_folders(&mut mounts, host, |_| true);
@@ -99,7 +100,7 @@ impl Volumes {
     }
 
     /// Parses `-v source:target[:options]`. `driver`: that of `--volume-driver`.
-    fn bind(&self, text: &str, driver: &str) -> Result<ContainerMount> {
+    fn bind(&self, user: &str, text: &str, driver: &str) -> Result<ContainerMount> {
         let invalid = || Error::invalid(format!("invalid volume specification: '{text}'"));
         let parts: Vec<&str> = text.split(':').collect();
         let (source, target, mode) = match parts.as_slice() {
@@ -129,7 +130,7 @@ impl Volumes {
                 driver: driver.to_owned(),
                 ..CreateRequest::default()
             };
-            let mut mounted = self.volume(request, &target, options.rw, mode)?;
+            let mut mounted = self.volume(user, request, &target, options.rw, mode)?;
             mounted.copy_up &= options.copy;
             return Ok(mounted);
         }
@@ -153,7 +154,7 @@ impl Volumes {
     }
 
     /// Resolves a `--mount type=…`.
-    fn resolve_one(&self, images: &Images, mount: &Mount) -> Result<ContainerMount> {
+    fn resolve_one(&self, user: &str, images: &Images, mount: &Mount) -> Result<ContainerMount> {
         let invalid = |text: String| {
             Error::invalid(format!(
                 "invalid mount config for type {:?}: {text}",
@@ -167,7 +168,7 @@ impl Volumes {
                 mount.source = redirect(&mount.source, self.data_root())?;
                 bind_mount(&mount, target, &invalid)
             }
-            "volume" => self.volume_mount(mount, &target, &invalid),
+            "volume" => self.volume_mount(user, mount, &target, &invalid),
             "image" => image_mount(images, mount, target, &invalid),
             "tmpfs" => tmpfs_mount(mount, target, &invalid),
             "cluster" => Err(Error::not_implemented(
@@ -179,6 +180,7 @@ impl Volumes {
 
     fn volume_mount(
         &self,
+        user: &str,
         mount: &Mount,
         target: &str,
         invalid: &impl Fn(String) -> Error,
@@ -200,7 +202,7 @@ impl Volumes {
             labels: options.labels,
             ..CreateRequest::default()
         };
-        let mut mounted = self.volume(request, target, !mount.read_only, "z")?;
+        let mut mounted = self.volume(user, request, target, !mount.read_only, "z")?;
         mounted.copy_up &= !options.no_copy;
         mounted.subpath = subpath;
         Ok(mounted)
@@ -208,13 +210,14 @@ impl Volumes {
 
     fn volume(
         &self,
+        user: &str,
         request: CreateRequest,
         target: &str,
         rw: bool,
         mode: &str,
     ) -> Result<ContainerMount> {
         let anonymous = request.name.is_empty();
-        let (name, driver) = self.create(request)?;
+        let (name, driver) = self.create(request, Some(user))?;
         Ok(ContainerMount {
             point: MountPoint {
                 r#type: "volume".to_owned(),
@@ -346,7 +349,7 @@ mod tests {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let _runtime = runtime.enter();
         let check = |text: &str, expected: Option<(&str, &str, bool)>| {
-            let got = volumes.bind(text, "").ok();
+            let got = volumes.bind("c", text, "").ok();
             let got = got.as_ref().map(|m| {
                 (
                     m.point.r#type.as_str(),
@@ -369,7 +372,7 @@ mod tests {
         check("/tmp:/t:ro,rw", None);
         check("data:/t:shared", None);
         assert!(dir.path().join("volumes/data/_data").is_dir());
-        let text = |text: &str| volumes.bind(text, "").unwrap_err().message;
+        let text = |text: &str| volumes.bind("c", text, "").unwrap_err().message;
         assert_eq!(
             text("/nope/nope:relative"),
             "invalid volume specification: '/nope/nope:relative': invalid mount config for type \"bind\": invalid mount \
@@ -384,7 +387,7 @@ mod tests {
         assert_eq!(text("/tmp:/t:bogus"), "invalid mode: bogus");
         assert_eq!(text("a:b:c:d"), "invalid volume specification: 'a:b:c:d'");
         let propagation = |text: &str| {
-            let mut mounted = volumes.bind(text, "").unwrap();
+            let mut mounted = volumes.bind("c", text, "").unwrap();
             let settled = volumes.set_propagation(&mut mounted);
             settled.map(|()| mounted.point.propagation)
         };

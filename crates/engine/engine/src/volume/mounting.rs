@@ -131,6 +131,18 @@ impl Volumes {
         }
     }
 
+    /// Ends all reservations that the creation of a container has left.
+    pub async fn release(&self, user: &str) {
+        let mut reserved = lock(&self.users).clone();
+        reserved.retain(|_, users| users.contains_key(user));
+        for name in reserved.keys() {
+            let driver = self.driver(name).ok().flatten().unwrap_or_default();
+            if let Err(error) = self.unmount_one(user, name, &driver).await {
+                tracing::warn!(name, %error, "failed to unmount volume");
+            }
+        }
+    }
+
     async fn unmount_one(&self, user: &str, name: &str, driver: &str) -> Result<()> {
         let (mounted, is_last) = {
             let mut all = lock(&self.users);

@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 
 use engine_types::volume::Volume;
 use engine_types::{Error, Result, Time};
+use futures_util::future::join_all;
 use plugin_client::{PluginVolume, VolumeDriver};
 
 use super::store::Volumes;
+use crate::error::wait;
 
 impl Volumes {
     pub(super) fn plugin(&self, name: &str) -> Result<VolumeDriver> {
@@ -37,11 +39,9 @@ impl Volumes {
     /// Finds the plugin that knows a volume of this name.
     pub(super) fn find_plugin(&self, name: &str) -> Option<String> {
         let all = wait(self.plugins.volume_drivers()).into_iter();
-        let mut known = all.filter(|(_, driver)| {
-            let volume = driver.as_ref().map(|driver| wait(driver.get(name)));
-            matches!(volume, Ok(Ok(Some(_))))
-        });
-        known.next().map(|(driver, _)| driver)
+        let asked =
+            all.map(async |(plugin, driver)| driver.ok()?.knows(name).await.then_some(plugin));
+        wait(join_all(asked)).into_iter().flatten().next()
     }
 
     pub(super) fn get_from_plugin(&self, name: &str, driver: &str) -> Result<Volume> {
@@ -53,14 +53,19 @@ impl Volumes {
         self.describe(driver, volume, scope)
     }
 
-    /// The volumes of all plugins. Those of a plugin that does not answer are left out, which is logged.
-    pub(super) fn all_of_plugins(&self) -> Vec<Volume> {
+    /// The volumes of all plugins, and a warning for each plugin that does not answer.
+    pub(super) fn all_of_plugins(&self) -> (Vec<Volume>, Vec<String>) {
+        let drivers = wait(self.plugins.volume_drivers()).into_iter();
+        let lists = drivers.map(async |(name, driver)| {
+            let listed = async {
+                let driver = driver?;
+                Ok::<_, Error>((driver.list().await?, driver.scope().await))
+            };
+            (name, listed.await)
+        });
         let mut all = Vec::new();
-        for (name, driver) in wait(self.plugins.volume_drivers()) {
-            let listed = driver.and_then(|driver| {
-                let volumes = wait(driver.list())?;
-                Ok((volumes, wait(driver.scope())))
-            });
+        let mut warnings = Vec::new();
+        for (name, listed) in wait(join_all(lists)) {
             match listed {
                 Ok((volumes, scope)) => {
                     let volumes = volumes.into_iter();
@@ -68,10 +73,11 @@ impl Volumes {
                 }
                 Err(error) => {
                     tracing::warn!(plugin = name, %error, "failed to list the volumes of a plugin");
+                    warnings.push(format!("cannot list the volumes of plugin {name}: {error}"));
                 }
             }
         }
-        all
+        (all, warnings)
     }
 
     fn describe(&self, driver: &str, volume: PluginVolume, scope: String) -> Result<Volume> {
@@ -87,8 +93,4 @@ impl Volumes {
             status: volume.status,
         })
     }
-}
-
-fn wait<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Handle::current().block_on(future)
 }

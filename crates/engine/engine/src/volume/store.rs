@@ -19,8 +19,9 @@ use engine_types::{Error, Result, Time};
 use plugin_client::Plugins;
 
 use super::device::{self, DeviceOptions};
-use super::path_locks::PathLocks;
-use crate::error::Doing;
+use super::path_locks::{PathLock, PathLocks};
+use crate::error::lock;
+use crate::error::{Doing, wait};
 use crate::events::Events;
 use crate::files::directory::set_mode;
 use crate::names;
@@ -44,9 +45,8 @@ pub(crate) struct Volumes {
     dir: PathBuf,
     pub(super) events: Events,
     pub(super) plugins: Arc<Plugins>,
-    /// Held for reading while a container's volumes are created, and for writing while volumes are removed: until they are
-    /// reserved, nothing shows that a container uses them.
-    pub removals: tokio::sync::RwLock<()>,
+    /// Volumes that are being created or removed, by name. So a plugin that hangs holds up only the users of its own.
+    names: PathLocks,
     pub(super) users: Arc<Mutex<Users>>,
     /// Volumes that are being mounted or unmounted.
     pub(super) mounting: PathLocks,
@@ -60,27 +60,42 @@ impl Volumes {
             plugins,
             dir: data_root.join("volumes"),
             events,
-            removals: tokio::sync::RwLock::default(),
+            names: PathLocks::default(),
             users: Arc::default(),
             mounting: PathLocks::default(),
             files: PathLocks::default(),
         }
     }
 
+    /// Hold this from the check that a volume has no users until it is removed.
+    pub async fn lock_name(&self, name: &str) -> PathLock {
+        self.names.lock(name.as_ref()).await
+    }
+
     /// Creates a volume unless it exists. Without a name it gets a random one. An empty `driver` is the one that has a volume of
     /// this name, otherwise `local`. Returns the name and the driver. Waits for plugins.
-    pub fn create(&self, request: CreateRequest) -> Result<(String, String)> {
-        let driver = request.driver.as_str();
+    /// The volume is reserved for the container `user`, after an error too.
+    pub fn create(&self, request: CreateRequest, user: Option<&str>) -> Result<(String, String)> {
+        let driver = self.full_name(&request.driver);
+        let driver = driver.as_str();
         let options = &request.driver_opts.unwrap_or_default();
         let mut labels = request.labels.unwrap_or_default();
-        let (name, known) = if request.name.is_empty() {
+        let mut name = request.name;
+        if name.is_empty() {
             labels.insert(ANONYMOUS.to_owned(), String::new());
-            (engine_types::id::random()?, None)
-        } else {
-            check(&request.name)?;
-            let known = self.driver(&request.name)?;
-            (request.name, known)
-        };
+            name = engine_types::id::random()?;
+        }
+        check(&name)?;
+        let _lock = wait(self.lock_name(&name));
+        if let Some(user) = user {
+            let mut users = lock(&self.users);
+            users
+                .entry(name.clone())
+                .or_default()
+                .entry(user.to_owned())
+                .or_default();
+        }
+        let known = self.driver(&name)?.map(|known| self.full_name(&known));
         if known.is_none()
             && driver.is_empty()
             && !labels.contains_key(ANONYMOUS)
@@ -105,7 +120,10 @@ impl Volumes {
             }
             device::check(options).map_err(|error| error.context(format!("create {name}")))?;
         } else {
-            let created = self.create_in_plugin(&name, &driver, options);
+            // A plugin that has forgotten a volume gets the options that it was created with.
+            let recorded = self.read(&name, OPTIONS)?.filter(|_| options.is_empty());
+            let created =
+                self.create_in_plugin(&name, &driver, recorded.as_ref().unwrap_or(options));
             created.map_err(|error| error.context(format!("create {name}")))?;
             if self.driver(&name)?.is_some() {
                 return Ok((name, driver));
@@ -123,6 +141,14 @@ impl Volumes {
         written?;
         self.event("create", &name, &driver);
         Ok((name, driver))
+    }
+
+    /// A managed plugin's name with its tag. No plugin can take the place of the driver `local`.
+    pub(super) fn full_name(&self, driver: &str) -> String {
+        if driver == LOCAL {
+            return driver.to_owned();
+        }
+        self.plugins.full_name(driver)
     }
 
     fn write_folder(
@@ -194,7 +220,7 @@ impl Volumes {
         }
     }
 
-    fn get_local(&self, name: &str) -> Result<Volume> {
+    pub(super) fn get_local(&self, name: &str) -> Result<Volume> {
         let folder = std::fs::metadata(self.dir.join(name));
         let made = folder.and_then(|metadata| metadata.modified());
         let made = made.ok().and_then(|time| time.try_into().ok());
@@ -236,7 +262,7 @@ impl Volumes {
         }
     }
 
-    fn exists(&self, name: &str) -> bool {
+    pub(super) fn exists(&self, name: &str) -> bool {
         device::is_mounted(&self.data(name)).is_ok()
     }
 
@@ -245,14 +271,14 @@ impl Volumes {
         self.read(name, OPTIONS)
     }
 
-    /// Waits for plugins.
-    pub fn all(&self) -> Result<Vec<Volume>> {
+    /// Waits for plugins. Also returns a warning for each one that does not list its volumes.
+    pub fn all(&self) -> Result<(Vec<Volume>, Vec<String>)> {
         let mut all = self.all_local()?;
-        let mut others = self.all_of_plugins();
+        let (mut others, warnings) = self.all_of_plugins();
         others.retain(|other| !all.iter().any(|volume| volume.name == other.name));
         all.extend(others);
         all.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(all)
+        Ok((all, warnings))
     }
 
     /// The volumes of the driver `local`.
@@ -263,6 +289,19 @@ impl Volumes {
     }
 
     pub(super) fn local_names(&self) -> Result<Vec<String>> {
+        let mut names = self.folders()?;
+        names.retain(|name| self.exists(name));
+        Ok(names)
+    }
+
+    /// The drivers of the volumes that were created here, by volume. Asks no plugin.
+    pub fn drivers(&self) -> Result<BTreeMap<String, String>> {
+        let names = self.folders()?.into_iter();
+        let drivers = names.filter_map(|name| Some((name.clone(), self.driver(&name).ok()??)));
+        Ok(drivers.collect())
+    }
+
+    fn folders(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         let entries = match std::fs::read_dir(&self.dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(names),
@@ -270,7 +309,7 @@ impl Volumes {
         };
         for entry in entries {
             let name = entry.doing("list the volumes")?.file_name();
-            names.extend(name.into_string().ok().filter(|name| self.exists(name)));
+            names.extend(name.into_string());
         }
         Ok(names)
     }

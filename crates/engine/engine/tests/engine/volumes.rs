@@ -53,7 +53,11 @@ fn a_named_volume_outlives_its_containers() {
         assert_eq!(world.logs(&reader).await, "kept\n");
         let names = async |filters: &Filters| -> Vec<String> {
             let found = engine.volumes(filters).await.unwrap();
-            found.into_iter().map(|volume| volume.name).collect()
+            found
+                .volumes
+                .into_iter()
+                .map(|volume| volume.name)
+                .collect()
         };
         assert_eq!(names(&filter("label", "who=me")).await, ["data"]);
         assert_eq!(names(&filter("name", "at")).await, ["data"]);
@@ -85,7 +89,7 @@ fn an_anonymous_volume_is_removed_with_its_last_container() {
         let mut owner = request(&["true"], no_network());
         owner.config.volumes = Some([("/v".to_owned(), Default::default())].into());
         let owner = world.create_with(owner).await;
-        let all = engine.volumes(&Filters::default()).await.unwrap();
+        let all = engine.volumes(&Filters::default()).await.unwrap().volumes;
         let labels = all[0].labels.clone().unwrap();
         assert_eq!(labels["com.docker.volume.anonymous"], "");
         let borrower = HostConfig {

@@ -331,6 +331,7 @@ pub async fn try_start(
 ) -> engine_types::Result<Engine> {
     let controller = controller(networks, netns).await;
     let plugins = Arc::new(plugin_client::Plugins::new(Vec::new()));
+    let plugins = engine::PluginHost::start(config, plugins).await?;
     Engine::start(config.clone(), controller, plugins, Events::new()).await
 }
 

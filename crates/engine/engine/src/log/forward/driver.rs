@@ -18,11 +18,21 @@ pub(crate) struct Driver {
     pub reconnect: Option<Duration>,
 }
 
+#[derive(Clone, Copy)]
 pub(crate) struct Retries {
     /// Wait before the second attempt. It doubles from one attempt to the next.
     pub wait: Duration,
     /// Number of attempts before messages are dropped; `None` for no limit.
     pub limit: Option<u32>,
+}
+
+impl Default for Retries {
+    fn default() -> Self {
+        Self {
+            wait: Duration::from_secs(1),
+            limit: None,
+        }
+    }
 }
 
 pub(crate) trait Encode: Send + Sync {
@@ -34,10 +44,7 @@ impl Driver {
         Self {
             address,
             format: Box::new(format),
-            retries: Retries {
-                wait: Duration::from_secs(1),
-                limit: None,
-            },
+            retries: Retries::default(),
             timeout: Duration::from_secs(30),
             reconnect: None,
         }

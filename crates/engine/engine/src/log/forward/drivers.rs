@@ -6,7 +6,7 @@ use crate::log::forward::driver::Driver;
 use crate::log::forward::{fluentd, gelf, journald, syslog};
 use crate::log::options::Options;
 
-/// Checks the options of a driver. `None` for drivers that only keep the log in files.
+/// Checks the options of a driver. `None` for plugins, and for drivers that only keep the log in files.
 pub(crate) fn find(name: &str, options: Options<'_>) -> Result<Option<Driver>> {
     match name {
         "fluentd" => fluentd::driver(options).map(Some),

@@ -46,6 +46,9 @@ pub(crate) struct Unfinished([UnfinishedLine; 2]);
 struct UnfinishedLine {
     text: Vec<u8>,
     part: Option<Part>,
+    /// The time of its last record. Releases up to 0.5.0 did not store it.
+    #[serde(default)]
+    time: String,
 }
 
 impl Unfinished {
@@ -72,6 +75,26 @@ impl Unfinished {
             let part = line.part.take();
             let part = part.map(|part| next_part(Some(part), true)).transpose()?;
             send(std::mem::take(&mut line.text), part);
+        } else {
+            record.time.clone_into(&mut line.time);
+        }
+        Ok(())
+    }
+
+    /// Completes the lines that an exited container has left without a newline.
+    pub fn finish(&mut self, messages: &mut Vec<Message>) -> Result<()> {
+        for stream in [StdStream::Stdout, StdStream::Stderr] {
+            let line = &mut self.0[usize::from(stream == StdStream::Stderr)];
+            let time = std::mem::take(&mut line.time);
+            if !line.text.is_empty() && !time.is_empty() {
+                let end = Line {
+                    time: &time,
+                    stream,
+                    complete: true,
+                    text: b"",
+                };
+                self.add(&end, messages)?;
+            }
         }
         Ok(())
     }

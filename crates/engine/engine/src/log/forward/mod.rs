@@ -1,4 +1,4 @@
-//! Log drivers that send the log to a receiver: `syslog`, `gelf`, `fluentd` and `journald`.
+//! Log drivers that send the log to a receiver: `syslog`, `gelf`, `fluentd`, `journald` and plugins.
 //!
 //! ```text
 //!   conmon ─► container.log ─► Forwarder ─► receiver
@@ -12,11 +12,13 @@
 mod address;
 pub(crate) mod driver;
 pub(crate) mod drivers;
+mod fifo;
 mod fluentd;
 pub(crate) mod forwarder;
 mod gelf;
 pub(crate) mod journald;
 mod message;
+pub(crate) mod plugin;
 mod receiver;
 mod syslog;
 mod tls;
