@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::planner::inventory::{
-    Container, Endpoint, Image, Inventory, Mount, Network, Port, Volume,
+    Container, Endpoint, Image, Inventory, Mount, Network, Plugin, Port, Volume,
 };
 use crate::request::Host;
 use crate::stored::image_names;
@@ -43,6 +43,15 @@ struct ListedVolume {
     #[serde(flatten)]
     volume: volume::Volume,
     cluster_volume: Option<Empty>,
+}
+
+/// An entry of `GET /plugins`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ListedPlugin {
+    id: String,
+    name: String,
+    enabled: bool,
 }
 
 impl<H: Host> Api<'_, H> {
@@ -119,6 +128,13 @@ impl<H: Host> Api<'_, H> {
                 inventory.networks.push(network(row));
             }
         }
+        for row in self.get::<Vec<ListedPlugin>>("/plugins").await? {
+            inventory.plugins.push(Plugin {
+                id: row.id,
+                name: row.name,
+                is_enabled: row.enabled,
+            });
+        }
         Ok(inventory)
     }
 
@@ -163,6 +179,7 @@ fn network(row: network::Inspect) -> Network {
         id: row.id,
         name: row.name,
         driver: row.driver,
+        ipam_driver: row.ipam.driver,
         subnets: subnets.map(|subnet| subnet.trunc()).collect(),
     }
 }
@@ -206,6 +223,7 @@ fn container(found: &InspectResponse, all: &[InspectResponse]) -> Container {
         exit_code: state.exit_code,
         depends_on: dependencies(found, all),
         auto_remove: host.auto_remove,
+        log_driver: host.log_config.r#type.clone(),
         has_interfaces: !network.attached_interfaces.is_empty(),
         ports: ports(&network.base.ports.unwrap_or_default()),
         ..Container::default()

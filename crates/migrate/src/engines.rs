@@ -64,6 +64,7 @@ impl<H: Host> Engines<'_, H> {
             Side::Docker => stored::dockers(&self.roots)?,
             Side::Pontoon => stored::pontoons(&self.roots).await?,
         };
+        stored::add_hidden_volumes(&self.roots, side, &mut inventory)?;
         if side == Side::Docker {
             stored::complete_dockers(&self.roots, &mut inventory)?;
         }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::data::folders::{exists, is_same_mount};
 use crate::docker::{self, Store, Stores};
 use crate::node::DataRoots;
+use crate::planner::inventory::Side;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -70,6 +71,17 @@ impl Roots {
 
     pub fn volumes(&self) -> PathBuf {
         self.pontoon.join("volumes")
+    }
+
+    pub fn plugins(&self, side: Side) -> PathBuf {
+        match side {
+            Side::Docker => self.docker.join("plugins"),
+            Side::Pontoon => self.pontoon.join("plugins"),
+        }
+    }
+
+    pub fn dockers_plugin_blob(&self, hash: &str) -> PathBuf {
+        self.docker.join("plugins/storage/blobs/sha256").join(hash)
     }
 
     pub fn networks(&self) -> PathBuf {

@@ -10,7 +10,9 @@ use engine_types::id::short;
 use crate::data::folders::exists;
 use crate::data::{networks, record};
 use crate::docker;
-use crate::planner::inventory::{Container, Endpoint, Image, Inventory, Mount, Volume};
+use crate::planner::inventory::{
+    Container, Endpoint, Image, Inventory, Mount, Plugin, Side, Volume,
+};
 use crate::roots::Roots;
 
 pub fn has_docker_volumes(root: &Path) -> bool {
@@ -66,8 +68,16 @@ pub fn dockers(roots: &Roots) -> Result<Inventory> {
             names: image_names(image.names.iter().map(String::as_str)),
         });
     }
+    inventory.volumes = dockers_volumes(roots)?;
+    inventory.networks = networks::listed(&networks::dockers(roots)?);
+    inventory.plugins = plugins(roots, Side::Docker)?;
+    Ok(inventory)
+}
+
+fn dockers_volumes(roots: &Roots) -> Result<Vec<Volume>> {
+    let mut volumes = Vec::new();
     for (name, volume) in docker::volumes(&roots.dockers_volumes())? {
-        inventory.volumes.push(Volume {
+        volumes.push(Volume {
             name,
             driver: if volume.driver.is_empty() {
                 "local".to_owned()
@@ -78,8 +88,34 @@ pub fn dockers(roots: &Roots) -> Result<Inventory> {
             options: volume.options.unwrap_or_default(),
         });
     }
-    inventory.networks = networks::listed(&networks::dockers(roots)?);
-    Ok(inventory)
+    Ok(volumes)
+}
+
+fn plugins(roots: &Roots, side: Side) -> Result<Vec<Plugin>> {
+    let all = docker::plugins(&roots.plugins(side))?.into_iter();
+    let listed = all.map(|plugin| Plugin {
+        id: plugin.id,
+        name: plugin.name,
+        is_enabled: plugin.is_enabled,
+    });
+    Ok(listed.collect())
+}
+
+/// Adds the volumes of disabled plugins, which a running engine does not list.
+pub fn add_hidden_volumes(roots: &Roots, side: Side, inventory: &mut Inventory) -> Result<()> {
+    let recorded = match side {
+        Side::Docker => dockers_volumes(roots)?,
+        Side::Pontoon => pontoons_volumes(roots)?,
+    };
+    for volume in recorded {
+        let plugin = inventory.plugin(&volume.driver);
+        if plugin.is_some_and(|plugin| !plugin.is_enabled)
+            && inventory.volume(&volume.name).is_none()
+        {
+            inventory.volumes.push(volume);
+        }
+    }
+    Ok(())
 }
 
 /// Adds what Docker's API does not say: the digests of the images' configurations, build steps
@@ -115,6 +151,7 @@ pub fn complete_dockers(roots: &Roots, inventory: &mut Inventory) -> Result<()> 
 pub async fn pontoons(roots: &Roots) -> Result<Inventory> {
     let mut inventory = Inventory {
         volumes: pontoons_volumes(roots)?,
+        plugins: plugins(roots, Side::Pontoon)?,
         networks: networks::listed(&cnm::import::stored(&roots.networks())?),
         ..Inventory::default()
     };
@@ -171,6 +208,7 @@ fn container(id: &str, record: &Record) -> Container {
         name: record.name.clone(),
         image: record.image_id.clone(),
         auto_remove: record.host_config.auto_remove,
+        log_driver: record.host_config.log_config.r#type.clone(),
         has_interfaces: !record.interfaces.is_empty(),
         networks: networks
             .map(|name| (name.clone(), Endpoint::default()))

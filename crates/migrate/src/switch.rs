@@ -161,6 +161,7 @@ impl<H: Host> Switch<'_, H> {
             self.stop(side.other()).await?;
         }
         self.engines.check_stopped()?;
+        data::plugins::stop(&roots.plugins(side.other())).await?;
         self.enter(Stage::Moving)?;
         if side == Side::Pontoon {
             data::to_pontoon(&roots, &self.current).await?;

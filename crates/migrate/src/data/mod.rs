@@ -5,6 +5,7 @@
 //! | images | hard links: both engines have them | |
 //! | networks | records are converted: both have them | |
 //! | volumes | renamed, or shared through a link | the same, with the new ones |
+//! | plugins | renamed, or copied to another disk | the same, with the new ones |
 //! | writable layers | renamed, or copied to another disk | the same |
 //! | containers' records | converted; Docker's are set aside | updated and put back |
 //! | logs | converted | new lines are appended |
@@ -19,6 +20,7 @@ pub mod images;
 mod log_formats;
 pub mod logs;
 pub mod networks;
+pub mod plugins;
 pub mod record;
 pub mod relocation;
 pub mod reserve;
@@ -40,6 +42,7 @@ pub async fn to_pontoon(roots: &Roots, current: &Move) -> Result<()> {
         networks::import(roots, &moving)?;
     }
     volumes::to_pontoon(roots, &moving)?;
+    plugins::hand_over(roots, Side::Pontoon, |id| moving.plugin(id).is_some())?;
     roots.node().apply()?;
     folders::sync(&roots.pontoon)
 }
@@ -50,6 +53,9 @@ pub async fn to_docker(roots: &Roots, journal: &Journal, current: &Move) -> Resu
         staying.extend(current.left.iter().cloned());
     }
     volumes::to_docker(roots, &staying)?;
+    plugins::hand_over(roots, Side::Docker, |id| {
+        !staying.contains(&Kind::Plugin.key(id))
+    })?;
     containers::to_docker(roots, journal, current, &staying).await?;
     roots.node().undo()?;
     for folder in [roots.containers_aside(), roots.aside()] {

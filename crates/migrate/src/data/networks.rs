@@ -39,6 +39,7 @@ fn summary(network: &Network) -> inventory::Network {
         id: network.id.clone(),
         name: network.name.clone(),
         driver: network.driver.clone(),
+        ipam_driver: network.ipam.driver.clone(),
         subnets: network
             .pools
             .iter()

@@ -1,4 +1,4 @@
-//! Reads the data root of Docker 20.10 and later: its containers, images, volumes and networks.
+//! Reads the data root of Docker 20.10 and later: its containers, images, volumes, networks and plugins.
 //!
 //! It reads files, so it works whether dockerd runs or not. It writes nothing, and knows nothing of our own formats.
 
@@ -11,6 +11,7 @@ pub mod fuzzing;
 mod images;
 mod networks;
 mod overlay2;
+mod plugins;
 mod stores;
 mod volumes;
 
@@ -22,6 +23,7 @@ pub use files::{entries, is_locked, json};
 pub use images::{Layer, Tar};
 pub use networks::{Network, Subnet, networks};
 pub use overlay2::Overlay2;
+pub use plugins::{Plugin, plugins};
 pub use stores::{Store, Stores};
 pub use volumes::{Volume, volumes};
 
@@ -33,16 +35,4 @@ pub fn is_in_use(root: &Path) -> bool {
         "swarm/worker/tasks.db",
     ];
     databases.iter().any(|file| is_locked(&root.join(file)))
-}
-
-/// The names of the enabled plugins from `docker plugin install`.
-pub fn managed_plugins(root: &Path) -> engine_types::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for (_, dir) in entries(&root.join("plugins"))? {
-        let config: serde_json::Value = json(&dir.join("config.json"))?.unwrap_or_default();
-        if config["plugin"]["Enabled"] == true {
-            names.extend(config["plugin"]["Name"].as_str().map(str::to_owned));
-        }
-    }
-    Ok(names)
 }

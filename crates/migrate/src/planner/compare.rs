@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::inventory::{Container, Inventory};
+use super::inventory::{Container, Inventory, Volume};
 
 /// Lists what `found` lacks of `expected`, or has in another form. With `is_exact`, the addresses
 /// and ports that the engine chose have to be the same too, and so have the volumes' labels.
@@ -18,8 +18,23 @@ pub fn differences(expected: &Inventory, found: &Inventory, is_exact: bool) -> V
             image.named()
         ));
     }
+    for plugin in &expected.plugins {
+        let name = &plugin.name;
+        match found.plugin(&plugin.id) {
+            None => all.push(format!("plugin {name} is missing")),
+            Some(other) if other != plugin => {
+                all.push(format!("plugin {name} has another name or state"));
+            }
+            Some(_) => {}
+        }
+    }
     // A plugin lists its volumes only while it runs.
-    for volume in expected.volumes.iter().filter(|volume| volume.is_local()) {
+    let is_listed = |volume: &&Volume| {
+        let plugin = expected.plugin(&volume.driver);
+        let runs = expected.is_live && found.is_live && plugin.is_some_and(|p| p.is_enabled);
+        volume.is_local() || runs
+    };
+    for volume in expected.volumes.iter().filter(is_listed) {
         let name = &volume.name;
         let Some(other) = found.volume(name) else {
             all.push(format!("volume {name} is missing"));

@@ -97,6 +97,8 @@ pub struct Inventory {
     pub networks: Vec<Network>,
     /// The containers that are no tasks, in the order of their last starts.
     pub containers: Vec<Container>,
+    /// The plugins that the engine runs itself.
+    pub plugins: Vec<Plugin>,
     pub running_tasks: Vec<String>,
     /// The host's id in its swarm.
     pub node: String,
@@ -133,6 +135,7 @@ pub struct Network {
     pub id: String,
     pub name: String,
     pub driver: String,
+    pub ipam_driver: String,
     pub subnets: BTreeSet<IpNet>,
 }
 
@@ -144,6 +147,15 @@ impl Network {
     }
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Plugin {
+    pub id: String,
+    /// With its tag.
+    pub name: String,
+    pub is_enabled: bool,
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Container {
@@ -153,6 +165,7 @@ pub struct Container {
     /// The state as `docker ps` names it. Empty if the engine is stopped.
     pub state: String,
     pub auto_remove: bool,
+    pub log_driver: String,
     /// The container has interfaces from `pontoon attach`.
     pub has_interfaces: bool,
     /// Binds and volumes, by their paths in the container.
@@ -254,6 +267,9 @@ impl Inventory {
         for network in &self.networks {
             all.push(Named::new(Kind::Network, &network.id, [&network.name]));
         }
+        for plugin in &self.plugins {
+            all.push(Named::new(Kind::Plugin, &plugin.id, [&plugin.name]));
+        }
         for container in &self.containers {
             all.push(Named::new(
                 Kind::Container,
@@ -278,7 +294,18 @@ impl Inventory {
         rest.volumes.retain(|v| is_kept(Kind::Volume, &v.name));
         rest.networks.retain(|n| is_kept(Kind::Network, &n.id));
         rest.containers.retain(|c| is_kept(Kind::Container, &c.id));
+        rest.plugins.retain(|p| is_kept(Kind::Plugin, &p.id));
         rest
+    }
+
+    /// Finds a plugin by its id, or by a driver's name, which may lack `latest` and Docker Hub's prefix.
+    pub fn plugin(&self, name_or_id: &str) -> Option<&Plugin> {
+        let name = name_or_id.strip_prefix("docker.io/").unwrap_or(name_or_id);
+        let name = name.strip_prefix("library/").unwrap_or(name);
+        self.plugins.iter().find(|plugin| {
+            let untagged = plugin.name.strip_suffix(":latest");
+            plugin.id == name || plugin.name == name || untagged == Some(name)
+        })
     }
 
     pub fn container(&self, name_or_id: &str) -> Option<&Container> {

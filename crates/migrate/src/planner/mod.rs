@@ -53,6 +53,7 @@ impl Planner<'_> {
     pub fn fill(&self, plan: &mut Plan, mut obstacles: Obstacles) {
         let moving = self.source.without(&self.left());
         self.find_clashes(&moving, plan, &mut obstacles);
+        self.find_missing_plugins(&moving, &mut obstacles);
         for container in &moving.containers {
             for reason in self.obstacles_of(container, &moving) {
                 obstacles.add(Kind::Container, &container.id, reason);
@@ -60,7 +61,7 @@ impl Planner<'_> {
         }
         let mut objects = self.source.objects();
         for (kind, name) in obstacles.0.keys() {
-            if matches!(kind, Kind::Plugin | Kind::Setting) {
+            if *kind == Kind::Setting {
                 objects.push(Named::new(*kind, name, []));
             }
         }
@@ -112,8 +113,43 @@ impl Planner<'_> {
         }
     }
 
+    /// Finds the objects whose plugins stay behind. Another plugin with that name can take a log, but knows no
+    /// volume or network.
+    fn find_missing_plugins(&self, moving: &Inventory, obstacles: &mut Obstacles) {
+        let mut check = |kind: Kind, id: &str, driver: &str| {
+            if let Some(plugin) = self.source.plugin(driver)
+                && moving.plugin(&plugin.id).is_none()
+                && !(kind == Kind::Container && self.target.plugin(driver).is_some())
+            {
+                let reason = format!(
+                    "needs the plugin {}, which stays with {}: create it again with another driver",
+                    plugin.name,
+                    self.to.other()
+                );
+                obstacles.add(kind, id, reason);
+            }
+        };
+        for volume in moving.volumes.iter().filter(|volume| !volume.is_local()) {
+            check(Kind::Volume, &volume.name, &volume.driver);
+        }
+        for network in &moving.networks {
+            for driver in BTreeSet::from([&network.driver, &network.ipam_driver]) {
+                check(Kind::Network, &network.id, driver);
+            }
+        }
+        for container in &moving.containers {
+            check(Kind::Container, &container.id, &container.log_driver);
+        }
+    }
+
     fn find_clashes(&self, moving: &Inventory, plan: &mut Plan, obstacles: &mut Obstacles) {
         let to = self.to;
+        for plugin in &moving.plugins {
+            if self.target.plugin(&plugin.name).is_some() {
+                let reason = format!("exists under {to} too: remove one of them");
+                obstacles.add(Kind::Plugin, &plugin.id, reason);
+            }
+        }
         for volume in &moving.volumes {
             let other = self.target.volume(&volume.name);
             if other.is_some_and(|other| other.is_local() || other.driver != volume.driver) {

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::compare::{change, differences};
-use super::inventory::{Endpoint, Image, Mount, Network, Port, Volume};
+use super::inventory::{Endpoint, Image, Mount, Network, Plugin, Port, Volume};
 use super::*;
 
 type Edit = fn(&mut Inventory);
@@ -51,6 +51,7 @@ fn host() -> Inventory {
             id: "id-shop".into(),
             name: "shop".into(),
             driver: "bridge".into(),
+            ipam_driver: "default".into(),
             subnets: ["10.1.0.0/24".parse().unwrap()].into(),
         }],
         containers: vec![
@@ -128,6 +129,47 @@ fn blockers_of_a_move_name_their_objects() {
             &plan(Side::Pontoon, &edited(edit), &Inventory::default(), leave).first,
             part,
         );
+    }
+}
+
+#[test]
+fn the_users_of_a_plugin_move_only_with_it() {
+    let source = edited(|h| {
+        h.plugins.push(Plugin {
+            id: "id-nas".into(),
+            name: "nas:latest".into(),
+            is_enabled: true,
+        });
+        h.volumes[0].driver = "nas:latest".into();
+        h.networks[0].ipam_driver = "nas".into();
+        h.containers[1].log_driver = "docker.io/library/nas".into();
+    });
+    let mut target = Inventory::default();
+    assert_has(&plan(Side::Pontoon, &source, &target, &[]).first, "");
+    let first = plan(Side::Pontoon, &source, &target, &["plugin:nas"]).first;
+    for object in ["volume rows", "network shop", "container agent"] {
+        assert_has(&first, &format!("{object} needs the plugin nas:latest"));
+    }
+    target.plugins.clone_from(&source.plugins);
+    target.plugins[0].id = "other".into();
+    let first = plan(Side::Pontoon, &source, &target, &[]).first;
+    assert_has(&first, "plugin nas:latest exists under Pontoon too");
+    assert_eq!(
+        plan(Side::Pontoon, &source, &target, &["plugin:nas"])
+            .first
+            .len(),
+        2
+    );
+
+    let cases: [(Edit, &str); 3] = [
+        (|h| h.plugins.clear(), "plugin nas:latest is missing"),
+        (|h| h.plugins[0].is_enabled = false, "another name or state"),
+        (|h| h.volumes.clear(), "volume rows is missing"),
+    ];
+    for (edit, part) in cases {
+        let mut found = source.clone();
+        edit(&mut found);
+        assert_has(&differences(&source, &found, true), part);
     }
 }
 

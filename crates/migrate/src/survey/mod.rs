@@ -4,6 +4,7 @@ mod containers;
 mod findings;
 pub mod host;
 mod images;
+mod plugins;
 mod space;
 pub mod volumes;
 
@@ -12,7 +13,6 @@ use anyhow::Result;
 pub use self::findings::Survey;
 use crate::data::networks;
 use crate::data::reserve::Reserve;
-use crate::docker;
 use crate::planner::Obstacles;
 use crate::planner::inventory::{Kind, Side};
 
@@ -25,12 +25,13 @@ pub fn run(mut survey: Survey<'_>) -> Result<Obstacles> {
         }
         images::check(&mut survey);
         volumes::check(&mut survey);
-        check_networks_and_plugins(&mut survey)?;
+        check_networks(&mut survey)?;
         containers::check(&mut survey)?;
     } else {
         volumes::check_return(&mut survey);
         containers::check_return(&mut survey);
     }
+    plugins::check(&mut survey)?;
     let reserve = Reserve::size(&survey.current.source);
     for root in [&roots.docker, &roots.pontoon] {
         survey.space.add(root, reserve, 1);
@@ -56,26 +57,8 @@ pub fn run(mut survey: Survey<'_>) -> Result<Obstacles> {
     Ok(survey.obstacles)
 }
 
-fn check_networks_and_plugins(survey: &mut Survey<'_>) -> Result<()> {
-    let plugins = docker::managed_plugins(&survey.roots.docker)?;
-    let is_managed = |driver: &str| {
-        plugins
-            .iter()
-            .any(|name| name == driver || *name == format!("{driver}:latest"))
-    };
+fn check_networks(survey: &mut Survey<'_>) -> Result<()> {
     let obstacles = &mut survey.obstacles;
-    for name in &plugins {
-        obstacles.add(Kind::Plugin, name, "is run by Docker, which Pontoon cannot do: run it as a service of the host, and disable it");
-    }
-    let needs_plugin = "needs a plugin that Docker runs: create it again with another driver";
-    for volume in survey
-        .moving
-        .volumes
-        .iter()
-        .filter(|volume| is_managed(&volume.driver))
-    {
-        obstacles.add(Kind::Volume, &volume.name, needs_plugin);
-    }
     let stored = networks::dockers(survey.roots)?;
     let drivers = drivers::all();
     for id in survey.moving.networks.iter().map(|network| &network.id) {
@@ -83,9 +66,6 @@ fn check_networks_and_plugins(survey: &mut Survey<'_>) -> Result<()> {
             obstacles.add(Kind::Network, id, "is not in this host's database of networks: remove it, and create it again after the move");
             continue;
         };
-        if is_managed(&network.driver) || is_managed(&network.ipam.driver) {
-            obstacles.add(Kind::Network, id, needs_plugin);
-        }
         if let Some(driver) = drivers
             .iter()
             .find(|driver| driver.name() == network.driver)

@@ -14,6 +14,7 @@ mod machine;
 mod migrate;
 mod migrate_blockers;
 mod migrate_checks;
+mod migrate_plugins;
 mod migrate_random;
 mod nodes_by_ssh;
 mod on_overlay;
