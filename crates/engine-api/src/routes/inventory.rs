@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -14,12 +15,16 @@ use engine_types::{Error, ErrorKind, Filters, Result};
 use placement::Usage;
 use placement::inventory::{Container, Image, Inventory, Labels, Question};
 use placement::read_back::MOVABLE;
+use tokio::time::{Instant, timeout_at};
 
 use crate::backend::Api;
 use crate::client::FromManager;
 use crate::params::Params;
 use crate::reply::{Reply, ok};
 use crate::routing::get;
+
+/// How long plugins are asked for volumes that are new to this node. A silent one must not make the whole node look absent.
+const PLUGIN_SEARCH: Duration = Duration::from_secs(3);
 
 pub fn target(question: &Question) -> Result<String> {
     let json = serde_json::to_vec(question).map_err(Error::system)?;
@@ -58,8 +63,16 @@ async fn inventory(State(api): State<Api>, _: FromManager, params: Params) -> Re
     if question.wants_image_names {
         found.image_names = image_names(engine).await?;
     }
+    let search_end = Instant::now() + PLUGIN_SEARCH;
     for name in question.volumes {
-        let volume = match engine.volume(&name).await {
+        let volume = if engine.has_volume_record(&name)? {
+            engine.volume(&name).await
+        } else if let Ok(volume) = timeout_at(search_end, engine.volume(&name)).await {
+            volume
+        } else {
+            continue;
+        };
+        let volume = match volume {
             Err(error) if error.kind == ErrorKind::NotFound => continue,
             volume => volume?,
         };

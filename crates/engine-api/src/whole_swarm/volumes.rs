@@ -136,6 +136,10 @@ async fn choose_node(api: &Api, nodes: &Nodes, volume: &CreateRequest) -> Result
     }
     let mut candidates = api.backend.cluster.engines()?;
     candidates.retain(|node| node.problem.is_none() && node.availability == "active");
+    let has_driver = |node: &NodeEngine| node.has_plugin("Volume", &volume.driver);
+    if candidates.iter().any(has_driver) {
+        candidates.retain(has_driver);
+    }
     candidates.sort_by_key(|node| !node.is_own);
     if let Some(project) = volume
         .labels

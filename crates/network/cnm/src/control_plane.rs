@@ -90,6 +90,9 @@ pub struct SharedNetwork {
     pub config_from: String,
     /// The settings of each subnet, with its range and auxiliary addresses.
     pub ipam: Vec<IPAMConfig>,
+    /// The name and the options of a swarm network's IPAM plugin.
+    #[serde(skip)]
+    pub ipam_plugin: Option<(String, BTreeMap<String, String>)>,
     /// UDP port of the data path.
     pub vxlan_port: u16,
 }

@@ -5,8 +5,10 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use cnm::model::Scope;
 use cnm::plugin::{AddressRequest, GivenPool, IpamPlugin, PoolRequest, Purpose};
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::options::MAC;
@@ -16,10 +18,14 @@ use crate::wire::{Empty, readable};
 const GATEWAY: &str = "com.docker.network.gateway";
 const ADDRESS_TYPE: &str = "RequestAddressType";
 const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
+/// Asks the plugin to give a released address out again as late as possible.
+const SERIAL: &str = "com.docker.network.ipam.serial";
 
+#[derive(Clone)]
 pub struct IpamDriver {
     client: Client,
     capabilities: wire::Capabilities,
+    refusal_kind: ErrorKind,
 }
 
 impl IpamDriver {
@@ -33,7 +39,17 @@ impl IpamDriver {
         Ok(Self {
             client,
             capabilities,
+            refusal_kind: ErrorKind::System,
         })
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        method: &'static str,
+        request: &(impl Serialize + Sync),
+    ) -> Result<T> {
+        let answer = self.client.call(method, request).await;
+        answer.map_err(|error| error.with_refusal_as(self.refusal_kind))
     }
 }
 
@@ -45,6 +61,13 @@ impl IpamPlugin for IpamDriver {
 
     fn requires_replay(&self) -> bool {
         self.capabilities.requires_replay
+    }
+
+    fn with_refusals_as(&self, refusal_kind: ErrorKind) -> Box<dyn IpamPlugin> {
+        Box::new(Self {
+            refusal_kind,
+            ..self.clone()
+        })
     }
 
     async fn address_space(&self, scope: Scope) -> Result<String> {
@@ -59,19 +82,19 @@ impl IpamPlugin for IpamDriver {
     async fn request_pool(&self, request: PoolRequest<'_>) -> Result<GivenPool> {
         let method = "IpamDriver.RequestPool";
         let request = wire::RequestPool {
-            address_space: request.network.address_space.clone(),
+            address_space: request.address_space.to_owned(),
             pool: request.subnet.to_string(),
             sub_pool: request.range.to_string(),
-            options: request.network.ipam.options.clone().unwrap_or_default(),
+            options: request.options.cloned().unwrap_or_default(),
             v6: request.v6,
         };
-        let answer = self.client.call(method, &request).await?;
+        let answer = self.call(method, &request).await?;
         parse_pool(answer).map_err(|why| self.client.invalid_answer(method, &why).into())
     }
 
     async fn release_pool(&self, id: &str) -> Result<()> {
         let request = wire::ReleasePool { id: id.into() };
-        let Empty {} = self.client.call("IpamDriver.ReleasePool", &request).await?;
+        let Empty {} = self.call("IpamDriver.ReleasePool", &request).await?;
         Ok(())
     }
 
@@ -84,6 +107,13 @@ impl IpamPlugin for IpamDriver {
             Purpose::Endpoint { name, mac } => std::iter::once(option(ENDPOINT_NAME, name.into()))
                 .chain(mac.map(|mac| option(MAC, mac.to_string())))
                 .collect(),
+            Purpose::Swarm {
+                options,
+                is_gateway,
+            } => std::iter::once(option(SERIAL, "true".into()))
+                .chain(options.clone())
+                .chain(is_gateway.then(|| option(ADDRESS_TYPE, GATEWAY.into())))
+                .collect(),
         };
         let wanted = request.wanted;
         let call = wire::AddressRequest {
@@ -91,7 +121,7 @@ impl IpamPlugin for IpamDriver {
             address: wanted.map(|ip| ip.to_string()).unwrap_or_default(),
             options: options.into_iter().collect(),
         };
-        let answer = self.client.call(method, &call).await?;
+        let answer = self.call(method, &call).await?;
         let given =
             parse_address(answer).map_err(|why| self.client.invalid_answer(method, &why))?;
         match wanted.filter(|wanted| *wanted != given.addr()) {
@@ -109,10 +139,7 @@ impl IpamPlugin for IpamDriver {
             address: address.to_string(),
             options: Default::default(),
         };
-        let Empty {} = self
-            .client
-            .call("IpamDriver.ReleaseAddress", &request)
-            .await?;
+        let Empty {} = self.call("IpamDriver.ReleaseAddress", &request).await?;
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Calls a plugin's network driver for `cnm`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use async_trait::async_trait;
 use cnm::model::SandboxSpec;
 use cnm::model::{Endpoint, Joined, Mapping, Network, Pool, Scope, StaticRoute};
 use cnm::plugin::{Answer, Assigned, NetworkPlugin, Node};
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 use netstate::Mac;
 
@@ -24,6 +25,8 @@ const MAX_NAME: usize = 15;
 const MAX_PREFIX: usize = 11;
 /// Maximum number of routes of one endpoint.
 const MAX_ROUTES: usize = 1024;
+/// Maximum size of the options of a swarm's network. Each task has a copy.
+const MAX_OPTIONS: usize = 16 << 10;
 
 pub struct NetworkDriver {
     client: Client,
@@ -115,6 +118,58 @@ impl NetworkPlugin for NetworkDriver {
             .call("NetworkDriver.GwAllocCheck", &request)
             .await?;
         Ok((answer.skip_ipv4, answer.skip_ipv6))
+    }
+
+    async fn allocate_network(
+        &self,
+        id: &str,
+        options: &BTreeMap<String, String>,
+        subnets: &[(IpNet, Option<IpAddr>)],
+    ) -> Result<BTreeMap<String, String>> {
+        let method = "NetworkDriver.AllocateNetwork";
+        let mut request = wire::CreateNetwork {
+            network: id.into(),
+            options: options
+                .iter()
+                .map(|(k, v)| (k.clone(), v.as_str().into()))
+                .collect(),
+            ..Default::default()
+        };
+        for (subnet, gateway) in subnets {
+            let gateway = gateway.map(|ip| format!("{ip}/{}", subnet.prefix_len()));
+            let of_family = match subnet {
+                IpNet::V4(_) => &mut request.ipv4,
+                IpNet::V6(_) => &mut request.ipv6,
+            };
+            of_family.push(wire::IpamData {
+                pool: subnet.to_string(),
+                gateway: gateway.unwrap_or_default(),
+                ..Default::default()
+            });
+        }
+        let answer = self.client.call(method, &request).await;
+        let wire::Allocated { options } =
+            answer.map_err(|error| error.with_refusal_as(ErrorKind::Forbidden))?;
+        if options
+            .iter()
+            .map(|(k, v)| k.len() + v.len())
+            .sum::<usize>()
+            > MAX_OPTIONS
+        {
+            let why = format!("its options have more than {MAX_OPTIONS} bytes");
+            return Err(self.client.invalid_answer(method, &why).into());
+        }
+        Ok(options)
+    }
+
+    async fn free_network(&self, id: &str) -> Result<()> {
+        let request = wire::NetworkRequest { network: id.into() };
+        let answer = self
+            .client
+            .call("NetworkDriver.FreeNetwork", &request)
+            .await;
+        let Empty {} = answer.map_err(|error| error.with_refusal_as(ErrorKind::Forbidden))?;
+        Ok(())
     }
 
     async fn create_network(&self, network: &Network) -> Result<()> {

@@ -217,6 +217,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         swarm_labels.clone(),
         &stand_in,
         setup.tunnels(),
+        swarm_node::Plugins(plugins.clone()),
     )?;
     let cluster =
         swarm_node::Cluster::start(config, engine.clone(), networks.clone(), anywhere).await;
@@ -318,6 +319,7 @@ fn cluster_config(
     engine_labels: Arc<ArcSwap<Vec<String>>>,
     stand_in: &StandIn,
     tunnels: swarm_node::Tunnels,
+    plugins: swarm_node::Plugins,
 ) -> Result<swarm_node::Config> {
     let swarm_store = settings.swarm_store.as_ref().map(|store| {
         let opened = kv::open(&store.location, &store.options);
@@ -340,5 +342,6 @@ fn cluster_config(
         manager_access: settings.manager_access.unwrap_or(true),
         reserves_limits: settings.swarm_endpoint_reserves_limits,
         tunnels,
+        plugins,
     })
 }

@@ -7,13 +7,13 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use lab::Host;
 use serde_json::{Value, json};
 
-use super::{Shell as _, is_docker};
+use super::{Shell as _, is_docker, wait_until};
 
 /// A wrong answer to a call.
 #[derive(Clone, Debug)]
@@ -38,6 +38,8 @@ struct Inner {
     next: AtomicU32,
     calls: Mutex<Vec<(String, Value)>>,
     fake_answers: Mutex<BTreeMap<String, FakeAnswer>>,
+    /// The hosts that a global driver joins its bridges with, by VXLAN.
+    peers: OnceLock<Vec<Host>>,
 }
 
 /// The directory where the engine under test looks for plugins: a fixed one for dockerd, else `temporary`.
@@ -50,6 +52,24 @@ pub fn plugin_dir(temporary: &tempfile::TempDir) -> PathBuf {
 
 impl Plugin {
     pub fn start(host: &Host, dir: &std::path::Path, name: &str) -> Self {
+        Self::start_with(host, dir, name, |_| {})
+    }
+
+    /// Starts a driver whose networks span these hosts. Each network needs another option `vni`; the default is 4711.
+    pub fn start_global(host: &Host, dir: &std::path::Path, name: &str, hosts: &[Host]) -> Self {
+        Self::start_with(host, dir, name, |plugin| {
+            let peers = hosts.iter().filter(|other| other.name != host.name);
+            plugin.inner.peers.get_or_init(|| peers.cloned().collect());
+        })
+    }
+
+    /// Calls `prepare` before the first answer. A swarm's node activates each plugin as soon as it appears.
+    pub fn start_with(
+        host: &Host,
+        dir: &std::path::Path,
+        name: &str,
+        prepare: impl FnOnce(&Self),
+    ) -> Self {
         let name = format!("{name}{}", std::process::id());
         std::fs::create_dir_all(dir).unwrap();
         let socket = dir.join(format!("{name}.sock"));
@@ -60,8 +80,15 @@ impl Plugin {
             next: AtomicU32::new(2),
             calls: Mutex::default(),
             fake_answers: Mutex::default(),
+            peers: OnceLock::new(),
         });
         let server = inner.clone();
+        let plugin = Self {
+            name,
+            socket,
+            inner,
+        };
+        prepare(&plugin);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if server.stop.load(Ordering::Relaxed) {
@@ -71,11 +98,31 @@ impl Plugin {
                 std::thread::spawn(move || inner.serve(stream));
             }
         });
-        Self {
-            name,
-            socket,
-            inner,
+        plugin
+    }
+
+    /// Creates and enables a managed plugin that relays to this one, on the machine's own Python.
+    pub fn install(&self, name: &str) {
+        let host = &self.inner.host;
+        let dir = host.dir().join(format!("managed-{name}"));
+        let rootfs = dir.join("rootfs");
+        std::fs::create_dir_all(&rootfs).unwrap();
+        for top in ["bin", "lib", "lib64"] {
+            std::os::unix::fs::symlink(format!("usr/{top}"), rootfs.join(top)).unwrap();
         }
+        std::fs::write(rootfs.join("relay.py"), include_str!("plugin_relay.py")).unwrap();
+        let bind = |source: Value, destination: &str| json!({"source": source, "destination": destination, "type": "bind", "options": ["rbind"]});
+        let types = ["networkdriver", "ipamdriver"].map(|kind| format!("docker.{kind}/1.0"));
+        let config = json!({
+            "entrypoint": ["/usr/bin/python3", "/relay.py", format!("/real/{}.sock", self.name)],
+            "interface": {"socket": "relay.sock", "types": types},
+            "mounts": [bind(json!("/usr"), "/usr"), bind(json!(self.socket.parent()), "/real")],
+        });
+        std::fs::write(dir.join("config.json"), config.to_string()).unwrap();
+        host.ok(&format!(
+            "docker plugin create {name} {} && docker plugin enable {name}",
+            dir.display()
+        ));
     }
 
     /// Answers each call of `method` like this from now on.
@@ -92,6 +139,23 @@ impl Plugin {
     /// Takes the calls received since the last time: method and body, in order.
     pub fn calls(&self) -> Vec<(String, Value)> {
         std::mem::take(&mut *self.inner.calls.lock().unwrap())
+    }
+
+    /// Returns the bodies of a method's calls, without taking them.
+    pub fn bodies(&self, method: &str) -> Vec<Value> {
+        let calls = self.inner.calls.lock().unwrap();
+        let found = calls.iter().filter(|(called, _)| called == method);
+        found.map(|(_, body)| body.clone()).collect()
+    }
+
+    /// Waits for a call that passes the test, and returns its body.
+    #[track_caller]
+    pub fn wait_for(&self, method: &str, test: impl Fn(&Value) -> bool) -> Value {
+        let find = || self.bodies(method).into_iter().find(&test);
+        wait_until(60, &format!("the plugin gets {method}"), || {
+            find().is_some()
+        });
+        find().unwrap()
     }
 
     pub fn methods(&self) -> Vec<String> {
@@ -160,7 +224,34 @@ impl Inner {
             let data = if v6 { "IPv6Data" } else { "IPv4Data" };
             body[data][0]["Gateway"].as_str().map(str::to_string)
         };
+        let peers = self.peers.get();
         match method {
+            "NetworkDriver.GetCapabilities" if peers.is_some() => json!({ "Scope": "global" }),
+            "NetworkDriver.AllocateNetwork" => {
+                let mut options = body["Options"].as_object().cloned().unwrap_or_default();
+                options.entry("vni").or_insert("4711".into());
+                json!({ "Options": options })
+            }
+            "NetworkDriver.CreateNetwork" if peers.is_some() => {
+                let vni = body["Options"]["com.docker.network.generic"]["vni"].as_str();
+                let mut lines = vec![
+                    format!("ip link add rb{network} up type bridge"),
+                    format!(
+                        "ip link add rv{network} up master rb{network} type vxlan id {} dstport 4790",
+                        vni.unwrap_or("none")
+                    ),
+                ];
+                lines.extend(peers.into_iter().flatten().map(|peer| {
+                    format!(
+                        "bridge fdb append 00:00:00:00:00:00 dev rv{network} dst {}",
+                        peer.addr
+                    )
+                }));
+                run_all(&lines)
+            }
+            "NetworkDriver.DeleteNetwork" if peers.is_some() => run_all(&[format!(
+                "ip link del rv{network} && ip link del rb{network}"
+            )]),
             "Plugin.Activate" => {
                 json!({ "Implements": ["NetworkDriver", "IpamDriver", "VolumeDriver"] })
             }
@@ -198,7 +289,8 @@ impl Inner {
             "NetworkDriver.Join" => json!({
                 "InterfaceName": { "SrcName": format!("rc{endpoint}"), "DstPrefix": "plug" },
                 "Gateway": "",
-                "StaticRoutes": [{ "Destination": "192.0.2.0/24", "RouteType": 1, "NextHop": "" }],
+                // A container on two networks cannot have this route twice.
+                "StaticRoutes": peers.is_none().then(|| json!([{ "Destination": "192.0.2.0/24", "RouteType": 1, "NextHop": "" }])),
                 "DisableGatewayService": true,
             }),
             "NetworkDriver.EndpointOperInfo" => json!({ "Value": {

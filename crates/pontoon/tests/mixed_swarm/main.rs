@@ -10,6 +10,7 @@ mod failures;
 mod managers;
 mod migrate;
 mod overlay_networks;
+mod plugins;
 mod published_ports;
 mod routed_clients;
 mod services;

@@ -260,12 +260,13 @@ fn plugin_driver_with_global_connectivity_is_notified_of_swarm_nodes() {
     };
     let [h1, h2] = lab.hosts();
     swarm_init(&h1);
-    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
     let capabilities = json!({ "Scope": "local", "ConnectivityScope": "global" });
-    plugin.fake(
-        "NetworkDriver.GetCapabilities",
-        FakeAnswer::Json(capabilities),
-    );
+    let plugin = Plugin::start_with(&h1, &plugin_dir(&dir), "ref", |plugin| {
+        plugin.fake(
+            "NetworkDriver.GetCapabilities",
+            FakeAnswer::Json(capabilities),
+        );
+    });
     h1.ok(&format!("docker network create -d {} net", plugin.name));
     let mut calls = Vec::new();
     let mut notified = |method: &str, host: &Host, own: bool| {

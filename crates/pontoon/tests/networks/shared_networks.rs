@@ -126,6 +126,10 @@ fn all_control_planes_plan_networks_alike() {
             differences.compare("ingress", "default4 +1; 1 VNI", &describe(host, "ingress"));
         }
         for (n, (options, expected)) in REQUESTS.iter().enumerate() {
+            let mut expected = expected;
+            if plane == "swarm" && options.starts_with("--ipam-driver") {
+                expected = &"plugin \"other\" not found";
+            }
             let actual = create(host, &format!("n{n}"), options);
             let actual = actual.unwrap_or_else(|error| {
                 let is_expected = error.ends_with(expected);

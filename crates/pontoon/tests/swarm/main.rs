@@ -37,6 +37,7 @@ mod overlay_networks;
 mod path_mtu;
 mod path_views;
 mod placement;
+mod plugins;
 mod remote_tasks;
 mod sctp;
 mod secrets_at_rest;

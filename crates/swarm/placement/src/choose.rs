@@ -71,6 +71,12 @@ pub fn choose(
     search.follow_folders(&mut left);
     search.follow_paths(&mut left)?;
     search.settle_volumes(&mut left)?;
+    // Older releases announce no plugins. If no node has one, the engine's error names it.
+    for (kind, name) in &needs.drivers {
+        left.prefer(&format!("plugin {name}"), |(node, _)| {
+            node.has_plugin(kind, name)
+        });
+    }
     let ((node, inventory), image) = search.schedule(left)?;
     let mut moves = Vec::new();
     for (other, has) in survey.found.iter().filter(|(other, _)| other.id != node.id) {

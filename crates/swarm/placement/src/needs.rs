@@ -35,6 +35,8 @@ pub struct Needs {
     /// The volumes whose node the user has not named.
     pub sought_volumes: BTreeSet<String>,
     pub swarm_networks: BTreeSet<String>,
+    /// The kinds and names of the drivers that it uses.
+    pub(crate) drivers: BTreeSet<(&'static str, String)>,
 }
 
 impl Needs {
@@ -64,6 +66,8 @@ impl Needs {
             .any(|rule| matches!(rule.subject, Subject::Image));
         let host = request.host_config.get_or_insert_default();
         needs.mounts(host)?;
+        needs.driver("Volume", &host.volume_driver);
+        needs.driver("Log", &host.log_config.r#type);
         let devices = host.resources.devices.iter().flatten();
         needs.devices = devices
             .map(|device| device.path_on_host.clone())
@@ -133,9 +137,19 @@ impl Needs {
                 self.path(&mount.source, mount.read_only);
             } else if mount.r#type == "volume" {
                 mount.source = self.volume(&mount.source)?;
+                let options = mount.volume_options.as_ref();
+                let driver = options.and_then(|options| options.driver_config.as_ref());
+                let name = driver.and_then(|driver| driver["Name"].as_str());
+                self.driver("Volume", name.unwrap_or_default());
             }
         }
         Ok(())
+    }
+
+    fn driver(&mut self, kind: &'static str, name: &str) {
+        if !name.is_empty() {
+            self.drivers.insert((kind, name.to_owned()));
+        }
     }
 
     fn path(&mut self, source: &str, is_read_only: bool) {
@@ -164,8 +178,9 @@ impl Needs {
             return Ok(reference.to_owned());
         }
         // A worker that has not seen the network would list it under its id.
-        let name = match planner.network_name(reference) {
-            Some(name) => {
+        let name = match planner.network(reference) {
+            Some((name, driver)) => {
+                self.driver("Network", driver);
                 self.swarm_networks.insert(name.clone());
                 name
             }

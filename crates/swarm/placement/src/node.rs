@@ -1,6 +1,7 @@
 //! Nodes, and names of the form `NODE/NAME`.
 
 use engine_types::Error;
+use swarm_wire::pb;
 
 /// A node of the swarm, this one included.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +19,14 @@ pub struct NodeEngine {
     pub is_offered: bool,
     /// Why it cannot be asked, as a sentence that names it.
     pub problem: Option<String>,
+    pub plugins: Vec<pb::PluginDescription>,
+}
+
+impl NodeEngine {
+    /// Whether it announces a driver of the kind `Volume`, `Network` or `Log`.
+    pub fn has_plugin(&self, kind: &str, name: &str) -> bool {
+        swarm::standalone::has_plugin(&self.plugins, kind, name)
+    }
 }
 
 /// Takes a node's name or id off the front of `reference`, if there is one.

@@ -182,11 +182,12 @@ impl Planner {
         own.or_else(|| node.description.as_ref()?.engine.as_ref()?.labels.get(key))
     }
 
-    /// Returns the name of the swarm's network that has this name or id.
-    pub fn network_name(&self, reference: &str) -> Option<String> {
+    /// Returns the name and the driver of the swarm's network that has this name or id.
+    pub fn network(&self, reference: &str) -> Option<(String, &str)> {
         self.state.networks.values().find_map(|network| {
             let name = &network.spec.as_ref()?.annotations.as_ref()?.name;
-            is_exact(reference, &network.id, name).then(|| name.clone())
+            let driver = network.driver_state.as_ref().map_or("", |d| &d.name);
+            is_exact(reference, &network.id, name).then(|| (name.clone(), driver))
         })
     }
 }

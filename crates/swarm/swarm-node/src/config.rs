@@ -8,6 +8,7 @@ use engine_types::swarm::GenericResource;
 use raft_store::External as ExternalStore;
 
 use crate::encryption::Tunnels;
+use crate::plugins::Plugins;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -32,5 +33,6 @@ pub struct Config {
     /// On the swarm's endpoint, `--cpus` and `--memory` count as reservations.
     pub reserves_limits: bool,
     pub tunnels: Tunnels,
+    pub plugins: Plugins,
     pub stand_in: stand_in::StandIn,
 }

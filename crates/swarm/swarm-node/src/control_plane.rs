@@ -281,7 +281,7 @@ pub async fn reclaim_addresses(agent: Agent, mut forgotten: mpsc::UnboundedRecei
     }
 }
 
-/// Asks again while no manager can be reached: one may just be starting.
+/// Asks again while no manager can be reached, which may just be starting, or while the leader waits for a plugin.
 async fn ask_to_attach(
     agent: &Agent,
     config: pb::NetworkAttachmentConfig,
@@ -291,9 +291,8 @@ async fn ask_to_attach(
     let mut status = agent.status();
     loop {
         // Held no longer than this statement: the value is locked meanwhile.
-        let in_time = timeout_at(give_up, status.wait_for(|s| s.connected))
-            .await
-            .is_ok();
+        drop(timeout_at(give_up, status.wait_for(|s| s.connected)).await);
+        let in_time = Instant::now() < give_up;
         match agent.attach_network(config.clone(), container_id).await {
             Err(s) if s.code() == Code::Unavailable && in_time => {
                 sleep(retry::jittered(RETRY_AFTER)).await

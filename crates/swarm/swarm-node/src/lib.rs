@@ -48,6 +48,7 @@ mod labels;
 mod membership;
 mod node;
 mod peer_exchange;
+mod plugins;
 mod tasks;
 
 pub use addresses::source_address;
@@ -60,6 +61,7 @@ pub use membership::metrics::{Metrics, Objects};
 pub use membership::state_file;
 pub use node::Cluster;
 pub use placement::NodeEngine;
+pub use plugins::Plugins;
 pub use raft_store::External as ExternalStore;
 pub use swarm::anywhere::{Phase, Switch};
 pub use swarm::engine_stream::{Asker, Connections};

@@ -16,7 +16,7 @@ pub fn task_name(task: &pb::Task) -> String {
 }
 
 /// Whether this is an IPv6 config. Docker's managers do not store the family, so the subnet is checked, too.
-fn is_v6(config: &pb::IpamConfig) -> bool {
+pub fn is_v6(config: &pb::IpamConfig) -> bool {
     config.subnet.contains(':') || config.family() == AddressFamily::Ipv6
 }
 
@@ -234,12 +234,23 @@ pub fn takes_same_tasks(old: &pb::Node, new: &pb::Node) -> bool {
 /// The driver that a client of the whole swarm's endpoint has asked for, on the overlay network that it got instead.
 pub const REQUESTED_DRIVER_LABEL: &str = "pontoon.requested-driver";
 
+/// Network drivers that all nodes have.
+const BUILT_IN_DRIVERS: [&str; 5] = ["overlay", "macvlan", "bridge", "ipvlan", "host"];
+
 pub trait NetworkExt {
     fn name(&self) -> &str;
     fn is_ingress(&self) -> bool;
     /// Its driver, by default `overlay`.
     fn driver(&self) -> &str;
-    /// Whether each node allocates the network's subnet and addresses itself, instead of the managers.
+    fn has_driver_plugin(&self) -> bool;
+    /// Its IPAM driver, if that is a plugin.
+    fn ipam_plugin(&self) -> Option<&pb::Driver>;
+    /// The names of its plugins.
+    fn plugins(&self) -> Vec<&str>;
+    /// Whether the leader needs a plugin to allocate it.
+    fn leader_calls_plugin(&self) -> bool;
+    /// Whether each node allocates the network's subnet and addresses itself, instead of the managers. For a plugin's network,
+    /// that is only known once it has `ipam`.
     fn is_node_local(&self) -> bool;
     fn is_allocated(&self) -> bool;
     /// Whether Docker's engine cannot create it. That engine needs an IPv4 subnet, and a VNI for each subnet.
@@ -271,8 +282,35 @@ impl NetworkExt for pb::Network {
         }
     }
 
+    fn has_driver_plugin(&self) -> bool {
+        let is_own = |name: &&str| name.eq_ignore_ascii_case(self.driver());
+        !BUILT_IN_DRIVERS.iter().any(is_own)
+    }
+
+    fn ipam_plugin(&self) -> Option<&pb::Driver> {
+        let driver = self.spec.as_ref()?.ipam.as_ref()?.driver.as_ref()?;
+        let is_default = driver.name.is_empty() || driver.name.eq_ignore_ascii_case("default");
+        (!is_default).then_some(driver)
+    }
+
+    fn plugins(&self) -> Vec<&str> {
+        let mut names = Vec::from_iter(self.has_driver_plugin().then(|| self.driver()));
+        names.extend(self.ipam_plugin().map(|ipam| ipam.name.as_str()));
+        names.dedup();
+        names
+    }
+
+    fn leader_calls_plugin(&self) -> bool {
+        self.has_driver_plugin() || (self.ipam_plugin().is_some() && !self.is_node_local())
+    }
+
     fn is_node_local(&self) -> bool {
-        self.driver() != "overlay"
+        if self.driver() == "overlay" {
+            return false;
+        }
+        // Docker's managers, too, name an IPAM driver only if they allocate the addresses.
+        let ipam = self.ipam.as_ref().and_then(|ipam| ipam.driver.as_ref());
+        ipam.is_none_or(|ipam| ipam.name.is_empty()) || !self.has_driver_plugin()
     }
 
     fn is_allocated(&self) -> bool {
@@ -288,6 +326,7 @@ impl NetworkExt for pb::Network {
             .options
             .get(vxlan::IDS_OPTION)
             .map_or("", String::as_str);
-        !self.is_node_local() && (v4 == 0 || vnis.split(',').count() < v4)
+        let lacks_vnis = self.driver() == "overlay" && vnis.split(',').count() < v4;
+        !self.is_node_local() && (v4 == 0 || lacks_vnis)
     }
 }

@@ -42,6 +42,7 @@ pub mod manager;
 pub mod network_keys;
 mod orchestrator;
 mod pass;
+pub mod plugins;
 pub mod records;
 mod rpc;
 mod scheduler;

@@ -7,7 +7,7 @@ use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 
 use super::Controller;
-use super::create_network::create_local;
+use super::create_network::{create_at_plugin, create_local};
 use super::remove_network::remove_local;
 use crate::context::Context;
 use crate::control_plane::{ControlPlane, SharedNetwork};
@@ -103,7 +103,7 @@ impl Controller {
     }
 }
 
-/// See [`Controller::add_shared_network`]. A managed network has no rows until an endpoint joins. Others are created as networks
+/// See [`Controller::add_shared_network`]. An overlay network has no rows until an endpoint joins. Others are created as networks
 /// of this host with the shared id.
 pub(super) async fn add_shared(
     context: &Context,
@@ -118,19 +118,27 @@ pub(super) async fn add_shared(
         let tunnel_v6 = context.state().host.has_v6_tunnel();
         managed_network(shared.clone(), scope, tunnel_v6)
     });
-    let is_current = || is_current(&context.state(), &shared.id, managed.as_ref());
+    // A plugin has created its network from the first description.
+    let is_built_in = context.state().drivers.is_built_in(&shared.driver);
+    let changeable = managed.as_ref().filter(|_| is_built_in);
+    let is_current = || is_current(&context.state(), &shared.id, changeable);
     // A removal that began before the hold has to end first.
     let unchanging = locks.shared([shared.id.clone()].into()).await;
     if is_current()? {
         return Ok(hold);
     }
     drop(unchanging);
+    if !is_built_in {
+        remove_predecessor(context, &shared).await?;
+    }
     let lock = locks.exclusive(&shared.id).await;
     if is_current()? {
         return Ok(hold);
     }
-    if managed.is_some() {
+    if changeable.is_some() {
         context.commit_network(&lock, managed).await?;
+    } else if let Some(mut network) = managed {
+        create_at_plugin(context, &lock, &mut network).await?;
     } else {
         let name = shared.name.clone();
         let mut options = per_node_options(shared);
@@ -138,6 +146,22 @@ pub(super) async fn add_shared(
         create_local(context, &lock, &name, options).await?;
     }
     Ok(hold)
+}
+
+/// Removes a swarm's former network of the same name, which is left if its plugin was away. Fails while that is in use.
+async fn remove_predecessor(context: &Context, shared: &SharedNetwork) -> Result<()> {
+    let is_former =
+        |n: &&Network| n.scope == Scope::Swarm && n.name == shared.name && n.id != shared.id;
+    let former = context.state().all_networks().find(is_former).cloned();
+    let Some(former) = former else {
+        return Ok(());
+    };
+    match remove_local(context, &former.id).await {
+        Err(error) if error.kind != ErrorKind::NotFound => {
+            Err(error.context(format!("cannot replace the former network {}", former.name)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether this host has a shared network already, and a `managed` one as described. Fails if it
@@ -152,6 +176,7 @@ fn is_current(state: &State, id: &str, managed: Option<&Network>) -> Result<bool
     let differs = |known: &Network| {
         let mut known = known.clone();
         known.ipam.clone_from(&network.ipam);
+        known.has_global_plugin = network.has_global_plugin;
         // It changes with the VTEP, also while the network is in use.
         known.tunnel_v6 = network.tunnel_v6;
         known != *network

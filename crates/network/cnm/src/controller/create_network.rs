@@ -39,7 +39,14 @@ impl Owner {
             .get(&options.driver)?
             .capability()
             .scope;
-        let scope = requested_scope(options, driver_scope, has_global_plane)?;
+        let mut scope = requested_scope(options, driver_scope, has_global_plane)?;
+        let swarm = context.control_plane(Scope::Swarm);
+        if (scope, driver_scope) == (Scope::Global, Scope::Global)
+            && options.scope.is_empty()
+            && swarm.is_some_and(|swarm| swarm.is_manager())
+        {
+            scope = Scope::Swarm;
+        }
         if scope == Scope::Local || (scope, driver_scope) == (Scope::Global, Scope::Global) {
             return Ok(Self::Host(scope));
         }
@@ -199,6 +206,15 @@ async fn allocate_and_install(
         return claimed;
     }
     allocate_subnets(&mut context.state(), network, &avoid, skip_gateway)?;
+    create_at_plugin(context, lock, network).await
+}
+
+/// Creates a network, which has its subnets, at its plugin if it has one, and adds it to the kernel and the store.
+pub(super) async fn create_at_plugin(
+    context: &Context,
+    lock: &NetworkLock,
+    network: &mut Network,
+) -> Result<()> {
     plugin::create_network(context, network).await?;
     let installed = install(context, lock, network).await;
     if installed.is_err()

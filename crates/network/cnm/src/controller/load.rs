@@ -72,7 +72,7 @@ pub(super) fn load_state(
         };
         state
             .drivers
-            .add_plugin_driver(&network.driver, network.scope);
+            .add_plugin_driver(&network.driver, network.plugin_scope());
         for pool in state.claimed_pools(network) {
             if let Err(error) = state.claim_pool(network, pool) {
                 tracing::warn!(network = %network.name, subnet = %pool.subnet, %error, "cannot reserve the subnet of a stored network");

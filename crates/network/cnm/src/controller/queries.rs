@@ -83,6 +83,10 @@ impl Controller {
         names.into_iter().cloned().collect()
     }
 
+    pub fn built_in_drivers(&self) -> Vec<String> {
+        self.0.state().drivers.built_in_names().cloned().collect()
+    }
+
     /// Notes why the networks of a flag do not work yet, or with `None` that they do.
     pub fn set_waiting(&self, flag: &'static str, reason: Option<String>) {
         let mut waiting = lock(&self.0.waiting);

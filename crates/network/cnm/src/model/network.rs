@@ -78,6 +78,12 @@ pub struct Network {
     pub tunnel_v6: bool,
     /// Address space of the IPAM plugin that the subnets are from.
     pub address_space: String,
+    /// A swarm's managers allocate the addresses, although the network has a plugin.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_global_plugin: bool,
+    /// The plugin of a swarm's network connects the hosts, so that names apply to all of them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub plugin_spans_hosts: bool,
 }
 
 impl disk::json::Record for Network {
@@ -146,8 +152,20 @@ impl Network {
         }
     }
 
+    /// The scope that its plugin has declared.
+    pub(crate) fn plugin_scope(&self) -> Scope {
+        match self.scope {
+            Scope::Swarm if self.has_global_plugin => Scope::Global,
+            Scope::Swarm => Scope::Local,
+            scope => scope,
+        }
+    }
+
+    /// Whether this host requests the network's addresses from a plugin.
     pub fn has_ipam_plugin(&self) -> bool {
-        !self.config_only && !matches!(self.ipam.driver.as_str(), "default" | "null")
+        !self.config_only
+            && !self.has_global_plugin
+            && !matches!(self.ipam.driver.as_str(), "default" | "null")
     }
 }
 

@@ -116,10 +116,18 @@ pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bo
         let is_given = |config: &&IPAMConfig| config.subnet.get() == Some(subnet.subnet);
         ipam_config(subnet, shared.ipam.iter().find(is_given))
     };
+    let ipam = IPAM {
+        config: Some(shared.subnets.iter().map(config).collect()),
+        ..ipam_driver(&shared)
+    };
+    let is_overlay = shared.driver == "overlay";
     let mut options = shared.options;
-    // The pools have the VXLAN identifiers.
-    options.remove(vxlan::IDS_OPTION);
+    if is_overlay {
+        // The pools have the VXLAN identifiers.
+        options.remove(vxlan::IDS_OPTION);
+    }
     Network {
+        has_global_plugin: scope == Scope::Swarm && (!is_overlay || shared.ipam_plugin.is_some()),
         id: shared.id,
         name: shared.name,
         driver: shared.driver,
@@ -132,11 +140,7 @@ pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bo
         enable_ipv6: shared.enable_ipv6,
         options,
         labels: shared.labels,
-        ipam: IPAM {
-            driver: "default".into(),
-            options: None,
-            config: Some(shared.subnets.iter().map(config).collect()),
-        },
+        ipam,
         pools,
         vxlan_port: shared.vxlan_port,
         tunnel_v6,
@@ -144,8 +148,19 @@ pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bo
     }
 }
 
+/// Returns IPAM settings without subnets.
+fn ipam_driver(shared: &SharedNetwork) -> IPAM {
+    let (driver, options) = shared.ipam_plugin.clone().unzip();
+    IPAM {
+        driver: driver.unwrap_or_else(|| "default".into()),
+        options,
+        config: None,
+    }
+}
+
 /// Options for a shared network that each node creates itself.
 pub(crate) fn per_node_options(shared: SharedNetwork) -> CreateOptions {
+    let ipam = ipam_driver(&shared);
     CreateOptions {
         driver: shared.driver,
         scope: Scope::Swarm.as_str().into(),
@@ -156,7 +171,7 @@ pub(crate) fn per_node_options(shared: SharedNetwork) -> CreateOptions {
         labels: Some(shared.labels),
         ipam: Some(IPAM {
             config: Some(shared.ipam),
-            ..IPAM::default()
+            ..ipam
         }),
         config_from: Some(ConfigReference {
             network: shared.config_from,

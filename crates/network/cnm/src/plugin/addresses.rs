@@ -170,7 +170,8 @@ async fn replay(context: &Context, network: &Network) -> Result<()> {
     for pool in &network.pools {
         let range = pool.range.map(|r| r.to_string()).unwrap_or_default();
         let request = PoolRequest {
-            network,
+            address_space: &network.address_space,
+            options: network.ipam.options.as_ref(),
             subnet: &pool.subnet.to_string(),
             range: &range,
             v6: pool.subnet.addr().is_ipv6(),

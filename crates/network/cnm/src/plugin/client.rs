@@ -4,12 +4,13 @@
 //! A plugin does I/O, so it is not a [`Driver`]. Its answers are stored with the network and the endpoint. From then on the
 //! driver that [`Plugins::driver`] returns derives rows from them like any other.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 use netstate::Mac;
 
@@ -37,6 +38,15 @@ pub trait NetworkPlugin: Send + Sync + 'static {
     async fn discover(&self, node: &Node, present: bool) -> Result<()>;
     /// Returns for IPv4 and IPv6 whether the network needs no gateway address.
     async fn skips_gateway(&self, network: &Network) -> Result<(bool, bool)>;
+    /// The call of a swarm's leader for a new network, with its subnets and gateways. Returns the options for the nodes. A refusal
+    /// has the kind `Forbidden`, here and in [`Self::free_network`].
+    async fn allocate_network(
+        &self,
+        id: &str,
+        options: &BTreeMap<String, String>,
+        subnets: &[(IpNet, Option<IpAddr>)],
+    ) -> Result<BTreeMap<String, String>>;
+    async fn free_network(&self, id: &str) -> Result<()>;
     async fn create_network(&self, network: &Network) -> Result<()>;
     async fn delete_network(&self, id: &str) -> Result<()>;
     /// Sends the endpoint's addresses. Returns those that the plugin has added.
@@ -81,6 +91,8 @@ pub trait IpamPlugin: Send + Sync + 'static {
     fn requires_mac(&self) -> bool;
     /// Whether the plugin wants all pools and addresses requested again after a restart of this daemon.
     fn requires_replay(&self) -> bool;
+    /// Returns the same plugin, whose refusals can be told from other failures by their kind.
+    fn with_refusals_as(&self, kind: ErrorKind) -> Box<dyn IpamPlugin>;
     async fn address_space(&self, scope: Scope) -> Result<String>;
     async fn request_pool(&self, request: PoolRequest<'_>) -> Result<GivenPool>;
     async fn release_pool(&self, id: &str) -> Result<()>;
@@ -88,10 +100,11 @@ pub trait IpamPlugin: Send + Sync + 'static {
     async fn release_address(&self, pool: &str, address: IpAddr) -> Result<()>;
 }
 
-/// A request for a subnet. The plugin chooses what is empty. The network's address space must be known.
+/// A request for a subnet. The plugin chooses what is empty.
 #[derive(Clone, Debug)]
 pub struct PoolRequest<'a> {
-    pub network: &'a Network,
+    pub address_space: &'a str,
+    pub options: Option<&'a BTreeMap<String, String>>,
     pub subnet: &'a str,
     pub range: &'a str,
     pub v6: bool,
@@ -122,5 +135,11 @@ pub enum Purpose<'a> {
         /// Name of the container.
         name: &'a str,
         mac: Option<Mac>,
+    },
+    /// Any address on a swarm's network.
+    Swarm {
+        /// `--ipam-opt`
+        options: &'a BTreeMap<String, String>,
+        is_gateway: bool,
     },
 }

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use super::client::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
 use super::lookup::{ipam_plugin, network_plugin};
 use crate::context::Context;
-use crate::model::{Network, Pool};
+use crate::model::{Network, Pool, Scope};
 
 /// Returns for IPv4 and IPv6 whether the network's plugin needs no gateway address.
 pub(crate) async fn skips_gateway(context: &Context, network: &Network) -> Result<(bool, bool)> {
@@ -20,11 +20,12 @@ pub(crate) async fn skips_gateway(context: &Context, network: &Network) -> Resul
 }
 
 /// Tells the plugin about a new network, which has its subnets.
-pub(crate) async fn create_network(context: &Context, network: &Network) -> Result<()> {
-    match network_plugin(context, network).await? {
-        Some(plugin) => plugin.create_network(network).await,
-        None => Ok(()),
-    }
+pub(crate) async fn create_network(context: &Context, network: &mut Network) -> Result<()> {
+    let Some(plugin) = network_plugin(context, network).await? else {
+        return Ok(());
+    };
+    network.plugin_spans_hosts = network.scope == Scope::Swarm && plugin.is_multi_host();
+    plugin.create_network(network).await
 }
 
 /// Tells the plugin that a network is removed. Succeeds if the plugin is no longer installed.
@@ -50,7 +51,7 @@ pub(crate) async fn request_pools(
     let Some(ipam) = ipam_plugin(context, network).await? else {
         return Ok(());
     };
-    network.address_space = ipam.address_space(network.scope).await?;
+    network.address_space = ipam.address_space(network.plugin_scope()).await?;
     let configs = network.ipam.config.clone().unwrap_or_default();
     for (v6, enabled, skip) in [
         (false, network.enable_ipv4, skip_gateway.0),
@@ -76,7 +77,8 @@ async fn request_pool(
     skip_gateway: bool,
 ) -> Result<()> {
     let request = PoolRequest {
-        network,
+        address_space: &network.address_space,
+        options: network.ipam.options.as_ref(),
         subnet: &config.subnet.to_string(),
         range: &config.ip_range.to_string(),
         v6,

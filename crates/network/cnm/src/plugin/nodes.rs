@@ -10,39 +10,45 @@ use super::client::Node;
 use super::lookup::find_network_plugin;
 use crate::context::Context;
 
-/// Tells plugins about changes whenever `changed` is notified. Ends when the context is dropped.
+/// Tells plugins about changes whenever `changed` is notified. Each plugin has a task of its own, which holds up no other.
 pub(crate) async fn follow_nodes(context: Weak<Context>, changed: Arc<Notify>) {
-    let mut known = BTreeMap::<String, BTreeSet<Node>>::new();
+    let mut wakers = BTreeMap::<String, Arc<Notify>>::new();
+    let mut tasks = JoinSet::new();
+    loop {
+        changed.notified().await;
+        let Some(current) = context.upgrade() else {
+            return;
+        };
+        for name in current.state().drivers.plugin_driver_names() {
+            let waker = wakers.entry(name.clone()).or_insert_with(|| {
+                let waker = Arc::new(Notify::new());
+                tasks.spawn(follow_for(context.clone(), name, waker.clone()));
+                waker
+            });
+            waker.notify_one();
+        }
+    }
+}
+
+async fn follow_for(context: Weak<Context>, name: String, changed: Arc<Notify>) {
+    let mut known = BTreeSet::new();
     loop {
         changed.notified().await;
         let Some(context) = context.upgrade() else {
             return;
         };
-        let plugins = context.state().drivers.plugin_driver_names();
-        let mut updates = JoinSet::new();
-        for plugin in plugins {
-            let before = known.remove(&plugin).unwrap_or_default();
-            updates.spawn(update_plugin(context.clone(), plugin, before));
-        }
-        drop(context);
-        while let Some(updated) = updates.join_next().await {
-            known.extend(updated);
-        }
+        known = update_plugin(&context, &name, known).await;
     }
 }
 
 /// Returns the nodes that the plugin knows now. A plugin that cannot be reached is told with the next change.
-async fn update_plugin(
-    context: Arc<Context>,
-    name: String,
-    before: BTreeSet<Node>,
-) -> (String, BTreeSet<Node>) {
-    let plugin = match find_network_plugin(&context, &name).await {
+async fn update_plugin(context: &Context, name: &str, before: BTreeSet<Node>) -> BTreeSet<Node> {
+    let plugin = match find_network_plugin(context, name).await {
         Ok(plugin) if plugin.is_multi_host() => plugin,
-        Ok(_) => return (name, before),
+        Ok(_) => return before,
         Err(error) => {
             tracing::debug!(plugin = name, %error, "cannot tell the plugin about the swarm's nodes");
-            return (name, before);
+            return before;
         }
     };
     let now = context.state().swarm_nodes();
@@ -53,5 +59,5 @@ async fn update_plugin(
             tracing::warn!(plugin = name, node = %node.address, %error, "cannot tell the plugin that a node has joined or left");
         }
     }
-    (name, now)
+    now
 }

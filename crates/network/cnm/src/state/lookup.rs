@@ -38,7 +38,9 @@ impl State {
     }
 
     pub fn capability(&self, network: &Network) -> Option<Capability> {
-        self.driver(network).ok().map(|driver| driver.capability())
+        let mut capability = self.driver(network).ok()?.capability();
+        capability.multi_host |= network.plugin_spans_hosts;
+        Some(capability)
     }
 
     pub fn is_on_demand(&self, network: &Network) -> bool {

@@ -137,6 +137,8 @@ impl State {
             .filter(|(_, endpoint)| endpoints.contains(&*endpoint.id))
             .map(|(sandbox, endpoint)| (&*endpoint.id, (sandbox, endpoint)))
             .collect();
+        // Nothing answers at a service's address on a plugin's network.
+        let is_balanced = !self.has_driver_plugin(&entry.network);
         let named = |id: &str| {
             let record = match changed_here.get(id) {
                 Some((sandbox, endpoint)) => {
@@ -149,10 +151,11 @@ impl State {
                 None => remote?.names().get(id)?.clone(),
             };
             let is_reached = |v6| {
-                !record
-                    .service
-                    .virtual_ips()
-                    .any(|ip| ip.is_ipv6() == v6 && unreached.contains(&ip))
+                is_balanced
+                    && !record
+                        .service
+                        .virtual_ips()
+                        .any(|ip| ip.is_ipv6() == v6 && unreached.contains(&ip))
             };
             Some(Named {
                 to_service: [false, true].map(is_reached),

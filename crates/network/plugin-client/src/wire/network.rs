@@ -52,6 +52,14 @@ pub struct CreateNetwork {
     pub ipv6: Vec<IpamData>,
 }
 
+/// The answer of `AllocateNetwork`, whose request is that of `CreateNetwork` with plain options.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Allocated {
+    #[serde(rename = "Options", deserialize_with = "engine_types::null_default")]
+    pub options: BTreeMap<String, String>,
+}
+
 /// The request of `DeleteNetwork` and `FreeNetwork`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -29,6 +29,7 @@ impl Cluster {
             let is_shared = holders.get(&*name) > Some(&usize::from(!is_down(node)));
             let availability = node.spec.as_ref().map(pb::NodeSpec::availability);
             let address = node.status.as_ref().map(|status| status.addr.clone());
+            let engine = node.description.as_ref().and_then(|d| d.engine.as_ref());
             engines.push(NodeEngine {
                 id: node.id.clone(),
                 name: if is_shared { node.id.clone() } else { name },
@@ -41,6 +42,7 @@ impl Cluster {
                 availability: format!("{:?}", availability.unwrap_or_default()).to_lowercase(),
                 is_offered: swarm::engine_stream::is_offered(node) == Some(true),
                 problem: check(&manager, node).err().map(|error| error.message),
+                plugins: engine.map_or_else(Vec::new, |engine| engine.plugins.clone()),
             });
         }
         engines.sort_by(|a, b| a.name.cmp(&b.name));

@@ -69,7 +69,7 @@ pub fn inspect_json(n: &pb::Network) -> network::Inspect {
         state.name
     };
     let ipam = n.ipam.clone().unwrap_or_default();
-    let ipam_driver = ipam.driver.unwrap_or_default();
+    let ipam_driver = ipam_driver(n);
     network::Inspect {
         name: annotations.name,
         id: n.id.clone(),
@@ -83,12 +83,8 @@ pub fn inspect_json(n: &pb::Network) -> network::Inspect {
         enable_ipv4: !spec.ipv4_disabled,
         enable_ipv6: spec.ipv6_enabled,
         ipam: network::IPAM {
-            driver: if ipam_driver.name.is_empty() {
-                "default".into()
-            } else {
-                ipam_driver.name
-            },
-            options: None,
+            driver: ipam_driver.name,
+            options: Some(ipam_driver.options).filter(|options| !options.is_empty()),
             config: Some(ipam.configs.iter().map(config_json).collect()),
         },
         internal: spec.internal,
@@ -172,6 +168,7 @@ pub fn swarm_network(n: &pb::Network, vxlan_port: u32) -> Result<SharedNetwork> 
     let vnis = state
         .options
         .get(vxlan::IDS_OPTION)
+        .filter(|_| state.name == "overlay")
         .map_or("", String::as_str);
     let vnis = vxlan::parse_ids(vnis).map_err(|error| bad(error.to_string()))?;
     let configs = n
@@ -199,6 +196,8 @@ pub fn swarm_network(n: &pb::Network, vxlan_port: u32) -> Result<SharedNetwork> 
     for (subnet, vni) in with_vni.zip(vnis) {
         subnet.vni = vni;
     }
+    let ipam_driver = ipam_driver(n);
+    let has_ipam_plugin = !ipam_driver.name.eq_ignore_ascii_case("default");
     Ok(SharedNetwork {
         id: n.id.clone(),
         name: annotations.name,
@@ -219,11 +218,24 @@ pub fn swarm_network(n: &pb::Network, vxlan_port: u32) -> Result<SharedNetwork> 
         subnets,
         config_from: config_from.unwrap_or_default(),
         ipam: configs.iter().map(config_json).collect(),
+        ipam_plugin: has_ipam_plugin.then_some((ipam_driver.name, ipam_driver.options)),
         vxlan_port: u16::try_from(vxlan_port)
             .ok()
             .filter(|p| *p != 0)
             .unwrap_or(vxlan::DEFAULT_PORT),
     })
+}
+
+/// Reads the spec, because an allocated network names no IPAM driver if each node creates it.
+fn ipam_driver(network: &pb::Network) -> pb::Driver {
+    let ipam = network.spec.as_ref().and_then(|spec| spec.ipam.as_ref());
+    let mut driver = ipam
+        .and_then(|ipam| ipam.driver.clone())
+        .unwrap_or_default();
+    if driver.name.is_empty() {
+        driver.name = "default".into();
+    }
+    driver
 }
 
 /// Whether this object only stands for each node's own `bridge` or `host`, so that services can name these networks.

@@ -172,6 +172,7 @@ impl LocalNode {
             advertise: addresses.advertise,
             external: self.config.swarm_store.clone(),
             excluded: self.networks.excluded_subnets().to_vec(),
+            plugins: Some(Arc::new(self.config.plugins.clone())),
         }
     }
 
@@ -220,6 +221,7 @@ impl LocalNode {
             config: self.config.clone(),
             identity: identity.clone(),
             addresses,
+            plugins: self.config.plugins.follow().await,
         });
         let agent = Agent::start(agent_config, identity.clone(), executor)
             .await

@@ -3,20 +3,25 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use cnm::Controller;
 use engine::Engine;
 use engine::toolkit::ImageStore;
+use engine_types::{ErrorKind, Result};
 use swarm::ca::Identity;
 use swarm_wire::pb;
 use tokio::sync::{mpsc, watch};
-use tracing::debug;
+use tracing::{debug, warn};
 use tunnel::SwarmKey;
 
 use super::attachments::{Attachment, Attachments};
 use crate::anywhere::Anywhere;
 use crate::images::{Fetcher, ServedImages};
 use crate::peer_exchange::GossipSlot;
+
+/// Seconds between the attempts to remove a network.
+const FORGET_PAUSES: [u64; 7] = [5, 10, 30, 60, 300, 900, 3600];
 
 pub struct NodeContext {
     pub engine: Engine,
@@ -69,11 +74,31 @@ impl NodeContext {
         self.vxlan_port.store(port, Ordering::Relaxed);
     }
 
-    /// Removes a swarm network from this node unless a container or task still uses it.
+    /// Removes a swarm network from this node unless a container or task still uses it. If its plugin fails, tries again in the background.
     pub async fn forget_unused_network(&self, id: &str) {
-        if let Err(e) = self.networks.forget_shared_network(id).await {
-            debug!(network = id, error = %e, "swarm network is still in use on this node");
+        let Err(error) = forget_network(&self.networks, id).await else {
+            return;
+        };
+        warn!(network = id, %error, "cannot remove a swarm network from this node: trying again");
+        let (networks, id) = (self.networks.clone(), id.to_owned());
+        boxed::spawn(async move {
+            for pause in FORGET_PAUSES {
+                tokio::time::sleep(Duration::from_secs(pause)).await;
+                if forget_network(&networks, &id).await.is_ok() {
+                    return;
+                }
+            }
+        });
+    }
+}
+
+async fn forget_network(networks: &Controller, id: &str) -> Result<()> {
+    match networks.forget_shared_network(id).await {
+        Err(error) if error.kind == ErrorKind::Forbidden => {
+            debug!(network = id, %error, "swarm network is still in use on this node");
+            Ok(())
         }
+        forgotten => forgotten,
     }
 }
 

@@ -11,7 +11,7 @@ use swarm::anywhere::Directory;
 use swarm::ca::Identity;
 use swarm::labels::{ENGINE_ID, HOST_NETWORKS, IPV6_CLIENTS, MANAGER_ACCESS};
 use swarm_wire::pb;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tracing::{error, warn};
 
 use super::attachment::AttachmentTask;
@@ -30,6 +30,7 @@ pub struct NodeExecutor {
     pub config: Config,
     pub identity: Identity,
     pub addresses: Addresses,
+    pub plugins: watch::Receiver<Vec<pb::PluginDescription>>,
 }
 
 #[async_trait]
@@ -44,10 +45,11 @@ impl Executor for NodeExecutor {
             r#type: r#type.into(),
             name: name.into(),
         };
-        let drivers = self.context.networks.driver_names();
+        let drivers = self.context.networks.built_in_drivers();
         let mut plugins: Vec<_> = drivers.iter().map(|n| plugin("Network", n)).collect();
         plugins.extend(engine::LOG_DRIVERS.iter().map(|n| plugin("Log", n)));
         plugins.push(plugin("Volume", "local"));
+        plugins.extend(self.plugins.borrow().iter().cloned());
         plugins.sort_by(|a, b| (&a.r#type, &a.name).cmp(&(&b.r#type, &b.name)));
         let labels = self.config.engine_labels.load();
         let labels = labels.iter();
@@ -84,7 +86,12 @@ impl Executor for NodeExecutor {
     }
 
     async fn description_changed(&self) {
-        self.context.anywhere.reach.changed.notified().await;
+        let mut plugins = self.plugins.clone();
+        plugins.mark_unchanged();
+        tokio::select! {
+            () = self.context.anywhere.reach.changed.notified() => {}
+            Ok(()) = plugins.changed() => {}
+        }
     }
 
     async fn set_directory(&self, directory: Arc<Directory>) {

@@ -50,6 +50,9 @@ pub fn check_addresses(state: &State, spec: &pb::ServiceSpec, own: &str) -> Resu
         if networks.is_node_local(id) {
             return refused("each node chooses the addresses itself".into());
         }
+        if let Some(ipam) = state.networks.get(id).and_then(|n| n.ipam_plugin()) {
+            return refused(format!("IPAM plugin {} chooses the addresses", ipam.name));
+        }
         let holder = (Kind::Service, own.to_owned());
         for address in addresses {
             let claimed = networks.allocate_address(&holder, id, address.is_ipv6(), Some(*address));

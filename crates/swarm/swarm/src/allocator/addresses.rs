@@ -5,10 +5,13 @@ use std::net::IpAddr;
 
 use ipam::Addresses;
 use ipnet::IpNet;
+use raft_store::State;
 use swarm_wire::pb;
 
 use super::fixed;
+use super::leases::Need;
 use super::subnets::{Holder, Networks, UsedAddress};
+use crate::ext::TaskExt;
 
 impl Networks {
     pub fn used_by(&self, holder: &Holder) -> BTreeSet<UsedAddress> {
@@ -31,6 +34,7 @@ impl Networks {
     /// Sets the addresses that an object uses: reserves the new ones and releases those that it no longer uses. Others may use them,
     /// too: an address is free when the last one has released it.
     pub fn set_used(&mut self, holder: Holder, wanted: BTreeSet<UsedAddress>) {
+        self.leases.consume(&holder, &wanted);
         if self.held(&holder).iter().eq(&wanted) {
             return;
         }
@@ -112,12 +116,26 @@ impl Networks {
         holder: &Holder,
         network: &str,
         v6: bool,
-        requested: Option<IpAddr>,
+        mut requested: Option<IpAddr>,
     ) -> Result<String, String> {
         let is_held =
             requested.is_some_and(|address| self.holds(holder, &(network.to_owned(), address)));
         let allocated = self.allocated.get_mut(network);
         let allocated = allocated.ok_or_else(|| not_allocated(network))?;
+        let is_free = |address: IpAddr| {
+            let mut subnets = allocated.subnets.iter();
+            subnets.any(|a| a.subnet().contains(&address) && !a.is_used(address))
+        };
+        if let Some(plugin) = &allocated.ipam_plugin
+            && requested.is_none_or(is_free)
+        {
+            let need = Need {
+                holder: holder.clone(),
+                network: network.to_owned(),
+                v6,
+            };
+            requested = Some(self.leases.get(plugin, need, requested, is_free)?);
+        }
         let mut full = Vec::new();
         let subnets = allocated.subnets.iter_mut();
         for addresses in subnets.filter(|a| a.subnet().addr().is_ipv6() == v6) {
@@ -177,6 +195,21 @@ pub fn attachment_addresses(attachments: &[pb::NetworkAttachment]) -> BTreeSet<U
         Some(addresses.map(|a| (network.clone(), a)).collect::<Vec<_>>())
     };
     attachments.iter().filter_map(addresses).flatten().collect()
+}
+
+/// Returns the addresses that services, tasks and nodes have on a network.
+pub fn addresses_on(state: &State, network: &str) -> BTreeSet<IpAddr> {
+    let tasks = state.tasks.values().filter(|task| !task.ended());
+    let of_nodes = state.nodes.values().flat_map(|node| &node.attachments);
+    let attachments = tasks.flat_map(|task| &task.networks).chain(of_nodes);
+    let attachments = attachments.filter(|a| a.network.as_ref().is_some_and(|n| n.id == network));
+    let attached = attachments.flat_map(|attachment| &attachment.addresses);
+    let of_services = state.services.values().flat_map(|s| service_addresses(s));
+    let of_services = of_services.filter_map(|(id, address)| (id == network).then_some(address));
+    attached
+        .filter_map(|a| parse(a))
+        .chain(of_services)
+        .collect()
 }
 
 /// Returns a service's virtual addresses and those that it reserves for its tasks.

@@ -14,6 +14,7 @@ mod address_check;
 mod addresses;
 mod fixed;
 mod host_networks;
+mod leases;
 mod network_check;
 mod networks;
 mod nodes;
@@ -37,11 +38,12 @@ use ports::Ports;
 use subnets::{Holder, Networks};
 
 pub(crate) use address_check::check_addresses;
-pub(crate) use addresses::attachment_addresses;
+pub(crate) use addresses::{addresses_on, attachment_addresses, parse as parse_address};
 pub(crate) use fixed::reserved as reserved_addresses;
 pub use host_networks::host_networks;
 pub(crate) use host_networks::reported_networks;
-pub(crate) use network_check::{check_first_network, check_network};
+pub(crate) use leases::{ANSWER_LIFETIME, Answer, Request, is_waiting_for_plugin};
+pub(crate) use network_check::{check_first_network, check_network, plan_with_plugins};
 pub(crate) use subnets::request as network_request;
 
 #[derive(Default)]
@@ -177,7 +179,13 @@ impl Allocator {
     }
 
     fn network_changed(&mut self, network: &pb::Network) {
-        if network.is_allocated() {
+        if network.leader_calls_plugin() {
+            // `leader/plugins` allocates it in two steps, and tasks wait for the second.
+            if network.ipam.is_some() {
+                self.networks.reserve(network);
+                self.networks.released = true;
+            }
+        } else if network.is_allocated() {
             self.networks.reserve(network);
         } else {
             self.pending.networks.insert(network.id.clone());
@@ -215,6 +223,7 @@ impl Allocator {
 
     /// `avoid`: subnets that new networks do not get by default.
     pub fn run(&mut self, pass: &mut Pass, avoid: &[IpNet]) -> Result<(), Error> {
+        self.networks.leases.expire(pass.now);
         let vacated = std::mem::take(&mut self.vacated);
         let successors = pass.take_tasks_in(&vacated, &mut self.failed.tasks);
         self.pending.tasks.extend(successors);
@@ -254,6 +263,16 @@ impl Allocator {
         if self.networks.take_released() | self.ports.take_released() {
             self.pending.append(&mut self.failed);
         }
+    }
+
+    /// Takes the requests for IPAM plugins.
+    pub fn take_requests(&mut self) -> Vec<Request> {
+        std::mem::take(&mut self.networks.leases.requests)
+    }
+
+    pub fn handle_answer(&mut self, answer: Answer, now: SystemTime) {
+        self.networks.leases.handle_answer(answer, now);
+        self.networks.released = true;
     }
 
     /// Notes which workers a new leader has not heard from. They may connect before the first [`Self::run`].

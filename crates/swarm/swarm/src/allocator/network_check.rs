@@ -1,5 +1,6 @@
 //! Checks whether a requested network could be allocated.
 
+use ipam::vxlan::VNIS;
 use ipnet::IpNet;
 use raft_store::State;
 use swarm_wire::pb;
@@ -18,9 +19,24 @@ pub fn check_network(
         spec: Some(spec.clone()),
         ..Default::default()
     };
+    if network.leader_calls_plugin() {
+        return Ok(());
+    }
     allocate_all(state, avoid)
         .allocate(&network, avoid, &[])
         .map(drop)
+}
+
+/// Returns a network as it is allocated beside the existing ones. The managers give it subnets only if it has `ipam`.
+pub fn plan_with_plugins(
+    state: &State,
+    network: &pb::Network,
+    avoid: &[IpNet],
+) -> Result<pb::Network, ipam::Error> {
+    let mut networks = allocate_all(state, avoid);
+    // The lowest free VNI may be that of a network which nodes are still removing.
+    networks.next_vni = rand::random_range(VNIS);
+    networks.allocate(network, avoid, &of_all_nodes(state))
 }
 
 /// Checks before a cluster is created that its first network can be allocated.
@@ -42,11 +58,11 @@ pub fn allocate_all(state: &State, avoid: &[IpNet]) -> Networks {
     }
     // Networks that are not allocated yet may have their subnets in the spec.
     let (allocated, pending): (Vec<_>, Vec<_>) =
-        state.networks.values().partition(|n| n.is_allocated());
+        state.networks.values().partition(|n| n.ipam.is_some());
     for network in allocated {
         networks.reserve(network);
     }
-    for network in pending {
+    for network in pending.into_iter().filter(|n| !n.leader_calls_plugin()) {
         if let Err(reason) = networks.allocate(network, avoid, &of_all_nodes(state)) {
             tracing::debug!(
                 network = network.id,

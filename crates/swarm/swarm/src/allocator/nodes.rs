@@ -12,6 +12,7 @@ use swarm_wire::{Shared, pb};
 
 use super::Allocator;
 use super::addresses::attachment_addresses;
+use super::leases::is_waiting_for_plugin;
 use super::subnets::Holder;
 use crate::ext::{NetworkExt, NodeExt, REQUESTED_DRIVER_LABEL, TaskExt};
 use crate::pass::Pass;
@@ -61,6 +62,9 @@ impl Allocator {
                         addresses,
                         ..Default::default()
                     }),
+                    Err(reason) if is_waiting_for_plugin(&reason) => {
+                        self.failed.nodes.insert(id.clone());
+                    }
                     Err(reason) => {
                         if !was_reported {
                             tracing::warn!(
@@ -92,7 +96,9 @@ impl Allocator {
             .spec
             .as_ref()
             .and_then(|spec| spec.annotations.as_ref());
-        if !annotations.is_some_and(|a| a.labels.contains_key(REQUESTED_DRIVER_LABEL)) {
+        if !annotations.is_some_and(|a| a.labels.contains_key(REQUESTED_DRIVER_LABEL))
+            || network.ipam_plugin().is_some()
+        {
             return claimed;
         }
         for config in network.ipam.iter().flat_map(|ipam| &ipam.configs) {
@@ -137,7 +143,7 @@ fn needed_networks<'a>(
     attached
         .chain(ingress)
         .filter(|network| {
-            network.is_allocated() && !network.is_node_local() && node.supports(network)
+            network.is_allocated() && network.driver() == "overlay" && node.supports(network)
         })
         .map(|network| (network.id.as_str(), network))
         .collect()

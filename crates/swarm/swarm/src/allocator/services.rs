@@ -5,6 +5,7 @@ use swarm_wire::pb;
 use swarm_wire::pb::endpoint::VirtualIp;
 use swarm_wire::pb::endpoint_spec::ResolutionMode;
 
+use super::leases::is_waiting_for_plugin;
 use super::subnets::Holder;
 use super::{Allocator, addresses};
 use crate::ext::{NetworkExt, ServiceExt};
@@ -44,11 +45,13 @@ impl Allocator {
                 Err(reason) => {
                     self.networks.set_used(holder, before.0);
                     self.ports.set_used(&id, before.1);
-                    tracing::warn!(
-                        service = id,
-                        reason,
-                        "failed to allocate the endpoint of a service"
-                    );
+                    if !is_waiting_for_plugin(&reason) {
+                        tracing::warn!(
+                            service = id,
+                            reason,
+                            "failed to allocate the endpoint of a service"
+                        );
+                    }
                     self.failures.insert(id.clone(), reason);
                     self.failed.services.insert(id);
                 }

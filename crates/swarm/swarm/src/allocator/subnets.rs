@@ -9,6 +9,7 @@ use raft_store::Kind;
 use swarm_wire::pb;
 use swarm_wire::pb::ipam_config::AddressFamily;
 
+use super::leases::Leases;
 use crate::ext::NetworkExt;
 
 /// The object that uses an address: a service, a task or a node.
@@ -22,7 +23,7 @@ pub struct Networks {
     pub(super) allocated: BTreeMap<String, Allocated>,
     /// Where the search for a free VNI goes on. Nodes may still be removing the network that had a
     /// lower one.
-    next_vni: u32,
+    pub(super) next_vni: u32,
     /// Each holder's addresses, sorted. A `BTreeSet` would take 500 bytes for a single address.
     /// The hash map is faster than a tree, but no result may depend on its order.
     pub(super) used: HashMap<Holder, Vec<UsedAddress>>,
@@ -30,12 +31,15 @@ pub struct Networks {
     pub(super) shared: BTreeMap<UsedAddress, usize>,
     /// Whether objects that are waiting may get what they need now.
     pub(super) released: bool,
+    pub(super) leases: Leases,
 }
 
 /// An allocated network.
 pub(super) struct Allocated {
     pub(super) name: String,
     pub(super) subnets: Vec<Addresses>,
+    /// The name of the plugin that chooses the addresses.
+    pub(super) ipam_plugin: Option<String>,
     vnis: Vec<u32>,
     node_local: bool,
 }
@@ -49,6 +53,7 @@ impl Default for Networks {
             used: HashMap::new(),
             shared: BTreeMap::new(),
             released: false,
+            leases: Leases::default(),
         }
     }
 }
@@ -83,7 +88,9 @@ impl Networks {
         avoid: &[IpNet],
         host_networks: &[IpNet],
     ) -> Result<pb::Network, ipam::Error> {
-        let spec = network.spec.clone().unwrap_or_default();
+        let mut spec = network.spec.clone().unwrap_or_default();
+        // It has the pools of an IPAM plugin.
+        spec.ipam = network.ipam.clone().or(spec.ipam);
         let mut options = spec.driver_config.clone().unwrap_or_default().options;
         let mut ipam = spec.ipam.clone().unwrap_or_default();
         if network.is_node_local() {
@@ -138,12 +145,14 @@ impl Networks {
         let node_local = network.is_node_local();
         let configs = network.ipam.iter().filter(|_| !node_local);
         let configs = configs.flat_map(|ipam| &ipam.configs);
-        let state = network.driver_state.as_ref().filter(|_| !node_local);
+        let state = network.driver_state.as_ref();
+        let state = state.filter(|_| network.driver() == "overlay");
         let vnis = state.and_then(|state| state.options.get(vxlan::IDS_OPTION));
         let vnis = vnis.into_iter().flat_map(|list| list.split(','));
         let allocated = Allocated {
             name: network.name().to_owned(),
             subnets: configs.filter_map(free_addresses).collect(),
+            ipam_plugin: network.ipam_plugin().map(|ipam| ipam.name.clone()),
             vnis: vnis.filter_map(|vni| vni.trim().parse().ok()).collect(),
             node_local,
         };
@@ -169,6 +178,7 @@ impl Networks {
             }
             self.used.retain(|_, used| !used.is_empty());
             self.shared.retain(|(network, _), _| network != id);
+            self.leases.forget_network(id);
         }
     }
 
@@ -206,9 +216,9 @@ pub fn request(spec: &pb::NetworkSpec) -> Request<'_> {
         gateway: &config.gateway,
         reserved: Some(&config.reserved),
     });
-    let driver = spec.ipam.as_ref().and_then(|ipam| ipam.driver.as_ref());
     Request {
-        ipam_driver: driver.map_or("", |driver| &driver.name),
+        // A plugin's pools are planned like subnets that the user has chosen.
+        ipam_driver: "",
         ipv4: !spec.ipv4_disabled,
         ipv6: spec.ipv6_enabled,
         subnets: subnets.collect(),

@@ -151,10 +151,12 @@ fn attach_one(
         .get(id)
         .ok_or_else(|| format!("network {id} not found"))?;
     if !network.is_allocated() {
-        return Err(format!(
-            "network {} ({id}) is not allocated yet",
-            network.name()
-        ));
+        let mut reason = format!("network {} ({id}) is not allocated yet", network.name());
+        if network.leader_calls_plugin() {
+            let plugins = network.plugins().join(" and ");
+            reason += &format!(": it needs plugin {plugins} on the leader");
+        }
+        return Err(reason);
     }
     let mut addresses = Vec::new();
     if !networks.is_node_local(id) {

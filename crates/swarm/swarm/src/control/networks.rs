@@ -14,9 +14,6 @@ use crate::id::new_id;
 
 const PREDEFINED: &str = "com.docker.swarm.predefined";
 
-/// Drivers that all nodes have.
-const DRIVERS: [&str; 5] = ["overlay", "macvlan", "bridge", "ipvlan", "host"];
-
 impl Control {
     /// Creates a network, if there is a free subnet for it. The allocator assigns the subnet later; then the network can be used.
     pub async fn create_network(&self, spec: pb::NetworkSpec) -> Result<Arc<pb::Network>, Status> {
@@ -154,14 +151,10 @@ fn check_driver(name: &str, ingress: bool) -> Result<(), Refusal> {
             "only overlay driver is currently supported for ingress network",
         ));
     }
-    match name {
-        "" => Err(Refusal::invalid(
+    if name.is_empty() {
+        return Err(Refusal::invalid(
             "driver name: if driver is specified name is required",
-        )),
-        name if DRIVERS.contains(&name.to_ascii_lowercase().as_str()) => Ok(()),
-        // The plugin exists on this manager. Docker only accepts managed plugins here.
-        name => Err(Refusal::invalid(format!(
-            "legacy plugin {name} of type NetworkDriver is not supported in swarm mode"
-        ))),
+        ));
     }
+    Ok(())
 }

@@ -138,14 +138,11 @@ async fn network_requests_are_refused_with_docker_s_errors() {
         "ingress network cannot be attachable",
     );
     let mut spec = network("other", "");
-    spec.driver_config = Some(pb::Driver {
-        name: "ref".into(),
-        ..Default::default()
-    });
+    spec.driver_config = Some(pb::Driver::default());
     refused(
         control.create_network(spec).await,
         Code::InvalidArgument,
-        "legacy plugin ref of type NetworkDriver is not supported in swarm mode",
+        "driver name: if driver is specified name is required",
     );
     refused(
         control.remove_network("nix").await,

@@ -9,6 +9,7 @@ use swarm_wire::pb::task_spec::Runtime;
 use tonic::{Request, Response, Status};
 
 use super::background::Background;
+use crate::allocator::is_waiting_for_plugin;
 use crate::ext::{NetworkExt, NodeExt, TaskExt};
 use crate::id::new_id;
 use crate::manager::access::caller;
@@ -69,10 +70,16 @@ impl pb::resource_allocator_server::ResourceAllocator for Attachments {
         let allocated = self
             .background
             .until_stopping(self.wait_until_allocated(watcher, &attachment_id));
-        if let Ok(Some(Err(reason))) = tokio::time::timeout(ALLOCATION, allocated).await {
+        let failure = match tokio::time::timeout(ALLOCATION, allocated).await {
+            Ok(Some(Err(reason))) => Some(Status::resource_exhausted(reason)),
+            Ok(_) => None,
+            // Pontoon's nodes try again for a while, and then show this reason.
+            Err(_) => awaited_plugin(&self.cluster.view(), &attachment_id).map(Status::unavailable),
+        };
+        if let Some(failure) = failure {
             let give_up = |tx: &mut Tx| tx.remove(Kind::Task, &attachment_id).map_err(store_status);
             self.cluster.update(give_up).await?;
-            return Err(Status::resource_exhausted(reason));
+            return Err(failure);
         }
         Ok(Response::new(pb::AttachNetworkResponse { attachment_id }))
     }
@@ -134,8 +141,14 @@ fn outcome(state: &State, id: &str) -> Option<Result<(), String>> {
     let reason = task.status.as_ref().map_or("", |status| &status.err);
     match task.observed() > pb::TaskState::New {
         true => Some(Ok(())),
-        false => (!reason.is_empty()).then(|| Err(reason.to_owned())),
+        false if reason.is_empty() || is_waiting_for_plugin(reason) => None,
+        false => Some(Err(reason.to_owned())),
     }
+}
+
+fn awaited_plugin(state: &State, id: &str) -> Option<String> {
+    let reason = &state.tasks.get(id)?.status.as_ref()?.err;
+    is_waiting_for_plugin(reason).then(|| reason.clone())
 }
 
 fn task(

@@ -4,7 +4,7 @@
 //!  nodes, managers ──► certificates  dispatcher  attachments  logs  control_service  membership      gRPC, by way of `manager::leadership`
 //!                           └────────────┴────────────┴── store ──────────┴──────────────┘
 //!                                                           ▲
-//!                             reconciler   roles   network_keys   root_rotation   shared_key         background tasks
+//!                             reconciler  plugins  roles  network_keys  root_rotation  shared_key    background tasks
 //! ```
 //!
 //! All that a leader knows it reads from the store when it starts. So the next one, here or on another manager, continues where
@@ -31,6 +31,7 @@ pub(crate) mod dispatcher;
 pub(crate) mod logs;
 mod membership;
 mod network_keys;
+mod plugins;
 mod reconciler;
 mod roles;
 mod root_rotation;
@@ -43,7 +44,6 @@ mod simulation;
 use std::future::Future;
 
 use axum::extract::Request;
-use ipnet::IpNet;
 use swarm_wire::pb;
 use tonic::codegen::Service;
 use tonic::codegen::http::Response;
@@ -57,8 +57,10 @@ use self::control_service::ControlService;
 use self::dispatcher::Dispatcher;
 use self::logs::Logs;
 use self::membership::Membership;
+use self::plugins::{Link, Plugins};
 use crate::ca::Identity;
 use crate::control::Control;
+use crate::manager::Config;
 use crate::manager::access::{self, ANY_NODE, MANAGERS};
 use crate::manager::grpc_store::ClusterStore;
 use crate::manager::peers::Peers;
@@ -78,15 +80,21 @@ impl Leader {
         cluster: ClusterStore,
         identity: &Identity,
         peers: Peers,
-        excluded: &[IpNet],
+        config: &Config,
     ) -> Result<Self, raft_store::Error> {
         cluster.store.update(dispatcher::mark_nodes_unknown).await?;
 
         let background = Background::default();
         let dispatcher = Dispatcher::start(cluster.clone(), &identity.node_id, background.clone());
+        let plugins = Plugins::new(cluster.store.clone(), background.clone());
+        let link = match &config.plugins {
+            Some(of_host) => plugins.start(of_host.clone(), config.excluded.clone()),
+            None => Link::default(),
+        };
         background.spawn(reconciler::run(
             cluster.store.clone(),
-            excluded.to_vec(),
+            config.excluded.clone(),
+            link,
             background.clone(),
         ));
         background.spawn(roles::run(
@@ -109,7 +117,15 @@ impl Leader {
         info!(node.id = identity.node_id, "leading the swarm");
         Ok(Self {
             dispatcher: dispatcher.clone(),
-            services: services(&cluster, identity, peers, dispatcher, excluded, &background),
+            services: services(
+                &cluster,
+                identity,
+                peers,
+                dispatcher,
+                config,
+                plugins,
+                &background,
+            ),
             background,
         })
     }
@@ -138,7 +154,8 @@ fn services(
     identity: &Identity,
     peers: Peers,
     dispatcher: Dispatcher,
-    excluded: &[IpNet],
+    config: &Config,
+    plugins: Plugins,
     background: &Background,
 ) -> Routes {
     use pb::control_server::ControlServer;
@@ -153,8 +170,8 @@ fn services(
     let attachments = Attachments::new(cluster.clone(), background.clone());
     let logs = Logs::new(cluster.clone(), background.clone());
     let own = identity.live.clone();
-    let control = Control::for_leader(cluster.store.clone(), own, excluded.to_vec());
-    let control = ControlService::new(control, peers);
+    let control = Control::for_leader(cluster.store.clone(), own, config.excluded.clone());
+    let control = ControlService::new(control, peers, plugins);
     let membership = Membership {
         store: cluster.store.clone(),
         identity: identity.clone(),

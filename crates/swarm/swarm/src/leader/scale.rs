@@ -195,6 +195,7 @@ async fn measure(nodes: usize, tasks: usize, networks: usize) {
     background.spawn(reconciler::run(
         store.clone(),
         Vec::new(),
+        super::plugins::Link::default(),
         background.clone(),
     ));
     let cluster = ClusterStore {

@@ -1,8 +1,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use raft_store::External;
+
+use crate::plugins::NetworkPlugins;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -15,4 +18,6 @@ pub struct Config {
     pub external: Option<External>,
     /// Subnets that new networks do not get by default while this manager leads.
     pub excluded: Vec<IpNet>,
+    /// The plugins that this manager calls while it leads.
+    pub plugins: Option<Arc<dyn NetworkPlugins>>,
 }

@@ -43,7 +43,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ipnet::IpNet;
 use raft_store::{External, Start, State, Store};
 use swarm_wire::pb;
 use swarm_wire::pb::logs_client::LogsClient;
@@ -201,7 +200,7 @@ impl Manager {
             identity.clone(),
             peers,
             leadership.clone(),
-            config.excluded.clone(),
+            config.clone(),
         );
         tasks.spawn(boxed::future(
             stop.clone().run_until_cancelled_owned(following),
@@ -389,7 +388,7 @@ async fn follow_elections(
     identity: Identity,
     peers: Peers,
     leadership: Leadership,
-    excluded: Vec<IpNet>,
+    config: Config,
 ) {
     let mut status = cluster.store.status();
     // Of the office that is held now.
@@ -405,7 +404,7 @@ async fn follow_elections(
         }
         let mut failed = false;
         if elected.is_some() && term.is_none() {
-            match Leader::start(cluster.clone(), &identity, peers.clone(), &excluded).await {
+            match Leader::start(cluster.clone(), &identity, peers.clone(), &config).await {
                 Ok(leader) => {
                     leadership.begin(leader);
                     term = elected;

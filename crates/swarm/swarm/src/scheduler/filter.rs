@@ -18,7 +18,8 @@ const MAX_REASONS: usize = 10;
 pub enum Refusal {
     NotReady,
     Resources,
-    Plugin,
+    /// With the kind and the name of the first one that is missing.
+    Plugin(String),
     Network,
     Constraint,
     Platform,
@@ -64,8 +65,8 @@ impl<'a> Filters<'a> {
             Some(Refusal::NotReady)
         } else if !self.resources(node, load) {
             Some(Refusal::Resources)
-        } else if !self.plugins(node) {
-            Some(Refusal::Plugin)
+        } else if let Some(plugin) = self.missing_plugin(node) {
+            Some(Refusal::Plugin(plugin))
         } else if self.needs_pontoon && !node.runs_pontoon() {
             Some(Refusal::Network)
         } else if !self.constraints.iter().all(|c| c.matches(node)) {
@@ -90,7 +91,7 @@ impl<'a> Filters<'a> {
             .networks
             .iter()
             .filter_map(|attachment| attachment.network.as_deref());
-        !self.task.is_attachment() && networks.any(|network| !network.is_node_local())
+        !self.task.is_attachment() && networks.any(|network| network.driver() == "overlay")
     }
 
     fn ready(&self, node: &pb::Node) -> bool {
@@ -112,39 +113,37 @@ impl<'a> Filters<'a> {
     }
 
     /// Checks the drivers for networks, volumes and logs, if the node reports its plugins.
-    fn plugins(&self, node: &pb::Node) -> bool {
-        let Some(engine) = node.description.as_ref().and_then(|d| d.engine.as_ref()) else {
-            return true;
-        };
-        let has = |kind: &str, name: &str| {
-            let mut of_kind = engine.plugins.iter().filter(|plugin| plugin.r#type == kind);
-            of_kind.any(|plugin| matches!(plugin.name.strip_prefix(name), Some("" | ":latest")))
-        };
-        let networks = self.task.networks.iter();
-        let drivers =
-            networks.filter_map(|attachment| attachment.network.as_ref()?.driver_state.as_ref());
-        if !drivers
-            .into_iter()
-            .all(|driver| driver.name.is_empty() || has("Network", &driver.name))
-        {
-            return false;
+    fn missing_plugin(&self, node: &pb::Node) -> Option<String> {
+        let plugins = &node.description.as_ref()?.engine.as_ref()?.plugins;
+        let lacks = |kind: &str, name: &str| !name.is_empty() && !has_plugin(plugins, kind, name);
+        let attachments = self.task.networks.iter();
+        for network in attachments.filter_map(|attachment| attachment.network.as_deref()) {
+            if let Some(driver) = &network.driver_state
+                && lacks("Network", &driver.name)
+            {
+                return Some(format!("network driver {}", driver.name));
+            }
+            // Docker's nodes do not report all IPAM plugins.
+            if let Some(ipam) = network.ipam_plugin()
+                && network.is_node_local()
+                && node.runs_pontoon()
+                && lacks("ipamdriver", &ipam.name)
+            {
+                return Some(format!("IPAM driver {}", ipam.name));
+            }
         }
-        let spec = self.task.spec.as_ref();
-        if let Some(pb::task_spec::Runtime::Container(container)) =
-            spec.and_then(|s| s.runtime.as_ref())
-            && !container
-                .mounts
-                .iter()
-                .filter_map(volume_driver)
-                .all(|name| has("Volume", name))
-        {
-            return false;
+        let spec = self.task.spec.as_ref()?;
+        if let Some(pb::task_spec::Runtime::Container(container)) = &spec.runtime {
+            let mut drivers = container.mounts.iter().filter_map(volume_driver);
+            if let Some(name) = drivers.find(|name| lacks("Volume", name)) {
+                return Some(format!("volume driver {name}"));
+            }
         }
-        let log = spec
-            .and_then(|spec| spec.log_driver.as_ref())
-            .map_or("", |driver| &driver.name);
-        let reports_log_drivers = engine.plugins.iter().any(|plugin| plugin.r#type == "Log");
-        matches!(log, "" | "none") || !reports_log_drivers || has("Log", log)
+        let log = spec.log_driver.as_ref().or(self.task.log_driver.as_ref());
+        let log = &log?.name;
+        let reports_log_drivers = plugins.iter().any(|plugin| plugin.r#type == "Log");
+        (log != "none" && reports_log_drivers && lacks("Log", log))
+            .then(|| format!("log driver {log}"))
     }
 
     fn platform(&self, node: &pb::Node) -> bool {
@@ -186,6 +185,12 @@ impl<'a> Filters<'a> {
         let max = placement.map_or(0, |placement| placement.max_replicas);
         max == 0 || load.service_tasks(&self.task.service_id) < max
     }
+}
+
+/// Whether a node's description has a plugin. A name without a tag means `latest`.
+pub fn has_plugin(plugins: &[pb::PluginDescription], kind: &str, name: &str) -> bool {
+    let mut of_kind = plugins.iter().filter(|plugin| plugin.r#type == kind);
+    of_kind.any(|plugin| matches!(plugin.name.strip_prefix(name), Some("" | ":latest")))
 }
 
 fn volume_driver(mount: &pb::Mount) -> Option<&str> {
@@ -235,7 +240,7 @@ impl Refusal {
         match self {
             Self::NotReady => format!("{nodes} not available for new tasks"),
             Self::Resources => format!("insufficient resources on {nodes}"),
-            Self::Plugin => format!("missing plugin on {nodes}"),
+            Self::Plugin(plugin) => format!("missing plugin on {nodes}: {plugin:.300}"),
             Self::Network => format!("network that Docker's engine cannot make on {nodes}"),
             Self::Constraint => format!("scheduling constraints not satisfied on {nodes}"),
             Self::Platform => format!("unsupported platform on {nodes}"),

@@ -3,7 +3,7 @@
 use swarm_wire::pb;
 
 use super::filter::Filters;
-pub use super::filter::{Refusal, explain};
+pub use super::filter::{Refusal, explain, has_plugin};
 use super::load::Loads;
 pub use super::spread::Rank;
 pub use crate::constraint::Constraint;

@@ -47,6 +47,7 @@ pub fn config(dir: &TempDir, listen: SocketAddr) -> Config {
         advertise: listen,
         external: None,
         excluded: Vec::new(),
+        plugins: None,
     }
 }
 

@@ -8,13 +8,16 @@ use swarm_wire::pb;
 use tonic::{Request, Response, Status};
 
 use self::listing::{ListTasks, Named, find};
+use super::plugins::Plugins;
 use crate::control::{Control, service_status};
+use crate::ext::NetworkExt as _;
 use crate::manager::peers::Peers;
 
 #[derive(Clone)]
 pub(super) struct ControlService {
     control: Control,
     peers: Peers,
+    plugins: Plugins,
 }
 
 /// Implements each method of the service with a function of the service and the request.
@@ -166,7 +169,16 @@ control! {
         Ok(pb::ListServiceStatusesResponse { statuses: statuses.collect() })
     };
     create_network(CreateNetworkRequest) -> CreateNetworkResponse =
-        create!(CreateNetworkResponse, network, create_network);
+        async |this, request| {
+            let network = this.control.create_network(request.spec.unwrap_or_default()).await?;
+            if network.leader_calls_plugin()
+                && let Err(reason) = this.plugins.wait_for(&network).await
+            {
+                this.control.remove_network(&network.id).await?;
+                return Err(Status::invalid_argument(reason));
+            }
+            Ok(pb::CreateNetworkResponse { network: Some(network.as_ref().clone()) })
+        };
     get_network(GetNetworkRequest) -> GetNetworkResponse =
         get!(GetNetworkResponse, networks, network, network_id);
     remove_network(RemoveNetworkRequest) -> RemoveNetworkResponse =
@@ -257,8 +269,12 @@ control! {
 }
 
 impl ControlService {
-    pub fn new(control: Control, peers: Peers) -> Self {
-        Self { control, peers }
+    pub fn new(control: Control, peers: Peers, plugins: Plugins) -> Self {
+        Self {
+            control,
+            peers,
+            plugins,
+        }
     }
 
     /// Adds what only the leader knows about a manager. It is not stored.

@@ -16,6 +16,7 @@ use ipnet::IpNet;
 use raft_store::{Error, State, Store};
 
 use super::background::Background;
+use super::plugins::Link;
 use crate::allocator::Allocator;
 use crate::id::new_id;
 use crate::orchestrator::Orchestrator;
@@ -106,22 +107,34 @@ impl Reconciler {
     }
 }
 
-/// Runs a pass after every commit, and when a delay is over. Call it before nodes can open sessions.
+/// Runs a pass after every commit, when a plugin has answered, and when a delay is over. Call it before nodes can open sessions.
 pub(super) fn run(
     store: Store,
     excluded: Vec<IpNet>,
+    plugins: Link,
     background: Background,
 ) -> impl Future<Output = ()> {
     let mut reconciler = Reconciler::new(excluded);
     reconciler
         .allocator
         .await_workers(&store.view(), SystemTime::now());
-    run_passes(reconciler, store, background)
+    run_passes(reconciler, store, plugins, background)
 }
 
-async fn run_passes(mut reconciler: Reconciler, store: Store, background: Background) {
+async fn run_passes(
+    mut reconciler: Reconciler,
+    store: Store,
+    mut plugins: Link,
+    background: Background,
+) {
     let mut changed = store.changed();
+    let mut answers = Vec::new();
     loop {
+        for answer in answers.drain(..) {
+            reconciler
+                .allocator
+                .handle_answer(answer, SystemTime::now());
+        }
         let committed = store
             .update(|tx| {
                 reconciler.run(&mut Pass {
@@ -134,6 +147,9 @@ async fn run_passes(mut reconciler: Reconciler, store: Store, background: Backgr
         let next_run = match committed {
             Ok(next_run) => {
                 reconciler.confirm();
+                for request in reconciler.allocator.take_requests() {
+                    let _ = plugins.requests.send(request);
+                }
                 next_run
             }
             Err(error) => {
@@ -153,6 +169,7 @@ async fn run_passes(mut reconciler: Reconciler, store: Store, background: Backgr
         tokio::select! {
             () = background.stopping() => return,
             () = timer => {}
+            1.. = plugins.answers.recv_many(&mut answers, usize::MAX) => {}
             changed = changed.changed() => if changed.is_err() {
                 return;
             }

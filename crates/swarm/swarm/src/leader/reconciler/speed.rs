@@ -72,7 +72,12 @@ async fn schedule_twenty_replicas_and_restart() -> Duration {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store(dir.path()).await;
     let background = Background::default();
-    background.spawn(super::run(store.clone(), Vec::new(), background.clone()));
+    background.spawn(super::run(
+        store.clone(),
+        Vec::new(),
+        super::Link::default(),
+        background.clone(),
+    ));
     let nodes: Result<(), Error> = store
         .update(|tx| {
             ["a", "b", "c"]
@@ -126,7 +131,12 @@ async fn schedule_twenty_replicas_and_restart() -> Duration {
     store.close().await;
     let store = open_store(dir.path()).await;
     let background = Background::default();
-    background.spawn(super::run(store.clone(), Vec::new(), background.clone()));
+    background.spawn(super::run(
+        store.clone(),
+        Vec::new(),
+        super::Link::default(),
+        background.clone(),
+    ));
     let quiet: Result<(), Error> = store.update(|_| Ok(())).await;
     quiet.unwrap();
     tokio::time::sleep(Duration::from_millis(20)).await;

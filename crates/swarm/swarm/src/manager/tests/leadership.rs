@@ -113,6 +113,7 @@ pub(super) async fn second(swarm: &Swarm, dir: &TempDir) -> Manager {
         advertise: LOOPBACK,
         external: swarm.manager.0.external.clone(),
         excluded: Vec::new(),
+        plugins: None,
     };
     Manager::join(config, identity.await.unwrap(), &managers)
         .await

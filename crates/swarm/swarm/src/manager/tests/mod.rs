@@ -47,6 +47,7 @@ impl Swarm {
             advertise: LOOPBACK,
             external,
             excluded: Vec::new(),
+            plugins: None,
         };
         let init = Init {
             spec: pb::ClusterSpec::default(),
