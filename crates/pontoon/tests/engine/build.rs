@@ -212,7 +212,7 @@ fn an_exposed_range_is_stored_as_single_ports() {
     let folder = context(&host, "range", &[("Dockerfile", dockerfile)]);
     host.ok(&format!("docker build -q -t range {folder} 2>/dev/null"));
     // Other engines pull this file.
-    let stored = host.ok("docker save range | grep -aom 1 '\"ExposedPorts\":{[^A-Z]*}}'");
+    let stored = host.ok("docker save range | grep -ao '\"ExposedPorts\":{[^A-Z]*}}' | sort -u");
     assert_eq!(
         stored,
         r#""ExposedPorts":{"8000/tcp":{},"8001/tcp":{},"8002/tcp":{}}"#

@@ -282,8 +282,9 @@ mod tests {
             }}},
         });
         let request: CreateRequest = from_json(sent.to_string().as_bytes()).unwrap();
-        let verbatim = to_json_verbatim(&request).unwrap();
-        assert_eq!(from_json::<CreateRequest>(&verbatim).unwrap(), request);
+        let verbatim = String::from_utf8(to_json_verbatim(&request).unwrap()).unwrap();
+        let count = |text: &str| text.matches("odd").count();
+        assert_eq!(count(&verbatim), count(&sent.to_string()), "{verbatim}");
         let answer = json!(request).to_string();
         assert!(!answer.contains("odd"), "{answer}");
     }

@@ -5,7 +5,7 @@ use std::fs::File;
 use engine::toolkit::syntax::{Reference, canonical};
 use engine::toolkit::{Doing, blocking};
 use engine_types::container::HealthConfig;
-use engine_types::{PortSet, Result, from_reply};
+use engine_types::{Empty, PortSet, Result};
 use serde_json::{Value, json};
 
 use super::Build;
@@ -115,11 +115,15 @@ impl Build {
                 }
                 _ => {}
             }
-            // buildah stores `EXPOSE 8000-8002` as it is written, and Docker 29 cannot pull such an image.
-            if let Some(ports) = config.get_mut("ExposedPorts") {
-                let read: Option<PortSet> =
-                    from_reply(ports).doing("read the built image's ports")?;
-                *ports = json!(read);
+        }
+        // buildah stores `EXPOSE 8000-8002` and `EXPOSE 8080:80` as they are written, and Docker 29 cannot pull such an image.
+        for path in ["/config/ExposedPorts", "/container_config/ExposedPorts"] {
+            if let Some(ports) = parsed.pointer_mut(path)
+                && let Some(written) = ports.as_object()
+            {
+                let names = written.keys().filter_map(|port| port.rsplit(':').next());
+                let normal = PortSet::from_iter(names.map(|port| (port, Empty {})));
+                *ports = json!(normal);
             }
         }
         if parsed != built {

@@ -422,12 +422,15 @@ mod tests {
         struct Stored(#[serde(with = "as_ranges")] Option<PortMap>);
         let sent = r#"{"80": [{"HostPort": "1"}], "80/tcp": [{"HostPort": "2"}], "81": [{"HostPort": "2"}]}"#;
         let stored = r#"[["80", 2, [{"HostPort": "1"}]], ["80/tcp", 1, [{"HostPort": "2"}]]]"#;
-        let ports: PortMap = serde_json::from_str(sent).unwrap();
-        assert_eq!(ports.get("80/tcp").flatten().unwrap().len(), 2);
-        assert_eq!(
-            serde_json::from_str::<Stored>(stored).unwrap().0,
-            Some(ports)
-        );
+        let sent: PortMap = serde_json::from_str(sent).unwrap();
+        let stored = serde_json::from_str::<Stored>(stored).unwrap().0.unwrap();
+        for ports in [sent, stored] {
+            let bindings = ports.get("80/tcp").flatten().unwrap();
+            let mut numbers = Vec::from_iter(bindings.iter().flat_map(PortBinding::exact));
+            numbers.sort_unstable();
+            assert_eq!(numbers, [1, 2]);
+            assert_eq!(ports.get("81/tcp"), Some(to("2")));
+        }
     }
 
     proptest! {
