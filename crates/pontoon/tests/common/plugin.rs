@@ -57,10 +57,15 @@ impl Plugin {
 
     /// Starts a driver whose networks span these hosts. Each network needs another option `vni`; the default is 4711.
     pub fn start_global(host: &Host, dir: &std::path::Path, name: &str, hosts: &[Host]) -> Self {
-        Self::start_with(host, dir, name, |plugin| {
-            let peers = hosts.iter().filter(|other| other.name != host.name);
-            plugin.inner.peers.get_or_init(|| peers.cloned().collect());
-        })
+        Self::start_with(host, dir, name, |plugin| plugin.connect(hosts))
+    }
+
+    /// Joins the bridges of new networks with those of these hosts.
+    pub fn connect(&self, hosts: &[Host]) {
+        let peers = hosts
+            .iter()
+            .filter(|other| other.name != self.inner.host.name);
+        self.inner.peers.get_or_init(|| peers.cloned().collect());
     }
 
     /// Calls `prepare` before the first answer. A swarm's node activates each plugin as soon as it appears.

@@ -106,6 +106,10 @@ fn global_plugin_networks_pass_between_the_leaders_of_both_engines() {
     assert_eq!(tasks(), before);
 
     docker.ok("docker service rm shared second third late-second late-third");
+    // dockerd needs the plugin until its tasks have ended.
+    eventually_eq(TIMEOUT, String::new(), || {
+        docker.ok("docker node ps -q h1 h2")
+    });
     for network in ["shared", "second", "third"] {
         remove_network(TIMEOUT, docker, network);
     }

@@ -350,6 +350,54 @@ fn global_network_and_ipam_plugin_outlasts_leaders_and_daemons() {
     lab.assert_clean();
 }
 
+#[lab::test(full)]
+fn local_plugin_that_connects_hosts_shares_names_and_replaces_a_leftover_network() {
+    let Some((lab, hosts)) = swarm("worker") else {
+        return;
+    };
+    let [h1, h2] = &hosts;
+    let plugins = hosts.each_ref().map(|host| {
+        Plugin::start_with(host, &plugin_dir(host), "lan", |plugin| {
+            plugin.connect(&hosts);
+            let capabilities = json!({"Scope": "local", "ConnectivityScope": "global"});
+            plugin.fake(
+                "NetworkDriver.GetCapabilities",
+                FakeAnswer::Json(capabilities),
+            );
+        })
+    });
+    for (host, range) in [(h1, 64), (h2, 128)] {
+        host.ok(&format!(
+            "docker network create --config-only -o vni=7 --subnet 10.48.0.0/24 --ip-range 10.48.0.{range}/26 part"
+        ));
+    }
+    let deploy = || {
+        let name = &plugins[0].name;
+        h1.ok(&format!(
+            "docker network create -d {name} --scope swarm --config-from part net"
+        ));
+        create_service(h1, "near", "--network net --constraint node.hostname==h1");
+        create_service(h1, "far", "--network net --constraint node.hostname==h2");
+        wait_for_ping(h1, &wait_for_task(h1, "near"), "far");
+    };
+    deploy();
+    assert!(
+        plugins[0]
+            .bodies("NetworkDriver.AllocateNetwork")
+            .is_empty()
+    );
+
+    plugins[1].fake("NetworkDriver.DeleteNetwork", FakeAnswer::Close);
+    h1.ok("docker service rm near far");
+    remove_network(TIMEOUT, h1, "net");
+    plugins[1].wait_for("NetworkDriver.DeleteNetwork", |_| true);
+    h2.restart_daemon().unwrap();
+    plugins[1].answer_normally();
+    deploy();
+    assert_eq!(h2.ok("ip -o link | grep -c ': rb'"), "1");
+    lab.assert_clean();
+}
+
 #[lab::test(full, idle)]
 fn failing_plugins_cost_only_their_own_networks() {
     let Some((lab, hosts)) = swarm("worker") else {
