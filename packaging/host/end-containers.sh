@@ -13,9 +13,13 @@ if [ -d "$exec_root" ]; then
 	# The processes that serve containers while the daemon is away.
 	systemctl kill --signal=KILL pontoon.service 2>/dev/null || true
 	# The daemon mounts only at these places, and on the volumes that have options. Other mounts are the administrator's.
-	for place in "$data_root"/containers/*/rootfs "$data_root"/containers/*/shm "$data_root"/plugins/*/propagated-mount \
+	for place in "$data_root"/containers/*/rootfs "$data_root"/containers/*/shm \
 		"$exec_root"/mounts/*/* "$exec_root"/swarm/* "$exec_root"/netns/* "$exec_root/netns" "$exec_root/exits"; do
 		umount --lazy "$place" 2>/dev/null || true
+	done
+	# A shared mount of a plugin would take the host's own mounts along.
+	findmnt --list --noheadings --output TARGET | grep -F "$data_root/plugins/" | sort | while read -r place; do
+		{ mount --make-rprivate "$place" && umount --lazy "$place"; } 2>/dev/null || true
 	done
 	for options in "$data_root"/volumes/*/options.json; do
 		umount --lazy "${options%/*}/_data" 2>/dev/null || true

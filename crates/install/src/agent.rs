@@ -211,7 +211,9 @@ impl Agent {
     /// Puts the former program back if the new one does not start. A release refuses newer formats without changing anything, so
     /// trying it shows whether it can still open the data.
     async fn upgrade(&self) -> Result<()> {
-        let steps = host::plan(&self.manual)?;
+        let mut steps = host::plan(&self.manual)?;
+        // It could not be taken back.
+        steps.retain(|step| !matches!(step, Step::CorrectRunc));
         let mut journal = Journal::new(progress);
         let Err(error) = journal.apply(&steps) else {
             return Ok(());

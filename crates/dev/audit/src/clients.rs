@@ -47,7 +47,8 @@ pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> 
         }
         Ok(output.stdout.trim().to_owned())
     };
-    read(&["info", "--format={{.ID}}"], "")?;
+    // With a format, `docker info` succeeds also if it cannot read the answer.
+    let info_errors = read(&["info", "--format={{json .ServerErrors}}"], "")?;
     let of_managers = OF_MANAGERS.iter().filter(|_| is_manager);
     for &(kind, flags) in OF_ENGINES.iter().chain(of_managers) {
         let ids = read(&[kind, "ls", flags], "")?;
@@ -62,6 +63,14 @@ pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> 
         if kind == "service" {
             read(&[kind, "ps", "-q"], &ids)?;
         }
+    }
+    if !["", "null"].contains(&info_errors.as_str())
+        && !info_errors.contains("Error response from daemon")
+    {
+        faults.push(format!(
+            "{}: CLI 29 fails at `docker info`: {info_errors}",
+            host.name
+        ));
     }
     Ok(faults)
 }

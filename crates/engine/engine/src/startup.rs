@@ -1,6 +1,7 @@
 //! Starts the engine on its data folder, and shuts it down while containers keep running.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use engine_types::{Error, Result};
@@ -101,6 +102,11 @@ impl Engine {
         let seccomp = engine.inner.config.defaults.seccomp.clone();
         tokio::task::spawn_blocking(move || apparmor::update_default(&running, &seccomp));
         let restart = engine.recover(loaded.containers).await?;
+        engine
+            .inner
+            .volumes
+            .is_recovering
+            .store(false, Ordering::Relaxed);
         engine.sweep_layers().await?;
         engine.start_at_boot(restart);
         Ok(engine)

@@ -96,7 +96,8 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     let missing = packages::missing()?;
     // The step that adds packages also renews the lists, which may then have a better runc.
     let may_correct_runc = missing.contains(&"runc")
-        || (!runc::escapes().is_empty() && (!missing.is_empty() || runc::offer().is_some()));
+        || (!runc::escapes().is_empty()
+            && (is_new || !missing.is_empty() || runc::offer().is_some()));
     if !missing.is_empty() {
         steps.push(Step::AddPackages(missing));
     }

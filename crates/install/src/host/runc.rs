@@ -55,7 +55,10 @@ fn choose(policy: &str) -> Option<String> {
     let candidate = field("Candidate:")?;
     let is_corrected = |version: &str| engine::escapes_of_runc_release(version).is_empty();
     let mut backport = None;
-    let mut is_pinned = false;
+    // The priority of the version that the following lines name the sources of. A pin makes it differ from all of theirs.
+    let mut own_priority = "";
+    let mut is_candidate = false;
+    let mut is_pinned = true;
     // The version that the following lines name the sources of, if a backport of it would do.
     let mut is_wanted = false;
     for line in policy.lines() {
@@ -64,9 +67,11 @@ fn choose(policy: &str) -> Option<String> {
             [version, priority] if !version.ends_with(':') && !priority.starts_with('/') => {
                 // These are apt's own priorities: installed or a backport, ordinary, and the default release.
                 let is_usual = matches!(priority, "100" | "500" | "990");
-                is_pinned |= version == candidate && !is_usual;
+                own_priority = priority;
+                is_candidate = is_usual && version == candidate;
                 is_wanted = is_usual && is_corrected(version);
             }
+            [priority, ..] if is_candidate && priority == own_priority => is_pinned = false,
             [_, _, source, _, "Packages"] if is_wanted => {
                 let suite = source.split('/').next();
                 backport = backport.or(suite.filter(|suite| suite.ends_with("-backports")));
@@ -97,6 +102,7 @@ fn a_corrected_backport_wins_unless_the_user_has_pinned_runc() {
         ("bookworm-backports", "unstable", None),
         ("ds1-1 100", "ds1-1 -1", None),
         ("ds1-1 500", "ds1-1 1001", None),
+        ("ds1-1 500", "ds1-1 990", None),
         ("Candidate: 1.1.5", "Candidate: 1.2.8", Some("runc")),
     ] {
         let chosen = choose(&policy.replace(from, to));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
-
 use netstate::NetState;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;

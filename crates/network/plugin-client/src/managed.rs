@@ -68,7 +68,7 @@ pub struct Files {
 
 impl Files {
     /// Splits one of the plugin's paths into a folder of the host and the rest. `None` if the path has `..`.
-    pub(crate) fn locate<'a>(&self, path: &'a Path) -> Option<(&Path, &'a Path)> {
+    pub fn locate<'a>(&self, path: &'a Path) -> Option<(&Path, &'a Path)> {
         if path.components().any(|part| part == Component::ParentDir) {
             return None;
         }

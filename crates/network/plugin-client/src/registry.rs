@@ -21,7 +21,7 @@ use crate::log::LogDriver;
 use crate::managed::{Kind, Managed, State};
 use crate::network::NetworkDriver;
 use crate::tls::TlsConfig;
-use crate::volume::VolumeDriver;
+use crate::volume::{VolumeDriver, WHILE_HANGING};
 use crate::wire::Manifest;
 
 /// Docker's plugin directories. The first is for sockets, the others are for specification files.
@@ -46,6 +46,8 @@ pub struct Plugins {
     managed: watch::Sender<BTreeMap<String, Managed>>,
     changes: watch::Sender<()>,
     active: Mutex<BTreeMap<String, ActivePlugin>>,
+    /// Plugins of the host that did not answer when all were last asked.
+    silent: Mutex<BTreeSet<String>>,
     /// One lock per plugin, held during its activation, so that only callers of the same plugin wait.
     activating: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -78,6 +80,7 @@ impl Plugins {
             managed: watch::Sender::default(),
             changes: watch::Sender::default(),
             active: Mutex::default(),
+            silent: Mutex::default(),
             activating: Mutex::default(),
         }
     }
@@ -112,6 +115,11 @@ impl Plugins {
             _ => None,
         });
         warnings.collect()
+    }
+
+    /// Whether a plugin of this name runs on the host, or has a specification file there.
+    pub fn is_on_host(&self, name: &str) -> bool {
+        find(&self.dirs, name) != Ok(None)
     }
 
     /// Returns the name that listings show: `rclone:latest` for the managed plugin `rclone`. Other names stay.
@@ -150,23 +158,25 @@ impl Plugins {
     async fn scan(&self, name: &str) -> Option<Result<ActivePlugin>> {
         let spec = find(&self.dirs, name).ok()??;
         let client = Client::new(name, &spec, self.timeout).ok()?;
-        let activated = tokio::time::timeout(SCAN, async {
+        let was_silent = lock(&self.silent).contains(name);
+        let limit = if was_silent { WHILE_HANGING } else { SCAN };
+        let activated = tokio::time::timeout(limit, async {
             // Do not wait for a plugin that has ended and left its socket.
             if !client.is_reachable().await {
                 return None;
             }
             self.activated(name, Source::Host(spec)).await.ok()
         });
-        match activated.await {
-            Ok(plugin) => plugin.map(Ok),
-            Err(_) => Some(Err(Error::system(format!(
-                "plugin {name:?} does not answer"
-            )))),
-        }
+        let Ok(plugin) = activated.await else {
+            lock(&self.silent).insert(name.to_owned());
+            return Some(Err(no_answer(name)));
+        };
+        lock(&self.silent).remove(name);
+        plugin.map(Ok)
     }
 
     async fn get(&self, name: &str, kind: Kind) -> Result<ActivePlugin> {
-        let plugin = match self.running(name, self.timeout).await? {
+        let plugin = match self.running(name).await? {
             Some(managed) => {
                 let name = managed.name.clone();
                 self.activated(&name, Source::Managed(managed)).await?
@@ -187,7 +197,7 @@ impl Plugins {
     }
 
     /// Finds a managed plugin, and waits for it while it starts.
-    async fn running(&self, name: &str, limit: Duration) -> Result<Option<Managed>> {
+    async fn running(&self, name: &str) -> Result<Option<Managed>> {
         let is_awaited =
             |plugin: &Managed| plugin.is_called(name) && plugin.state == State::Starting;
         let mut all = self.managed.subscribe();
@@ -196,7 +206,7 @@ impl Plugins {
                 .await
                 .map(drop)
         };
-        let _ = tokio::time::timeout(limit, settled).await;
+        let _ = tokio::time::timeout(self.timeout, settled).await;
         let Some(plugin) = self.managed(name) else {
             return Ok(None);
         };
@@ -314,11 +324,8 @@ impl Plugins {
             plugin.state != State::Disabled && plugin.kinds.contains(&Kind::Volume)
         });
         let managed = managed.into_iter().map(async |plugin| {
-            let driver = async {
-                self.running(&plugin.name, SCAN).await?;
-                self.volume_driver(&plugin.name).await
-            };
-            let driver = driver.await;
+            let driver = tokio::time::timeout(SCAN, self.volume_driver(&plugin.name)).await;
+            let driver = driver.unwrap_or_else(|_| Err(no_answer(&plugin.name)));
             Some((plugin.name, driver))
         });
         let (managed, on_host) = tokio::join!(join_all(managed), join_all(on_host));
@@ -341,6 +348,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|e| e.into_inner())
 }
 
+fn no_answer(name: &str) -> Error {
+    Error::system(format!("plugin {name:?} does not answer"))
+}
+
 fn not_implemented(name: &str, kind: Kind) -> Error {
     Error::system(format!(
         "plugin {name:?} does not implement the requested driver ({})",
@@ -352,6 +363,10 @@ fn not_implemented(name: &str, kind: Kind) -> Error {
 impl cnm::plugin::Plugins for Plugins {
     fn driver(&self, name: &str, scope: Scope) -> Arc<dyn Driver> {
         Arc::new(drivers::Remote::new(name, scope))
+    }
+
+    fn is_managed(&self, name: &str) -> bool {
+        self.managed(name).is_some()
     }
 
     async fn network(&self, name: &str) -> Result<Arc<dyn NetworkPlugin>> {

@@ -1,7 +1,7 @@
 //! Volume drivers in other programs.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use engine_types::{Error, Result};
@@ -18,15 +18,15 @@ const LIST: Duration = Duration::from_secs(5);
 const SEARCH: Duration = Duration::from_secs(10);
 /// Time limit for a managed plugin to create or mount a volume, as with Docker.
 const ATTACH: Duration = Duration::from_secs(120);
-/// Time limit of calls that hold up others, for a plugin that [hangs](Client::hangs).
-const WHILE_HANGING: Duration = Duration::from_secs(1);
+/// Time limit of searches and lists for a plugin that [hangs](Client::hangs).
+pub(crate) const WHILE_HANGING: Duration = Duration::from_secs(1);
 
 /// Calls the volume driver of one plugin.
 #[derive(Clone, Debug)]
 pub struct VolumeDriver {
     pub(crate) client: Client,
     /// `None` for a plugin that runs on the host, whose paths are the host's.
-    pub(crate) files: Option<Files>,
+    pub files: Option<Files>,
 }
 
 /// A volume as its plugin describes it. Only the name is always there.
@@ -55,7 +55,7 @@ struct Answer {
 }
 
 impl VolumeDriver {
-    /// Returns the client for calls that may create or attach a disk.
+    /// Returns the client for calls that may create or attach a disk. Older CLIs send the default time limit, so it counts as none.
     fn patient(&self) -> Client {
         let mut client = self.client.clone();
         if self.files.is_some() && client.timeout == DEFAULT_TIMEOUT {
@@ -76,53 +76,22 @@ impl VolumeDriver {
         Ok(())
     }
 
-    /// Mounts a volume for `user`, and returns where it is on this host.
+    /// Mounts a volume for `user`, and returns where it is among the plugin's [`Self::files`].
     pub async fn mount(&self, name: &str, user: &str) -> Result<PathBuf> {
         let method = "VolumeDriver.Mount";
         let request = json!({"Name": name, "ID": user});
         let Answer { mountpoint, .. } = self.patient().call(method, &request).await?;
-        let path = self.resolve(mountpoint.as_ref()).await;
-        if path.is_err() {
-            let _ = self.unmount(name, user).await;
-        }
-        path.map_err(|why| {
-            let why = format!("mount point {mountpoint:?} {why}");
-            self.client.invalid_answer(method, &why).into()
-        })
-    }
-
-    /// Finds the host's path of a mount point. A managed plugin can give out only its own files.
-    async fn resolve(&self, path: &Path) -> Result<PathBuf, String> {
+        let path = PathBuf::from(&mountpoint);
         if !path.is_absolute() {
-            return Err("is not an absolute path".into());
+            let why = format!("mount point {mountpoint:?} is not an absolute path");
+            return Err(self.client.invalid_answer(method, &why).into());
         }
-        let Some(files) = &self.files else {
-            return Ok(path.to_owned());
-        };
-        let outside = "leads out of the plugin's files";
-        let (folder, rest) = files.locate(path).ok_or(outside)?;
-        let folder = folder.to_owned();
-        let path = folder.join(rest);
-        // A file system of the plugin may hang.
-        let resolved = tokio::task::spawn_blocking(move || {
-            let real = path
-                .canonicalize()
-                .map_err(|error| format!("cannot be opened: {error}"))?;
-            if !real.starts_with(disk::resolve(&folder)) {
-                return Err(outside.to_owned());
-            }
-            Ok(path)
-        });
-        match tokio::time::timeout_at(self.client.deadline().into(), resolved).await {
-            Ok(Ok(path)) => path,
-            _ => Err("does not answer".into()),
-        }
+        Ok(path)
     }
 
     pub async fn unmount(&self, name: &str, user: &str) -> Result<()> {
         let request = json!({"Name": name, "ID": user});
-        self.ask_briefly("VolumeDriver.Unmount", &request, Duration::MAX)
-            .await?;
+        let Empty {} = self.client.call("VolumeDriver.Unmount", &request).await?;
         Ok(())
     }
 
@@ -145,11 +114,7 @@ impl VolumeDriver {
             limit
         };
         self.client
-            .call_until(
-                Instant::now() + limit.min(self.client.timeout),
-                method,
-                request,
-            )
+            .call_until(Instant::now() + limit, method, request)
             .await
     }
 
@@ -174,7 +139,9 @@ impl VolumeDriver {
 
     /// `local`, or `global` if all hosts with this driver see the same volumes.
     pub async fn scope(&self) -> String {
-        let answer = self.client.call("VolumeDriver.Capabilities", &()).await;
+        let answer = self
+            .ask_briefly("VolumeDriver.Capabilities", &(), LIST)
+            .await;
         let scope = answer.map(|mut a: Answer| a.capabilities.remove("Scope"));
         match scope
             .ok()

@@ -12,8 +12,8 @@ const NO_CONTAINER: &str = "No such container: nope";
 
 /// Commands that work in Docker, and that docs/limits.md lists as missing here.
 fn assert_unsupported_commands_say_so(host: &Host) {
-    let output = host.sh("docker plugin install --grant-all-permissions x/y");
-    let text = "managed plugins are not supported by this engine";
+    let output = host.sh("docker import http://127.0.0.1:1/files.tar");
+    let text = "importing from a URL is not supported by this engine";
     assert!(
         output.status != 0 && output.stderr.contains(text),
         "{output:?}"

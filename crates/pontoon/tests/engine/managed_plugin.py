@@ -1,6 +1,7 @@
 """A managed plugin for volumes and authorization.
 
 Each volume is a folder below /data, the propagated mount. With the option `tmpfs`, the plugin mounts a file system there.
+With `bind`, it binds that folder with all its mounts.
 The option `path` is returned as the mount point. It denies all requests that name `forbidden`.
 With FAIL=1 it exits at once, and with the file /data/broken too.
 """
@@ -42,6 +43,8 @@ def answer(method, request):
     elif method == "VolumeDriver.Mount":
         if "tmpfs" in options(name) and not os.path.ismount(path):
             subprocess.run(["mount", "-t", "tmpfs", "volume", path], check=True)
+        if "bind" in options(name) and not os.path.ismount(path):
+            subprocess.run(["mount", "--rbind", options(name)["bind"], path], check=True)
         return {"Mountpoint": options(name).get("path", path)}
     return {}
 

@@ -459,7 +459,50 @@ fn rclone_runs_as_a_managed_plugin() {
     run(&h1, "c2", "-v shared:/v");
     assert_eq!(h1.ok("docker exec c2 cat /v/file"), "sent");
     h1.ok("docker plugin rm -f rclone && docker rm -f c1 c2");
-    assert!(files.join("file").exists());
     drop(server);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn the_removal_of_a_managed_plugin_leaves_the_hosts_files_and_mounts() {
+    let Some((lab, h1)) = one_host() else { return };
+    let disk = h1.dir().join("own-disk").display().to_string();
+    h1.ok(&format!(
+        "mkdir {disk} && mount -t tmpfs own {disk} && mount --make-shared {disk} && \
+         mkdir {disk}/below && mount -t tmpfs below {disk}/below && echo kept >{disk}/below/file"
+    ));
+    let shared = json!({"source": disk, "destination": "/disk", "type": "bind", "options": ["rbind", "rshared"]});
+    create(
+        &h1,
+        "nas",
+        &json!({"mounts": [bind("/usr", "/usr"), shared]}),
+    );
+    h1.ok("docker plugin enable nas && docker volume create -d nas -o bind=/disk v1");
+    assert_eq!(
+        h1.ok("docker run --rm -v v1:/v busybox cat /v/below/file"),
+        "kept"
+    );
+    h1.ok("docker plugin rm -f nas");
+    assert_eq!(mounts_of_plugins(&h1), 0);
+    assert_eq!(h1.ok(&format!("cat {disk}/below/file")), "kept");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_plugins_volume_from_elsewhere_is_not_replaced_while_the_plugin_is_away() {
+    let Some((lab, h1)) = one_host() else { return };
+    create(&h1, "nas", &json!({}));
+    h1.ok("docker plugin enable nas");
+    let data = folder(&h1, "nas").join("propagated-mount");
+    h1.ok(&format!(
+        "cd {} && mkdir shared && echo {{}} >shared.json && echo kept >shared/file",
+        data.display()
+    ));
+    let read = "docker run --rm -v shared:/v busybox cat /v/file";
+    assert_eq!(h1.ok(read), "kept");
+    h1.ok("docker plugin disable -f nas");
+    assert_fails(&h1, read, "found but disabled");
+    h1.ok("docker plugin enable nas");
+    assert_eq!(h1.ok(read), "kept");
     lab.assert_clean();
 }

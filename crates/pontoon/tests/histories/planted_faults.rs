@@ -249,6 +249,7 @@ fn the_audit_finds_answers_that_cli_29_cannot_read() {
                 _ if head.contains("/networks") => {
                     (200, r#"[{"IPAM":{"Config":[{"Subnet":"10.01.0.0/24"}]}}]"#)
                 }
+                _ if head.contains("/info") => (200, r#"{"DefaultAddressPools":[{"Base":"odd"}]}"#),
                 _ => (503, "not played"),
             };
             let _ = write!(
@@ -258,7 +259,8 @@ fn the_audit_finds_answers_that_cli_29_cannot_read() {
         }
     });
     let faults = audit::unreadable_answers(&host.with_socket(socket), true).unwrap();
-    assert_eq!(faults.len(), 2, "{faults:?}");
+    assert_eq!(faults.len(), 3, "{faults:?}");
+    assert!(faults[2].contains("docker info"), "{faults:?}");
     assert!(
         faults[0].contains("container inspect") && faults[0].contains("pihole"),
         "{faults:?}"

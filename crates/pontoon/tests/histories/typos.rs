@@ -1,7 +1,7 @@
 //! Addresses and ports as people and libraries type them. Each is refused by name, or works and leaves all answers readable.
 
 /// A command, and its refusal or else nothing. `NAME` stands for a new name.
-pub const TYPOS: [(&str, &str); 24] = [
+pub const TYPOS: [(&str, &str); 25] = [
     (
         r#"create NAME '"HostConfig":{"Dns":["pihole"]}'"#,
         "bad nameserver address pihole",
@@ -56,8 +56,12 @@ pub const TYPOS: [(&str, &str); 24] = [
         "",
     ),
     (
-        "docker create --name NAME $SERVER && docker commit -c 'EXPOSE 8080:80' NAME",
-        "invalid containerPort: 8080:80",
+        "docker create --name NAME $SERVER && docker commit -c 'EXPOSE 8080:80' NAME NAME && docker image inspect NAME | grep -q '\"80/tcp'",
+        "",
+    ),
+    (
+        "docker create --name NAME $SERVER && docker commit -c 'EXPOSE http' NAME",
+        "invalid containerPort: http",
     ),
     (
         "docker network create --subnet 10.62.1.0/24 NAME && docker create --network NAME --ip 10.62.1.5/24 $SERVER",

@@ -41,7 +41,12 @@ fn for_each_whiteout(
         let name = path.file_name().unwrap_or_default().as_bytes();
         if let Some(hidden) = name.strip_prefix(b".wh.") {
             match visit(&path, OsStr::from_bytes(hidden)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                // The earlier layers have no such folder.
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                    ) => {}
                 other => other?,
             }
         }
@@ -59,7 +64,10 @@ fn delete_hidden(root: &Root, whiteout: &Path, hidden: &OsStr) -> io::Result<()>
     if hidden != ".wh..opq" {
         return delete(root, &parent.join(hidden));
     }
-    for entry in fs::Dir::new(root.open_at(parent, OFlags::RDONLY | OFlags::DIRECTORY)?)? {
+    for entry in fs::Dir::new(root.open_at(
+        parent,
+        OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW,
+    )?)? {
         let entry = entry?;
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
         if name != "." && name != ".." {

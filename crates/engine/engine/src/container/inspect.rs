@@ -48,7 +48,7 @@ impl Engine {
         let show_log = started && record.host_config.log_config.r#type == "json-file";
         let layers = inner.lower_layers(&container.id, &record);
         let layers: Vec<_> = layers.iter().map(|dir| dir.to_string_lossy()).collect();
-        let mut host = record.host_config.clone();
+        let mut host = record.shown_host_config();
         host.links = inner.shown_links(&record);
         (host.masked_paths, host.readonly_paths) = hidden_paths(&record.host_config);
         let text = |path: &str| dir.join(path).to_string_lossy().into_owned();

@@ -28,7 +28,7 @@ use crate::spec::mounts::SHM_DIR;
 use crate::spec::security::may_change_network;
 use crate::state::container::{Container, Process};
 use crate::volume::mount_points::mark_bind_folders;
-use crate::volume::secrets::{separate_secrets, stored_secrets};
+use crate::volume::secrets::separate_secrets;
 
 const EMPTIED_AT_BOOT: [&str; 4] = ["/run", "/var/run", "/tmp", "/dev/shm"];
 
@@ -40,7 +40,6 @@ impl Engine {
         records: Vec<(String, Record)>,
     ) -> Result<Vec<Arc<Container>>> {
         let inner = &self.inner;
-        let secrets = stored_secrets(&records);
         for (id, mut record) in records {
             // Releases before 0.4.0 did not record a default runtime.
             let lacks_runtime = record.host_config.runtime.is_empty();
@@ -52,7 +51,7 @@ impl Engine {
                 |source: &Path| EMPTIED_AT_BOOT.iter().any(|dir| source.starts_with(dir));
             let has_new_marks =
                 mark_bind_folders(&mut record.mounts, &record.host_config, is_in_memory);
-            let had_secret_binds = separate_secrets(&mut record, &secrets);
+            let had_secret_binds = separate_secrets(&mut record, &inner.config.exec_root);
             let container = Arc::new(Container::new(id, record));
             inner.containers.insert(container.clone());
             if lacks_runtime || has_new_marks || had_secret_binds {

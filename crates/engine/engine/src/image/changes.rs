@@ -61,7 +61,11 @@ fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Resul
         }
         "EXPOSE" => {
             let text = words.whole(rest)?;
-            let ports = PortSet::from_iter(text.split_whitespace().map(|port| (port, Empty {})));
+            // As with Docker, the host's part of `8080:80` is ignored.
+            let names = text
+                .split_whitespace()
+                .filter_map(|port| port.rsplit(':').next());
+            let ports = PortSet::from_iter(names.map(|port| (port, Empty {})));
             if let Some(port) = ports.invalid_names().next() {
                 return Err(Error::invalid(format!("invalid containerPort: {port}")));
             }

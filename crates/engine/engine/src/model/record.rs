@@ -111,6 +111,26 @@ impl Record {
         labels
     }
 
+    /// `HostConfig` without the invalid addresses that older releases stored. As blanks, they would mean all addresses to a
+    /// tool that creates the container again.
+    pub fn shown_host_config(&self) -> container::HostConfig {
+        let mut host = self.host_config.clone();
+        if let Some(servers) = &mut host.dns {
+            servers.retain(|server| !server.is_invalid());
+        }
+        if let Some(ports) = &mut host.port_bindings {
+            let valid = ports.iter().filter_map(|(port, bindings)| {
+                let Some(mut bindings) = bindings.clone().filter(|all| !all.is_empty()) else {
+                    return Some((port, bindings));
+                };
+                bindings.retain(|binding| !binding.host_ip.is_invalid());
+                (!bindings.is_empty()).then_some((port, Some(bindings)))
+            });
+            *ports = valid.collect();
+        }
+        host
+    }
+
     pub fn encode(&self) -> serde_json::Result<Vec<u8>> {
         let mut record = self.clone();
         let ports = StoredPorts {
@@ -178,6 +198,17 @@ impl Record {
         ports
     }
 
+    /// The exposed ports that Docker lists for a running container: none without an address of its own. Proxies choose their
+    /// targets from that list.
+    pub fn listed_ports(&self) -> Vec<String> {
+        let mut networks = self.networks.keys();
+        if networks.all(|name| name == "host" || name == "none") {
+            return Vec::new();
+        }
+        let exposed = self.config.exposed_ports.iter();
+        exposed.flat_map(PortSet::names).collect()
+    }
+
     /// Whether `docker logs` works: not for the driver `none`, and not with `cache-disabled`.
     pub fn keeps_readable_log(&self) -> bool {
         let log = &self.host_config.log_config;
@@ -212,10 +243,10 @@ mod tests {
         // A blank would let the container start, with its port on all addresses.
         let published = cnm::ports::published(&read.published_ports()).unwrap();
         assert_eq!(published[0].host_ip, "localhost");
-        let host = serde_json::json!(read.host_config);
+        let host = serde_json::json!(read.shown_host_config());
         assert_eq!(read.host_config.dns.unwrap(), ["pihole"]);
-        assert_eq!(host["Dns"].to_string(), r#"[""]"#);
-        assert_eq!(host["PortBindings"]["80/tcp"][0]["HostIp"], "");
+        assert_eq!(host["Dns"].to_string(), "[]");
+        assert_eq!(host["PortBindings"].to_string(), "{}");
         let exposed = serde_json::json!(read.config.exposed_ports).to_string();
         assert_eq!(exposed, r#"{"8000/tcp":{},"8001/tcp":{}}"#);
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use engine_types::PortSet;
 use engine_types::container::{DefaultNetworkSettings, NetworkSettings, NetworkSettingsBase};
 use engine_types::network::EndpointSettings;
 
@@ -17,7 +16,7 @@ fn former_names(id: &str, record: &Record, aliases: &[String]) -> Vec<String> {
     let mut names = vec![record.name.clone()];
     let others = [engine_types::id::short(id), &record.config.hostname];
     for name in aliases.iter().map(String::as_str).chain(others) {
-        if !names.iter().any(|known| known == name) {
+        if !name.is_empty() && !names.iter().any(|known| known == name) {
             names.push(name.to_owned());
         }
     }
@@ -65,7 +64,7 @@ impl Inner {
         let sandbox = self.networks.sandbox(&container.id);
         let mut ports = self.networks.ports(&container.id);
         if sandbox.is_some() {
-            for port in record.config.exposed_ports.iter().flat_map(PortSet::names) {
+            for port in record.listed_ports() {
                 if ports.get(&port).is_none() {
                     ports.insert(&port, None);
                 }

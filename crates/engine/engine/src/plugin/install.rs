@@ -30,7 +30,7 @@ use crate::image::transfer::{Progress, progress};
 /// Maximum size of a plugin's configuration.
 const CONFIG_LIMIT: u32 = 1 << 20;
 
-type Send = mpsc::Sender<Result<Value>>;
+type Lines = mpsc::Sender<Result<Value>>;
 
 /// A plugin in a registry.
 struct Remote {
@@ -88,16 +88,23 @@ impl Engine {
     ) -> Result<(String, Progress)> {
         let installed = self.inner.plugins.find(name)?;
         let plugin = installed.record().plugin;
-        check_disabled(&plugin)?;
+        self.check_upgrade(&plugin).await?;
         let remote = self.find_remote(remote, auth).await?;
         settings::check_privileges(&remote.config, granted)?;
         let engine = self.clone();
         let lines = progress(async move |send| {
             let (temporary, mut record) = engine.download(&remote, &send).await?;
             let _lock = installed.lifecycle.lock().await;
-            let old = engine.current(&installed)?.plugin;
-            check_disabled(&old)?;
-            settings::carry_over(&old, &mut record.plugin);
+            let PluginRecord {
+                plugin: old,
+                config,
+                ..
+            } = engine.current(&installed)?;
+            engine.check_upgrade(&old).await?;
+            let original = std::fs::read(installed.folder.blob(&config));
+            let original =
+                parse_config(&original.doing("read the plugin's original configuration")?)?;
+            settings::carry_over(&original, &old, &mut record.plugin);
             record.plugin.id = old.id;
             record.plugin.name = old.name;
             let folder = installed.folder.clone();
@@ -132,9 +139,33 @@ impl Engine {
         Ok(())
     }
 
+    async fn check_upgrade(&self, plugin: &Plugin) -> Result<()> {
+        let name = &plugin.name;
+        if plugin.enabled {
+            return Err(Error::conflict(format!(
+                "plugin must be disabled before upgrading: plugin {name} is enabled"
+            )));
+        }
+        if plugin.config.propagated_mount.is_empty()
+            && let Some(volume) = self.volumes_of(plugin).await?.first()
+        {
+            return Err(Error::conflict(format!(
+                "an upgrade would delete volume {volume}, because plugin {name} has no propagated mount: copy and remove its volumes first"
+            )));
+        }
+        Ok(())
+    }
+
     fn check_name_is_free(&self, name: &str) -> Result<()> {
         if self.plugin_clients().managed(name).is_some() {
             return Err(Error::conflict(format!("plugin {name} already exists")));
+        }
+        // The new plugin would take over its volumes and networks, or its part in authorization.
+        let short = name.strip_suffix(":latest").unwrap_or(name);
+        if self.plugin_clients().is_on_host(short) {
+            return Err(Error::conflict(format!(
+                "plugin {short} already exists on the host: remove its socket or file, or choose another name"
+            )));
         }
         Ok(())
     }
@@ -198,7 +229,7 @@ impl Engine {
     }
 
     /// Downloads and unpacks a plugin. The record lacks its id and name.
-    async fn download(&self, remote: &Remote, send: &Send) -> Result<(TempFolder, PluginRecord)> {
+    async fn download(&self, remote: &Remote, send: &Lines) -> Result<(TempFolder, PluginRecord)> {
         let temporary = self.stage()?;
         let folder = staged(&temporary);
         let wanted = remote.reference.tag.as_deref().unwrap_or("latest");
@@ -235,7 +266,7 @@ impl Engine {
 }
 
 impl Remote {
-    async fn report_end(&self, send: &Send) {
+    async fn report_end(&self, send: &Lines) {
         let name = self.reference.name();
         for status in [
             format!("Digest: {}", self.digest),
@@ -257,16 +288,6 @@ fn local_name(name: &str) -> Result<String> {
         return Err(Error::invalid("cannot use digest in plugin tag"));
     }
     Ok(reference.tagged())
-}
-
-fn check_disabled(plugin: &Plugin) -> Result<()> {
-    if plugin.enabled {
-        let name = &plugin.name;
-        return Err(Error::conflict(format!(
-            "plugin must be disabled before upgrading: plugin {name} is enabled"
-        )));
-    }
-    Ok(())
 }
 
 fn parse_config(file: &[u8]) -> Result<Config> {

@@ -149,18 +149,21 @@ impl Engine {
         Ok(record)
     }
 
+    /// The plugin's volumes that this host has a record of.
+    pub(super) async fn volumes_of(&self, plugin: &Plugin) -> Result<Vec<String>> {
+        let volumes = self.inner.volumes.clone();
+        let mut drivers = blocking(move || volumes.drivers()).await?;
+        drivers.retain(|_, driver| self.inner.volumes.full_name(driver) == plugin.name);
+        Ok(drivers.into_keys().collect())
+    }
+
     /// Fails if a volume, a network or a running container needs the plugin.
     async fn check_unused(&self, plugin: &Plugin) -> Result<()> {
         let clients = self.plugin_clients();
         let is_plugin = |name: &str| clients.full_name(name) == plugin.name;
         let kinds = kinds(plugin);
-        let mut users = Vec::new();
-        if kinds.contains(&Kind::Volume) {
-            let volumes = self.inner.volumes.clone();
-            let mut volumes = blocking(move || volumes.drivers()).await?;
-            volumes.retain(|_, driver| is_plugin(driver));
-            users.extend(volumes.keys().map(|name| format!("volume {name}")));
-        }
+        let volumes = self.volumes_of(plugin).await?;
+        let mut users = Vec::from_iter(volumes.iter().map(|name| format!("volume {name}")));
         if kinds.contains(&Kind::Network) || kinds.contains(&Kind::Ipam) {
             let mut networks = self.inner.networks.list(&Filters::default()).await?;
             networks

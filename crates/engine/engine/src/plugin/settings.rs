@@ -166,13 +166,19 @@ pub(super) fn set(plugin: &mut Plugin, assignment: &str) -> Result<()> {
     Ok(())
 }
 
-/// Gives the new version of a plugin the settings of the old one, as far as it still lets the user change them.
-/// Variables and arguments that the user has not changed get their new defaults.
-pub(super) fn carry_over(old: &Plugin, new: &mut Plugin) {
-    let unchanged = defaults(&old.config);
+/// Gives the new version of a plugin what the user has changed in the old one, as far as that is still settable. `original` is the
+/// old configuration without those changes.
+pub(super) fn carry_over(original: &Config, old: &Plugin, new: &mut Plugin) {
+    let unchanged = defaults(original);
     let mut assignments = old.settings.env.clone();
     assignments.retain(|entry| !unchanged.env.contains(entry));
-    for mount in old.config.mounts.iter().flatten() {
+    for mount in old
+        .config
+        .mounts
+        .iter()
+        .flatten()
+        .filter(|mount| !unchanged.mounts.contains(mount))
+    {
         assignments.extend(
             mount
                 .source
@@ -180,7 +186,14 @@ pub(super) fn carry_over(old: &Plugin, new: &mut Plugin) {
                 .map(|path| format!("{}.source={path}", mount.name)),
         );
     }
-    for device in old.config.linux.devices.iter().flatten() {
+    for device in old
+        .config
+        .linux
+        .devices
+        .iter()
+        .flatten()
+        .filter(|device| !unchanged.devices.contains(device))
+    {
         assignments.extend(
             device
                 .path
@@ -208,7 +221,8 @@ mod tests {
         let text = format!(
             r#"{{"env": [{{"name": "A", "value": "{version}", "settable": ["value"]}}, {{"name": "B.c", "settable": ["value"]}},
                          {{"name": "FIXED", "value": "{version}"}}],
-                "mounts": [{{"name": "state", "source": "/a", "settable": ["source"]}}],
+                "mounts": [{{"name": "state", "source": "/a", "settable": ["source"]}},
+                           {{"name": "other", "source": "/{version}", "settable": ["source"]}}],
                 "linux": {{"capabilities": ["CAP_SYS_ADMIN", "CAP_NET_ADMIN"]}},
                 "args": {{"name": "args", "value": ["-{version}"], "settable": ["value"]}}}}"#
         );
@@ -227,9 +241,10 @@ mod tests {
             set(&mut old, assignment).unwrap();
         }
         let mut new = plugin(2);
-        carry_over(&old, &mut new);
+        carry_over(&plugin(1).config, &old, &mut new);
         assert_eq!(new.settings.env, ["A=2", "FIXED=2", "B.c=x=y"]);
         assert_eq!(new.settings.mounts[0].source.as_deref(), Some("/b"));
+        assert_eq!(new.settings.mounts[1].source.as_deref(), Some("/2"));
         assert_eq!(new.settings.args, ["-v", "-w"]);
     }
 

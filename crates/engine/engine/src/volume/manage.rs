@@ -18,8 +18,9 @@ impl Inner {
     /// Ids of the containers that have a volume or are being created with it.
     pub fn volume_users(&self, volume: &str) -> Vec<String> {
         let uses = |m: &ContainerMount| m.point.r#type == "volume" && m.point.name == volume;
-        let all = self.containers.all().into_iter();
+        // In this order, because a new container is listed before its reservation ends.
         let mut users = self.volumes.users(volume);
+        let all = self.containers.all().into_iter();
         users.extend(
             all.filter(|container| container.with(|record| record.mounts.iter().any(uses)))
                 .map(|container| container.id.clone()),

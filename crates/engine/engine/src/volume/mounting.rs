@@ -1,14 +1,15 @@
 //! Mounts volumes that have a file system of their own as long as a container needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
-use engine_types::Result;
+use engine_types::{Error, Result};
 
 use super::device;
 use super::path_locks::PathLock;
 use super::store::{LOCAL, Volumes};
-use crate::error::lock;
+use crate::error::{Doing, lock};
 use crate::model::mount::ContainerMount;
 
 impl Volumes {
@@ -39,13 +40,12 @@ impl Volumes {
         let mut remote = Vec::new();
         for (name, driver) in &volumes(mounts) {
             if driver != LOCAL {
-                let plugin = self.plugins.volume_driver(driver).await?;
-                let source = plugin.mount(name, user).await.map_err(|error| {
+                let source = self.mount_in_plugin(user, name, driver).await;
+                let source = source.map_err(|error| {
                     error.context(format!("error while mounting volume '{name}'"))
                 })?;
                 for mounted in mounts.iter_mut().filter(|m| m.point.name == *name) {
                     mounted.point.source = source.to_string_lossy().into_owned();
-                    self.reserve(user, std::slice::from_ref(mounted), true);
                 }
                 continue;
             }
@@ -69,6 +69,62 @@ impl Volumes {
         let binds = mounts.iter().filter(|m| m.point.r#type == "bind");
         remote.extend(binds.map(|m| PathBuf::from(&m.point.source)));
         self.check_servers(remote).await
+    }
+
+    /// Returns the volume's path on the host. A managed plugin may name only its own files.
+    async fn mount_in_plugin(&self, user: &str, name: &str, driver: &str) -> Result<PathBuf> {
+        let plugin = self.plugins.volume_driver(driver).await?;
+        let _lock = self.mounting.lock(&Path::new(user).join(name)).await;
+        let answer = plugin.mount(name, user).await?;
+        lock(&self.users)
+            .entry(name.to_owned())
+            .or_default()
+            .insert(user.to_owned(), true);
+        let Some(files) = &plugin.files else {
+            return Ok(answer);
+        };
+        let outside = Error::system(format!(
+            "mount point {answer:?} of plugin {driver:?} leads out of the plugin's files"
+        ));
+        let Some((folder, rest)) = files.locate(&answer) else {
+            return Err(outside);
+        };
+        let folder = folder.to_owned();
+        let path = folder.join(rest);
+        let key = path.clone();
+        let checked = self.files.run(&key, move || {
+            let real = path
+                .canonicalize()
+                .doing(format!("open {}", path.display()))?;
+            if !real.starts_with(disk::resolve(&folder)) {
+                return Err(outside);
+            }
+            Ok(path)
+        });
+        Ok(checked.await?.0)
+    }
+
+    /// The container's next mount of the volume waits for this one, also if the caller does not.
+    async fn unmount_in_plugin(&self, user: &str, name: &str, driver: &str) {
+        let lock = self.mounting.lock(&Path::new(user).join(name)).await;
+        let plugins = self.plugins.clone();
+        let [user, name, driver] = [user, name, driver].map(str::to_owned);
+        let unmounted = boxed::spawn(async move {
+            let _lock = lock;
+            let call = async {
+                plugins
+                    .volume_driver(&driver)
+                    .await?
+                    .unmount(&name, &user)
+                    .await
+            };
+            if let Err(error) = call.await {
+                tracing::warn!(name, %error, "failed to unmount volume");
+            }
+        });
+        if !self.is_recovering.load(Ordering::Relaxed) {
+            let _ = unmounted.await;
+        }
     }
 
     /// Returns an error if a path on the host is on a file server that does not answer. A missing path is no error.
@@ -153,16 +209,10 @@ impl Volumes {
             (mounted, is_last)
         };
         if driver != LOCAL {
-            return match mounted {
-                true => {
-                    self.plugins
-                        .volume_driver(driver)
-                        .await?
-                        .unmount(name, user)
-                        .await
-                }
-                false => Ok(()),
-            };
+            if mounted {
+                self.unmount_in_plugin(user, name, driver).await;
+            }
+            return Ok(());
         }
         if !is_last {
             return Ok(());

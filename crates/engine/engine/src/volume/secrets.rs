@@ -1,7 +1,6 @@
 //! Mounts of a task's secrets and configs.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use engine_types::container::MountPoint;
 use engine_types::{Error, Result};
@@ -32,25 +31,15 @@ impl SecretFile {
     }
 }
 
-/// Returns the host's paths of the secrets and configs of all stored tasks.
-pub(crate) fn stored_secrets(records: &[(String, Record)]) -> BTreeSet<String> {
-    let mut secrets = BTreeSet::new();
-    for (_, task) in records.iter().filter(|(_, record)| record.managed) {
-        // Up to release 0.5.0, they were a task's `Binds`, which had nothing else.
-        let binds = task.host_config.binds.iter().flatten();
-        let sources = binds.filter_map(|bind| bind.split(':').next());
-        secrets.extend(sources.map(str::to_owned));
-        let mounts = task.mounts.iter().filter(|m| m.point.r#type == SECRET);
-        secrets.extend(mounts.map(|m| m.point.source.clone()));
-    }
-    secrets
-}
-
 /// Corrects a record of release 0.5.0 or earlier: a task's binds become secrets, and another container loses those that it has
 /// inherited. Returns whether the record has changed.
-pub(crate) fn separate_secrets(record: &mut Record, secrets: &BTreeSet<String>) -> bool {
-    let is_secret = |mount: &ContainerMount| secrets.contains(&mount.point.source);
+pub(crate) fn separate_secrets(record: &mut Record, exec_root: &Path) -> bool {
     if !record.managed {
+        // A task's files are in `<exec-root>/swarm/<task>`. The task may be gone.
+        let tasks = exec_root.join("swarm");
+        let is_secret = |mount: &ContainerMount| {
+            Path::new(&mount.point.source).ancestors().nth(2) == Some(&tasks)
+        };
         let own = Vec::from_iter(bind_sources(&record.host_config));
         let count = record.mounts.len();
         record
@@ -58,7 +47,14 @@ pub(crate) fn separate_secrets(record: &mut Record, secrets: &BTreeSet<String>) 
             .retain(|mount| !is_secret(mount) || own.contains(&mount.point.source.as_str()));
         return record.mounts.len() < count;
     }
+    // A task had no other `Binds`.
     let binds = record.host_config.binds.take().unwrap_or_default();
+    let is_secret = |mount: &ContainerMount| {
+        binds
+            .iter()
+            .any(|bind| bind.split(':').next() == Some(&mount.point.source))
+    };
+
     for mount in record.mounts.iter_mut().filter(|mount| is_secret(mount)) {
         SECRET.clone_into(&mut mount.point.r#type);
     }
@@ -88,16 +84,15 @@ mod tests {
 
     #[test]
     fn secrets_that_a_release_stored_as_binds_stay_only_with_their_task() {
-        let both = ["/srv", "/run/t/0"];
+        let both = ["/srv", "/run/swarm/t/0"];
         let mut records = [
-            stored(true, &["/run/t/0:/run/secrets/key:ro"], &both),
+            stored(true, &["/run/swarm/t/0:/run/secrets/key:ro"], &both),
             stored(false, &[], &both),
-            stored(false, &["/run/t/0:/mine"], &both),
+            stored(false, &["/run/swarm/t/0:/mine"], &both),
         ];
         for expected in [[true, true, false], [false; 3]] {
-            let secrets = stored_secrets(&records);
             let each = records.each_mut();
-            let changed = each.map(|(_, record)| separate_secrets(record, &secrets));
+            let changed = each.map(|(_, record)| separate_secrets(record, "/run".as_ref()));
             assert_eq!(changed, expected);
         }
         let [(_, task), (_, backup), (_, by_hand)] = &records;

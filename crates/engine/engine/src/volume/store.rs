@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use engine_types::volume::{CreateRequest, Volume};
@@ -20,14 +21,16 @@ use plugin_client::Plugins;
 
 use super::device::{self, DeviceOptions};
 use super::path_locks::{PathLock, PathLocks};
-use crate::error::lock;
-use crate::error::{Doing, wait};
+use crate::error::{Doing, lock, wait};
 use crate::events::Events;
 use crate::files::directory::set_mode;
 use crate::names;
 
 /// Label of volumes without a name from the user.
 pub(super) const ANONYMOUS: &str = "com.docker.volume.anonymous";
+
+/// Longer than a plugin may take to create a volume.
+const NAME_WAIT: std::time::Duration = std::time::Duration::from_secs(180);
 
 pub(crate) const LOCAL: &str = "local";
 
@@ -52,6 +55,8 @@ pub(crate) struct Volumes {
     pub(super) mounting: PathLocks,
     /// Volumes that are being filled, and paths of the host whose file server is being checked.
     pub(super) files: PathLocks,
+    /// The daemon starts, and does not wait for plugins to unmount.
+    pub is_recovering: AtomicBool,
 }
 
 impl Volumes {
@@ -64,6 +69,7 @@ impl Volumes {
             users: Arc::default(),
             mounting: PathLocks::default(),
             files: PathLocks::default(),
+            is_recovering: AtomicBool::new(true),
         }
     }
 
@@ -86,7 +92,12 @@ impl Volumes {
             name = engine_types::id::random()?;
         }
         check(&name)?;
-        let _lock = wait(self.lock_name(&name));
+        let locked = wait(async { tokio::time::timeout(NAME_WAIT, self.lock_name(&name)).await });
+        let _lock = locked.map_err(|_| {
+            Error::conflict(format!(
+                "create {name}: other requests for this volume still wait for its plugin"
+            ))
+        })?;
         if let Some(user) = user {
             let mut users = lock(&self.users);
             users
@@ -101,6 +112,8 @@ impl Volumes {
             && !labels.contains_key(ANONYMOUS)
             && let Some(plugin) = self.find_plugin(&name)
         {
+            // Without a record, a local volume would take its name while the plugin is away.
+            self.write_folder(&name, &plugin, &Labels::new(), &DeviceOptions::new())?;
             return Ok((name, plugin));
         }
         let driver = match (known, driver) {
@@ -144,7 +157,7 @@ impl Volumes {
     }
 
     /// A managed plugin's name with its tag. No plugin can take the place of the driver `local`.
-    pub(super) fn full_name(&self, driver: &str) -> String {
+    pub fn full_name(&self, driver: &str) -> String {
         if driver == LOCAL {
             return driver.to_owned();
         }

@@ -8,7 +8,6 @@ use engine_types::network::{
 };
 use engine_types::{ErrorKind, Result, Time, reference};
 use ipam::vxlan;
-
 use peers::NameRecord;
 
 use crate::context::Context;
