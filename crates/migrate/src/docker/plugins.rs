@@ -40,7 +40,7 @@ pub fn plugins(dir: &Path) -> Result<Vec<Plugin>> {
         let hashes = digests.filter_map(|digest| digest.as_str()?.strip_prefix("sha256:"));
         let blobs = hashes.filter(|hash| is_hash(hash));
         let types = list(&shown["Config"]["Interface"]["Types"]).filter_map(Value::as_str);
-        let mounts = list(&shown["Settings"]["Mounts"]);
+        let mounts = list(&shown["Config"]["Mounts"]);
         let sources = mounts.filter_map(|mount| mount["Source"].as_str());
         found.push(Plugin {
             name: name.to_owned(),

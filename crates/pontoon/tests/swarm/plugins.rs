@@ -261,8 +261,10 @@ fn global_network_and_ipam_plugin_outlasts_leaders_and_daemons() {
     let start = |host: &Host| Plugin::start_global(host, &plugin_dir(host), "fabric", &hosts);
     let (first, second) = (start(h1), start(h2));
     let name = first.name.clone();
+    h1.ok(&format!("docker network create -d {name} own && docker run --rm --network own busybox true && docker network rm own"));
+    first.calls();
     let id = h2.ok(&format!(
-        "docker network create -d {name} -o colour=red --ipam-driver {name} --ipam-opt floor=7 --attachable net"
+        "docker network create -d {name} --scope swarm -o colour=red --ipam-driver {name} --ipam-opt floor=7 --attachable net"
     ));
     let allocated = first.wait_for("NetworkDriver.AllocateNetwork", |_| true);
     assert_eq!(allocated["NetworkID"], id);
@@ -415,7 +417,7 @@ fn failing_plugins_cost_only_their_own_networks() {
     );
     let refusal = || FakeAnswer::Json(json!({"Err": "no VLAN is free"}));
     bad.fake("NetworkDriver.AllocateNetwork", refusal());
-    let with_both = format!("{create} -d {name} --ipam-driver {name} net");
+    let with_both = format!("{create} -d {name} --scope swarm --ipam-driver {name} net");
     assert_refused(
         h1,
         &with_both,
@@ -425,7 +427,7 @@ fn failing_plugins_cost_only_their_own_networks() {
     bad.fake("NetworkDriver.AllocateNetwork", FakeAnswer::Hang);
     assert_refused(
         h1,
-        &format!("{create} -d {name} net"),
+        &format!("{create} -d {name} --scope swarm net"),
         &format!("plugin {name} did not answer"),
     );
     assert_eq!(h1.ok("docker network ls -q -f name=net"), "");
@@ -532,5 +534,29 @@ fn pontoon_plugin_serves_a_swarm_as_local_driver_and_as_ipam() {
         eventually_eq(TIMEOUT, "0".to_owned(), || leases(host, "10.46.0.0"));
     }
     drop((first, second));
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn the_pool_of_a_removed_network_is_released_after_a_restart_of_the_leader() {
+    let Some((lab, hosts)) = swarm("worker") else {
+        return;
+    };
+    let [h1, _] = &hosts;
+    let plugin = Plugin::start_global(h1, &plugin_dir(h1), "pools", &hosts);
+    h1.ok(&format!(
+        "docker network create -d overlay --ipam-driver {} net",
+        plugin.name
+    ));
+    plugin.fake("IpamDriver.ReleasePool", FakeAnswer::Close);
+    h1.ok("docker network rm net");
+    plugin.wait_for("IpamDriver.ReleasePool", |_| true);
+    h1.stop_daemon().unwrap();
+    plugin.answer_normally();
+    plugin.calls();
+    h1.start_daemon().unwrap();
+    plugin.wait_for("IpamDriver.ReleasePool", |body| {
+        body["PoolID"] == "pool-10.77.0.0/16"
+    });
     lab.assert_clean();
 }

@@ -41,8 +41,11 @@ impl Owner {
             .scope;
         let mut scope = requested_scope(options, driver_scope, has_global_plane)?;
         let swarm = context.control_plane(Scope::Swarm);
+        let plugins = context.state().drivers.plugins.clone();
+        // Scripts for earlier releases expect a network of this host from a plugin that runs on the host.
         if (scope, driver_scope) == (Scope::Global, Scope::Global)
             && options.scope.is_empty()
+            && plugins.is_some_and(|plugins| plugins.is_managed(&options.driver))
             && swarm.is_some_and(|swarm| swarm.is_manager())
         {
             scope = Scope::Swarm;

@@ -1,5 +1,6 @@
 //! The parts of this node that all of its tasks use.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,7 +12,7 @@ use engine::toolkit::ImageStore;
 use engine_types::{ErrorKind, Result};
 use swarm::ca::Identity;
 use swarm_wire::pb;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tracing::{debug, warn};
 use tunnel::SwarmKey;
 
@@ -37,6 +38,8 @@ pub struct NodeContext {
     /// Keys for packets of encrypted networks; empty until a manager has sent them.
     pub tunnel_keys: watch::Sender<Vec<SwarmKey>>,
     vxlan_port: AtomicU32,
+    /// Networks whose removal is being tried again.
+    forgetting: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl NodeContext {
@@ -61,6 +64,7 @@ impl NodeContext {
             gossip: anywhere.gossip.clone(),
             anywhere,
             tunnel_keys: watch::Sender::default(),
+            forgetting: Arc::default(),
             vxlan_port: AtomicU32::new(vxlan_port.into()),
         }
     }
@@ -76,18 +80,26 @@ impl NodeContext {
 
     /// Removes a swarm network from this node unless a container or task still uses it. If its plugin fails, tries again in the background.
     pub async fn forget_unused_network(&self, id: &str) {
+        if self.forgetting.lock().await.contains(id) {
+            return;
+        }
         let Err(error) = forget_network(&self.networks, id).await else {
             return;
         };
+        let forgetting = self.forgetting.clone();
+        if !forgetting.lock().await.insert(id.to_owned()) {
+            return;
+        }
         warn!(network = id, %error, "cannot remove a swarm network from this node: trying again");
         let (networks, id) = (self.networks.clone(), id.to_owned());
         boxed::spawn(async move {
             for pause in FORGET_PAUSES {
                 tokio::time::sleep(Duration::from_secs(pause)).await;
                 if forget_network(&networks, &id).await.is_ok() {
-                    return;
+                    break;
                 }
             }
+            forgetting.lock().await.remove(&id);
         });
     }
 }

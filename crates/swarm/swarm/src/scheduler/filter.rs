@@ -127,6 +127,7 @@ impl<'a> Filters<'a> {
             if let Some(ipam) = network.ipam_plugin()
                 && network.is_node_local()
                 && node.runs_pontoon()
+                && ipam.name != "null"
                 && lacks("ipamdriver", &ipam.name)
             {
                 return Some(format!("IPAM driver {}", ipam.name));

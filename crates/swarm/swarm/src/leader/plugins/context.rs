@@ -13,10 +13,12 @@ use crate::id::new_id;
 use crate::leader::background::Background;
 use crate::pass::Pass;
 use crate::plugins::{Failure, NetworkPlugins};
-use crate::records;
 
-/// With a network's id, it names the record that has the IPAM plugin's id for each subnet.
+/// With a network's id, it names the record that has the IPAM plugin's id for each subnet. It outlasts the network until
+/// the plugin has released the pools.
 pub const POOLS: &str = "pools/";
+/// The entry of that record with the plugin's name.
+pub const PLUGIN: &str = "plugin";
 
 /// The last failure of each network, by id.
 pub type Problems = BTreeMap<String, String>;
@@ -59,25 +61,6 @@ impl Context {
                 })
             })
             .await
-    }
-
-    /// Removes the records of networks that are gone, also of those that another leader has removed.
-    pub async fn remove_old_records(&self) {
-        let removed = self.write(|pass| {
-            let state = pass.state().clone();
-            for (id, _) in records::with_prefix(&state, POOLS) {
-                if state.networks.get(id).is_none() {
-                    records::remove(pass, &format!("{POOLS}{id}"))?;
-                }
-            }
-            Ok(())
-        });
-        if let Err(failure) = removed.await {
-            tracing::warn!(
-                error = failure.message,
-                "cannot remove the records of old address pools"
-            );
-        }
     }
 }
 

@@ -22,12 +22,13 @@ use raft_store::Store;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::context::{Context, Problems};
-use self::network::PluginNetwork;
+use self::context::{Context, PLUGIN, POOLS, Problems};
+use self::network::{PluginNetwork, free_orphan};
 use super::background::Background;
 use crate::allocator::{Answer, Request};
 use crate::ext::NetworkExt;
 use crate::plugins::NetworkPlugins;
+use crate::records;
 
 /// How long `docker network create` waits for plugins. Docker's managers give up on the leader after 20 seconds.
 const CREATION: Duration = Duration::from_secs(15);
@@ -119,12 +120,33 @@ struct Handle {
     has_released: CancellationToken,
 }
 
+/// Starts a task for each record whose network is gone. Returns their plugins, each with a token for the task's end.
+fn free_orphans(context: &Arc<Context>) -> Vec<(String, CancellationToken)> {
+    let state = context.store.view();
+    let mut started = Vec::new();
+    for (id, entries) in records::with_prefix(&state, POOLS) {
+        if state.networks.get(id).is_none()
+            && let Some(plugin) = entries.get(PLUGIN)
+        {
+            let has_released = CancellationToken::new();
+            let task = free_orphan(
+                context.clone(),
+                id.to_owned(),
+                plugin.clone(),
+                has_released.clone(),
+            );
+            context.background.spawn(task);
+            started.push((plugin.clone(), has_released));
+        }
+    }
+    started
+}
+
 /// Starts a task for each network that has a plugin, and passes the allocator's requests on.
 async fn run(context: Arc<Context>, mut requests: mpsc::UnboundedReceiver<Request>) {
-    context.remove_old_records().await;
     let mut changed = context.store.changed();
     let mut handles = BTreeMap::<String, Handle>::new();
-    let mut removed = Vec::new();
+    let mut removed = free_orphans(&context);
     let mut received = Vec::<Request>::new();
     loop {
         let state = context.store.view();

@@ -90,7 +90,6 @@ impl PluginNetwork {
         self.free(Step::Pools).await;
         drop(has_released);
         self.free(Step::Driver).await;
-        context.remove_old_records().await;
     }
 
     fn report(&mut self, failure: Option<Failure>) {
@@ -251,7 +250,7 @@ impl PluginNetwork {
         let network = &self.network;
         for attempt in 1..=FREE_ATTEMPTS {
             let freed = match (step, &mut self.pools) {
-                (Step::Pools, Some(pools)) => pools.release_all().await,
+                (Step::Pools, Some(pools)) => pools.free().await,
                 (Step::Driver, _) if network.has_driver_plugin() && !network.is_node_local() => {
                     let call = context.plugins.free_network(&network.id, network.driver());
                     accept_refusal(context.call(call).await)
@@ -268,6 +267,33 @@ impl PluginNetwork {
                     "cannot tell a plugin that its network is removed"
                 );
             }
+        }
+    }
+}
+
+/// Releases the pools of a network that was removed before this leader took over. If that fails, the next leader tries again.
+pub async fn free_orphan(
+    context: Arc<Context>,
+    id: String,
+    plugin: String,
+    has_released: CancellationToken,
+) {
+    let _has_released = has_released.drop_guard();
+    let ipam = pb::Driver {
+        name: plugin,
+        ..Default::default()
+    };
+    let mut pools = Pools::new(context.clone(), id.clone(), ipam);
+    for attempt in 1..=FREE_ATTEMPTS {
+        let Err(failure) = pools.free().await else {
+            return;
+        };
+        if attempt == FREE_ATTEMPTS || !context.pause(RETRY).await {
+            return tracing::warn!(
+                network = id,
+                error = failure.message,
+                "cannot release the pools of a removed network"
+            );
         }
     }
 }

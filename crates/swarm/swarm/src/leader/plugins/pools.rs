@@ -11,7 +11,7 @@ use swarm_wire::pb;
 use swarm_wire::pb::ipam_config::AddressFamily;
 use tokio::time::Instant;
 
-use super::context::{Context, POOLS, accept_refusal};
+use super::context::{Context, PLUGIN, POOLS, accept_refusal};
 use crate::allocator::{ANSWER_LIFETIME, addresses_on, parse_address};
 use crate::ext::{NetworkExt, is_v6};
 use crate::plugins::{Failure, Pool};
@@ -27,6 +27,8 @@ pub struct Pools {
     pools: Vec<Pool>,
     /// With gateways and auxiliary addresses.
     leased: BTreeSet<IpAddr>,
+    /// Addresses that were in use before this leader knew the pools.
+    inherited: BTreeSet<IpAddr>,
     /// Leased addresses that are on their way into the store, with their deadlines.
     offers: BTreeMap<IpAddr, Instant>,
 }
@@ -43,16 +45,43 @@ impl Pools {
             ipam,
             pools: Vec::new(),
             leased: BTreeSet::new(),
+            inherited: BTreeSet::new(),
             offers: BTreeMap::new(),
         }
     }
 
-    /// Returns the pools' ids by subnet.
+    /// Returns the entries of the network's record.
     pub fn ids(&self) -> Entries {
         let pools = self.pools.iter();
-        pools
-            .map(|pool| (pool.subnet.to_string(), pool.id.clone()))
+        let ids = pools.map(|pool| (pool.subnet.to_string(), pool.id.clone()));
+        ids.chain([(PLUGIN.to_owned(), self.ipam.name.clone())])
             .collect()
+    }
+
+    fn record(&self) -> String {
+        format!("{POOLS}{}", self.network_id)
+    }
+
+    /// Releases the pools of a removed network, also those that only its record knows, and then removes the record.
+    pub async fn free(&mut self) -> Result<(), Failure> {
+        let name = self.record();
+        let recorded = records::read(&self.context.store.view(), &name).cloned();
+        for (subnet, id) in recorded.unwrap_or_default() {
+            if let Ok(subnet) = subnet.parse()
+                && self.pools.iter().all(|pool| pool.subnet != subnet)
+            {
+                self.pools.push(Pool {
+                    id,
+                    subnet,
+                    gateway: None,
+                });
+            }
+        }
+        self.leased.append(&mut self.inherited);
+        self.release_all().await?;
+        self.context
+            .write(|pass| Ok(records::remove(pass, &name)?))
+            .await
     }
 
     pub fn is_complete(&self, network: &pb::Network) -> bool {
@@ -110,10 +139,22 @@ impl Pools {
             in_use.extend(config.reserved.values().filter_map(|a| parse_address(a)));
         }
         in_use.extend(&gateways);
+        if !self.is_complete(network) {
+            self.inherited.extend(&in_use);
+        }
         for config in configs(network).iter().skip(self.pools.len()) {
             let pool = self.repeat_pool(config, state).await?;
             self.pools.push(pool);
         }
+        let ids = self.ids();
+        if records::read(state, &self.record()) != Some(&ids) {
+            self.context
+                .write(|pass| Ok(records::write(pass, &self.record(), ids)?))
+                .await?;
+        }
+        // Those that are no longer in use are released below.
+        let inherited = std::mem::take(&mut self.inherited);
+        self.leased.extend(inherited.difference(&in_use));
         let now = Instant::now();
         self.offers
             .retain(|address, end| now < *end && !in_use.contains(address));
@@ -135,7 +176,7 @@ impl Pools {
     /// Requests a stored subnet again. A plugin that still has it may refuse; then its former id holds.
     async fn repeat_pool(&self, config: &pb::IpamConfig, state: &State) -> Result<Pool, Failure> {
         let subnet = config.subnet.parse().map_err(Failure::new)?;
-        let record = records::read(state, &format!("{POOLS}{}", self.network_id));
+        let record = records::read(state, &self.record());
         let former_id = record.and_then(|ids| ids.get(&config.subnet));
         match (self.request_pool(config).await, former_id) {
             (Ok(pool), _) if pool.subnet != subnet => {
@@ -180,7 +221,7 @@ impl Pools {
         Err(self.invalid("it gives addresses that are in use".into()))
     }
 
-    pub async fn release_all(&mut self) -> Result<(), Failure> {
+    async fn release_all(&mut self) -> Result<(), Failure> {
         let state = self.context.store.view();
         let others = state.networks.values().filter(|other| {
             let plugin = other.ipam_plugin().map(|ipam| &ipam.name);
