@@ -251,3 +251,30 @@ fn a_users_dev_has_no_system_mounts_below_it() {
     assert_eq!(mounts, "/dev");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn exposed_ports_are_listed_only_for_a_container_with_an_address() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("docker create --name base busybox true && docker commit -c 'EXPOSE 80' base web");
+    let mut rows = Differences::default();
+    for (name, network, expected) in [
+        ("own", "bridge", r#"{"80/tcp":null} [80/tcp]"#),
+        ("on-host", "host", "{} []"),
+        ("offline", "none", "{} []"),
+        ("guest", "container:own", "{} []"),
+    ] {
+        h1.ok(&format!(
+            "docker run -d --name {name} --network {network} web sleep 3600"
+        ));
+        let inspected = h1.ok(&format!(
+            "docker inspect -f '{{{{json .NetworkSettings.Ports}}}}' {name}"
+        ));
+        let listed = h1.ok(&format!(
+            "docker ps -f name=^{name}$ --format '[{{{{.Ports}}}}]'"
+        ));
+        rows.compare(network, expected, &format!("{inspected} {listed}"));
+    }
+    rows.assert_none();
+    lab.assert_clean();
+}

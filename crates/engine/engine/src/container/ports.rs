@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine_types::container::{Port, PortBinding};
-use engine_types::{Error, Filters, PortMap, PortSet, Result};
+use engine_types::{Error, Filters, PortMap, Result};
 
 use crate::model::record::Record;
 
@@ -69,7 +69,7 @@ pub(crate) fn rows(published: &PortMap, record: &Record) -> Vec<Port> {
     let mut rows = Vec::new();
     let mut ports = BTreeMap::from_iter(published.iter());
     if record.state.running {
-        for port in record.config.exposed_ports.iter().flat_map(PortSet::names) {
+        for port in record.listed_ports() {
             ports.entry(port).or_insert(None);
         }
     }
